@@ -88,7 +88,7 @@ impl Engine {
             None => self.writes.is_empty(),
         };
         let orders = self.quiesce.is_some()
-            || self.gives_up_disk
+            || self.give_up.is_some()
             || self.draining.is_some()
             || self.recording
             || !self.next_round.is_empty()

@@ -301,6 +301,9 @@ impl Engine {
         if let Some(view) = round.add {
             self.on_add_round(view, round.peer == Leg::Done && local_ok, out);
         }
+        if round.peer == Leg::Done && round.equal {
+            self.note_peer_flushed(round.epoch);
+        }
         self.on_round_over(round.peer == Leg::Done, out);
         if round.quiesce {
             self.on_quiesce_round(retired, round.peer == Leg::Done, out);

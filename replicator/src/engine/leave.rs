@@ -10,7 +10,17 @@ use super::{Engine, LocalDisk, ReplicaMark};
 use crate::meta::recovery::note_lost_cache;
 use crate::meta::{ReplicaState, Superblock};
 use crate::protocol::Message;
-use crate::types::{DiskError, ReplicationProtocol, ViewNumber};
+use crate::types::{DiskError, ReplicationProtocol, ViewNumber, WriteEpoch};
+
+/// What a Primary waits for before it gives up a working disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum GiveUp {
+    /// The peer must flush the writes up to this epoch: with `flush-sync = false` guests may have flushed them here
+    /// alone.
+    PeerFlush(WriteEpoch),
+    /// The peer must confirm every acknowledged write.
+    PeerWrites,
+}
 
 impl Engine {
     /// Records in two places that this replica failed (R23).
@@ -54,8 +64,23 @@ impl Engine {
 
     /// An operator takes a working disk away from this Primary, for example because it reports bad sectors. Guests wait
     /// until the Leave is decided, so the peer must be there and have everything, apart from writes in flight.
-    pub(super) fn begin_leave(&mut self) {
-        self.gives_up_disk = self.has_spare_disk();
+    pub(super) fn begin_leave(&mut self, out: &mut Outbox) {
+        if !self.has_spare_disk() {
+            self.give_up = None;
+        } else if self.says_ahead() {
+            // Not only if `flush-sync` is off now: it may have been a moment ago, and so may protocol A.
+            self.give_up = Some(GiveUp::PeerFlush(self.epoch));
+            self.want_round(out);
+        } else {
+            self.give_up = Some(GiveUp::PeerWrites);
+        }
+    }
+
+    /// An equal peer has made the writes up to `epoch` durable. A round that began before the order does not count.
+    pub(super) fn note_peer_flushed(&mut self, epoch: WriteEpoch) {
+        if matches!(self.give_up, Some(GiveUp::PeerFlush(awaited)) if awaited <= epoch) {
+            self.give_up = Some(GiveUp::PeerWrites);
+        }
     }
 
     /// Whether this Primary's guests could use the peer's disk instead of the one here.
@@ -66,16 +91,13 @@ impl Engine {
         serves && is_calm && is_spare && self.local == LocalDisk::Attached
     }
 
-    /// Gives up a working disk once the peer's has every acknowledged write. If the connection broke before that, the
-    /// peer would have to serve without some of them, although this disk has them. Meanwhile new writes are sent under
-    /// protocol C (`protocol_now`), so this ends.
+    /// Gives up a working disk once the peer's has every acknowledged write, and durably what guests have flushed. If
+    /// the connection broke or the peer lost power before that, it would have to serve without some of them, although
+    /// this disk has them. Meanwhile new writes and flushes follow protocol C (`protocol_now`), so this ends.
     pub(super) fn pump_give_up(&mut self, out: &mut Outbox) {
-        if !self.gives_up_disk {
-            return;
-        }
-        self.gives_up_disk = self.has_spare_disk();
-        if self.gives_up_disk && self.ahead_bytes == 0 {
-            self.gives_up_disk = false;
+        self.give_up = self.give_up.filter(|_| self.has_spare_disk());
+        if self.give_up == Some(GiveUp::PeerWrites) && self.ahead_bytes == 0 {
+            self.give_up = None;
             self.begin_missed();
             self.stop_local_disk(DiskError::Gone, out);
         }

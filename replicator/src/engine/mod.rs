@@ -238,7 +238,7 @@ pub struct Engine {
     /// Session and view of the Leave that the peer was last asked to prepare.
     leave_asked: Option<(SessionId, ViewNumber)>,
     /// An operator takes the disk from this Primary, which waits until the peer has every acknowledged write.
-    gives_up_disk: bool,
+    give_up: Option<leave::GiveUp>,
     quiesce: Option<Quiesce>,
     /// The latest order for which `quiesce` runs.
     quiesce_order: QuiesceId,
@@ -416,7 +416,7 @@ impl Engine {
             draining: None,
             served_alone: false,
             leave_asked: None,
-            gives_up_disk: false,
+            give_up: None,
             quiesce: None,
             quiesce_order: QuiesceId::default(),
             peer_lost_reported: false,
@@ -546,7 +546,7 @@ impl Engine {
         match request {
             AdminRequest::Attach(request) => self.attach(*request, out),
             AdminRequest::Detach => self.detach(out),
-            AdminRequest::Leave => self.begin_leave(),
+            AdminRequest::Leave => self.begin_leave(out),
             AdminRequest::Connect => {
                 self.connect_wanted = true;
                 self.refused = None;

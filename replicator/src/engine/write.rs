@@ -492,7 +492,7 @@ impl Engine {
     /// The protocol for a write that is submitted now. C without `strict`, since nothing is promised on the
     /// peer's behalf, and without a local disk, or soon without one, since the peer's is then the only one.
     pub(super) fn protocol_now(&self) -> ReplicationProtocol {
-        let stays = self.local_usable() && !self.gives_up_disk;
+        let stays = self.local_usable() && self.give_up.is_none();
         let ahead = self.strict() && stays && self.peer_is_equal();
         let session = self.session.as_ref().filter(|_| ahead);
         session.map_or(ReplicationProtocol::C, |it| self.protocol_of(it))

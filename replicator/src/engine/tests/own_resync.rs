@@ -142,6 +142,53 @@ fn a_disk_that_works_is_not_given_up_while_only_it_has_what_guests_were_told() {
     }
 }
 
+/// Story: with `flush-sync = false` a disk that worked was taken from a Primary. The peer's became the only copy with
+/// flushed writes still in its cache, and lost them in a power cut.
+#[test]
+fn a_disk_that_works_is_not_given_up_before_the_peer_has_flushed_what_guests_flushed() {
+    for story in ["idle", "an older round runs", "the setting is taken back"] {
+        let mut pair = Pair::in_sync_shaped(Shape::under(ReplicationProtocol::A));
+        let terms = |flush_sync| {
+            AdminRequest::AheadTerms(crate::types::AheadTerms {
+                flush_sync,
+                ..Default::default()
+            })
+        };
+        pair.written(A, 6, 6);
+        if story == "an older round runs" {
+            pair.hold_disk(A, true);
+            pair.flush(A);
+            pair.run();
+        }
+        pair.admin(A, terms(false));
+        let write = pair.write(A, 7, 7);
+        pair.run();
+        if story == "an older round runs" {
+            // The write overtakes the flush of that round.
+            pair.end_disk_op(A, 1);
+            pair.run();
+        }
+        assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)), "{story}");
+        let flush = pair.flush(A);
+        pair.run();
+        if story == "the setting is taken back" {
+            pair.admin(A, terms(true));
+        }
+        if story != "an older round runs" {
+            assert_eq!(pair.answer(flush), Some(Ok(GuestReply::Done)));
+        }
+        assert_eq!(pair.durable(B, 7), block(0), "{story}");
+        pair.admin(A, AdminRequest::Leave);
+        pair.hold_disk(A, false);
+        for _ in 0..200 {
+            let is_given_up = pair.snapshot(A).disk != DiskState::UpToDate;
+            assert!(!is_given_up || pair.durable(B, 7) == block(7), "{story}");
+            pair.step(1);
+        }
+        assert!(pair.saw(A, |event| matches!(event, Event::LeavePrepared { .. })));
+    }
+}
+
 #[test]
 fn no_earlier_handshake_is_named_as_the_reason_for_the_copy() {
     let mut pair = replaced();
