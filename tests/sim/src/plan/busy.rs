@@ -1,24 +1,35 @@
 //! Hosts so busy that a node's two threads hear of each other late. Meanwhile a session ends and the next one begins,
 //! or an order is given up and given again: then an answer comes to something that is over.
 
+use core::ops::Range;
+
 use replicator::types::NodeId;
 
+use super::given_up::GIVEN_UP_FROM;
 use super::strikes::is_series;
 use super::{Cue, Fault, FaultWhat, HastyOrder, Options};
 use crate::clock::{MICROS, MILLIS, SimTime};
 use crate::rng::{Rng, Stream};
 
-/// First seed whose plan may have this. Smaller seeds keep their plans, which the corpus relies on.
+/// From this seed on, every plan may have this. Smaller seeds keep their plans, which the corpus relies on, apart from
+/// those of [`CAMPAIGN`].
 pub const BUSY_FROM: u64 = 9_100_000_000_000;
+/// Seeds that the long campaign runs, and on which neither the corpus nor the bug zoo relies.
+const CAMPAIGN: Range<u64> = GIVEN_UP_FROM..9_000_000_000_000;
 /// Key of the draws.
 const BUSY: u64 = 1 << 63;
 /// Longest delay of the queues between the threads: above the 50 ms after which a lost session is dialled again.
 const LATE: [u64; 2] = [60 * MILLIS, 120 * MILLIS];
 
+/// Whether the plan of this seed may have every story, also the newest ones.
+pub(super) fn has_every_story(seed: u64) -> bool {
+    seed >= BUSY_FROM || CAMPAIGN.contains(&seed)
+}
+
 /// In a few runs the threads are late all the time.
 pub(super) fn draw_busy(seed: u64, options: &mut Options, drawn: &[Fault]) -> Vec<Fault> {
     let mut rng = Rng::keyed(seed, Stream::Faults, BUSY);
-    let may_be = seed >= BUSY_FROM && !options.kinds.is_empty() && !is_series(seed);
+    let may_be = has_every_story(seed) && !options.kinds.is_empty() && !is_series(seed);
     // Operators exchange a disk within milliseconds here. None would before the controller knows that it is detached.
     if !may_be || drawn.iter().any(|it| is_swap(&it.what)) || !rng.chance(40) {
         return Vec::new();
@@ -99,8 +110,10 @@ mod tests {
     #[test]
     fn in_a_few_plans_threads_are_late_and_in_none_of_before() {
         let is_late = |seed: &u64| Plan::of_seed(*seed).options.thread_delay[1] >= LATE[0];
-        let found = (BUSY_FROM..BUSY_FROM + 1000).filter(is_late).count();
-        assert!((15..60).contains(&found), "{found} of 1000");
-        assert!(!(BUSY_FROM - 300..BUSY_FROM).any(|seed| is_late(&seed)));
+        for first in [CAMPAIGN.start, BUSY_FROM] {
+            let found = (first..first + 1000).filter(is_late).count();
+            assert!((15..60).contains(&found), "{found} of 1000");
+            assert!(!(first - 300..first).any(|seed| is_late(&seed)));
+        }
     }
 }

@@ -3,12 +3,13 @@
 
 use replicator::types::NodeId;
 
-use super::{Fault, FaultWhat, Options};
+use super::{Fault, FaultWhat, HASTE_FROM, Options};
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
 use crate::rng::{Rng, Stream};
 
-/// First seed whose plan may have this. Smaller seeds keep their plans, which the corpus relies on.
-const GIVEN_UP_FROM: u64 = 9_000_000_000_000;
+/// First seed whose plan may have this. Smaller seeds keep their plans: the corpus relies on them, and the bug zoo on
+/// the thousand before this one, with which the long campaign begins, too.
+pub(super) const GIVEN_UP_FROM: u64 = HASTE_FROM + 1000;
 /// Key of the draws.
 const GIVEN_UP: u64 = 1 << 62;
 
