@@ -12,6 +12,7 @@ mod given_up;
 mod growing;
 mod haste;
 mod lasting;
+mod long_flush;
 mod moments;
 mod narrow;
 mod operators;
@@ -45,6 +46,7 @@ use haste::draw_haste;
 pub use haste::{HASTE_FROM, HastyOrder};
 pub use lasting::LASTING_FROM;
 use lasting::draw_lasting;
+use long_flush::draw_long_flush;
 use moments::{chase, gather};
 pub use narrow::{EXCHANGES_FROM, LATE_DISKS_FROM};
 use narrow::{draw_late_disk, draw_narrow, draw_rare, draw_safety, draw_unrecorded, is_patient};
@@ -282,6 +284,7 @@ impl Plan {
         ops.sort_by_key(|op| op.at);
         spread(seed, &mut ops, &options);
         if !alone {
+            draw_long_flush(seed, &options, &mut ops, &mut faults);
             draw_lost_write(seed, &options, &mut ops, &mut faults);
         }
         faults = draw_strikes(seed, faults);
