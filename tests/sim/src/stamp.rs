@@ -25,8 +25,15 @@ pub enum Value {
     Garbage,
 }
 
-fn word(write: WriteNr, cell: u64, index: u64) -> u64 {
-    (u64::from(write.0) << 32 | cell).wrapping_add(index.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+/// The bytes that `write` puts into `cell`.
+fn stamp(write: WriteNr, cell: u64) -> [u8; CELL_LEN] {
+    let mut bytes = [0; CELL_LEN];
+    let mut word = u64::from(write.0) << 32 | cell;
+    for place in bytes.as_chunks_mut().0 {
+        *place = word.to_le_bytes();
+        word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    }
+    bytes
 }
 
 /// The data `write` puts into `count` cells from `first` on.
@@ -35,9 +42,7 @@ pub fn fill(write: WriteNr, first: u64, count: u64) -> Payload {
     let len = usize::try_from(count).expect("a request fits in memory") * CELL_LEN;
     let mut bytes = Vec::with_capacity(len);
     for cell in first..first + count {
-        for index in 0..(CELL_LEN as u64 / 8) {
-            bytes.extend_from_slice(&word(write, cell, index).to_le_bytes());
-        }
+        bytes.extend_from_slice(&stamp(write, cell));
     }
     Payload::from(bytes)
 }
@@ -49,22 +54,16 @@ pub fn fill(write: WriteNr, first: u64, count: u64) -> Payload {
 #[must_use]
 pub fn identify(cell: u64, bytes: &[u8]) -> Value {
     assert_eq!(bytes.len(), CELL_LEN);
-    let mut words = bytes
-        .chunks_exact(8)
-        .map(|chunk| u64::from_le_bytes(chunk.try_into().expect("chunks of eight bytes")));
-    let first = words.next().expect("a cell has words");
+    let first = u64::from_le_bytes(*bytes.first_chunk().expect("a cell has words"));
     if first == 0 {
-        return if words.all(|word| word == 0) {
+        return if bytes == [0; CELL_LEN] {
             Value::Zero
         } else {
             Value::Garbage
         };
     }
     let write = WriteNr(u32::try_from(first >> 32).expect("the upper half"));
-    let whole = first & 0xffff_ffff == cell
-        && words
-            .zip(1..)
-            .all(|(found, index)| found == word(write, cell, index));
+    let whole = first & 0xffff_ffff == cell && bytes == stamp(write, cell);
     if whole {
         Value::Written(write)
     } else {
