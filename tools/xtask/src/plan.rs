@@ -262,6 +262,11 @@ pub(crate) fn simulator(program: &str) -> std::process::Command {
     ))
 }
 
+/// The command that runs the simulator with the same assertions, but optimised as a whole: for runs of many minutes.
+pub(crate) fn campaign() -> std::process::Command {
+    run::cargo("run --quiet --locked --profile campaign -p sim --bin sim --")
+}
+
 pub(crate) fn is_ci() -> bool {
     std::env::var("CI").is_ok_and(|value| value == "true")
 }

@@ -111,7 +111,7 @@ impl Begun<'_> {
     fn simulate(&self, parts: &mut Parts, twice: bool) -> Outcome {
         let kind = if twice { "twice" } else { "sim" };
         let from = parts.next_seed(&self.code, kind);
-        let mut command = plan::simulator("sim");
+        let mut command = plan::campaign();
         command.args(["--seeds", "1000000000", "--base", &from.to_string()]);
         command
             .args(["--minutes", self.minutes, "--report"])
