@@ -29,8 +29,16 @@ pub fn report_of(event: &Event) -> Option<EngineReport> {
         Event::Connected { peer_replica } => EngineReport::Connected { peer_replica },
         Event::Disconnected => EngineReport::Disconnected,
         Event::ResyncDone => EngineReport::ResyncDone,
-        Event::AddPrepared { view, replica } => EngineReport::AddPrepared { view, replica },
-        Event::AddAborted { view } => EngineReport::AddAborted { view },
+        Event::AddPrepared {
+            view,
+            replica,
+            attempt,
+        } => EngineReport::AddPrepared {
+            view,
+            replica,
+            attempt,
+        },
+        Event::AddAborted { attempt } => EngineReport::AddAborted { attempt },
         Event::LeavePrepared { view } => EngineReport::LeavePrepared { view },
         Event::GrowPrepared { view, size_blocks } => {
             EngineReport::GrowPrepared { view, size_blocks }
@@ -74,7 +82,7 @@ pub fn input_of(command: EngineCommand) -> Option<Input> {
         EngineCommand::Committed(view) => Input::Committed(Box::new(view)),
         EngineCommand::Learned(view) => Input::Learned(Box::new(view)),
         EngineCommand::Drain { seal } => Input::Drain { seal },
-        EngineCommand::BeginAdd { view } => Input::BeginAdd { view },
+        EngineCommand::BeginAdd { view, attempt } => Input::BeginAdd { view, attempt },
         EngineCommand::ProposalAborted => Input::ProposalAborted,
         EngineCommand::Quiesce(order) => Input::Admin(AdminRequest::Quiesce(order)),
         EngineCommand::Unquiesce(order) => Input::Admin(AdminRequest::Unquiesce(order)),

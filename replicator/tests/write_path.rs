@@ -19,9 +19,10 @@ use replicator::engine::{
 use replicator::meta::{NewReplica, Superblock, format};
 use replicator::protocol::Message;
 use replicator::types::{
-    Activation, BLOCK_LEN, Ballot, BlockCount, ByteLen, ByteOffset, CommittedView, DataGeneration,
-    InSync, Instant, NodeId, OpId, Payload, QuorumEvidence, ReplicaId, ReplicationProtocol,
-    RequestId, ResourceId, SessionId, View, ViewCause, ViewNumber, VolumeId, VoterId, VoterSet,
+    Activation, AddId, BLOCK_LEN, Ballot, BlockCount, ByteLen, ByteOffset, CommittedView,
+    DataGeneration, InSync, Instant, NodeId, OpId, Payload, QuorumEvidence, ReplicaId,
+    ReplicationProtocol, RequestId, ResourceId, SessionId, View, ViewCause, ViewNumber, VolumeId,
+    VoterId, VoterSet,
 };
 
 const BLOCKS: BlockCount = BlockCount(1 << 16);
@@ -165,7 +166,13 @@ impl Pair {
         }
         self.run();
         let number = ViewNumber(2);
-        self.input(0, Input::BeginAdd { view: number });
+        self.input(
+            0,
+            Input::BeginAdd {
+                view: number,
+                attempt: AddId(1),
+            },
+        );
         self.run();
         self.input(0, Input::Committed(Box::new(view(2, InSync::BOTH))));
         self.run();

@@ -1,6 +1,8 @@
 //! Inputs of a controller.
 
-use replicator::types::{Instant, NodeId, OpId, QuiesceId, ReplicaId, ResourceId, ViewNumber};
+use replicator::types::{
+    AddId, Instant, NodeId, OpId, QuiesceId, ReplicaId, ResourceId, ViewNumber,
+};
 pub use replicator::types::{ReplicaFacts, ReplicaMark};
 
 use super::Configured;
@@ -201,11 +203,13 @@ pub enum EngineReport {
         view: ViewNumber,
         /// Id of the replica that this view must name.
         replica: ReplicaId,
+        /// The attempt that is answered.
+        attempt: AddId,
     },
     /// The Add is off for now: the answer to [`super::EngineCommand::BeginAdd`], or sent later, after `AddPrepared`.
     AddAborted {
-        /// The view for which it was prepared.
-        view: ViewNumber,
+        /// The attempt that is answered.
+        attempt: AddId,
     },
     /// The peer recorded that its replica is the only one that counts: a Leave may be proposed as this view (R18).
     LeavePrepared {

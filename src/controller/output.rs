@@ -3,8 +3,8 @@
 use core::time::Duration;
 
 use replicator::types::{
-    Activation, CommittedView, Instant, NodeId, OpId, QuiesceId, ReplicationProtocol, ResourceId,
-    View, ViewNumber, VoterId,
+    Activation, AddId, CommittedView, Instant, NodeId, OpId, QuiesceId, ReplicationProtocol,
+    ResourceId, View, ViewNumber, VoterId,
 };
 
 use super::input::OrderId;
@@ -81,6 +81,8 @@ pub enum EngineCommand {
     BeginAdd {
         /// The view that will be proposed.
         view: ViewNumber,
+        /// To be named in the answers.
+        attempt: AddId,
     },
     /// The Leave or Add that the engine prepares or has prepared was not committed and never will be. An Add under
     /// way is answered by `AddAborted`.

@@ -18,7 +18,7 @@ use super::session::{Phase, Session};
 use super::{Engine, MetaThen};
 use crate::meta::Superblock;
 use crate::protocol::Message;
-use crate::types::{ReplicaId, ViewNumber};
+use crate::types::{AddId, ReplicaId, ViewNumber};
 
 /// An Add under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,18 +48,14 @@ enum AddStage {
 
 impl Engine {
     /// Starts an Add (R19).
-    pub(super) fn begin_add(&mut self, view: ViewNumber, out: &mut Outbox) {
+    pub(super) fn begin_add(&mut self, view: ViewNumber, attempt: AddId, out: &mut Outbox) {
+        self.add_attempt = attempt;
         let mirrors = self.peer_is_equal() && self.session_is_source() && self.local_usable();
         let ready = mirrors || self.own_is_whole();
         let replica = self.added_replica();
-        let Some(active) = &mut self.active else {
-            out.push(Action::Event(Event::AddAborted { view }));
-            return;
+        let Some(active) = self.active.as_mut().filter(|_| ready) else {
+            return self.tell_add_aborted(out);
         };
-        if !ready {
-            out.push(Action::Event(Event::AddAborted { view }));
-            return;
-        }
         let known = active.add.filter(|add| add.view == view);
         if known.is_some_and(|add| add.stage != AddStage::Prepared) {
             return; // The request was repeated; one answer is enough.
@@ -69,8 +65,7 @@ impl Engine {
         if let Some(replica) = replica.filter(|_| is_prepared)
             && known.is_some()
         {
-            out.push(Action::Event(Event::AddPrepared { view, replica }));
-            return;
+            return self.tell_add_prepared(view, replica, out);
         }
         active.add = Some(Add {
             view,
@@ -167,7 +162,6 @@ impl Engine {
         let Some(add) = active.add else {
             return;
         };
-        let view = add.view;
         active.add = add.may_be_decided.then_some(Add {
             stage: AddStage::Prepared,
             ..add
@@ -180,7 +174,7 @@ impl Engine {
             self.void_own_return(out);
         }
         self.forget_add_round();
-        out.push(Action::Event(Event::AddAborted { view }));
+        self.tell_add_aborted(out);
     }
 
     /// Takes the Add out of the flush round that runs or comes next. That round must not prepare a later attempt, which
@@ -206,7 +200,21 @@ impl Engine {
             if let Some(session) = &mut self.session {
                 session.prepared = Some(view);
             }
-            out.push(Action::Event(Event::AddPrepared { view, replica }));
+            self.tell_add_prepared(view, replica, out);
         }
+    }
+
+    fn tell_add_prepared(&self, view: ViewNumber, replica: ReplicaId, out: &mut Outbox) {
+        let attempt = self.add_attempt;
+        out.push(Action::Event(Event::AddPrepared {
+            view,
+            replica,
+            attempt,
+        }));
+    }
+
+    pub(super) fn tell_add_aborted(&self, out: &mut Outbox) {
+        let attempt = self.add_attempt;
+        out.push(Action::Event(Event::AddAborted { attempt }));
     }
 }

@@ -5,7 +5,7 @@ use super::resync_orders::ResyncOrder;
 use super::verify::VerifyOrder;
 use crate::protocol::Message;
 use crate::types::{
-    Activation, AheadTerms, BlockCount, ByteLen, ByteOffset, CommittedView, DeviceIdentity,
+    Activation, AddId, AheadTerms, BlockCount, ByteLen, ByteOffset, CommittedView, DeviceIdentity,
     DiskError, Instant, OpId, Payload, Places, QuiesceId, ReplicationProtocol, RequestId,
     SessionId, StoreError, View, ViewNumber, VolumeRow,
 };
@@ -83,6 +83,8 @@ pub enum Input {
     BeginAdd {
         /// The view to be proposed.
         view: ViewNumber,
+        /// Named in the answers.
+        attempt: AddId,
     },
     /// The Add or Leave that this engine prepares or has prepared, or the takeover that it drains for, will never be
     /// a committed view.

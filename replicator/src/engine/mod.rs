@@ -133,7 +133,7 @@ use self::tracking::{Replica, Unretired};
 use crate::protocol::Refusal;
 use crate::types::slab::{Key, Slab};
 use crate::types::{
-    AheadTerms, DiskError, Instant, NodeId, OpId, Payload, QuiesceId, ReplicaId,
+    AddId, AheadTerms, DiskError, Instant, NodeId, OpId, Payload, QuiesceId, ReplicaId,
     ReplicationProtocol, ResourceId, ResyncRate, SessionId, View, ViewNumber, VolumeId, VolumeRow,
     WriteEpoch,
 };
@@ -239,6 +239,8 @@ pub struct Engine {
     leave_asked: Option<(SessionId, ViewNumber)>,
     /// An operator takes the disk from this Primary, which waits until the peer has every acknowledged write.
     give_up: Option<leave::GiveUp>,
+    /// The latest attempt at an Add that the controller has begun.
+    add_attempt: AddId,
     quiesce: Option<Quiesce>,
     /// The latest order for which `quiesce` runs.
     quiesce_order: QuiesceId,
@@ -417,6 +419,7 @@ impl Engine {
             served_alone: false,
             leave_asked: None,
             give_up: None,
+            add_attempt: AddId::default(),
             quiesce: None,
             quiesce_order: QuiesceId::default(),
             peer_lost_reported: false,
@@ -508,7 +511,7 @@ impl Engine {
             Input::Activate(activation) => self.activate(&activation, out),
             Input::StepDown => self.step_down(out),
             Input::Drain { seal } => self.drain(seal, out),
-            Input::BeginAdd { view } => self.begin_add(view, out),
+            Input::BeginAdd { view, attempt } => self.begin_add(view, attempt, out),
             Input::ProposalAborted => self.on_proposal_aborted(out),
             Input::Admin(request) => self.handle_admin(request, out),
             Input::Tick => {}

@@ -8,8 +8,8 @@ pub use crate::meta::MetaPage;
 use crate::meta::layout::SUPERBLOCK_OFFSETS;
 use crate::protocol::{Message, Refusal};
 use crate::types::{
-    BlockCount, BlockIndex, BlockRange, ByteLen, ByteOffset, ConnectionState, DiskError, DiskState,
-    Instant, LatencyCounts, OpId, Payload, QuiesceId, ReplicaId, ReplicationProtocol,
+    AddId, BlockCount, BlockIndex, BlockRange, ByteLen, ByteOffset, ConnectionState, DiskError,
+    DiskState, Instant, LatencyCounts, OpId, Payload, QuiesceId, ReplicaId, ReplicationProtocol,
     ReplicationState, RequestId, ResyncRate, Role, SessionId, ViewNumber,
 };
 pub use crate::types::{ReplicaFacts, ReplicaMark};
@@ -250,11 +250,13 @@ pub enum Event {
         view: ViewNumber,
         /// The replica that returns and that the view will name: the peer's or, after a Leave, this node's own.
         replica: ReplicaId,
+        /// Of the newest `Input::BeginAdd`.
+        attempt: AddId,
     },
     /// A block was marked meanwhile or the session ended: the accept must not be sent.
     AddAborted {
-        /// The view that the Add was to make.
-        view: ViewNumber,
+        /// Of the newest `Input::BeginAdd`.
+        attempt: AddId,
     },
     /// A Leave may be proposed: the peer recorded that it answers for everything (R18).
     LeavePrepared {

@@ -219,10 +219,10 @@ impl Engine {
         let added = counts && !counted;
         active.view = view;
         self.note_view_of_growth(&view, out);
-        if let Some(view) = overtaken {
+        if overtaken.is_some() {
             self.forget_add_round();
             self.void_own_return(out);
-            out.push(Action::Event(Event::AddAborted { view }));
+            self.tell_add_aborted(out);
         }
         if needed && !counts {
             self.note_removed();
@@ -356,12 +356,12 @@ impl Engine {
     pub(super) fn on_proposal_aborted(&mut self, out: &mut Outbox) {
         self.draining = None;
         if let Some(active) = &mut self.active
-            && let Some(Add { view, .. }) = active.add.take()
+            && active.add.take().is_some()
         {
             crate::rare!("an add is given up by the controller (R19)");
             self.forget_add_round();
             self.void_own_return(out);
-            out.push(Action::Event(Event::AddAborted { view }));
+            self.tell_add_aborted(out);
             if self.leaving() && !self.strict() {
                 // Only this Add could have let the peer serve for the failed disk (`stop_local_disk`).
                 self.end_session(CloseReason::DiskChanged, out);

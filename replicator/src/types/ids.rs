@@ -100,6 +100,10 @@ id!(
     QuiesceId(u64)
 );
 id!(
+    /// Number of one attempt to prepare an Add. Several attempts may be for the same view.
+    AddId(u64)
+);
+id!(
     /// Random identity of one replica's data, made by `create-md`. 0 means none.
     ReplicaId(u128)
 );

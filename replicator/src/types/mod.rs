@@ -23,7 +23,7 @@ pub use device::DeviceIdentity;
 pub use error::{DiskError, StoreError};
 pub use histogram::Histogram;
 pub use ids::{
-    DataGeneration, NodeId, OpId, QuiesceId, ReplicaId, RequestId, ResourceId, SessionId,
+    AddId, DataGeneration, NodeId, OpId, QuiesceId, ReplicaId, RequestId, ResourceId, SessionId,
     ViewNumber, VolumeId, VoterId, WriteEpoch,
 };
 pub use latency::LatencyCounts;

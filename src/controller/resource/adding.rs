@@ -2,8 +2,11 @@
 //!
 //! Invariant: engines that have prepared an Add hear what became of it. Until then guests need the peer (R4), and wait
 //! if it dies.
+//!
+//! Commands and reports cross between two threads. An engine may report an Add as prepared while the command that gives
+//! it up is on its way, and then answer guests without the peer. So only answers to the newest attempt count.
 
-use replicator::types::{ReplicaId, ViewNumber};
+use replicator::types::{AddId, ReplicaId, ViewNumber};
 
 use super::super::output::EngineCommand;
 use super::{Active, Context, Resource};
@@ -17,8 +20,6 @@ pub(super) enum AddStage {
     Resynced,
     /// The engines prepare the Add as this view.
     Preparing(ViewNumber),
-    /// The engines were told to stop. Earlier answers may still arrive, so no new Add begins before they confirm.
-    Cancelling(ViewNumber),
     /// The engines have prepared the Add; now the voters decide.
     Prepared {
         number: ViewNumber,
@@ -27,41 +28,46 @@ pub(super) enum AddStage {
 }
 
 impl AddStage {
-    pub(super) fn prepares(self, view: ViewNumber) -> bool {
-        match self {
-            Self::Idle | Self::Resynced => false,
-            Self::Preparing(number) | Self::Cancelling(number) | Self::Prepared { number, .. } => {
-                number == view
-            }
-        }
+    /// Whether the engines were told to prepare an Add, and have not been told since what became of it.
+    fn is_begun(self) -> bool {
+        matches!(self, Self::Preparing(_) | Self::Prepared { .. })
     }
 }
 
 impl Resource {
-    /// The engines have prepared an Add. Perhaps nobody waits for it any more: an earlier Add of the same view was
-    /// cancelled, and its end, reported late, was taken for the end of this one. Then this one is cancelled, too.
+    /// Has the engines prepare an Add as `view`.
+    pub(super) fn prepare_add(&mut self, cx: &mut Context<'_>, view: ViewNumber) {
+        self.add = AddStage::Preparing(view);
+        self.add_attempt = AddId(self.add_attempt.0 + 1);
+        let attempt = self.add_attempt;
+        cx.engine(self.id, EngineCommand::BeginAdd { view, attempt });
+    }
+
+    /// The engines have prepared an Add. If that attempt was given up, they are about to hear so, or of a view.
     pub(super) fn on_add_prepared(
         &mut self,
-        cx: &mut Context<'_>,
-        view: ViewNumber,
+        attempt: AddId,
+        number: ViewNumber,
         replica: ReplicaId,
     ) {
-        let next = self.active.map(|active| active.view.number.next());
-        match self.add {
-            AddStage::Preparing(number) if number == view => {
-                self.add = AddStage::Prepared { number, replica };
-            }
-            // Otherwise a view ends it: one that the engines are about to hear of, or a Remove.
-            AddStage::Idle | AddStage::Resynced
-                if next == Some(view) && self.add_at_large.is_none() =>
-            {
-                replicator::rare!("an add is prepared that nobody waits for");
-                cx.engine(self.id, EngineCommand::ProposalAborted);
-                // No answer is waited for: engines that have given it up themselves since send none.
-                self.pause_until = self.pause_until.max(cx.now.plus(cx.me.timing.beacon));
-            }
-            _ => {}
+        replicator::rare!("an add is prepared that nobody waits for", if attempt != self.add_attempt);
+        if attempt == self.add_attempt && self.add == AddStage::Preparing(number) {
+            self.add = AddStage::Prepared { number, replica };
         }
+    }
+
+    /// The engines have given an Add up. The replicas are equal all the same: a marked block or a flush was in the way.
+    /// If the session ended, its end is reported next.
+    pub(super) fn on_add_aborted(&mut self, cx: &mut Context<'_>, attempt: AddId) {
+        if attempt == self.add_attempt && self.add.is_begun() {
+            replicator::rare!("an add is tried again (R19)");
+            self.try_add_later(cx);
+        }
+    }
+
+    fn try_add_later(&mut self, cx: &mut Context<'_>) {
+        self.pause_until = self.pause_until.max(cx.now.plus(cx.me.timing.beacon));
+        self.forget_add(cx, AddStage::Resynced);
     }
 
     /// Whether the engines have prepared to add the peer, and this node's disk, the only one that counts, has failed
@@ -78,14 +84,15 @@ impl Resource {
         has_all && self.local_failed && self.active.is_some_and(is_next)
     }
 
-    /// Ends an Add that came to nothing at the engines. One that they had prepared binds them until they hear that
-    /// it will never be a view. If its Accept was sent, that is not certain, and a Remove must end it (R4).
+    /// Ends an Add that came to nothing at the engines. One that they have prepared, even if that was not reported
+    /// yet, binds them until they hear that it will never be a view. If its Accept was sent, that is not certain,
+    /// and a Remove must end it (R4).
     pub(super) fn forget_add(&mut self, cx: &mut Context<'_>, next: AddStage) {
         if self.depends_on_add(cx) {
             replicator::rare!("an add goes on after the only disk has failed (R4)");
             return;
         }
-        if matches!(self.add, AddStage::Prepared { .. }) && self.add_at_large.is_none() {
+        if self.add.is_begun() && self.add_at_large.is_none() {
             replicator::rare!("engines hear that a prepared add is off (R4)");
             cx.engine(self.id, EngineCommand::ProposalAborted);
         }
@@ -95,14 +102,13 @@ impl Resource {
     /// Cancels an Add without a lease. During an Add guests need a lease, which a Primary without a peer does not:
     /// if the peer falls silent, they are released before they notice much.
     pub(super) fn cancel_add_without_lease(&mut self, cx: &mut Context<'_>) {
-        if let AddStage::Preparing(view) | AddStage::Prepared { number: view, .. } = self.add
+        if self.add.is_begun()
             && self.add_at_large.is_none()
             && !self.lease.holds(cx.now)
             && !self.depends_on_add(cx)
         {
-            cx.engine(self.id, EngineCommand::ProposalAborted);
             replicator::rare!("an add is cancelled for want of a lease");
-            self.add = AddStage::Cancelling(view);
+            self.try_add_later(cx);
         }
     }
 }

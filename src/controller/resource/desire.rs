@@ -7,7 +7,6 @@ use replicator::types::{InSync, ReplicationProtocol, View, VoterSet};
 
 use super::super::input::{Order, ReplicaFacts};
 use super::super::message::BeaconEntry;
-use super::super::output::EngineCommand;
 use super::super::view::Change;
 use super::orders::Stage;
 use super::{Active, AddStage, Context, Resource, SESSION_GRACE};
@@ -253,9 +252,7 @@ impl Resource {
             && !self.peer_forgot(cx, &active.view)
             && self.lease.holds(cx.now)
         {
-            let view = active.view.number.next();
-            self.add = AddStage::Preparing(view);
-            cx.engine(self.id, EngineCommand::BeginAdd { view });
+            self.prepare_add(cx, active.view.number.next());
         }
     }
 

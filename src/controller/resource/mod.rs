@@ -25,7 +25,7 @@ mod what_if;
 use core::time::Duration;
 
 use replicator::types::{
-    Activation, DataGeneration, InSync, Instant, NodeId, OpId, ResourceId, View, ViewCause,
+    Activation, AddId, DataGeneration, InSync, Instant, NodeId, OpId, ResourceId, View, ViewCause,
     ViewNumber, VoterId,
 };
 
@@ -213,6 +213,8 @@ pub(super) struct Resource {
     /// This activation began with blocks that may differ from the peer's: serve alone first, resync it later.
     remove_unclean: bool,
     add: AddStage,
+    /// The newest attempt at an Add.
+    add_attempt: AddId,
     leave: Option<ViewNumber>,
     /// A larger volume, in blocks, that both replicas are prepared for as this view.
     growth: Option<(ViewNumber, u64)>,
@@ -302,6 +304,7 @@ impl Resource {
             peer_unprepared: false,
             remove_unclean: false,
             add: AddStage::Idle,
+            add_attempt: AddId::default(),
             leave: None,
             growth: None,
             claim: None,
@@ -410,18 +413,12 @@ impl Resource {
                     self.add = AddStage::Resynced;
                 }
             }
-            EngineReport::AddPrepared { view, replica } => {
-                self.on_add_prepared(cx, view, replica);
-            }
-            // The replicas are equal all the same: a marked block or a flush was in the way. Try again after a
-            // pause. If the session ended, its end is reported next and ends the Add, too.
-            EngineReport::AddAborted { view } => {
-                if self.add.prepares(view) {
-                    replicator::rare!("an add is tried again (R19)");
-                    self.pause_until = self.pause_until.max(cx.now.plus(cx.me.timing.beacon));
-                    self.forget_add(cx, AddStage::Resynced);
-                }
-            }
+            EngineReport::AddPrepared {
+                view,
+                replica,
+                attempt,
+            } => self.on_add_prepared(attempt, view, replica),
+            EngineReport::AddAborted { attempt } => self.on_add_aborted(cx, attempt),
             EngineReport::LeavePrepared { view } => self.leave = Some(view),
             EngineReport::GrowPrepared { view, size_blocks } => {
                 self.growth = Some((view, size_blocks));

@@ -177,25 +177,36 @@ fn a_node_at_rest_asks_the_voters_once() {
 #[test]
 fn an_add_that_the_engines_gave_up_is_tried_again() {
     let mut world = being_added(73);
-    let view = world.view(A).number.next();
-    world.report(A, EngineReport::AddAborted { view });
+    world.report(A, world.add_aborted());
     world.run_until(ms(2_000), |world| world.view(A).in_sync == InSync::BOTH);
 }
 
-/// Story: an Add was cancelled, and another one of the same view has begun when the engines report the end of the
-/// first. They go on with the second, which nobody waits for any more. Then the peer dies.
+/// Story: the end of an earlier session is reported late, when the engines are preparing an Add in the next one. They
+/// would go on with it, although nobody waits for it any more. Then the peer dies.
 #[test]
 fn an_add_that_is_prepared_after_it_seemed_to_have_ended_does_not_bind_the_primary() {
     let mut world = being_added(76);
-    let view = world.view(A).number.next();
-    world.report(A, EngineReport::AddAborted { view });
-    assert!(world.add_is_begun());
-    // The engines have prepared it, and the next attempt has not begun.
+    world.report(A, EngineReport::Disconnected);
     world.run(ms(10));
     world.kill(B);
     world.run(ms(1_000));
     assert!(!world.add_is_begun());
     assert!(world.serves(A), "guests need nobody else");
+}
+
+/// Story: the engines report an Add as prepared just before they hear that it is off, and the report is slow. By the
+/// time it arrives another Add of the same view has begun. If the voters decided that, guests could be answered without
+/// a peer that counts (seed 8000000004516).
+#[test]
+fn the_answer_to_an_add_that_was_given_up_prepares_no_later_one() {
+    let mut world = being_added(77);
+    let late = world.add_prepared();
+    world.report(A, world.add_aborted());
+    world.run_until(ms(1_000), |world| !world.add_is_begun());
+    world.run_until(ms(1_000), World::add_is_begun);
+    world.report(A, late);
+    assert_eq!(world.snapshot(A).proposal, None);
+    world.run_until(ms(2_000), |world| world.view(A).in_sync == InSync::BOTH);
 }
 
 #[test]
@@ -216,9 +227,7 @@ fn a_prepared_add_whose_session_ends_before_its_accept_does_not_bind_the_primary
 fn a_prepared_add_is_proposed_although_the_disk_has_failed() {
     let mut world = being_added(92);
     world.idle = true;
-    let view = world.view(A).number.next();
-    let replica = used_replica(B).replica;
-    world.report(A, EngineReport::AddPrepared { view, replica });
+    world.report(A, world.add_prepared());
     world.report(A, EngineReport::DiskFailed);
     world.run_until(ms(1_000), |world| world.view(A).in_sync == InSync::BOTH);
 }
@@ -229,10 +238,8 @@ fn a_prepared_add_is_proposed_although_the_disk_has_failed() {
 fn a_peer_that_lost_writes_is_not_added_because_the_disk_has_failed() {
     let mut world = being_added(94);
     world.idle = true;
-    let view = world.view(A).number.next();
-    let replica = used_replica(B).replica;
     world.kill(T);
-    world.report(A, EngineReport::AddPrepared { view, replica });
+    world.report(A, world.add_prepared());
     world.report(A, EngineReport::DiskFailed);
     world.kill(B);
     world.run(ms(1_000));

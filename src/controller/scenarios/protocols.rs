@@ -239,9 +239,7 @@ fn a_peer_that_may_lack_writes_is_not_added_because_the_disk_has_failed() {
         });
         world.restart(B);
         world.run_until(ms(3_000), World::add_is_begun);
-        let view = world.view(A).number.next();
-        let replica = used_replica(B).replica;
-        world.report(A, EngineReport::AddPrepared { view, replica });
+        world.report(A, world.add_prepared());
         world.report(A, EngineReport::DiskFailed);
         world.report(A, EngineReport::Disconnected);
         world.run(ms(2_000));

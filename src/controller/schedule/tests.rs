@@ -113,7 +113,8 @@ impl Cluster {
                 let report = match command {
                     EngineCommand::Drain { seal } => EngineReport::Drained { seal, ok: true },
                     EngineCommand::Quiesce(order) => EngineReport::Quiesced(order),
-                    EngineCommand::BeginAdd { view } => EngineReport::AddPrepared {
+                    EngineCommand::BeginAdd { view, attempt } => EngineReport::AddPrepared {
+                        attempt,
                         view,
                         replica: used_replica(1 - index).replica,
                     },

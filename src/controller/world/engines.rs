@@ -89,7 +89,8 @@ impl World {
                 self.close_session();
                 self.later(ms(10), later(EngineReport::Drained { seal, ok }));
             }
-            EngineCommand::BeginAdd { view } => {
+            EngineCommand::BeginAdd { view, attempt } => {
+                engine.add_attempt = attempt;
                 engine.add_begun = true;
                 // After a Leave the Primary's own replica returns.
                 let in_sync = engine.active.map(|view| view.in_sync);
@@ -98,8 +99,12 @@ impl World {
                 let facts = self.nodes[added].engine.facts;
                 let replica = facts.map(|facts| facts.replica);
                 let report = match replica.filter(|_| self.session.is_some()) {
-                    Some(replica) => EngineReport::AddPrepared { view, replica },
-                    None => EngineReport::AddAborted { view },
+                    Some(replica) => EngineReport::AddPrepared {
+                        view,
+                        replica,
+                        attempt,
+                    },
+                    None => EngineReport::AddAborted { attempt },
                 };
                 self.later(ms(5), later(report));
             }
@@ -111,9 +116,9 @@ impl World {
             EngineCommand::Unquiesce(_) => engine.quiet = false,
             EngineCommand::ProposalAborted => {
                 let begun = core::mem::take(&mut engine.add_begun);
-                if let Some(active) = engine.active.filter(|_| begun) {
-                    let view = active.number.next();
-                    self.later(ms(1), later(EngineReport::AddAborted { view }));
+                if engine.active.is_some() && begun {
+                    let attempt = engine.add_attempt;
+                    self.later(ms(1), later(EngineReport::AddAborted { attempt }));
                 }
             }
             EngineCommand::Protocol(protocol) => engine.told.push(protocol),

@@ -14,7 +14,8 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use replicator::types::{
-    DataGeneration, InSync, Instant, NodeId, ReplicaId, ResourceId, View, ViewNumber, VoterId,
+    AddId, DataGeneration, InSync, Instant, NodeId, ReplicaId, ResourceId, View, ViewNumber,
+    VoterId,
 };
 
 use super::random::Random;
@@ -71,6 +72,7 @@ struct Engine {
     active: Option<View>,
     /// An Add was begun in this activation, and no Remove followed (R4).
     add_begun: bool,
+    add_attempt: AddId,
     lease: Instant,
     seal: ViewNumber,
     quiet: bool,
@@ -223,6 +225,7 @@ impl World {
                 facts: None,
                 active: None,
                 add_begun: false,
+                add_attempt: AddId::default(),
                 lease: Instant::ZERO,
                 seal: ViewNumber::NONE,
                 quiet: false,
@@ -454,6 +457,21 @@ impl World {
     /// Whether A's engine prepares an Add.
     pub(crate) fn add_is_begun(&self) -> bool {
         self.nodes[A].engine.add_begun
+    }
+
+    /// What A's engine reports when it has prepared the Add of B that it was last told to begin.
+    pub(in crate::controller) fn add_prepared(&self) -> EngineReport {
+        EngineReport::AddPrepared {
+            view: self.view(A).number.next(),
+            replica: used_replica(B).replica,
+            attempt: self.nodes[A].engine.add_attempt,
+        }
+    }
+
+    /// Like [`Self::add_prepared`], when it has given that Add up.
+    pub(in crate::controller) fn add_aborted(&self) -> EngineReport {
+        let attempt = self.nodes[A].engine.add_attempt;
+        EngineReport::AddAborted { attempt }
     }
 
     pub(crate) fn who_serves(&self) -> Option<usize> {

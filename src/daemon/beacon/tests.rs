@@ -234,11 +234,11 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
     );
     lab.tell(0, EngineReport::ResyncDone);
     // The shard is asked to prepare the Add; this one is always ready.
-    let view = poll_until(|| {
+    let (view, attempt) = poll_until(|| {
         let told = lab.shards[0].commands.lock().unwrap();
         told.iter().find_map(|command| match command {
             ShardCommand::Engine { input, .. } => match **input {
-                replicator::engine::Input::BeginAdd { view } => Some(view),
+                replicator::engine::Input::BeginAdd { view, attempt } => Some((view, attempt)),
                 _ => None,
             },
             _ => None,
@@ -250,6 +250,7 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
         EngineReport::AddPrepared {
             view,
             replica: ReplicaId(51),
+            attempt,
         },
     );
     let both = |node: &Arc<Node>| {

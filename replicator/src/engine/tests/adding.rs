@@ -44,7 +44,7 @@ fn a_write_admitted_before_an_add_is_answered_by_the_stricter_rule() {
     pair.hold_inbox(B, true);
     let write = pair.write(A, 9, 9);
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.hold_disk(A, false);
     pair.run();
     assert_eq!(pair.answer(write), None);
@@ -65,7 +65,7 @@ fn a_flush_admitted_before_an_add_is_durable_on_both() {
     let flush = pair.flush(A);
     pair.run();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.hold_disk(A, false);
     while pair.answer(flush).is_none() {
         assert!(pair.step_any(|_| 0), "the flush is never answered");
@@ -81,7 +81,7 @@ fn what_was_answered_before_an_add_is_durable_on_the_peer_when_it_is_prepared() 
     pair.write(A, 9, 9);
     pair.run();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.hold_inbox(B, false);
     while !pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })) {
         assert!(pair.step_any(|_| 0));
@@ -102,11 +102,11 @@ fn a_peer_that_dies_before_an_add_is_prepared_holds_nobody() {
     let mut pair = behind();
     pair.hold_inbox(B, true);
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     pair.crash(B);
     pair.run();
-    assert!(pair.saw(A, |event| *event == Event::AddAborted { view }));
+    assert!(pair.saw(A, |event| matches!(event, Event::AddAborted { .. })));
     pair.written(A, 5, 5);
 }
 
@@ -115,7 +115,7 @@ fn a_prepared_add_stays_strict_until_its_end_is_known() {
     // R4: the accept may have left.
     let mut pair = behind();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     assert!(pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
     pair.cut_link();
@@ -131,10 +131,10 @@ fn a_prepared_add_stays_strict_until_its_end_is_known() {
 fn a_session_that_ends_in_an_add_aborts_it() {
     let mut pair = behind();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.cut_link();
     pair.run();
-    assert!(pair.saw(A, |event| *event == Event::AddAborted { view }));
+    assert!(pair.saw(A, |event| matches!(event, Event::AddAborted { .. })));
     assert!(!pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
 }
 
@@ -143,7 +143,7 @@ fn a_record_of_an_add_that_never_was_makes_nobody_in_sync() {
     // interleavings F5: the peer's record is void unless the register names its replica.
     let mut pair = behind();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     pair.cut_link();
     pair.remove_peer(A);
@@ -276,10 +276,10 @@ fn an_add_asked_for_twice_stays_prepared_when_the_session_ends() {
     // A controller that is two sessions behind asks once for each. The accept may have left.
     let mut pair = behind();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     assert!(pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     pair.cut_link();
     let write = pair.write(A, 5, 5);
@@ -294,13 +294,13 @@ fn a_write_that_fails_during_an_add_costs_the_add_and_not_the_replica() {
     // Holds flushes, and nothing else that happens in this test.
     pair.state(B).disk.held_below = 1;
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     pair.state(A).disk.lost.insert(9);
     let write = pair.write(A, 9, 9);
     pair.run();
     assert_eq!(pair.answer(write), Some(Err(GuestError::Io(DiskError::Io))));
-    assert!(pair.saw(A, |event| *event == Event::AddAborted { view }));
+    assert!(pair.saw(A, |event| matches!(event, Event::AddAborted { .. })));
     assert_eq!(pair.snapshot(A).disk, DiskState::UpToDate);
     pair.state(A).disk.lost.clear();
     pair.state(B).disk.held_below = 0;
@@ -313,7 +313,7 @@ fn a_write_that_fails_during_an_add_costs_the_add_and_not_the_replica() {
 fn failed_while_adding() -> (Pair, u64) {
     let mut pair = behind();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     assert!(pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
     pair.fail_disk(A);
@@ -364,13 +364,13 @@ fn the_flush_of_an_add_that_was_given_up_prepares_no_later_one() {
     // Holds flushes, and nothing else that happens in this test.
     pair.state(B).disk.held_below = 1;
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     assert_eq!(pair.flushes_under_way(B), 1);
     pair.input(A, Input::ProposalAborted);
     pair.hold_inbox(B, true);
     pair.written(A, 9, 9);
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     pair.end_disk_op(B, 0);
     pair.hold_inbox(B, false);
@@ -389,10 +389,10 @@ fn another_view_tells_that_an_add_under_way_is_void() {
     let mut pair = behind();
     let view = pair.view.unwrap().number.next();
     pair.hold_inbox(B, true);
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     let committed = pair.commit(A, |_| {});
     pair.input(A, Input::Committed(Box::new(committed)));
-    assert!(pair.saw(A, |event| *event == Event::AddAborted { view }));
+    assert!(pair.saw(A, |event| matches!(event, Event::AddAborted { .. })));
 }
 
 #[test]

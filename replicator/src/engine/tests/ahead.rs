@@ -752,7 +752,7 @@ fn a_replica_that_loses_its_source_while_it_is_added_has_no_hole() {
             pair.written(A, nr, 0x11);
         }
         let view = pair.view.unwrap().number.next();
-        pair.input(A, Input::BeginAdd { view });
+        pair.begin_add(A, view);
         pair.written(A, 4, 0x11);
         pair.crash(A);
         pair.hold_disk(B, false);

@@ -355,7 +355,7 @@ fn an_add_is_not_prepared_by_an_answer_that_was_not_asked_for() {
     pair.connect();
     pair.hold_inbox(B, true);
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.inject(A, Message::AddReady { view });
     assert!(!pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
 }

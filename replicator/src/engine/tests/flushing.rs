@@ -465,7 +465,7 @@ fn a_flush_that_an_add_overtakes_is_durable_on_both() {
     pair.hold_disk(B, true);
     let flush = pair.flush(A);
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.hold_disk(A, false);
     pair.run();
     assert_eq!(

@@ -192,7 +192,7 @@ fn an_add_on_its_way_is_waited_for() {
     pair.written(A, 1, 1);
     pair.connect();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     assert!(pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
     invalidate(&mut pair);

@@ -634,7 +634,7 @@ fn about_to_be_added() -> Pair {
     pair.remove_peer(A);
     pair.connect();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     assert!(pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
     pair

@@ -151,7 +151,7 @@ fn a_crash_as_another_history_is_heard_of_does_not_hide_it() {
         pair.remove_peer(A);
         pair.connect();
         let view = pair.view.unwrap().number.next();
-        pair.input(A, Input::BeginAdd { view });
+        pair.begin_add(A, view);
         pair.run();
         pair.input(A, Input::ProposalAborted);
         pair.run();
@@ -213,7 +213,7 @@ fn a_crash_in_an_add_makes_no_other_history() {
         let view = pair.view.unwrap().number.next();
         let prepared = |event: &Event| matches!(event, Event::AddPrepared { .. });
         pair.state(A).meta_held = true;
-        pair.input(A, Input::BeginAdd { view });
+        pair.begin_add(A, view);
         pair.run();
         assert!(!pair.saw(A, prepared), "A has not recorded it");
         pair.state(A).meta_held = false;
@@ -243,7 +243,7 @@ fn an_add_that_was_decided_unheard_is_no_other_history() {
     pair.written(A, 1, 1);
     pair.connect();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     assert!(pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
     let added = pair.commit(A, |view| view.in_sync = InSync::BOTH);
@@ -267,14 +267,14 @@ fn an_add_that_is_prepared_again_may_have_been_decided_before() {
     pair.written(A, 1, 1);
     pair.connect();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     assert!(pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
     pair.disconnect();
     pair.connect();
     let recorded = |pair: &Pair| pair.recovered(B).superblock.current().in_sync_from;
     assert_eq!(recorded(&pair), None);
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     while recorded(&pair).is_none() {
         assert!(pair.step_any(|_| 0));
     }

@@ -41,7 +41,7 @@ pub(super) fn attend(pair: &mut Pair) {
         pair.input(A, Input::Committed(Box::new(committed)));
         pair.input(B, Input::Learned(Box::new(*committed.view())));
     } else if pair.saw(A, |event| *event == Event::ResyncDone) {
-        pair.input(A, Input::BeginAdd { view: next });
+        pair.begin_add(A, next);
     }
 }
 
@@ -243,13 +243,13 @@ fn a_late_answer_of_the_peer_does_not_stand_for_this_replicas_own_record() {
     let view = pair.view.unwrap().number.next();
     let is_prepared = |event: &Event| matches!(event, Event::AddPrepared { .. });
     pair.state(B).meta_held = true;
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     pair.input(A, Input::ProposalAborted);
     pair.run();
     // The flush of the second attempt takes until A's metadata hang.
     pair.hold_disk(A, true);
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     pair.state(A).meta_held = true;
     pair.hold_disk(A, false);
@@ -489,7 +489,7 @@ fn a_new_disk_that_fails_as_it_is_added_leaves_again() {
     pair.connect();
     pair.state(A).meta_failing = true;
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     assert_eq!(pair.snapshot(A).disk, DiskState::Failed);
     pair.state(A).meta_failing = false;

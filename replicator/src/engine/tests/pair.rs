@@ -7,7 +7,7 @@ use crate::engine::*;
 use crate::meta::{NewReplica, Superblock, format};
 use crate::protocol::Message;
 use crate::types::{
-    Activation, AheadTerms, Ballot, BlockCount, ByteLen, ByteOffset, CommittedView,
+    Activation, AddId, AheadTerms, Ballot, BlockCount, ByteLen, ByteOffset, CommittedView,
     CongestionPolicy, DataGeneration, DeviceIdentity, InSync, QuorumEvidence, ReplicaId, RequestId,
     ResyncRate, Role, SessionId, ViewCause, VolumeRow, VoterId, VoterSet,
 };
@@ -528,6 +528,11 @@ impl Pair {
         self.input(node, Input::Committed(Box::new(committed)));
     }
 
+    pub(super) fn begin_add(&mut self, node: NodeId, view: ViewNumber) {
+        let attempt = AddId(view.0);
+        self.input(node, Input::BeginAdd { view, attempt });
+    }
+
     pub(super) fn add_peer(&mut self, node: NodeId) {
         self.run();
         assert!(
@@ -535,7 +540,7 @@ impl Pair {
             "resync has not ended"
         );
         let view = self.view.unwrap().number.next();
-        self.input(node, Input::BeginAdd { view });
+        self.begin_add(node, view);
         self.run();
         assert!(self.saw(
             node,

@@ -567,16 +567,11 @@ impl World {
         {
             self.leave_out(node);
         } else if self.may_return(node) && equal && self.random.one_in(2) {
-            self.pair.input(node, Input::BeginAdd { view: next });
+            self.pair.begin_add(node, next);
         } else if strict && !equal && !failed && !self.may_return(node) && self.random.one_in(3) {
             self.pair.remove_peer(node);
         } else if equal && !strict && view.in_sync == InSync::only(node) {
-            self.pair.input(
-                node,
-                Input::BeginAdd {
-                    view: view.number.next(),
-                },
-            );
+            self.pair.begin_add(node, view.number.next());
         } else if self.random.one_in(12) && strict && equal {
             self.take_over_from(node);
         }

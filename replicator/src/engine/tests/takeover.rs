@@ -347,7 +347,7 @@ fn in_sync_from_counts_even_if_the_view_was_learned_before_the_disk_was_attached
     pair.connect();
     pair.run();
     let view = pair.view.unwrap().number.next();
-    pair.input(A, Input::BeginAdd { view });
+    pair.begin_add(A, view);
     pair.run();
     let committed = pair.commit(A, |view| view.in_sync = crate::types::InSync::BOTH);
     pair.input(A, Input::Committed(Box::new(committed)));

@@ -11,7 +11,7 @@ use nbd_frontend::ClientCommand;
 use replicator::engine::{AdminRequest, Event, Input};
 use replicator::io::clock;
 use replicator::protocol::{PREAMBLE_REPLY_LEN, PreambleReply, PreambleStatus};
-use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Places};
+use replicator::types::{AddId, ConnectionState, DiskState, InSync, NodeId, Places};
 
 use super::clients::pattern;
 use super::rig::{
@@ -91,7 +91,8 @@ impl Pair {
     pub(super) fn add_b(&mut self) {
         self.a.wait_event(|event| *event == Event::ResyncDone);
         let view = self.register.view().number.next();
-        self.a.input(Input::BeginAdd { view });
+        let attempt = AddId(1);
+        self.a.input(Input::BeginAdd { view, attempt });
         self.a
             .wait_event(|event| matches!(event, Event::AddPrepared { .. }));
         let committed = self

@@ -122,7 +122,8 @@ mod tests {
     fn an_add_binds_until_it_is_given_up() {
         let mut bond = bond(false, false);
         let view = ViewNumber(4);
-        bond.note(NodeId::A, &Input::BeginAdd { view });
+        let attempt = replicator::types::AddId(1);
+        bond.note(NodeId::A, &Input::BeginAdd { view, attempt });
         assert!(bond.adds);
         bond.note(NodeId::A, &Input::ProposalAborted);
         assert!(!bond.adds);

@@ -148,6 +148,7 @@ mod tests {
     const PREPARED: Event = Event::AddPrepared {
         view: ViewNumber(4),
         replica: ReplicaId(1),
+        attempt: replicator::types::AddId(1),
     };
 
     /// The heir after these events of a Primary whose replica alone counts.

@@ -208,7 +208,7 @@ impl World {
                 self.up[node.index()] = true;
             }
             Remove => pair.remove_peer(primary),
-            Prepare => pair.input(primary, Input::BeginAdd { view: next }),
+            Prepare => pair.begin_add(primary, next),
             GiveUp => {
                 pair.input(primary, Input::ProposalAborted);
                 // No answer to an Add that was given up leads to a view.
