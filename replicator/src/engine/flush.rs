@@ -225,6 +225,10 @@ impl Engine {
             && round.peer == Leg::Pending
         {
             round.peer = Leg::Done;
+            if round.equal {
+                // Not at the end of the round: the disk that is given up may be one that hangs in its flush.
+                self.note_peer_flushed(epoch);
+            }
             self.note_peer_disk();
             self.note_debts_paid();
             self.settle_round(out);
@@ -300,9 +304,6 @@ impl Engine {
         self.next_round.guests.extend(waiting);
         if let Some(view) = round.add {
             self.on_add_round(view, round.peer == Leg::Done && local_ok, out);
-        }
-        if round.peer == Leg::Done && round.equal {
-            self.note_peer_flushed(round.epoch);
         }
         self.on_round_over(round.peer == Leg::Done, out);
         if round.quiesce {

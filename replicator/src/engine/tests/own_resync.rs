@@ -189,6 +189,18 @@ fn a_disk_that_works_is_not_given_up_before_the_peer_has_flushed_what_guests_flu
     }
 }
 
+/// The disk that is taken away is often one that is about to fail.
+#[test]
+fn a_disk_that_is_given_up_need_not_end_its_own_flush() {
+    let mut pair = Pair::in_sync_shaped(Shape::under(ReplicationProtocol::A));
+    pair.written(A, 6, 6);
+    pair.hold_disk(A, true);
+    pair.admin(A, AdminRequest::Leave);
+    pair.run();
+    assert_eq!(pair.durable(B, 6), block(6));
+    assert_ne!(pair.snapshot(A).disk, DiskState::UpToDate);
+}
+
 #[test]
 fn no_earlier_handshake_is_named_as_the_reason_for_the_copy() {
     let mut pair = replaced();
