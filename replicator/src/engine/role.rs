@@ -6,7 +6,7 @@ use super::output::{Action, CloseReason, Event, Outbox, VerifyEnd};
 use super::{Engine, LocalDisk, MetaThen};
 use crate::meta::ReplicaState;
 use crate::types::{
-    Activation, CommittedView, InSync, Instant, ReplicationProtocol, View, ViewNumber,
+    Activation, CommittedView, InSync, Instant, ReplicationProtocol, View, ViewCause, ViewNumber,
 };
 
 /// State of an activated Primary.
@@ -34,7 +34,7 @@ impl Engine {
         }
         let known = !self.is_doubted() && self.exchanged_in(&view).is_none();
         let fit = self.unfit_for(&view).is_none() && known && self.is_named_in(&view);
-        if self.local != LocalDisk::Attached || !fit {
+        if self.local != LocalDisk::Attached || !fit || !self.is_whole_for(&view) {
             crate::rare!("an activation finds no fit replica");
             out.push(Action::Event(Event::NotActivated { view: view.number }));
             return;
@@ -114,6 +114,15 @@ impl Engine {
         let attached = self.replica.as_ref();
         let named = view.replicas[self.config.node.index()];
         named.is_none() || named == attached.map(|it| it.superblock.current().replica)
+    }
+
+    /// Whether the replica has what `view` says that it has. The controller has checked that, but by facts that may be
+    /// older than a lost cache or the beginning of a resync, and an activation would erase the record of these.
+    fn is_whole_for(&self, view: &View) -> bool {
+        self.replica.as_ref().is_some_and(|replica| {
+            let kept = self.eligible() && (view.lossy || !replica.lost_volatile);
+            kept || replica.superblock.current().is_new() || view.cause == ViewCause::Forced
+        })
     }
 
     pub(super) fn on_activation_recorded(&mut self, view: ViewNumber, out: &mut Outbox) {

@@ -472,7 +472,16 @@ impl Pair {
             cause: ViewCause::Founded,
         });
         view.number = view.number.next();
+        // As the controller does: a node that has lost its cache serves again only in a view that says so.
+        let serves = self.snapshot(proposer).role == Role::Primary;
+        view.lossy |= !serves && self.facts(proposer).is_some_and(|it| it.lost_volatile);
+        let generation = view.data_generation;
         change(&mut view);
+        view.cause = match view.cause {
+            _ if view.data_generation != generation => ViewCause::Forced,
+            ViewCause::Forced => ViewCause::Recovered,
+            cause => cause,
+        };
         self.view = Some(view);
         let ballot = Ballot {
             round: 1,

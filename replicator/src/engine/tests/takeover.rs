@@ -563,6 +563,23 @@ fn a_loss_that_no_guest_was_told_of_is_left_to_the_next_activation() {
     assert!(!pair.facts(A).unwrap().lost_volatile, "they were served");
 }
 
+/// Story: the voters agree that a node serves again. Before its engine is told so, the disk turns out to have lost its
+/// cache. The controller has not heard of that, so its view does not say that writes are missing (R17).
+#[test]
+fn an_activation_does_not_hide_a_loss_that_the_controller_has_not_heard_of() {
+    let mut pair = Pair::in_sync();
+    pair.written(A, 1, 1);
+    let committed = pair.commit(A, |_| {});
+    pair.lose_power(A);
+    pair.restart(A);
+    let view = committed.view().number;
+    let activation = crate::types::Activation::of(committed, A).unwrap();
+    pair.input(A, Input::Activate(Box::new(activation)));
+    pair.run();
+    assert!(pair.saw(A, |event| *event == Event::NotActivated { view }));
+    assert!(pair.facts(A).unwrap().lost_volatile);
+}
+
 /// Past bug: a node restarted, and the voters agreed that it serves again. Its disk was replaced before the engine was
 /// told so, and the controller had not heard of that. The empty disk served, and the peer, which had the data, was left
 /// out of the view.
