@@ -457,11 +457,12 @@ impl Resource {
         else {
             return;
         };
-        // Meanwhile the replica may have been detached, or the order given up.
-        if self
-            .desire(cx)
-            .is_none_or(|wish| wish.kind() != change.kind())
-        {
+        // Meanwhile the replica may have been detached, or the order given up. Or the engine has reported late that the
+        // replica may lack acknowledged writes: then the view must say so (R17).
+        let is_lossy = |change| matches!(change, Change::Takeover { lossy: true, .. });
+        let is_other =
+            |wish: Change| wish.kind() != change.kind() || is_lossy(wish) && !is_lossy(change);
+        if self.desire(cx).is_none_or(is_other) {
             replicator::rare!("a takeover is given up while it drains");
             self.attempt = None;
             return;

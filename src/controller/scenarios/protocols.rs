@@ -90,6 +90,23 @@ fn under_bounded_failover_the_survivor_takes_over_and_says_what_it_is() {
     }
 }
 
+/// Story: B was just changed from protocol A to C, and A answered ahead of it once more before it died. B's engine says
+/// so only while it drains.
+#[test]
+fn a_takeover_is_lossy_if_the_engine_reports_late_that_it_may_be_behind() {
+    let mut world = configured(ReplicationProtocol::C, Failover::Bounded);
+    let view = world.view(B).number;
+    world.kill(A);
+    world.run_until(ms(5_000), |world| world.is_sealed(B, view));
+    let behind = ReplicaFacts {
+        behind: true,
+        ..used_replica(B)
+    };
+    world.report_facts(B, behind);
+    world.run_until(ms(5_000), |world| world.serves(B));
+    assert!(world.view(B).lossy);
+}
+
 /// Both hosts lost power: each replica may lack what the other one has, and no operator is asked.
 #[test]
 fn under_bounded_failover_one_serves_after_a_power_cut() {

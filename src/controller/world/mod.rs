@@ -459,6 +459,11 @@ impl World {
         self.nodes[A].engine.add_begun
     }
 
+    /// Whether the engine of `node` was told to drain for a takeover of `view`.
+    pub(in crate::controller) fn is_sealed(&self, node: usize, view: ViewNumber) -> bool {
+        self.nodes[node].engine.seal >= view
+    }
+
     /// What A's engine reports when it has prepared the Add of B that it was last told to begin.
     pub(in crate::controller) fn add_prepared(&self) -> EngineReport {
         EngineReport::AddPrepared {
