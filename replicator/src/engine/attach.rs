@@ -354,7 +354,7 @@ impl Engine {
             MetaThen::GrowPages(run) => self.write_growth(run, out),
             MetaThen::Grown(run) => self.on_growth_recorded(run, out),
             MetaThen::GrownTwice(run) => self.on_growth_kept(run, out),
-            MetaThen::Closed => self.on_closed(out),
+            MetaThen::Closed => self.on_close_recorded(out),
         }
     }
 
@@ -726,6 +726,15 @@ impl Engine {
             MetaThen::Closed,
             out,
         );
+    }
+
+    /// Ends a detach, unless another record is under way, of a view for example. The last mark must count that, too.
+    fn on_close_recorded(&mut self, out: &mut Outbox) {
+        let superblock = self.replica.as_ref().map(|it| &it.superblock);
+        match superblock.is_some_and(|it| it.written() != it.current().sequence) {
+            true => self.record(|_| {}, MetaThen::Closed, out),
+            false => self.on_closed(out),
+        }
     }
 
     fn on_closed(&mut self, out: &mut Outbox) {

@@ -2,7 +2,7 @@
 
 use super::pair::{Pending, Shape};
 use super::*;
-use crate::types::{DeviceIdentity, ReplicaId};
+use crate::types::{DeviceIdentity, InSync, ReplicaId};
 
 #[test]
 fn a_failed_disk_is_let_go_only_after_its_last_operation_ended() {
@@ -290,4 +290,21 @@ fn a_former_primary_that_was_made_equal_is_recorded_as_failed() {
     pair.write(B, 1, 0x11);
     pair.run();
     assert!(pair.nodes[0].marked_failed);
+}
+
+/// Story: a Secondary is taken down, and hears of its Remove while it records its end. The last mark did not count that
+/// record, so the daemon no longer knew the metadata for its own, and missed what others wrote to the disk (ADR 0080).
+#[test]
+fn the_last_mark_of_a_detach_counts_every_record() {
+    for steps in 0..12 {
+        let mut pair = Pair::in_sync();
+        pair.written(A, 1, 1);
+        let removed = pair.commit(A, |view| view.in_sync = InSync::only(A));
+        pair.admin(B, AdminRequest::Detach);
+        pair.step(steps);
+        pair.input(B, Input::Learned(Box::new(*removed.view())));
+        pair.run();
+        let on_disk = pair.recovered(B).superblock.written();
+        assert_eq!(pair.state(B).written, on_disk, "after {steps} steps");
+    }
 }
