@@ -17,6 +17,9 @@ pub mod explorer;
 pub mod guests;
 pub mod identity;
 pub mod seam;
+#[cfg(all(test, feature = "daemon"))]
+#[path = "../tests/common/stand_in.rs"]
+mod stand_in;
 #[cfg(all(test, feature = "identity"))]
 #[path = "../tests/common/test_dir.rs"]
 mod test_dir;

@@ -350,9 +350,8 @@ impl Driver {
 mod tests {
     use std::fs;
     use std::os::fd::AsFd;
-    use std::os::unix::fs::symlink;
     use std::path::Path;
-    use std::process::{Command, Stdio};
+    use std::process::Command;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use nix::poll::{PollFd, PollFlags};
@@ -362,6 +361,7 @@ mod tests {
     use crate::daemon::guests::process::start_of;
     use crate::daemon::polling::poll_until;
     use crate::guests::Ended;
+    use crate::stand_in::StandIn;
     use crate::test_dir::TestDir;
 
     /// Counts the orders to create the guest.
@@ -453,20 +453,12 @@ mod tests {
 
         // Somebody starts it all the same. That decides, if this node serves the volume.
         driver.newer.note("vm-web", Some(place));
-        let program = dir.join("qemu-system-x86_64");
-        symlink("/bin/sh", &program).unwrap();
-        let mut guest = Command::new(&program)
-            .args(["-c", "read end", "guest=web-q35", SOCKET])
-            .stdin(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let _guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=web-q35", SOCKET]);
         for serves in [false, true] {
             driver.links.set_until(serves.then_some(Instant::NEVER));
             assert!(driver.look(false).0.is_some());
             assert_eq!(driver.newer.place("vm-web").is_none(), serves);
         }
-        guest.kill().unwrap();
-        guest.wait().unwrap();
     }
 
     /// Story: a bug ended the driver of one guest. Nobody noticed until a failover, which could not stop that guest.
@@ -510,17 +502,10 @@ mod tests {
         };
         assert!(!is_said(known, true));
         assert!(!is_said(asked, false));
-        let program = dir.join("qemu-system-x86_64");
-        symlink("/bin/sh", &program).unwrap();
-        let mut guest = Command::new(&program)
-            .args(["-c", "read end", "guest=glanced-at", SOCKET])
-            .stdin(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=glanced-at", SOCKET]);
         assert!(is_said(asked, false));
         assert!(is_said(asked, true), "libvirt has it off, and it runs");
-        guest.kill().unwrap();
-        guest.wait().unwrap();
+        drop(guest);
         assert!(!is_said(known, true));
     }
 

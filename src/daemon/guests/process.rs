@@ -233,6 +233,7 @@ mod tests {
     use nix::poll::PollTimeout;
 
     use super::*;
+    use crate::stand_in::StandIn;
     use crate::test_dir::TestDir;
 
     const SOCKET: &str = "/run/test-of-marks/vm-web.sock";
@@ -273,15 +274,9 @@ mod tests {
         let dir = TestDir::new("qemu");
         let mut mark = Mark::new("asked", Path::new(SOCKET));
         for (name, asked) in [("sleep", false), ("qemu-system-x86_64", true)] {
-            let program = dir.join(name);
-            symlink("/bin/sh", &program).unwrap();
-            let mut child = Command::new(&program)
-                .args(["-c", "read end", "guest=asked", SOCKET])
-                .stdin(Stdio::piped())
-                .spawn()
-                .unwrap();
+            let child = StandIn::start(&dir, name, &["guest=asked", SOCKET]);
             let found = mark.find().unwrap().map(|(id, _)| id.pid);
-            let own = i32::try_from(child.id()).unwrap();
+            let own = child.pid();
             assert_eq!(found, asked.then_some(own), "{name}");
             // When another guest is searched for, this is a foreign one, and its command line is read only once.
             let mut other = Mark::new("other", Path::new(SOCKET));
@@ -292,8 +287,7 @@ mod tests {
             // A quick check finds a known process while it lives, and none that has ended.
             let again = |mark: &mut Mark| mark.find_again().unwrap().map(|(id, _)| id.pid);
             assert_eq!(again(&mut mark), found);
-            child.kill().unwrap();
-            child.wait().unwrap();
+            drop(child);
             assert_eq!(again(&mut mark), None);
         }
     }

@@ -515,14 +515,13 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
-    use std::process::Command;
     use std::sync::{Arc, OnceLock};
 
     use replicator::types::{InSync, ViewCause, VoterSet};
 
     use super::*;
     use crate::daemon::process_stat::ProcessStat;
+    use crate::stand_in::StandIn;
     use crate::test_dir::TestDir;
 
     fn view(number: u64, primary: NodeId, lossy: bool) -> View {
@@ -675,13 +674,10 @@ mod tests {
     #[test]
     fn who_was_passed_on_by_the_previous_daemon_process_has_nothing_to_lose() {
         let dir = TestDir::new("passed");
-        let (socket, program) = (dir.join("vm-web.sock"), dir.join("qemu-nbd"));
-        symlink("/bin/sleep", &program).unwrap();
-        let mut process = Command::new(program).arg("20").spawn().unwrap();
-        let pid = i32::try_from(process.id()).unwrap();
-        // The kernel gives the process its name just after `spawn` has returned.
-        let found = std::iter::repeat_with(|| Machine::of(pid)).take(1_000_000);
-        let machine = found.flatten().next().unwrap();
+        let socket = dir.join("vm-web.sock");
+        let process = StandIn::start(&dir, "qemu-nbd", &[]);
+        let pid = process.pid();
+        let machine = Machine::of(pid).unwrap();
         VolumeOwners::of(&socket).enter(0, machine, OwnerStanding::PassedOn);
         assert_eq!(owners_on_record(&socket, |_| true).len(), 1);
         assert_eq!(pids_passed_on(&socket), [pid]);
@@ -689,8 +685,6 @@ mod tests {
         assert_eq!(next.outlived(pid), Some(OwnerStanding::Elsewhere));
         assert!(owners_on_record(&socket, |_| true).is_empty());
         assert!(pids_passed_on(&socket).is_empty());
-        process.kill().unwrap();
-        process.wait().unwrap();
     }
 
     /// Story: /run is full. An idle guest must not be forgotten as if somebody had removed the file.
