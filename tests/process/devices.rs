@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -26,6 +27,9 @@ struct Loops(Vec<String>);
 
 impl Loops {
     fn attach(&mut self, file: &Path, sector: &str) -> PathBuf {
+        // Two losetups may try the same device. The one that comes second has it open for a moment, as a guest would.
+        static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+        let _turn = ONE_AT_A_TIME.lock();
         let file = file.to_str().unwrap();
         let flags = ["--find", "--show", "--sector-size", sector, file];
         let device = program("losetup", &flags).ok().trim().to_owned();
