@@ -1,9 +1,11 @@
 //! A separate libvirt for one node. It is started in its own mount namespace, so that it shares nothing with the
 //! other node's or with the machine's own.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -12,7 +14,7 @@ use nix::unistd::Pid;
 use crate::tools::{Ran, run, wait_for};
 
 /// How long libvirt may take to start.
-const START_PATIENCE: Duration = Duration::from_secs(20);
+const START_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Binds private directories over the five that are compiled into Debian's libvirt. The user that its QEMU driver
 /// needs comes with a package that starts system services, so it is made up here.
@@ -40,6 +42,25 @@ pub(crate) struct Libvirt {
 impl Libvirt {
     /// `number` tells hosts apart.
     pub(crate) fn start(dir: &Path, number: u8) -> Self {
+        /// The files in which the first libvirt has noted what QEMU can do. Finding out takes seconds of a processor.
+        static CAPABILITIES: Mutex<Vec<(OsString, Vec<u8>)>> = Mutex::new(Vec::new());
+        let mut known = CAPABILITIES.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = dir.join("var/cache/libvirt/qemu/capabilities");
+        fs::create_dir_all(&cache).unwrap();
+        for (name, content) in known.iter() {
+            fs::write(cache.join(name), content).unwrap();
+        }
+        if !known.is_empty() {
+            drop(known);
+            return Self::start_in(dir, number);
+        }
+        let first = Self::start_in(dir, number);
+        let files = fs::read_dir(cache).unwrap().flatten();
+        known.extend(files.map(|it| (it.file_name(), fs::read(it.path()).unwrap())));
+        first
+    }
+
+    fn start_in(dir: &Path, number: u8) -> Self {
         fs::create_dir_all(dir.join("etc/libvirt")).unwrap();
         let sockets = dir.display();
         let conf = format!(
@@ -71,8 +92,11 @@ impl Libvirt {
     }
 
     pub(crate) fn uri(&self) -> String {
-        let socket = self.dir.join("libvirt-sock");
-        format!("qemu+unix:///system?socket={}", socket.display())
+        format!("qemu+unix:///system?socket={}", self.socket().display())
+    }
+
+    pub(crate) fn socket(&self) -> PathBuf {
+        self.dir.join("libvirt-sock")
     }
 
     pub(crate) fn virsh(&self, words: &[&str]) -> Ran {
