@@ -402,6 +402,7 @@ pub(super) fn guest_why(state: &State) -> Option<String> {
         State::Killing(KillReason::Superseded) => "the other node serves the volume now".to_owned(),
         State::Killing(KillReason::LeaseOver) => "the lease is over".to_owned(),
         State::Killing(KillReason::Forced) => "ended by a command".to_owned(),
+        State::Killing(KillReason::Abandoned) => "its migration was given up".to_owned(),
         State::StopFailed => "it did not stop as `on-demote` says".to_owned(),
         _ => return None,
     })

@@ -90,6 +90,8 @@ pub enum PauseReason {
     Starting,
     /// One of its disks returned an error.
     IoError,
+    /// A migration has paused it, on either of its two hosts.
+    Migration,
     /// Any other reason; usually somebody paused it.
     Other,
 }
@@ -101,8 +103,10 @@ pub enum Ended {
     Never,
     /// It shut down, from within or because somebody asked it to: it should stay off.
     ByHand,
-    /// Somebody destroyed, saved or migrated it: it should stay off, even if twinblk had asked it to shut down.
+    /// Somebody destroyed or saved it: it should stay off, even if twinblk had asked it to shut down.
     ByOthers,
+    /// It was migrated to another host. Unless twinblk did that, it should stay off here.
+    Migrated,
     /// It ended in any other way.
     Crashed,
 }
@@ -111,7 +115,7 @@ impl Ended {
     /// Whether people, or the guest itself, wanted it to end.
     #[must_use]
     pub fn is_meant(self) -> bool {
-        matches!(self, Self::ByHand | Self::ByOthers)
+        matches!(self, Self::ByHand | Self::ByOthers | Self::Migrated)
     }
 }
 
@@ -199,6 +203,8 @@ pub enum Stop {
     /// Nothing: it may run.
     #[default]
     No,
+    /// Let it run, and do not start it again when it has ended: it is being migrated to the other host.
+    Migrates,
     /// Do not start it. If it runs all the same, let it: nobody ordered it to stop.
     KeptOff,
     /// Ask it to shut down, as configured, but never end it by force: no operator ordered that.
@@ -220,10 +226,31 @@ impl Stop {
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         let both = [self, other];
-        let order = [Self::Forced, Self::Asked, Self::Wished, Self::KeptOff];
+        let order = [
+            Self::Forced,
+            Self::Asked,
+            Self::Wished,
+            Self::KeptOff,
+            Self::Migrates,
+        ];
         let strongest = order.into_iter().find(|it| both.contains(it));
         strongest.unwrap_or(Self::No)
     }
+}
+
+/// How far a live migration of the guest to this node has come, by what the other node has said.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Arrival {
+    /// There is none, or it is over.
+    #[default]
+    None,
+    /// A process of the guest will appear here, paused, and receive its memory.
+    Awaited,
+    /// It has all of its memory, and its predecessor has ended.
+    Released {
+        /// Number of the only activation in which it may continue: the one that followed its predecessor directly.
+        activation: u64,
+    },
 }
 
 /// Why a guest is killed.
@@ -235,6 +262,8 @@ pub enum KillReason {
     LeaseOver,
     /// An operator forced it.
     Forced,
+    /// It was being migrated here, and that was given up: the volume may be newer than its memory.
+    Abandoned,
 }
 
 /// Why starting a guest was given up. Only after [`Blocked::StartFailed`] it may still be tried from time to time.
@@ -284,6 +313,10 @@ pub enum State {
     },
     /// It runs, and what it writes is not mirrored.
     Unmirrored(Fault),
+    /// It runs, and is being migrated to the other host.
+    Migrating,
+    /// It is being migrated to this host, and does not run here yet.
+    Incoming,
     /// It is paused, but not by twinblk.
     Paused(PauseReason),
     /// It stops with a disk error each time it is resumed, although the resource is served.
@@ -319,6 +352,8 @@ impl State {
             Self::Running { unguarded: None } => "running",
             Self::Running { unguarded: Some(_) } => "running-unguarded",
             Self::Unmirrored(_) => "running-unmirrored",
+            Self::Migrating => "running-migrating",
+            Self::Incoming => "incoming",
             Self::DiskFails { .. } | Self::Paused(PauseReason::IoError) => "paused-io",
             Self::Paused(_) => "paused",
             Self::Frozen => "frozen",

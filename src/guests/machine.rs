@@ -18,11 +18,13 @@ use super::timing::GuestTiming;
 mod checking;
 mod ending;
 mod memo;
+mod migrating;
 mod showing;
 mod starting;
 
 use ending::Late;
 pub use memo::Memo;
+use migrating::{Migration, Reception};
 
 /// Failed starts after which a guest counts as blocked. The pauses between them add up to 15 s.
 pub const STARTS_MAX: u32 = 5;
@@ -68,8 +70,9 @@ pub(super) struct Process {
     /// started it while this node did not serve, so it is left alone.
     born: Option<u64>,
     run: DomainState,
-    /// It was created paused and has never run: nobody has paused it on purpose.
+    /// It was created paused, or arrived so, and has never run here: nobody has paused it on purpose.
     fresh: bool,
+    migration: Migration,
     guarded: bool,
     unguarded: Option<Fault>,
     /// Whether it is frozen; `None`: the previous daemon process may have frozen it.
@@ -141,6 +144,9 @@ pub struct Guest {
     standby: bool,
     /// See [`Self::set_moves`].
     moves: bool,
+    reception: Reception,
+    /// twinblk has begun to migrate it away, and has not seen it run here since that ended.
+    departs: bool,
     pub(super) stop: Stop,
     pub(super) stopping: Stopping,
     busy: Option<(OrderId, Order)>,
@@ -175,7 +181,7 @@ impl Process {
     fn note_run(&mut self, run: DomainState) {
         self.fresh &= run != DomainState::Running;
         self.run = match run {
-            DomainState::Paused(PauseReason::Other) if self.fresh => {
+            DomainState::Paused(PauseReason::Other | PauseReason::Migration) if self.fresh => {
                 DomainState::Paused(PauseReason::Starting)
             }
             // An answer from before the process existed, or after it had ended.
@@ -221,6 +227,8 @@ impl Guest {
             still: false,
             standby: false,
             moves: false,
+            reception: Reception::None,
+            departs: false,
             stop: Stop::No,
             stopping: Stopping::NOT,
             busy: None,
@@ -283,6 +291,7 @@ impl Guest {
         };
         self.stopping.note_look(order);
         self.note_seen(seen, what);
+        self.note_look_at_migration(order);
         if what == Order::Create && result == Err(Fault::TimedOut) {
             // A process that exists already cannot appear late.
             self.late_create = self.created_in.filter(|_| self.process.is_none());
@@ -438,6 +447,7 @@ impl Guest {
         };
         // A guest may have been paused because it was without its disk for a moment.
         self.look_at = self.look_at.min(self.now.plus(LOOK_AGAIN));
+        self.look_for_incoming();
         // An order that failed had stopped it. One that was given up before had not run.
         let was_stopped = self.stop != Stop::No && !self.ended && self.blocked.is_none();
         self.starts = 0;
@@ -500,14 +510,16 @@ impl Guest {
         self.note_idle();
         self.note_hand();
         self.hold_late();
+        self.take_over_incoming();
         self.drive_signals(out);
         if self.busy.is_some() {
             return;
         }
-        if self.stop != Stop::No {
-            self.drive_stop(out);
-        } else {
-            self.drive_run(out);
+        match self.stop {
+            Stop::No => self.drive_run(out),
+            // It needs its guardian for as long as it runs here.
+            Stop::Migrates if self.process.is_some() => self.drive_run(out),
+            _ => self.drive_stop(out),
         }
         if self.busy.is_none() && (!self.looked || self.now >= self.look_at) {
             let forgets = self.saved_is_stale && self.known_there && self.process.is_none();
@@ -543,6 +555,9 @@ impl Guest {
     }
 
     fn must_die(&self, process: &Process) -> Option<KillReason> {
+        if process.migration == Migration::Incoming {
+            return self.is_abandoned(process).then_some(KillReason::Abandoned);
+        }
         let born = process.born?;
         let superseded = match self.role {
             ResourceRole::Secondary { superseded } => superseded,
@@ -618,10 +633,17 @@ impl Guest {
                 let order = Order::Guard(process.id);
                 self.ask(order, out);
             }
+            Some(process) if process.migration == Migration::Incoming => {}
+            // If it went on after its last page was sent, the target's memory would be outdated.
+            Some(_) if self.stop == Stop::Migrates => {}
             Some(process) => {
                 let fails = process.run == DomainState::Paused(PauseReason::IoError);
                 let paused = match process.run {
-                    DomainState::Paused(PauseReason::Starting) => self.settings.starts,
+                    DomainState::Paused(PauseReason::Starting) => {
+                        self.settings.starts || process.migration == Migration::Arrived
+                    }
+                    // The migration failed in its last moment. The hypervisor cannot know that the target never ran.
+                    DomainState::Paused(PauseReason::Migration) => self.departs,
                     // Its disk was away, and is back.
                     DomainState::Paused(PauseReason::IoError) => {
                         let (tries, last) = process.io_tries;

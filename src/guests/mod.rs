@@ -13,7 +13,8 @@
 //! ```
 //!
 //! The holder's half is also kept by a guardian process, which knows only E and the guest's process, so that it holds
-//! when the daemon hangs or dies. So a guest is created *paused*, given its guardian, and only then allowed to run.
+//! when the daemon hangs or dies. So a guest is created *paused*, given its guardian, and only then allowed to run. A
+//! guest that is migrated live arrives paused, too, and runs only when its volume has followed (`machine/migrating.rs`).
 
 pub mod definition;
 mod facts;
@@ -28,8 +29,8 @@ mod watchdog;
 mod way_back;
 
 pub use facts::{
-    ActivationFacts, Blocked, DomainState, Ended, Fault, KillReason, Order, OrderId, PauseReason,
-    PrimaryChange, ProcessId, ResourceRole, Seen, State, Stop, StopStep,
+    ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, KillReason, Order, OrderId,
+    PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, State, Stop, StopStep,
 };
 pub use machine::{CRASHES_MAX, Guest, GuestSettings, Memo, STARTS_MAX};
 pub use timing::GuestTiming;

@@ -1,5 +1,6 @@
 //! Two machines with their hypervisors and guardians under one clock, with events in random order. An oracle too
-//! simple to be wrong checks that at most one guest runs, and none after a younger one has run.
+//! simple to be wrong checks that at most one guest runs, and none after another one has run since it
+//! did itself.
 //!
 //! Views and leases are modelled by their promises alone: a takeover waits for the grant, everything
 //! else may happen at any time.
@@ -10,6 +11,8 @@ use replicator::types::Instant;
 
 use super::*;
 use crate::controller::lease::Timing;
+
+mod migrating;
 
 const TIMING: Timing = Timing::FAST;
 const TICK: Duration = Duration::from_millis(10);
@@ -24,6 +27,10 @@ enum Mutant {
     NoGuardian,
     NoStop,
     RunsUnguarded,
+    /// The target of a migration takes its own promotion for the release.
+    ReleasesItself,
+    /// The next daemon process does not hear that a guest was awaited.
+    ForgetsIncoming,
 }
 
 /// xorshift64*: decides the order of events in a run.
@@ -51,6 +58,28 @@ struct Vm {
     guardian: Option<Instant>,
     /// By how much that guardian is late: at most what is left of σ + κ.
     late: Duration,
+    /// The [`World::writes`] that its memory knows of; `None`: it has not booted yet, and will read them from its disk.
+    knows: Option<u64>,
+    /// It is the target of a migration.
+    is_target: bool,
+}
+
+impl Vm {
+    /// The paused process with this number.
+    fn new(number: u64) -> Self {
+        Self {
+            id: ProcessId {
+                pid: 1,
+                start: number,
+            },
+            cpu_on: false,
+            frozen: false,
+            guardian: None,
+            late: TICK * u32::try_from(number * 7 % 19).unwrap(),
+            knows: None,
+            is_target: false,
+        }
+    }
 }
 
 struct Host {
@@ -66,6 +95,9 @@ struct Host {
     lease: Option<Instant>,
     knows_superseded: bool,
     stop: Stop,
+    arrival: Arrival,
+    /// What the next daemon process will know.
+    memo: Memo,
     /// The current daemon process is connected to the guardian.
     linked: bool,
 }
@@ -79,7 +111,11 @@ struct World {
     grant: Instant,
     linked: bool,
     vms: u64,
-    youngest_run: u64,
+    /// Counts the moments in which a guest ran.
+    writes: u64,
+    has_moved: bool,
+    has_migrated: bool,
+    migration: Option<migrating::Migration>,
     log: Vec<String>,
     wrong: Option<String>,
 }
@@ -99,6 +135,8 @@ impl World {
             lease: None,
             knows_superseded: false,
             stop: Stop::No,
+            arrival: Arrival::None,
+            memo: Memo::default(),
             linked: false,
         };
         let mut world = Self {
@@ -110,7 +148,10 @@ impl World {
             grant: now.plus(TIMING.grant),
             linked: true,
             vms: 0,
-            youngest_run: 0,
+            writes: 0,
+            has_moved: false,
+            has_migrated: false,
+            migration: None,
             log: Vec::new(),
             wrong: None,
         };
@@ -139,7 +180,11 @@ impl World {
         let settings = self.settings();
         let now = self.now;
         let host = &mut self.hosts[node];
-        host.guest = Some(Guest::new(settings, now));
+        let mut guest = Guest::new(settings, now);
+        host.memo.is_incoming &= self.mutant != Mutant::ForgetsIncoming;
+        guest.recall(host.memo);
+        host.guest = Some(guest);
+        host.arrival = Arrival::None;
         // A daemon looks for guardians left by its predecessor before it does anything else.
         host.linked = host.vm.as_ref().is_some_and(|vm| vm.guardian.is_some());
         (host.hangs, host.life) = (false, host.life + 1);
@@ -322,6 +367,9 @@ impl World {
         if !self.runs(owner) || !self.runs(peer) || !self.linked || self.solo {
             return;
         }
+        if self.hosts[owner].stop == Stop::Migrates {
+            return;
+        }
         let stopped = self.hosts[owner].guest.as_ref().unwrap().is_stopped();
         if self.hosts[owner].stop == Stop::No {
             self.hosts[owner].stop = Stop::Asked;
@@ -375,17 +423,7 @@ impl World {
         match (order, &mut host.vm) {
             (Order::Create, None) => {
                 self.vms += 1;
-                let id = ProcessId {
-                    pid: 1,
-                    start: self.vms,
-                };
-                host.vm = Some(Vm {
-                    id,
-                    cpu_on: false,
-                    frozen: false,
-                    guardian: None,
-                    late: TICK * u32::try_from(self.vms * 7 % 19).unwrap(),
-                });
+                host.vm = Some(Vm::new(self.vms));
             }
             (Order::Guard(id), Some(vm)) if vm.id == id && host.activation.is_some() => {
                 vm.guardian = until;
@@ -423,17 +461,19 @@ impl World {
         if !self.runs(node) {
             return;
         }
-        let (now, role) = (self.now, self.role(node));
+        let (now, role, arrival) = (self.now, self.role(node), self.hosts[node].arrival);
         let present = self.hosts[node].vm.as_ref().map(|vm| vm.id);
         let mut out = Vec::new();
         let Some(guest) = &mut self.hosts[node].guest else {
             return;
         };
+        guest.handle_arrival(now, arrival, &mut out);
         guest.handle_role(now, role, &mut out);
         if let Some(gone) = guest.process().filter(|id| present != Some(*id)) {
             guest.handle_exit(now, gone, &mut out);
         }
         what(guest, now, &mut out);
+        self.hosts[node].memo = guest.memo();
         for (id, order) in out {
             self.perform(node, id, order);
         }
@@ -467,44 +507,47 @@ impl World {
         }
     }
 
+    /// Each guest that runs writes, and must know of all writes before.
     fn judge(&mut self) {
-        let on = |host: &Host| {
-            let vm = host.vm.as_ref();
-            vm.filter(|vm| vm.cpu_on && !vm.frozen)
-                .map(|vm| vm.id.start)
-        };
-        let running: Vec<u64> = self.hosts.iter().filter_map(on).collect();
-        let oldest = running.iter().min().copied().unwrap_or(u64::MAX);
-        self.youngest_run = running.iter().copied().fold(self.youngest_run, u64::max);
-        if oldest < self.youngest_run {
-            let youngest = self.youngest_run;
-            let wrong = format!(
-                "guest {oldest} runs after guest {youngest}: {:#?}",
-                self.log
-            );
-            self.wrong.get_or_insert(wrong);
+        let vms = self.hosts.iter_mut().filter_map(|host| host.vm.as_mut());
+        for vm in vms.filter(|vm| vm.cpu_on && !vm.frozen) {
+            if *vm.knows.get_or_insert(self.writes) != self.writes {
+                let wrong = format!(
+                    "guest {} runs after another one: {:#?}",
+                    vm.id.start, self.log
+                );
+                self.wrong.get_or_insert(wrong);
+            }
+            self.writes += 1;
+            vm.knows = Some(self.writes);
+            self.has_moved |= vm.id.start > 1;
+            self.has_migrated |= vm.is_target;
         }
     }
 }
 
-/// Runs one random order of events; returns whether a guest ever moved.
-fn run(mutant: Mutant, seed: u64) -> Result<bool, String> {
+/// Runs one random order of events, with or without live migrations, and returns its end.
+fn run(mutant: Mutant, seed: u64, migrates: bool) -> Result<World, String> {
     let mut dice = Dice(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
     let mut world = World::new(mutant);
     for _ in 0..STEPS {
         world.step(&mut dice);
         world.judge();
+        if migrates {
+            world.migrate(&mut dice);
+            world.judge();
+        }
         if let Some(wrong) = world.wrong {
             return Err(format!("seed {seed}: {wrong}"));
         }
     }
-    Ok(world.youngest_run > 1)
+    Ok(world)
 }
 
 #[test]
 fn a_guest_never_runs_twice_nor_after_its_successor() {
-    let moved = (0..RUNS).filter(|seed| match run(Mutant::None, *seed) {
-        Ok(moved) => moved,
+    let moved = (0..RUNS).filter(|seed| match run(Mutant::None, *seed, false) {
+        Ok(world) => world.has_moved,
         Err(wrong) => panic!("{wrong}"),
     });
     // A model in which nothing happens would prove nothing.
@@ -522,7 +565,7 @@ fn every_rule_taken_away_is_noticed() {
     ];
     for mutant in mutants {
         // A move that does not wait for the guest does harm in one of a thousand runs: most guests are gone by then.
-        let noticed = (0..4 * RUNS).any(|seed| run(mutant, seed).is_err());
+        let noticed = (0..4 * RUNS).any(|seed| run(mutant, seed, false).is_err());
         assert!(noticed, "{mutant:?}");
     }
 }

@@ -46,6 +46,14 @@ impl Stopping {
         looked: false,
     };
 
+    /// Forgets everything; what was seen after the order `last`, or earlier ones, may be outdated.
+    pub(super) fn begin_again(&mut self, last: OrderId) {
+        *self = Self {
+            since: last,
+            ..Self::NOT
+        };
+    }
+
     /// Notes the end of an order, after which the guest was checked.
     pub(super) fn note_look(&mut self, order: OrderId) {
         self.looked |= order > self.since;
@@ -63,13 +71,11 @@ impl Guest {
     /// Sets how the guest has to be stopped.
     pub fn handle_stop(&mut self, now: Instant, stop: Stop, out: &mut Vec<(OrderId, Order)>) {
         self.now = self.now.max(now);
+        self.note_departure(stop);
         let before = core::mem::replace(&mut self.stop, stop);
         if before == Stop::No {
             // Somebody may have started it since the last check.
-            self.stopping = Stopping {
-                since: OrderId(self.orders),
-                ..Stopping::NOT
-            };
+            self.stopping.begin_again(OrderId(self.orders));
             self.look_at = self.now;
         }
         // A stronger request may stop a guest that a weaker one left running.

@@ -8,6 +8,8 @@
 //! in-hand
 //! was-away
 //! made
+//! incoming
+//! departs
 //! asked 81234567890
 //! ```
 //!
@@ -92,6 +94,8 @@ fn text(head: &str, memo: &Memo) -> String {
         (memo.in_hand, "in-hand\n"),
         (memo.was_away, "was-away\n"),
         (memo.is_made, "made\n"),
+        (memo.is_incoming, "incoming\n"),
+        (memo.departs, "departs\n"),
     ] {
         text += if is_so { word } else { "" };
     }
@@ -111,6 +115,8 @@ fn parse(text: &str, head: &str) -> Memo {
             ("in-hand", _) => memo.in_hand = true,
             ("was-away", _) => memo.was_away = true,
             ("made", _) => memo.is_made = true,
+            ("incoming", _) => memo.is_incoming = true,
+            ("departs", _) => memo.departs = true,
             ("asked", at) => memo.asked_to_go = at.parse().ok().map(Instant),
             _ => {}
         }
@@ -130,13 +136,15 @@ mod tests {
         let open = |domain| MemoFile::open(&guardians, "vm-web", domain);
         assert_eq!(open("web").known(), Memo::default());
         let asked_to_go = Some(Instant(81_234_567_890));
-        for bits in 0..32_u8 {
+        for bits in 0..128_u8 {
             let memo = Memo {
                 by_hand: bits & 1 != 0,
                 in_hand: bits & 2 != 0,
                 is_made: bits & 4 != 0,
                 asked_to_go: asked_to_go.filter(|_| bits & 8 != 0),
                 was_away: bits & 16 != 0,
+                is_incoming: bits & 32 != 0,
+                departs: bits & 64 != 0,
             };
             open("web").note(memo);
             assert_eq!(open("web").known(), memo);

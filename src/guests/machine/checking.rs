@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use replicator::types::Instant;
 
+use super::migrating::{Migration, Reception};
 use super::{GOES_ON_FOR, Guest, LOOK_AGAIN, LOOK_EVERY, LOOK_EVERY_AWAY, Process};
 use crate::guests::facts::{
     DomainState, Fault, Order, PauseReason, ProcessId, ResourceRole, Seen, State, Stop,
@@ -39,8 +40,7 @@ impl Guest {
                 known.note_same(self.now, seen.domain.ok(), seen.guarded);
             }
             (Some(id), _) => {
-                let run = seen.domain.unwrap_or(DomainState::Running);
-                self.adopt(id, run, is_first_look, after);
+                self.adopt(id, seen.domain.ok(), is_first_look, after);
             }
             (None, _) => self.note_no_process(&seen.domain, is_first_answer),
         }
@@ -64,15 +64,30 @@ impl Guest {
         !self.silent && !core::mem::replace(&mut self.answered, true)
     }
 
-    /// Begins to watch a process that was not known yet.
-    fn adopt(&mut self, id: ProcessId, run: DomainState, is_first_look: bool, after: Order) {
+    /// Begins to watch a process that was not known yet; `run`: what the hypervisor says, if it has answered.
+    fn adopt(
+        &mut self,
+        id: ProcessId,
+        run: Option<DomainState>,
+        is_first_look: bool,
+        after: Order,
+    ) {
         let fresh = after == Order::Create || self.late_create.is_some();
         let born = self.birth(is_first_look, after);
+        let (born, migration, assumed) = match self.reception {
+            Reception::None => (born, Migration::None, DomainState::Running),
+            _ => (
+                None,
+                Migration::Incoming,
+                DomainState::Paused(PauseReason::Other),
+            ),
+        };
         let mut process = Process {
             id,
             born,
-            run: DomainState::Running,
+            run: assumed,
             fresh,
+            migration,
             guarded: false,
             unguarded: None,
             frozen: (born != Some(0)).then_some(false),
@@ -81,7 +96,7 @@ impl Guest {
             io_tries: (0, self.now),
             disk_error: None,
         };
-        process.note_run(run);
+        process.note_run(run.unwrap_or(assumed));
         self.process = Some(process);
         // The previous daemon process may have asked this very guest.
         if !is_first_look {
@@ -139,7 +154,8 @@ impl Guest {
                 | State::Ended
                 | State::Left
         );
-        lasts && self.stop == Stop::No && self.unexplained_since.is_none()
+        let is_expected = self.unexplained_since.is_some() || self.reception != Reception::None;
+        lasts && self.stop == Stop::No && !is_expected
     }
 
     fn look_pause(&self) -> Duration {
@@ -150,6 +166,9 @@ impl Guest {
         match self.role {
             // An order to stop waits for a check that is made after it.
             _ if self.stop != Stop::No && !self.stopping.looked => Duration::ZERO,
+            // So does the start of a guest after a migration that was given up.
+            _ if matches!(self.reception, Reception::Abandoned(_)) => Duration::ZERO,
+            _ if self.reception != Reception::None => LOOK_AGAIN,
             _ if changing || self.unexplained_since.is_some() => LOOK_AGAIN,
             // Somebody may start the guest with its old saved memory.
             _ if self.saved_is_stale && self.known_there => LOOK_AGAIN,

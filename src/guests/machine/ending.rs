@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use replicator::types::Instant;
 
+use super::migrating::Migration;
 use super::{CRASH_WINDOW, CRASHES_MAX, Guest};
 use crate::guests::facts::{Blocked, DomainState, Ended, Fault, PrimaryChange, ResourceRole, Stop};
 
@@ -85,12 +86,18 @@ impl Guest {
         let Some(process) = self.process.take() else {
             return;
         };
+        self.look_at = self.now;
+        if process.migration == Migration::Incoming {
+            // It has never been this node's guest.
+            return;
+        }
         let asked = self.was_asked();
         let killed = process.killed.is_some() || self.is_outlived();
         // With frozen automation and no order that waits for its end, the guest stays off: somebody may be working on
         // its disk.
         self.ended |= self.still && self.stop == Stop::No && !killed;
-        let awaited = self.stop != Stop::No && !self.stopping.failed;
+        // During a migration it may also be switched off, or crash: the hypervisor says which.
+        let awaited = !matches!(self.stop, Stop::No | Stop::Migrates) && !self.stopping.failed;
         // An activation that began while it ran may have taken it for one that is off.
         self.ended &= !awaited;
         if killed || awaited {
@@ -105,7 +112,6 @@ impl Guest {
         } else {
             self.unexplained_since = Some(self.now);
         }
-        self.look_at = self.now;
     }
 
     /// Whether it was asked to shut down so recently that this is why it ends now.
@@ -123,12 +129,13 @@ impl Guest {
     pub(super) fn note_away(&mut self) {
         self.by_hand = false;
         self.in_hand = false;
+        self.departs = false;
         self.was_away |= self.process.is_none();
     }
 
     /// Notes how it ended before this daemon started, if that was not by an order that awaited its end.
     pub(super) fn note_earlier_end(&mut self, how: Ended) {
-        if self.was_away {
+        if self.was_away || self.has_departed(how) {
             return;
         }
         let stays = match self.role {
@@ -161,6 +168,7 @@ impl Guest {
         let outlived_at = self.outlived_at;
         let was_killed = outlived_at.is_some_and(|at| since.since(at) < DIES_WITHIN);
         match domain {
+            Ok(DomainState::Off(how)) if self.has_departed(*how) => self.ended = false,
             Ok(DomainState::Off(Ended::ByHand)) if was_asked => {
                 self.late = Some(Late::since(self.now));
             }

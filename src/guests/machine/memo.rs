@@ -6,6 +6,8 @@
 use replicator::types::Instant;
 
 use super::Guest;
+use super::migrating::Reception;
+use crate::guests::facts::OrderId;
 
 /// What has to outlast the daemon, but not the host.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,6 +20,10 @@ pub struct Memo {
     pub was_away: bool,
     /// It is being created, or was created paused and has not run yet: nobody has paused it on purpose.
     pub is_made: bool,
+    /// A process of it that is here is the target of a migration, and was not released.
+    pub is_incoming: bool,
+    /// twinblk has begun to migrate it away: if that has paused or ended it, nobody wanted it so.
+    pub departs: bool,
     /// When it was last asked to shut down.
     pub asked_to_go: Option<Instant>,
 }
@@ -32,6 +38,8 @@ impl Guest {
             in_hand: self.in_hand,
             was_away: self.was_away,
             is_made: is_fresh || self.is_made() || self.late_create.is_some(),
+            is_incoming: self.may_have_incoming(),
+            departs: self.departs,
             asked_to_go: self.asked_to_go,
         }
     }
@@ -41,8 +49,12 @@ impl Guest {
         self.by_hand = memo.by_hand;
         self.in_hand = memo.in_hand;
         self.was_away = memo.was_away;
+        self.departs = memo.departs;
         self.asked_to_go = memo.asked_to_go;
         // It may still appear. If this guest is not started here any more, one that appears was migrated here.
         self.late_create = (memo.is_made && self.settings.starts).then_some(0);
+        if memo.is_incoming {
+            self.reception = Reception::Abandoned(OrderId(self.orders));
+        }
     }
 }

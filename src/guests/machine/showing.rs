@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use super::migrating::Migration;
 use super::{Guest, Process};
 use crate::guests::facts::{Blocked, DomainState, Fault, PauseReason, ResourceRole, State, Stop};
 
@@ -72,7 +73,9 @@ impl Guest {
     fn state_alive(&self, process: &Process) -> State {
         match (process.killed, self.stop, process.run) {
             (Some((why, _)), _, _) => State::Killing(why),
+            _ if process.migration == Migration::Incoming => State::Incoming,
             _ if process.frozen == Some(true) => State::Frozen,
+            (_, Stop::Migrates, _) => State::Migrating,
             (_, Stop::KeptOff | Stop::Wished | Stop::Asked | Stop::Forced, _)
                 if !self.is_foreign(process) =>
             {

@@ -82,6 +82,7 @@ impl Guest {
         let waits = pauses.into_iter().flatten().any(|at| self.now < at);
         let wanted = self.settings.starts
             && !self.is_left_off()
+            && !self.may_have_incoming()
             && self.used_since.is_none()
             && !(self.waits && self.now < self.turn_at())
             && (self.blocked.is_none() || self.is_tried_on());

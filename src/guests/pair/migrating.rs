@@ -1,0 +1,168 @@
+//! Live migrations between the two machines, which may fail at each step.
+//!
+//! The hypervisor here is more dangerous than libvirt: it says of the target's process what it says of one that was
+//! just created, so a state machine that takes it for that resumes it.
+
+use super::*;
+
+/// A migration, as the order on its source knows it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Migration {
+    source: usize,
+    /// The daemon processes of both hosts when it began.
+    lives: [u64; 2],
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Awaited,
+    /// The target has a process.
+    Sending,
+    /// The source is paused, and the target has all of its memory.
+    Sent,
+    /// The source has ended.
+    Left,
+    HandedOver,
+    Released,
+}
+
+impl World {
+    /// Begins a migration, takes it a step further, or gives it up.
+    pub(super) fn migrate(&mut self, dice: &mut Dice) {
+        let Some(migration) = self.migration else {
+            return self.begin_migration();
+        };
+        let Migration {
+            source,
+            lives,
+            stage,
+        } = migration;
+        let target = 1 - source;
+        let is_same =
+            |node: usize| self.hosts[node].guest.is_some() && self.hosts[node].life == lives[node];
+        let is_taken = self.hosts[target].activation.is_some();
+        if is_taken && self.mutant == Mutant::ReleasesItself {
+            return self.release(target);
+        }
+        // The order on the source may go on without the target, which then has forgotten it.
+        if !is_same(source) || dice.one_in(12) {
+            return self.end_migration(source);
+        }
+        if !self.runs(source) || !self.linked {
+            return;
+        }
+        let next = match stage {
+            Stage::Awaited if is_same(target) && self.hosts[target].vm.is_none() => {
+                self.vms += 1;
+                self.hosts[target].vm = Some(Vm {
+                    // A part of a guest's memory fits no disk.
+                    knows: Some(u64::MAX),
+                    is_target: true,
+                    ..Vm::new(self.vms)
+                });
+                Some(Stage::Sending)
+            }
+            Stage::Awaited => None,
+            Stage::Sending => self.send_last_pages(source),
+            Stage::Sent => self.hosts[source].vm.take().map(|_| Stage::Left),
+            Stage::Left => self.hand_over(source),
+            Stage::HandedOver => {
+                if is_same(target) {
+                    self.release(target);
+                }
+                Some(Stage::Released)
+            }
+            Stage::Released => Some(Stage::Released),
+        };
+        match next {
+            Some(stage) => self.migration = Some(Migration { stage, ..migration }),
+            None => self.end_migration(source),
+        }
+    }
+
+    fn begin_migration(&mut self) {
+        let (source, target) = (self.owner, 1 - self.owner);
+        if !self.runs(source) || !self.runs(target) || !self.linked || self.solo {
+            return;
+        }
+        let [here, there] = [source, target].map(|node| self.hosts[node].guest.as_ref().unwrap());
+        let runs = matches!(here.state(), State::Running { .. });
+        if !runs || there.state() != State::Off {
+            return;
+        }
+        self.log.push(format!("{:?}: {source} migrates", self.now));
+        self.hosts[target].arrival = Arrival::Awaited;
+        self.drive(target, |guest, now, out| guest.handle_tick(now, out));
+        self.set_stop(source, Stop::Migrates);
+        self.migration = Some(Migration {
+            source,
+            lives: [self.hosts[0].life, self.hosts[1].life],
+            stage: Stage::Awaited,
+        });
+    }
+
+    fn send_last_pages(&mut self, source: usize) -> Option<Stage> {
+        let [first, second] = &mut self.hosts;
+        let (from, to) = if source == 0 {
+            (first, second)
+        } else {
+            (second, first)
+        };
+        let from = from.vm.as_mut().filter(|vm| !vm.frozen)?;
+        let to = to.vm.as_mut().filter(|vm| vm.is_target && !vm.cpu_on)?;
+        from.cpu_on = false;
+        to.knows = from.knows;
+        Some(Stage::Sent)
+    }
+
+    fn hand_over(&mut self, source: usize) -> Option<Stage> {
+        let target = 1 - source;
+        if self.owner != source || self.solo || !self.runs(target) {
+            return None;
+        }
+        self.hosts[source].activation = None;
+        self.become_primary(target, PrimaryChange::None);
+        Some(Stage::HandedOver)
+    }
+
+    fn release(&mut self, target: usize) {
+        let host = &mut self.hosts[target];
+        if let (Arrival::Awaited, Some((activation, _))) = (host.arrival, host.activation) {
+            host.arrival = Arrival::Released { activation };
+        }
+    }
+
+    fn end_migration(&mut self, source: usize) {
+        self.log
+            .push(format!("{:?}: {:?} is over", self.now, self.migration));
+        self.migration = None;
+        self.hosts[1 - source].arrival = Arrival::None;
+        if self.hosts[source].stop == Stop::Migrates {
+            self.set_stop(source, Stop::No);
+        }
+    }
+
+    fn set_stop(&mut self, node: usize, stop: Stop) {
+        self.hosts[node].stop = stop;
+        self.drive(node, |guest, now, out| guest.handle_stop(now, stop, out));
+    }
+}
+
+#[test]
+fn a_migrated_guest_runs_only_with_the_newest_memory() {
+    let migrated = (0..RUNS).filter(|seed| match run(Mutant::None, *seed, true) {
+        Ok(world) => world.has_migrated,
+        Err(wrong) => panic!("{wrong}"),
+    });
+    let migrated = migrated.count();
+    assert!(migrated > 150, "only {migrated} runs migrated a guest");
+}
+
+#[test]
+fn every_rule_of_migration_taken_away_is_noticed() {
+    for mutant in [Mutant::ReleasesItself, Mutant::ForgetsIncoming] {
+        let noticed = (0..4 * RUNS).any(|seed| run(mutant, seed, true).is_err());
+        assert!(noticed, "{mutant:?}");
+    }
+}

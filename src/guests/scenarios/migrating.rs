@@ -1,0 +1,172 @@
+//! Live migration, on its source and on its target.
+
+use super::*;
+
+const INCOMING: ProcessId = ProcessId { pid: 9, start: 99 };
+
+impl Host {
+    /// A Secondary that awaits a guest; its process is there, but was not seen yet.
+    fn target(starts: bool) -> Self {
+        let mut host = Self::new(starts);
+        host.answers(Order::Look);
+        host.becomes(SUPERSEDED);
+        host.hears(Arrival::Awaited);
+        assert!(host.guest.awaits_incoming());
+        host.answers(Order::Look);
+        host.vm = Some(INCOMING);
+        host.domain = DomainState::Paused(PauseReason::Other);
+        host
+    }
+
+    fn hears(&mut self, arrival: Arrival) {
+        self.tell(|guest, now, out| guest.handle_arrival(now, arrival, out));
+    }
+
+    fn is_to(&mut self, stop: Stop) {
+        self.tell(|guest, now, out| guest.handle_stop(now, stop, out));
+    }
+
+    /// Answers everything that is asked within `time`, and returns what that was, but for checks.
+    fn goes_on_for(&mut self, time: Duration) -> Vec<Order> {
+        let (until, mut orders) = (self.now.plus(time), Vec::new());
+        while self.now < until || self.asked.is_some() {
+            match self.asked {
+                Some((_, order)) => {
+                    orders.extend(Some(order).filter(|it| *it != Order::Look));
+                    self.answers(order);
+                }
+                None => self.wait(SECOND / 10),
+            }
+        }
+        orders
+    }
+}
+
+/// Every moment counts: the guest is paused. So it is guarded before the release, and waits for no fence after it.
+#[test]
+fn a_guest_that_arrives_runs_as_soon_as_it_is_released() {
+    for starts in [true, false] {
+        let mut host = Host::target(starts);
+        assert_eq!(host.goes_on_for(5 * SECOND), []);
+        assert_eq!(host.guest.state(), State::Incoming);
+        host.becomes(activation(1, PrimaryChange::None, None));
+        host.answers(Order::Guard(INCOMING));
+        assert_eq!(host.asked, None);
+        host.hears(Arrival::Released { activation: 1 });
+        host.answers(Order::Resume);
+        assert!(!host.guest.memo().is_incoming);
+        host.hears(Arrival::None);
+        assert_eq!(host.goes_on_for(5 * SECOND), []);
+        assert_eq!(host.guest.state(), State::Running { unguarded: None });
+        assert_eq!(host.took_signals(), []);
+    }
+}
+
+/// Story: the source dies, and this node takes over before it has seen the process. That has a part of the guest's
+/// memory at best, and must make way for a new one.
+#[test]
+fn a_guest_that_was_not_released_is_killed_and_boots() {
+    let mut host = Host::target(true);
+    host.hears(Arrival::None);
+    host.becomes(activation(1, PrimaryChange::Unplanned, None));
+    host.answers(Order::Look);
+    assert_eq!(host.took_signals(), [Order::Kill(INCOMING)]);
+    host.ends(Ended::Crashed);
+    let orders = host.goes_on_for(2 * SECOND);
+    assert_eq!(orders.first(), Some(&Order::Create));
+    assert_eq!(host.guest.state(), State::Running { unguarded: None });
+}
+
+#[test]
+fn a_release_counts_for_one_activation_only() {
+    let mut host = Host::target(true);
+    host.becomes(activation(2, PrimaryChange::None, None));
+    host.hears(Arrival::Released { activation: 1 });
+    assert_eq!(host.goes_on_for(5 * SECOND), [Order::Guard(INCOMING)]);
+    assert_eq!(host.guest.state(), State::Incoming);
+}
+
+#[test]
+fn the_next_daemon_process_kills_a_guest_that_was_not_released() {
+    let mut next = Host::target(true).restarted();
+    next.becomes(activation(1, PrimaryChange::None, None));
+    next.answers(Order::Look);
+    assert_eq!(next.took_signals(), [Order::Kill(INCOMING)]);
+}
+
+#[test]
+fn a_guest_that_somebody_resumes_on_the_target_is_killed() {
+    let mut host = Host::target(true);
+    host.domain = DomainState::Running;
+    host.wait(SECOND);
+    host.answers(Order::Look);
+    assert_eq!(host.took_signals(), [Order::Kill(INCOMING)]);
+}
+
+/// A guest that twinblk migrates away.
+fn source() -> Host {
+    let mut host = Host::running();
+    host.is_to(Stop::Migrates);
+    host.answers(Order::Look);
+    host
+}
+
+/// Story: the target dies when it has all of the guest. libvirt cannot know whether it runs there, and leaves it paused.
+#[test]
+fn a_guest_that_a_failed_migration_left_paused_goes_on() {
+    let mut host = source();
+    host.domain = DomainState::Paused(PauseReason::Migration);
+    assert_eq!(host.goes_on_for(10 * SECOND), []);
+    assert_eq!(host.guest.state(), State::Migrating);
+
+    let mut next = host.restarted();
+    next.becomes(activation(1, PrimaryChange::None, None));
+    assert!(next.goes_on_for(2 * SECOND).contains(&Order::Resume));
+
+    host.is_to(Stop::No);
+    assert_eq!(host.goes_on_for(SECOND), [Order::Resume]);
+    // The next migration is somebody else's, whose target may run.
+    host.domain = DomainState::Paused(PauseReason::Migration);
+    assert_eq!(host.goes_on_for(10 * SECOND), []);
+}
+
+#[test]
+fn a_guest_that_somebody_paused_during_a_migration_stays_paused() {
+    let mut host = source();
+    host.domain = DomainState::Paused(PauseReason::Other);
+    host.is_to(Stop::No);
+    assert_eq!(host.goes_on_for(10 * SECOND), []);
+}
+
+/// Its process may also end only after the order has given up, or after the daemon has.
+#[test]
+fn a_guest_that_has_left_boots_again_if_its_volume_stays() {
+    for story in ["in time", "late", "without a daemon"] {
+        let mut host = source();
+        if story == "late" {
+            host.domain = DomainState::Paused(PauseReason::Other);
+            host.is_to(Stop::No);
+        }
+        if story == "without a daemon" {
+            host = host.restarted();
+            host.becomes(activation(1, PrimaryChange::None, None));
+        }
+        host.ends(Ended::Migrated);
+        if story == "in time" {
+            assert!(host.guest.is_stopped());
+            assert_eq!(host.goes_on_for(10 * SECOND), []);
+            host.is_to(Stop::No);
+        }
+        let orders = host.goes_on_for(2 * SECOND);
+        assert_eq!(orders.first(), Some(&Order::Create), "{story}");
+    }
+}
+
+#[test]
+fn a_guest_that_is_switched_off_during_a_migration_stays_off() {
+    let mut host = source();
+    host.ends(Ended::ByHand);
+    host.is_to(Stop::No);
+    assert_eq!(host.goes_on_for(10 * SECOND), []);
+    assert_eq!(host.guest.state(), State::OffByHand);
+}
