@@ -219,6 +219,18 @@ impl StoredMarks {
     }
 }
 
+/// One end of a guest's live migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MigrationSide {
+    /// The guest leaves this node. No other guest may attach, not even when this one has ended.
+    Source {
+        /// Its process.
+        pid: i32,
+    },
+    /// The guest comes to this node. Its QEMU may attach before this node is Primary, and only read until then.
+    Target,
+}
+
 /// What the shard is asked to do. The commands of one resource are carried out in order.
 #[derive(Debug)]
 pub enum ShardCommand {
@@ -307,6 +319,13 @@ pub enum ShardCommand {
         resource: ResourceId,
         /// The process of the reservation.
         pid: i32,
+    },
+    /// A live migration of the resource's guest begins, or is over (`None`).
+    Migration {
+        /// The resource.
+        resource: ResourceId,
+        /// Which end of it this node is.
+        side: Option<MigrationSide>,
     },
     /// New rules for NBD over TCP. Clients that are attached already stay.
     NbdAccess(Box<NbdAccess>),

@@ -51,6 +51,7 @@ impl Shard {
                 answer.try_send(reserved).ok();
             }
             ShardCommand::Free { resource, pid } => self.free(resource, pid),
+            ShardCommand::Migration { resource, side } => self.set_migration(resource, side),
             ShardCommand::NbdAccess(access) => self.set_access(*access),
             ShardCommand::Moved(moved) => self.on_moved(moved),
             ShardCommand::KeepListeners => self.keep_listeners(),

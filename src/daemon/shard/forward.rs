@@ -165,7 +165,7 @@ impl Shard {
         let Some(resource) = self.resources.get(key) else {
             return Ok(false);
         };
-        if !resource.setup.forward || resource.role() == Role::Primary {
+        if !resource.setup.forward || resource.role() == Role::Primary || resource.awaits(client) {
             return Ok(false);
         }
         // Without the data link, nothing shows that the other node means the same resource: its name may belong to

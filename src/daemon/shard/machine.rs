@@ -69,6 +69,11 @@ impl Machine {
         })
     }
 
+    /// Whether the process with this id is QEMU with a guest.
+    pub(super) fn is_guest(pid: i32) -> bool {
+        ProcessStat::of(pid).is_ok_and(|it| Program::of(&it) == Some(Program::Guest))
+    }
+
     /// Whether the process still runs. A killed QEMU counts as gone even while the kernel still frees its memory
     /// and its socket is open.
     pub(super) fn lives(&self) -> bool {

@@ -36,6 +36,7 @@ mod link;
 mod links;
 mod machine;
 mod memory;
+mod migration;
 mod moving;
 mod nbd;
 mod offers;
@@ -62,6 +63,7 @@ pub(super) use one_guest::{guests_on_record, owners_file, owners_on_record, pids
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
@@ -245,6 +247,8 @@ struct Shard {
     statuses: Slab<StatusQuery>,
     /// One for each search for holes under way, including those whose client no longer waits.
     looks: Vec<Counted>,
+    /// Reads under way for guests that are being migrated here, by their requests: which bytes of its blocks each wants.
+    peeks: BTreeMap<Key, Range<usize>>,
     timers: BTreeSet<(Instant, Timer)>,
     link_listeners: Vec<links::Listener>,
     /// Last value read from [`ShardSetup::silent_paths`].
@@ -333,6 +337,7 @@ impl Shard {
             requests: Slab::default(),
             statuses: Slab::default(),
             looks: Vec::new(),
+            peeks: BTreeMap::new(),
             timers: BTreeSet::new(),
             link_listeners: Vec::new(),
             silent_paths: 0,
@@ -429,6 +434,7 @@ impl Shard {
             Some(Owner::ForwardSend(key, side)) => self.on_forward_sent(key, side, completion),
             Some(Owner::IdleSocket(key)) => self.on_turned_away(key, completion),
             Some(Owner::Extents(key)) => self.on_extents_found(key, completion),
+            Some(Owner::Peek(key)) => self.on_peeked(key, completion),
             None => tracing::error!(
                 token = completion.token.0,
                 "completion of nobody's operation"

@@ -17,7 +17,7 @@ use nix::sys::socket::{getsockopt, sockopt};
 use replicator::engine::{GuestError, GuestReply, GuestRequest, Input};
 use replicator::io::{AlignedBuf, Backend, Completion, Done, Op, Socket};
 use replicator::types::slab::Key;
-use replicator::types::{Payload, RequestId, Role};
+use replicator::types::{Payload, RequestId};
 
 use super::block_status::StatusQuery;
 use super::client::{Choice, Chosen, Client, GuestRef, Incoming};
@@ -114,8 +114,7 @@ impl Shard {
             return;
         };
         let refusal = refused
-            .or_else(|| self.refusal(resource_key))
-            .or_else(|| resource.reserved_from(&identity))
+            .or_else(|| self.refusal_for(resource_key, &identity))
             .or_else(|| resource.outlived_by(&identity));
         let machine = match refusal {
             None => identity.pid.and_then(Machine::of),
@@ -245,23 +244,6 @@ impl Shard {
         let (born, before) = (client.born, client.standing.take());
         self.note_in_standings(of, key, born, before, None);
         self.note_standing(key);
-    }
-
-    /// Why this node cannot serve a new client of a resource now, in words for the client; `None` if it can.
-    pub(super) fn refusal(&self, key: Key) -> Option<String> {
-        let resource = self.resources.get(key)?;
-        let (name, snapshot) = (&resource.setup.name, resource.snapshot());
-        if snapshot.role != Role::Primary {
-            return Some(format!("{name} is not Primary on this node"));
-        }
-        if snapshot.size_blocks.is_none() {
-            return Some(format!("the size of {name} is not known yet"));
-        }
-        let (attached, most) = (
-            resource.clients.attached().len() + self.forwarded_clients(key).count(),
-            self.setup.nbd_connections_max,
-        );
-        (attached >= most).then(|| format!("{name} already has {most} clients"))
     }
 
     pub(super) fn on_client_received(&mut self, key: Key, completion: Completion) {
@@ -556,6 +538,9 @@ impl Shard {
             }
         }
         let Chosen { place, start } = chosen;
+        if self.peek(id, resource, place, &request.kind) {
+            return;
+        }
         let kind = match bridge::order(request.kind, start) {
             Order::Engine(kind) => kind,
             Order::FastZeroes { kind, may_unmap } => {

@@ -6,14 +6,15 @@
 use std::sync::Arc;
 
 use nbd_frontend::{Access, Export, ExportIndex, Phase, Refusal};
-use replicator::types::ResourceId;
 use replicator::types::slab::Key;
+use replicator::types::{ResourceId, Role};
 
 use super::Shard;
 use super::client::{Choice, Client};
 use super::exports::{READ_ONLY, exports, still_has};
 use crate::config::NbdAllow;
 use crate::daemon::security::Seldom;
+use crate::daemon::shard_api::NbdClient;
 
 /// Refusal of a volume that was offered before its resource, or itself, was removed.
 const TAKEN_DOWN: &str = "this volume was taken down on this node";
@@ -53,6 +54,42 @@ pub(super) fn restrict<'a>(
 }
 
 impl Shard {
+    /// Why this node cannot serve any new client of a resource now, in words for the client; `None` if it can.
+    pub(super) fn refusal(&self, key: Key) -> Option<String> {
+        let resource = self.resources.get(key)?;
+        match resource.role() {
+            Role::Primary => self.lack_of_room(key),
+            _ => Some(format!(
+                "{} is not Primary on this node",
+                resource.setup.name
+            )),
+        }
+    }
+
+    /// Like [`Self::refusal`], for one client.
+    pub(super) fn refusal_for(&self, key: Key, client: &NbdClient) -> Option<String> {
+        let resource = self.resources.get(key)?;
+        let of_node = match resource.awaits(client) {
+            true => self.lack_of_room(key),
+            false => self.refusal(key),
+        };
+        of_node
+            .or_else(|| resource.reserved_from(client))
+            .or_else(|| resource.migrates_without(client))
+    }
+
+    /// Why a resource takes no further client, whatever its role.
+    fn lack_of_room(&self, key: Key) -> Option<String> {
+        let resource = self.resources.get(key)?;
+        let name = &resource.setup.name;
+        if resource.snapshot().size_blocks.is_none() {
+            return Some(format!("the size of {name} is not known yet"));
+        }
+        let attached = resource.clients.attached().len() + self.forwarded_clients(key).count();
+        let most = self.setup.nbd_connections_max;
+        (attached >= most).then(|| format!("{name} already has {most} clients"))
+    }
+
     /// Updates the offer of a resource here, if TCP clients are greeted by another shard.
     pub(super) fn put_up_offer(&self, key: Key) {
         let is_wanted = self.group.wants_offers();
@@ -124,12 +161,11 @@ impl Shard {
         let Some(resource) = self.resources.get(key).filter(|it| !it.removing) else {
             return Some(TAKEN_DOWN.to_owned());
         };
-        let reserved = || resource.reserved_from(&client.identity);
         let left = || {
             let len = client.session.export(export)?.size;
             (!still_has(resource, choice.place, len)).then(|| TAKEN_DOWN.to_owned())
         };
-        self.refusal(key).or_else(reserved).or_else(left)
+        self.refusal_for(key, &client.identity).or_else(left)
     }
 
     /// Refuses a guest the volumes that another guest got after they were offered to this one.

@@ -17,7 +17,7 @@ use std::str::FromStr;
 
 use nbd_frontend::{Access, Export, ExportIndex, Refusal};
 use replicator::types::slab::Key;
-use replicator::types::{DataGeneration, NodeId, View, ViewNumber};
+use replicator::types::{DataGeneration, NodeId, Role, View, ViewNumber};
 
 use super::Shard;
 use super::client::{Choice, Client};
@@ -63,7 +63,7 @@ struct Recorded {
 enum OwnerStanding {
     /// This node serves the volume, or was the last one to serve it.
     Served,
-    /// The guest is passed on to the other node, which serves the volume.
+    /// The other node serves the volume. The guest is passed on to it, or is being migrated from there.
     PassedOn,
     /// Acknowledged writes were lost since the guest attached; it takes them for durable (R17). Or the resource was
     /// removed, and this is another one with its name.
@@ -476,7 +476,11 @@ impl Shard {
         let Some(own) = self.resources.get_mut(resource) else {
             return false;
         };
-        own.owners.enter(place, machine, OwnerStanding::Served);
+        let standing = match own.role() {
+            Role::Primary => OwnerStanding::Served,
+            _ => OwnerStanding::PassedOn,
+        };
+        own.owners.enter(place, machine, standing);
         let has_ended = |client: &Client| {
             let machine = client.machine.as_ref();
             client.resource == Some(resource) && machine.is_some_and(|it| !it.lives())

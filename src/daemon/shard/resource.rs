@@ -23,8 +23,8 @@ use super::resources::Watch;
 use super::standing::Standings;
 use super::{IDLE_PUBLISH_INTERVAL, PUBLISH_INTERVAL};
 use crate::daemon::shard_api::{
-    AttachFailure, AttachSetup, OpenDevices, PathTraffic, ResourceSetup, ShardSnapshot, Traffic,
-    VolumeSnapshot,
+    AttachFailure, AttachSetup, MigrationSide, OpenDevices, PathTraffic, ResourceSetup,
+    ShardSnapshot, Traffic, VolumeSnapshot,
 };
 
 /// First and longest pause between two attempts to reach the peer.
@@ -82,6 +82,8 @@ pub(super) struct Resource {
     pub(super) clients: Standings,
     /// Id of the only process that may attach; `None`: any.
     pub(super) reserved: Option<i32>,
+    /// Which end of a live migration of its guest this node is, while there is one.
+    pub(super) migration: Option<MigrationSide>,
     /// This daemon made the socket and removes its path together with the resource.
     pub(super) own_listener: bool,
     pub(super) accept: Accept,
@@ -288,6 +290,7 @@ impl Resource {
             listener: None,
             clients: Standings::default(),
             reserved: None,
+            migration: None,
             own_listener: true,
             accept: Accept::Idle,
             link: None,

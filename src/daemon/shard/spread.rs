@@ -91,6 +91,7 @@ impl Shards {
             | ShardCommand::Opened { resource, .. }
             | ShardCommand::Engine { resource, .. }
             | ShardCommand::Forwarded { resource, .. }
+            | ShardCommand::Migration { resource, .. }
             | ShardCommand::Reserve { resource, .. }
             | ShardCommand::Free { resource, .. } => *resource,
             // Access by TCP concerns the listening shard. The other commands are sent by shards to themselves, or

@@ -257,10 +257,7 @@ impl Shard {
         let Some(own) = self.resources.get(resource).filter(|it| !it.removing) else {
             return false;
         };
-        if own.reserved_from(&client.identity).is_some() {
-            return false;
-        }
-        if self.refusal(resource).is_some() {
+        if self.refusal_for(resource, &client.identity).is_some() {
             return false;
         }
         let Some(&Export { size, access, .. }) = client.session.export(export) else {

@@ -55,6 +55,8 @@ pub(super) enum Owner {
     NbdTcpAccept,
     /// An accept on a socket whose resource is not up.
     IdleSocket(Key),
+    /// A read for a guest that is being migrated here; the key is that of its request.
+    Peek(Key),
 }
 
 impl Owner {
@@ -76,6 +78,7 @@ impl Owner {
             Self::ForwardSend(key, Side::Primary) => (13, key.index, key.generation),
             Self::NbdTcpAccept => (14, 0, 0),
             Self::IdleSocket(key) => (15, key.index, key.generation),
+            Self::Peek(key) => (16, key.index, key.generation),
         };
         assert!(
             index < 1 << INDEX_BITS,
@@ -113,6 +116,7 @@ impl Owner {
             13 => Self::ForwardSend(key, Side::Primary),
             14 => Self::NbdTcpAccept,
             15 => Self::IdleSocket(key),
+            16 => Self::Peek(key),
             _ => return None,
         })
     }
@@ -145,6 +149,7 @@ mod tests {
             Owner::ForwardSend(key, Side::Primary),
             Owner::NbdTcpAccept,
             Owner::IdleSocket(key),
+            Owner::Peek(key),
         ] {
             assert_eq!(Owner::of(owner.token()), Some(owner));
         }
