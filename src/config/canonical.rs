@@ -14,11 +14,12 @@ use replicator::types::{Failback, Failover, NodeId};
 
 use super::ahead::{congestion_entries, flush_entry};
 use super::failback::failback_text;
+use super::guest::ON_DEMOTE;
 use super::nbd::tls_dir_default;
 use super::schedule::schedule_text;
 use super::shape::{
-    DISK_TIMEOUT_DEFAULT, FAILOVERS, HOLD_DOWN_DEFAULT, LIBVIRT, ON_DEMOTE, RESYNC_SNAPSHOTS,
-    default_log, default_metrics, default_nbd, default_net, default_resync,
+    DISK_TIMEOUT_DEFAULT, FAILOVERS, HOLD_DOWN_DEFAULT, LIBVIRT, RESYNC_SNAPSHOTS, default_log,
+    default_metrics, default_nbd, default_net, default_resync,
 };
 use super::types::{
     Config, GuestConfig, LogTarget, NodeRole, OnNoQuorum, QuorumConfig, Rate, ReplicaPaths,
@@ -427,6 +428,11 @@ fn guest_entries(guest: &GuestConfig) -> Vec<Entry> {
         text(&demote_steps_text(&guest.on_demote)),
         &text(&demote_steps_text(&ON_DEMOTE)),
     ));
+    if let Some(migration) = &guest.migration {
+        entries.push(required("migrate-to", text(&migration.to)));
+        let options = text(&migration.options.join(" "));
+        entries.push(optional("migrate-options", options, &text("")));
+    }
     entries
 }
 

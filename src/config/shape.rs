@@ -12,19 +12,18 @@ use toml::de::DeTable;
 use super::ahead::{self, DraftAhead};
 use super::diagnostic::Findings;
 use super::failback::parse_failback;
+use super::guest::read_guest;
 use super::log_level::parse_log_level;
 use super::nbd::tls_dir_default;
 use super::reader::{PerNode, Section, bad_value, shown};
-use super::rules::path;
 use super::schedule::{self, parse_schedule};
 use super::source::{FileKind, Located, Span};
 use super::subject::{CertificateSubject, NbdAllow};
 use super::types::{
-    DemoteStep, GuestConfig, LogConfig, LogTarget, MetricsConfig, NbdConfig, NetConfig, NodeRole,
-    OnNoQuorum, QemuConfig, QuorumConfig, ResyncConfig, ResyncSnapshot, TimingProfile, Tls,
-    VerifyConfig, WatchdogMode,
+    GuestConfig, LogConfig, LogTarget, MetricsConfig, NbdConfig, NetConfig, NodeRole, OnNoQuorum,
+    QuorumConfig, ResyncConfig, ResyncSnapshot, TimingProfile, Tls, VerifyConfig, WatchdogMode,
 };
-use super::units::{parse_demote_steps, parse_rate};
+use super::units::parse_rate;
 
 /// A peer that says nothing for this long is given up.
 const NET_TIMEOUT: Duration = Duration::from_secs(3);
@@ -628,12 +627,6 @@ pub(super) const HOLD_DOWN_DEFAULT: Duration = Duration::from_secs(600);
 /// URI of a node's libvirt, unless the node's table has another.
 pub(super) const LIBVIRT: &str = "qemu:///system";
 
-/// Default of `on-demote`: a guest gets a minute to shut down, and is killed then.
-pub(super) const ON_DEMOTE: [DemoteStep; 2] = [
-    DemoteStep::Shutdown(Duration::from_secs(60)),
-    DemoteStep::Destroy,
-];
-
 /// Longer than one operation takes on a disk with a full queue. A flush gets more.
 pub(super) const DISK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
@@ -674,63 +667,5 @@ fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<Dra
         disk,
         meta,
         of_replica,
-    })
-}
-
-/// Whether virsh(1) would not take `name` for the name of a domain. It looks a domain up by id, then by UUID, then by
-/// name.
-#[must_use]
-pub fn is_no_domain_name(name: &str) -> bool {
-    let digits = name.bytes().all(|byte| byte.is_ascii_digit());
-    let hex = |byte: u8| byte.is_ascii_hexdigit() || byte == b'-';
-    let uuid = name.len() >= 32 && name.bytes().all(hex);
-    name.is_empty() || digits || uuid || name.starts_with('-')
-}
-
-/// Reads how a guest is started and reached without libvirt: either both or nothing.
-fn read_qemu(section: &mut Section<'_>, found: &mut Findings) -> Option<QemuConfig> {
-    let [program, monitor] = ["qemu", "qmp"].map(|key| {
-        let text = section.string(key, found)?;
-        path(&text, key, found)
-    });
-    match (section.key_span("qemu"), section.key_span("qmp")) {
-        (Some(_), None) => section.require("qmp", "qmp = \"/run/NAME.qmp\"", found),
-        (None, Some(_)) => section.require("qemu", "qemu = \"/PROGRAM\"", found),
-        (Some(_), Some(_)) | (None, None) => {}
-    }
-    Some(QemuConfig {
-        program: program?.value,
-        monitor: monitor?.value,
-    })
-}
-
-fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Option<GuestConfig> {
-    let actions = [("start", true), ("leave", false)];
-    let domain = section
-        .string("domain", found)
-        .map(|text| text.value.to_owned());
-    section.require("domain", "domain = \"NAME\"", found);
-    if let Some(at) = section.key_span("domain")
-        && let Some(name) = domain.as_deref()
-        && is_no_domain_name(name)
-    {
-        let message = format!("{} cannot be used as the name of a domain", shown(name));
-        let label = "virsh reads it as an option, an id or a UUID: rename the domain";
-        found.at(ErrorId::BadValue, at, message, label);
-    }
-    let target = section
-        .string("target", found)
-        .map(|text| text.value.to_owned());
-    let qemu = read_qemu(&mut section, found);
-    let start = section.word("on-failover", &actions, found);
-    let wanted = "steps such as \"shutdown:60s,destroy\"";
-    let on_demote = section.parsed("on-demote", wanted, parse_demote_steps, found);
-    section.finish(found);
-    Some(GuestConfig {
-        domain: domain?,
-        target,
-        qemu,
-        start_on_failover: start.is_none_or(|word| word.value),
-        on_demote: on_demote.map_or_else(|| ON_DEMOTE.to_vec(), |steps| steps.value),
     })
 }

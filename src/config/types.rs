@@ -10,6 +10,7 @@ use replicator::types::{
     ResyncRate, VolumeId, VolumeRow,
 };
 
+use super::guest::MigrationConfig;
 use super::schedule::Schedule;
 use super::subject::NbdAllow;
 
@@ -337,6 +338,8 @@ pub struct GuestConfig {
     pub start_on_failover: bool,
     /// How the guest is stopped before the resource is given away, in this order; never empty.
     pub on_demote: Vec<DemoteStep>,
+    /// How it is migrated live when its resource is moved; `None`: it is stopped, and started on the other host.
+    pub migration: Option<MigrationConfig>,
 }
 
 impl GuestConfig {

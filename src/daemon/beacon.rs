@@ -450,7 +450,7 @@ impl Beacon {
         self.node.board.update(|board| {
             let guest = &mut board.resource(resource).guest;
             // After a lossy view a running guest may rely on writes that are lost, so it is restarted (R17).
-            guest.begin_activation(change, follows_another, view.lossy);
+            guest.begin_activation(view.number, change, follows_another, view.lossy);
         });
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use replicator::admin::LastVerify;
 use replicator::engine::HeldReason;
-use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId};
+use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewNumber};
 
 use super::lease_margin::LeaseMargin;
 use super::resync_snapshots::{Kept, Question};
@@ -22,7 +22,7 @@ use crate::controller::placement::PlacementState;
 use crate::controller::reach::Target;
 use crate::controller::{Automation, Done, NodeSnapshot, OrderId, OrderRefusal};
 use crate::guests::definition::Build;
-use crate::guests::{PrimaryChange, Stop, Trial};
+use crate::guests::{Arrival, PrimaryChange, Stop, Trial};
 
 /// Most outcomes of orders that are kept. Some are never fetched, because the client has left.
 const OUTCOMES_MAX: usize = 256;
@@ -185,6 +185,19 @@ pub struct GuestBoard {
     pub way_back: Option<WayBackShown>,
     /// Number of orders that moved the resource away and wait until its guest runs there.
     pub awaited: usize,
+    /// The live migration to this node, while there is one.
+    pub incoming: Option<Incoming>,
+}
+
+/// A live migration of a guest to this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Incoming {
+    /// The number that the other node has given it.
+    pub ticket: u64,
+    /// Number of this node's newest activation when it began.
+    pub after: u64,
+    /// How far it is.
+    pub arrival: Arrival,
 }
 
 /// What happens to a resource whose guest this node has given up starting.
@@ -201,6 +214,8 @@ pub struct WayBackShown {
 pub struct ActivationBoard {
     /// Grows with each activation.
     pub number: u64,
+    /// The view with which it began.
+    pub view: ViewNumber,
     /// Number of the newest activation that followed the peer's, or was lossy.
     pub taken: u64,
     /// Acknowledged writes may have been lost before it.
@@ -230,6 +245,8 @@ pub struct GuestShown {
     pub stop_failed: Option<(u64, Stop)>,
     /// The guest runs here.
     pub runs: bool,
+    /// A process of it that appears is taken for the target of a migration, by the next daemon process, too.
+    pub awaits_incoming: bool,
     /// libvirt is starting it, and has its disks open.
     pub is_made: bool,
     /// The guest shut down as an order had asked, but only after the order had given up, and is about to be started
@@ -288,7 +305,13 @@ impl GuestBoard {
     }
 
     /// Records that this node was activated.
-    pub fn begin_activation(&mut self, change: PrimaryChange, follows_another: bool, lossy: bool) {
+    pub fn begin_activation(
+        &mut self,
+        view: ViewNumber,
+        change: PrimaryChange,
+        follows_another: bool,
+        lossy: bool,
+    ) {
         let old = self.activation;
         let number = old.map_or(0, |it| it.number) + 1;
         let taken = match follows_another || lossy {
@@ -297,6 +320,7 @@ impl GuestBoard {
         };
         self.activation = Some(ActivationBoard {
             number,
+            view,
             taken,
             lossy,
             change,
@@ -502,7 +526,7 @@ mod tests {
             };
             assert_eq!(guest.left_out().is_some(), lacks, "{guest:?}");
             // Nothing else may have looked at the guest since the takeover.
-            guest.begin_activation(PrimaryChange::Unplanned, true, false);
+            guest.begin_activation(ViewNumber(3), PrimaryChange::Unplanned, true, false);
             assert_eq!(guest.left_out().is_some(), here, "{guest:?}");
         }
     }

@@ -63,6 +63,17 @@ pub struct Asker {
     pub relayed_by: Option<NodeId>,
 }
 
+impl Asker {
+    /// This daemon itself, when it gives another node an order that no client has given.
+    pub const DAEMON: Self = Self {
+        may_change: true,
+        doubted: false,
+        uid: 0,
+        pid: None,
+        relayed_by: None,
+    };
+}
+
 /// Sends a handler's answers to the client.
 pub trait Answers {
     /// Sends one answer as a line.
@@ -260,6 +271,17 @@ pub(super) trait ClientStream: Read + Write + AsFd {
     /// The events to poll for, and those that mean that the client is gone. A hang-up is reported without being asked
     /// for.
     fn gone(&self) -> (PollFlags, PollFlags);
+    /// Whether the other end is gone. Does not wait.
+    fn is_gone(&self) -> bool {
+        let (asked, gone) = self.gone();
+        let mut fds = [PollFd::new(self.as_fd(), asked)];
+        poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| {
+            ready > 0
+                && fds[0]
+                    .revents()
+                    .is_some_and(|events| events.intersects(gone))
+        })
+    }
     /// Sets after which time a read fails.
     fn limit_read(&self, timeout: Duration) -> io::Result<()>;
     /// Tells the client that nothing more will come. TLS needs this to tell an end from a cut connection.
@@ -297,14 +319,7 @@ impl Answers for StreamAnswers {
     }
 
     fn is_gone(&self) -> bool {
-        let (asked, gone) = self.0.gone();
-        let mut fds = [PollFd::new(self.0.as_fd(), asked)];
-        poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| {
-            ready > 0
-                && fds[0]
-                    .revents()
-                    .is_some_and(|events| events.intersects(gone))
-        })
+        self.0.is_gone()
     }
 
     fn wire(&mut self) -> Option<&mut Wire> {

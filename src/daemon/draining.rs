@@ -16,6 +16,7 @@ use super::node::Node;
 use super::orders::{ORDER_TIMEOUT, Outcome, done};
 use super::voice::Voice;
 use crate::config::{GuestConfig, ResourceConfig};
+use crate::guests::Stop;
 
 /// What happened to the resources that were served.
 #[derive(Default)]
@@ -123,10 +124,11 @@ impl Node {
                 let place = format!("{} of {}", index + 1, serving.len());
                 voice.tell(format!("{place}: moving {name} to {peer}"));
                 let clients = self.clients_left_behind(resource);
-                let guest = self.await_guest(resource);
-                let left_off = self.guest_left_off(resource);
+                let stop = self.migrate_or(Stop::Asked, resource);
+                let guest = self.await_guest(stop, resource);
+                let left_off = self.guest_left_off(stop, resource);
                 let drains = || self.check_drains();
-                match self.move_volume(resource, peer, Some(each), voice, drains) {
+                match self.move_volume(stop, resource, peer, Some(each), voice, drains) {
                     Ok(_) => {
                         awaited.extend(guest);
                         drained.moved += 1;
@@ -137,6 +139,12 @@ impl Node {
                             voice.tell(format!("{domain} is off: nothing starts it on {peer}"));
                             drained.left_off.push(guest);
                         }
+                    }
+                    // Its migration failed after the volume had moved.
+                    Err(report) if stop == Stop::Migrates && !self.serves(resource) => {
+                        voice.tell(format!("{}: {}", report.what, report.why));
+                        drained.moved += 1;
+                        drained.off.push((name.clone(), report));
                     }
                     Err(report) => {
                         voice.tell(format!("{place}: {name} stays: {}", report.why));
@@ -175,8 +183,12 @@ impl Node {
 
     fn serving(&self) -> Vec<Arc<ResourceConfig>> {
         let mut all = self.resources.all();
-        all.retain(|it| self.engine(it, |engine| engine.role == Role::Primary));
+        all.retain(|it| self.serves(it));
         all
+    }
+
+    fn serves(&self, resource: &ResourceConfig) -> bool {
+        self.engine(resource, |engine| engine.role == Role::Primary)
     }
 
     /// Whether the peer says that it is in standby; `None` if it does not answer.

@@ -14,6 +14,7 @@ use super::board::BoardState;
 use super::node::Node;
 use super::voice::Voice;
 use crate::config::{GuestConfig, ResourceConfig};
+use crate::guests::Stop;
 
 /// How long guests are waited for. The other node tries five times in a quarter of a minute; if it gives the resource
 /// back, the guest is started here after that. libvirt may be slow each time.
@@ -187,11 +188,11 @@ fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival
 
 impl Node {
     /// To be called before an order moves a resource away. `None` if the other node starts no guest, or if none runs or
-    /// is about to start here: one that was off before is no failure of the move.
-    pub(super) fn await_guest(&self, resource: &ResourceConfig) -> Option<Awaited<'_>> {
+    /// is about to start here: one that was off before is no failure of the move. A migration waits for its guest itself.
+    pub(super) fn await_guest(&self, stop: Stop, resource: &ResourceConfig) -> Option<Awaited<'_>> {
         let guest = resource.guest.as_ref();
         let resource = self.resources.named(&resource.name)?;
-        guest.filter(|it| it.start_on_failover)?;
+        guest.filter(|it| it.start_on_failover && stop != Stop::Migrates)?;
         let is_wanted = self.board.read(|board| {
             let known = board.resources.get(&resource.id());
             known.is_some_and(|it| it.guest.is_wanted())

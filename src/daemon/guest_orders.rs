@@ -33,6 +33,17 @@ impl Drop for GuestStopped<'_> {
 }
 
 impl GuestStopped<'_> {
+    /// Waits until the guest is off, at most `patience`. Returns whether it is.
+    pub(super) fn is_off_within(&self, patience: Duration) -> bool {
+        self.resource.is_none_or(|id| {
+            let off = self.node.board.wait(patience, |board| {
+                let guest = &board.resource(id).guest;
+                stop_end(guest, guest.wish).filter(|end| *end == StopEnd::Off)
+            });
+            off.is_some()
+        })
+    }
+
     /// Whether there is nothing to wait for: the guest is off, or does not stop as it was asked to.
     pub(super) fn is_over(&self) -> bool {
         self.resource.is_none_or(|id| {

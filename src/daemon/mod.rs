@@ -26,7 +26,7 @@
 //! | | `relay`, `incoming_calls`, `origin`, `wire`, `security`, `key_rotation`, `join_issuer` |
 //! | commands for a resource | `lifecycle` (`up`, `down`), `disk_orders`, `unattached`, `suspend_orders` |
 //! | | `role_orders`, `first_primary`, `equality`, `force_order`, `majority` |
-//! | | `move_order`, `catching_up`, `guest_orders`, `guest_arrival` |
+//! | | `move_order`, `catching_up`, `guest_orders`, `guest_arrival`, `guest_migration`, `guest_reception` |
 //! | | `resync_orders`, `verify_orders`, `invalidate_orders` |
 //! | | `resize_orders`, `volume_orders`, `volume_del`, `node_part`, `remove_order`, `reserve` |
 //! | commands for a node | `node_orders`, `draining`, `voter_orders`, `adjust`, `reexec_order` |
@@ -59,7 +59,9 @@ mod first_primary;
 pub mod force_order;
 mod forward;
 mod guest_arrival;
+mod guest_migration;
 mod guest_orders;
+mod guest_reception;
 mod guests;
 mod history;
 mod history_file;

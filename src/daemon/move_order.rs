@@ -10,7 +10,6 @@ use replicator::admin::{ErrorId, ErrorReport, NEWEST_ELSEWHERE, Request, Respons
 use replicator::io::clock;
 use replicator::types::{NodeId, Role};
 
-use super::board::ResourceBoard;
 use super::control_socket::Asker;
 use super::node::{Answer, Node, Question};
 use super::orders::{ORDER_TIMEOUT, Outcome, done};
@@ -20,7 +19,7 @@ use super::upkeep;
 use super::voice::Voice;
 use super::words;
 use crate::config::{GuestConfig, QemuConfig, ResourceConfig};
-use crate::controller::{Blocker, Order, OrderRefusal, PeerClaim};
+use crate::controller::{Blocker, Done, Order, OrderRefusal, PeerClaim};
 use crate::guests::Stop;
 
 /// How long to wait for the successor's engine to report that it serves, after its view is committed. That takes a
@@ -37,6 +36,13 @@ const RETURN_PATIENCE: Duration = Duration::from_secs(8);
 /// Divisor of the order's timeout: at least half of it is for the time until the Primary steps down. What follows
 /// is bounded by the deadlines of the cluster.
 const LEAVE_SHARE: u32 = 2;
+
+/// A resource that the other node has taken.
+pub(super) struct HandedOver {
+    pub(super) ended: Done,
+    /// A verify has found that the two copies differ.
+    differs: bool,
+}
 
 /// Readdresses a `move` to the node `mover`, which will carry it out.
 pub(super) fn as_passed_on(mut request: Request, mover: &str) -> Request {
@@ -81,6 +87,7 @@ impl Node {
             resource,
             to,
             passed_on,
+            ..
         } = verb
         else {
             return Ok(None);
@@ -258,15 +265,17 @@ impl Node {
             .next(format!("or shut {domain} down first, then move {name}")))
     }
 
+    /// Moves the resource, and waits until its guest runs on the other node. `stop`: what happens to the guest here.
     pub(super) fn move_order(
         &self,
+        stop: Stop,
         resource: &ResourceConfig,
         to: &str,
         timeout: Option<Duration>,
         voice: &mut Voice<'_>,
     ) -> Outcome {
-        let awaited = self.await_guest(resource);
-        let mut outcome = self.move_volume(resource, to, timeout, voice, || Ok(()));
+        let awaited = self.await_guest(stop, resource);
+        let mut outcome = self.move_volume(stop, resource, to, timeout, voice, || Ok(()));
         if let (Ok(Response::Done { changed, message }), Some(awaited)) = (&mut outcome, awaited)
             && *changed
         {
@@ -283,6 +292,7 @@ impl Node {
     /// guest has stopped.
     pub(super) fn move_volume(
         &self,
+        stop: Stop,
         resource: &ResourceConfig,
         to: &str,
         timeout: Option<Duration>,
@@ -290,11 +300,11 @@ impl Node {
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
         let clients = self.clients_left_behind(resource);
-        let guest = self.guest_left_off(resource);
+        let guest = self.guest_left_off(stop, resource);
         // Stopping the guest may take a minute, and the target may be drained meanwhile. If it was drained before,
         // the operator knew that.
         let was_ready = resource.guest.is_some() && self.peer_is_drained() == Some(false);
-        let mut outcome = self.move_stopping(Stop::Asked, resource, to, timeout, voice, || {
+        let mut outcome = self.move_stopping(stop, resource, to, timeout, voice, || {
             still()?;
             match was_ready && self.peer_is_drained() == Some(true) {
                 true => Err(self.drained_meanwhile(resource, to)),
@@ -328,10 +338,15 @@ impl Node {
         outcome
     }
 
-    /// The guest that runs here, and that nothing starts on the other node (`on-failover = "leave"`).
-    pub(super) fn guest_left_off(&self, resource: &ResourceConfig) -> Option<GuestConfig> {
+    /// The guest that runs here and is stopped for a move, if nothing starts it on the other node (`on-failover =
+    /// "leave"`).
+    pub(super) fn guest_left_off(
+        &self,
+        stop: Stop,
+        resource: &ResourceConfig,
+    ) -> Option<GuestConfig> {
         let guest = resource.guest.as_ref();
-        let guest = guest.filter(|it| !it.start_on_failover)?;
+        let guest = guest.filter(|it| !it.start_on_failover && stop != Stop::Migrates)?;
         let runs = self
             .board
             .read(|board| Self::has_guest(board, resource.id()));
@@ -361,7 +376,7 @@ impl Node {
     }
 
     /// Moves the volume unless `still` refuses. That is called last, when the guest has stopped as `stop` says and only
-    /// the order itself is left.
+    /// the order itself is left. A guest that migrates cannot come back, so then it is called before the migration.
     pub(super) fn move_stopping(
         &self,
         stop: Stop,
@@ -388,15 +403,28 @@ impl Node {
         let command = format!("twinadm move {name} {to}");
         let _hurried = self.let_peer_catch_up(resource, &command, timeout)?;
         let timeout = timeout.saturating_sub(clock::now().since(begun));
-        let known = |look: fn(&ResourceBoard) -> bool| {
-            self.board
-                .read(|board| board.resources.get(&resource.id()).is_some_and(look))
-        };
-        let differs = known(upkeep::differs);
+        if stop == Stop::Migrates {
+            return self.move_live(resource, timeout, voice, still);
+        }
         // Dropped at the end of this function: if the order failed, the guest then starts again.
         let _stopped = self.stop_guest(resource, stop, voice)?;
-        let ran = known(|it| it.guest.ran);
         still()?;
+        let handed = self.hand_over(resource, timeout, voice)?;
+        self.see_successor_serve(resource, &handed)
+    }
+
+    /// Has the other node take the resource, whose guest does not run here.
+    pub(super) fn hand_over(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+        voice: &mut Voice<'_>,
+    ) -> Result<HandedOver, ErrorReport> {
+        let (name, to) = (&resource.name, self.config.node_name(self.node.peer()));
+        let (differs, ran) = self.board.read(|board| {
+            let known = board.resources.get(&resource.id());
+            known.map_or((false, false), |it| (upkeep::differs(it), it.guest.ran))
+        });
         // Once the Primary has stepped down, it waits for its successor or for its own return. That time is added
         // to the order's.
         let after = timing(self.config.quorum.timing).grant * 3;
@@ -410,8 +438,19 @@ impl Node {
             true
         });
         let ended = self.order_result(resource, Order::Move, timeout, outcome)?;
-        let (from, view) = (self.name(), ended.view);
         self.note_left(resource, ran);
+        Ok(HandedOver { ended, differs })
+    }
+
+    /// Waits until the other node serves what it was handed.
+    pub(super) fn see_successor_serve(
+        &self,
+        resource: &ResourceConfig,
+        handed: &HandedOver,
+    ) -> Outcome {
+        let (name, to) = (&resource.name, self.config.node_name(self.node.peer()));
+        let HandedOver { ended, differs } = handed;
+        let (from, view) = (self.name(), ended.view);
         if ended.already {
             return done(false, format!("{name} is Primary on {to} already"));
         }
@@ -486,6 +525,7 @@ mod tests {
             qemu: None,
             start_on_failover: false,
             on_demote: Vec::new(),
+            migration: None,
         };
         let qemu = QemuConfig {
             program: "/etc/twinblk/guests/db".into(),

@@ -64,9 +64,6 @@ const CLIENT_LOOK: Duration = Duration::from_millis(200);
 /// `TC_PRIO_BULK` (linux/pkt_sched.h): a kernel queue with priorities sends beacons and replicated writes first.
 const PRIORITY: i32 = 2;
 
-/// Longest line that may precede the messages, in bytes.
-const GREETING_LEN_MAX: usize = 16 * 1024;
-
 impl Node {
     /// Measures the connection to `peer` for `time_ms`, at least 1 s and at most 60 s.
     ///
@@ -164,7 +161,7 @@ impl Node {
             clear,
         };
         let mut wire = self.call(target, &Request::from(verb), asker)?;
-        let greeted = greeting(&mut wire).and_then(|greeting| {
+        let greeted = wire.first_answer(SILENCE_MAX).and_then(|greeting| {
             prepare(&wire)?;
             setsockopt(wire.socket(), sockopt::Priority, &PRIORITY)?;
             forget_at_the_end(wire.socket())?;
@@ -288,21 +285,6 @@ impl Node {
 fn prepare(wire: &Wire) -> io::Result<()> {
     wire.socket().set_read_timeout(Some(SILENCE_MAX))?;
     wire.socket().set_write_timeout(Some(SILENCE_MAX))
-}
-
-/// Reads the line that precedes the messages. Reads single bytes, so as not to take any that follow the line.
-fn greeting(wire: &mut Wire) -> io::Result<Response> {
-    let deadline = clock::now().plus(SILENCE_MAX);
-    let mut line = Vec::new();
-    while line.last() != Some(&b'\n') {
-        if line.len() == GREETING_LEN_MAX {
-            return Err(io::Error::other("its answer is not a line"));
-        }
-        let mut byte = [0];
-        wire.read_until(&mut byte, deadline)?;
-        line.push(byte[0]);
-    }
-    Ok(serde_json::from_slice(&line)?)
 }
 
 #[allow(clippy::cast_precision_loss, reason = "microseconds for people")]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, Request, Response, Status, Verb, VersionInfo};
 use replicator::engine::{AdminRequest, Input};
 use replicator::protocol::ForwardPreamble;
-use replicator::types::{ConnectionState, NodeId};
+use replicator::types::{ConnectionState, NodeId, ViewNumber};
 
 use super::board::Presence;
 use super::control_socket::{Answers, Asker, ControlHandler};
@@ -23,6 +23,7 @@ use super::wire::Wire;
 use super::{status, words};
 use crate::config::ResourceConfig;
 use crate::controller::{Done, Order, OrderRefusal};
+use crate::guests::Stop;
 
 /// How long `primary` waits for what can still arrive, unless the client says otherwise.
 pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -130,6 +131,9 @@ impl Node {
             } => return self.answer_net(*message_bytes, *clear, answers),
             Verb::Reserve { resource, alone } => {
                 return self.reserve(resource, *alone, asker, answers);
+            }
+            Verb::AwaitGuest { resource, ticket } => {
+                return self.receive_guest(resource, *ticket, asker, answers);
             }
             Verb::Part { order } => return self.make_node_part(order, asker, answers),
             Verb::RemovePart { resource, step } => {
@@ -296,6 +300,7 @@ impl Node {
             | Verb::BenchNet { .. }
             | Verb::AnswerNet { .. }
             | Verb::Reserve { .. }
+            | Verb::AwaitGuest { .. }
             | Verb::Part { .. }
             | Verb::RemovePart { .. }
             | Verb::Reexec => {
@@ -420,10 +425,24 @@ impl Node {
             }
             Verb::VoterReadmit { voter } => self.voter_order(&voter, false, timeout, answers),
             Verb::VoterReplace { voter } => self.voter_order(&voter, true, timeout, answers),
-            Verb::Move { resource, to, .. } => {
-                let voice = &mut Voice::new(answers);
-                self.move_order(&*self.resource(&resource)?, &to, timeout, voice)
+            Verb::Move {
+                resource,
+                to,
+                restart,
+                ..
+            } => {
+                let resource = &*self.resource(&resource)?;
+                let stop = match restart {
+                    true => Stop::Asked,
+                    false => self.migrate_or(Stop::Asked, resource),
+                };
+                self.move_order(stop, resource, &to, timeout, &mut Voice::new(answers))
             }
+            Verb::ReleaseGuest {
+                resource,
+                ticket,
+                view,
+            } => self.release_guest(&*self.resource(&resource)?, ticket, ViewNumber(view), asker),
         }
     }
 

@@ -10,6 +10,7 @@ use std::io::Read;
 use std::mem::ManuallyDrop;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
@@ -31,6 +32,7 @@ use super::store_thread::StoreRequest;
 use super::suspend_orders::Passing;
 use super::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::config::{self, ResourceConfig, Scope};
+use crate::guests::Stop;
 
 /// First argument of a program that should only report whether it would start.
 pub(super) const REHEARSAL: &str = "--rehearse";
@@ -92,6 +94,7 @@ impl Node {
             .iter()
             .map(|resource| self.check_not_suspended(resource, false))
             .collect::<Result<_, _>>()?;
+        self.check_no_migration()?;
         self.check_disks()?;
         self.check_served_again()?;
         let refused = |why| ErrorReport::new(ErrorId::RestartRefused, self.not_again(), why);
@@ -102,9 +105,27 @@ impl Node {
         await_votes(&written, left).map_err(refused)?;
         self.check_changes()?;
         // The rehearsal took a while, so check again.
+        self.check_no_migration()?;
         self.check_disks()?;
         self.check_served_again()?;
         Ok(passings)
+    }
+
+    /// Refuses while a guest is migrated live: that would be given up, and in its last moment the guest would boot.
+    fn check_no_migration(&self) -> Result<(), ErrorReport> {
+        let migrates = |resource: &&Arc<ResourceConfig>| {
+            self.board.read(|board| {
+                let guest = board.resources.get(&resource.id()).map(|it| &it.guest);
+                guest.is_some_and(|it| it.stop == Stop::Migrates || it.incoming.is_some())
+            })
+        };
+        let resources = self.resources.all();
+        let Some(resource) = resources.iter().find(migrates) else {
+            return Ok(());
+        };
+        let why = format!("the guest of {} is being migrated", resource.name);
+        let report = ErrorReport::new(ErrorId::RestartRefused, self.not_again(), why);
+        Err(report.next("run the command again when that has ended"))
     }
 
     /// Refuses while a disk hangs. The new program begins only when the last operation of this one has ended, so no

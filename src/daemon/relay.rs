@@ -144,10 +144,7 @@ impl Node {
     ) -> Option<Response> {
         let asker = Asker {
             may_change: false,
-            doubted: false,
-            uid: 0,
-            pid: None,
-            relayed_by: None,
+            ..Asker::DAEMON
         };
         self.ask_node_for(asker, other, verb, patience)
     }

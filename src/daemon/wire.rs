@@ -6,12 +6,16 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use nix::poll::PollFlags;
+use replicator::admin::Response;
 use replicator::io::clock;
 use replicator::types::Instant;
 use rustls::Connection;
 
 use super::control_socket::ClientStream;
 use crate::identity::stream::SecureStream;
+
+/// Longest first line of an answer that is read: an error with its next steps.
+const FIRST_ANSWER_LEN_MAX: usize = 16 * 1024;
 
 /// A blocking connection to another node.
 #[derive(Debug)]
@@ -60,6 +64,21 @@ impl Wire {
             }
         }
         Ok(())
+    }
+
+    /// Reads the first line of another node's answer. Reads single bytes, so as not to take any that follow the line.
+    pub(super) fn first_answer(&mut self, patience: Duration) -> io::Result<Response> {
+        let deadline = clock::now().plus(patience);
+        let mut line = Vec::new();
+        while line.last() != Some(&b'\n') {
+            if line.len() == FIRST_ANSWER_LEN_MAX {
+                return Err(io::Error::other("its answer is not a line"));
+            }
+            let mut byte = [0];
+            self.read_until(&mut byte, deadline)?;
+            line.push(byte[0]);
+        }
+        Ok(serde_json::from_slice(&line)?)
     }
 
     /// The TLS state, if any, and the socket, for use in an event loop.

@@ -515,14 +515,21 @@ impl Cluster {
 
     /// Runs twinadm for `node`.
     pub(crate) fn adm(&self, node: usize, words: &[&str]) -> Ran {
+        run(&mut self.adm_command(node, words))
+    }
+
+    /// Like [`Self::adm`], but not started yet.
+    pub(crate) fn adm_command(&self, node: usize, words: &[&str]) -> Command {
         self.wait_started(node);
-        run(Command::new(twinadm())
+        let mut command = Command::new(twinadm());
+        command
             .arg("--config")
             .arg(self.etc(node))
             .arg("--run-dir")
             .arg(self.run_dir(node))
             .args(["--node", NAMES[node]])
-            .args(words))
+            .args(words);
+        command
     }
 
     /// Sends a request about `node` to the daemon of `asked`, which passes it on.

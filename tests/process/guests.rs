@@ -17,6 +17,7 @@ use crate::libvirt::Libvirt;
 use crate::nbd::Nbd;
 use crate::tools::{am_root, have, poll, wait_for};
 
+mod live;
 mod migrating;
 mod plain;
 
@@ -112,6 +113,10 @@ impl Hosts {
         self.cluster.adm(node, &["primary", name]).ok();
     }
 
+    fn libvirt(&self, node: usize) -> &Libvirt {
+        self.libvirts[node].as_ref().unwrap()
+    }
+
     /// The guest's status, as `node` reports it.
     pub(crate) fn guest(&self, node: usize) -> Option<Value> {
         Some(self.cluster.look(node)?["guest"].take())
@@ -157,11 +162,19 @@ impl Hosts {
         });
     }
 
-    /// Checks from outside that the guest does not run on both hosts. A stopped process does not count.
+    /// Checks from outside that the guest does not run on both hosts. A stopped process does not count, nor the target
+    /// of a migration while libvirt says that it is paused.
     pub(crate) fn judge(&self) {
         let alive = [A, B].map(|node| self.process(node).filter(|pid| is_running(*pid)));
+        let waits = |node: usize| {
+            let is_target = processes_with(&["-incoming"]).contains(&alive[node].unwrap());
+            let state = || self.libvirt(node).virsh(&["domstate", DOMAIN]).stdout;
+            is_target && state().trim() != "running"
+        };
+        // One may have ended, and the other one been resumed, since they were found.
+        let has_ended = || alive.iter().flatten().any(|pid| !is_running(*pid));
         assert!(
-            alive[A].is_none() || alive[B].is_none(),
+            alive.contains(&None) || waits(A) || waits(B) || has_ended(),
             "two guests: {alive:?}\n{}",
             self.cluster.logs()
         );
@@ -265,6 +278,9 @@ fn configure(cluster: &Cluster, libvirts: &[Libvirt; 2], guest: &str) {
     fs::write(&file, text).unwrap();
     let file = cluster.resource_file();
     let mut text = fs::read_to_string(&file).unwrap();
+    let port = cluster.nbd_address(B).port().to_string();
+    let guest = guest.replace("{dir}", &cluster.dir.display().to_string());
+    let guest = guest.replace("{port}", &port);
     text += &format!("[resource.{RES}.guest]\ndomain = \"{DOMAIN}\"\ntarget = \"vda\"\n{guest}");
     fs::write(&file, text).unwrap();
 }

@@ -278,6 +278,7 @@ mod tests {
                     resource: resource(),
                     to: node(),
                     passed_on: false,
+                    restart: false,
                 },
                 Verb::Resize {
                     resource: resource(),
@@ -315,6 +316,7 @@ mod tests {
                 resource: resource(),
                 to: "kvm-a".to_owned(),
                 passed_on: false,
+                restart: false,
             },
         ];
         for order in refused {

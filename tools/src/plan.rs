@@ -300,6 +300,7 @@ mod tests {
             resource: resource(),
             to: to.to_owned(),
             passed_on: false,
+            restart: false,
         };
         let here = &healthy().resources[1];
         assert_eq!(plan(&to("kvm-a"), here), Vec::<String>::new());

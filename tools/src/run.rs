@@ -147,6 +147,7 @@ fn run(context: &Context, verb: &Verb) -> Result<u8, Failure> {
                 resource,
                 to: it.to.clone(),
                 passed_on: false,
+                restart: it.restart,
             }
         }),
         Verb::Node(cli::NodeVerb::Drain(arguments)) => nodes::drain(context, arguments),

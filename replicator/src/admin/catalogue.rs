@@ -530,6 +530,11 @@ catalogue! {
     ];
     /// A resource was moved, and its guest did not start on the new node.
     GuestNotStarted = "E1015", exit::FAILED, ["fix what the message names, then run the command again"];
+    /// A guest could not be migrated live. It runs where it was, and its resource was not moved.
+    GuestNotMigrated = "E1016", exit::FAILED, ["fix what the message names, or stop the guest for the move: --restart"];
+    /// A live migration failed after the guest had left its host. The guest boots again, as after a power cut: no
+    /// acknowledged write is lost, but what it had only in its memory is.
+    GuestRestarted = "E1017", exit::FAILED, ["see where it runs now: twinadm status"];
     /// libvirt could not do what was requested.
     LibvirtFailed = "E1014", exit::FAILED, ["see what virsh says about the guest: virsh domstate --reason DOMAIN"];
     /// One node could not do its part of a command for both nodes.

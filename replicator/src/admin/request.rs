@@ -82,11 +82,25 @@ pub enum Verb {
     },
     /// Make `to` the Primary in place of the present one. The present Primary answers, whichever node is asked.
     /// `passed_on`: another node took this one for the Primary, so it must not pass the request on again.
+    /// `restart`: the guest is stopped and started again, even if it could be migrated.
     Move {
         resource: String,
         to: String,
         #[serde(default)]
         passed_on: bool,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        restart: bool,
+    },
+    /// Sent by the Primary before it migrates the guest: let the guest's QEMU in, and keep it paused. One
+    /// [`Response::Progress`] says that this holds. When the connection ends, a guest that was not released is killed.
+    /// `ticket` tells this migration from others.
+    AwaitGuest { resource: String, ticket: u64 },
+    /// Sent by the old Primary once all of the guest was migrated, its own QEMU has ended, and `view` names the other
+    /// node: let the guest of this `ticket` run. Answered when it does.
+    ReleaseGuest {
+        resource: String,
+        ticket: u64,
+        view: u64,
     },
     /// Move everything that the node serves to the other one, and take nothing over automatically until
     /// `node-resume`.
@@ -251,6 +265,8 @@ impl Verb {
             | Self::Primary { resource, .. }
             | Self::Secondary { resource, .. }
             | Self::Move { resource, .. }
+            | Self::AwaitGuest { resource, .. }
+            | Self::ReleaseGuest { resource, .. }
             | Self::PauseSync { resource }
             | Self::ResumeSync { resource }
             | Self::SuspendIo { resource }

@@ -426,6 +426,7 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         qemu: None,
         start_on_failover: false,
         on_demote: vec![DemoteStep::Destroy],
+        migration: None,
     };
     let with = ResourceConfig {
         guest: Some(guest),

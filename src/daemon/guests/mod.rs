@@ -10,7 +10,8 @@
 //! ```
 //!
 //! Libvirt is asked about all guests at once while nothing changes (`overview.rs`). A guest without libvirt has a
-//! driver of its own (`qemu.rs`, `qmp.rs`).
+//! driver of its own (`qemu.rs`, `qmp.rs`). A live migration may take an hour, so the order that moves the resource waits
+//! for it, and not the guest's driver (`migration.rs`).
 //!
 //! Nothing here runs on the shard, the beacon or a client's thread, except that the beacon thread sends one datagram
 //! when a lease has changed.
@@ -20,6 +21,7 @@ pub(super) mod guardian;
 mod hands;
 mod links;
 mod memo;
+mod migration;
 mod overview;
 mod presence;
 mod process;
@@ -34,5 +36,6 @@ pub(super) mod warden;
 pub(super) const GUARDIANS: &str = "guardian";
 
 pub(super) use links::GuardLinks;
+pub(super) use migration::LiveMigration;
 pub(super) use thread::{GuestsThread, start};
 pub(super) use virsh::guests_with;

@@ -40,8 +40,8 @@ use crate::daemon::threads::{STACK_LEN, spawn_named};
 use crate::daemon::words;
 use crate::guests::definition::Build;
 use crate::guests::{
-    ActivationFacts, Bound, Fault, Guest, GuestSettings, GuestTiming, Order, OrderId, ProcessId,
-    ResourceRole, Seen, State, Stop, StopStep,
+    ActivationFacts, Arrival, Bound, Fault, Guest, GuestSettings, GuestTiming, Order, OrderId,
+    ProcessId, ResourceRole, Seen, State, Stop, StopStep,
 };
 
 /// Most messages that may be waiting: one for each guest, and [`Finished::Stop`].
@@ -287,7 +287,7 @@ impl Guests {
         };
         let until = one.links.until();
         let me = self.node.node;
-        let (role, (stop, wish), elsewhere, clients) = self.node.board.read(|board| {
+        let (role, (stop, wish), arrival, elsewhere, clients) = self.node.board.read(|board| {
             one.guest.set_still(board.automation.frozen);
             one.guest.set_standby(board.automation.standby);
             one.guest.set_moves(board.moves);
@@ -297,6 +297,7 @@ impl Guests {
             (
                 role_of(board, one.resource, me, until),
                 stop(board, one.resource),
+                arrival(board, one.resource),
                 view.is_some_and(|view| view.primary != me),
                 shard.map(|it| Arc::clone(&it.nbd_clients)),
             )
@@ -305,7 +306,7 @@ impl Guests {
         let is_here = one.guest.process().is_some();
         let used = clients.is_some_and(|it| one.hands.look(is_here, &it));
         one.guest.set_used(used);
-        one.look(clock::now(), role, (stop, wish));
+        one.look(clock::now(), role, (stop, wish), arrival);
     }
 
     /// Puts a guest's state on the board if it has changed.
@@ -331,7 +332,11 @@ impl Guests {
             off_by_hand: state == State::OffByHand,
             stopped: one.guest.is_stopped().then_some(one.wish),
             stop_failed: (state == State::StopFailed).then_some((one.wish, one.stop)),
-            runs: matches!(state, State::Running { .. } | State::Unmirrored(_)),
+            runs: matches!(
+                state,
+                State::Running { .. } | State::Unmirrored(_) | State::Migrating
+            ),
+            awaits_incoming: one.guest.awaits_incoming(),
             is_made: one.guest.is_made(),
             went_late: one.guest.went_late(),
             build: one.build.clone(),
@@ -389,6 +394,12 @@ fn role_of(
 fn stop(board: &BoardState, resource: ResourceId) -> (Stop, u64) {
     let known = board.resources.get(&resource);
     known.map_or((Stop::No, 0), |it| (it.guest.stop, it.guest.wish))
+}
+
+fn arrival(board: &BoardState, resource: ResourceId) -> Arrival {
+    let known = board.resources.get(&resource);
+    let incoming = known.and_then(|it| it.guest.incoming);
+    incoming.map_or(Arrival::None, |it| it.arrival)
 }
 
 impl Watched {
@@ -460,8 +471,15 @@ impl Watched {
         })
     }
 
-    fn look(&mut self, now: Instant, role: ResourceRole, (stop, wish): (Stop, u64)) {
+    fn look(
+        &mut self,
+        now: Instant,
+        role: ResourceRole,
+        (stop, wish): (Stop, u64),
+        arrival: Arrival,
+    ) {
         let mut orders = Vec::new();
+        self.guest.handle_arrival(now, arrival, &mut orders);
         self.guest.handle_role(now, role, &mut orders);
         let is_next = core::mem::replace(&mut self.wish, wish) != wish && self.stop != Stop::No;
         let has_changed = core::mem::replace(&mut self.stop, stop) != stop;

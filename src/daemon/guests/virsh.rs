@@ -35,7 +35,7 @@ pub(super) trait Hypervisor: Send {
 }
 
 /// Time for an answer: libvirt answers questions at once, or something is wrong with it.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Time to create a guest: memory, disks and networks take a while on a busy host.
 const CREATE_PATIENCE: Duration = Duration::from_secs(60);
@@ -213,7 +213,7 @@ impl Virsh {
 
     /// Runs virsh. It reports a missing domain also when libvirt ended while it was asked, so then it is asked a
     /// second time.
-    fn run(&self, words: &[&str], patience: Duration) -> Result<String, Fault> {
+    pub(super) fn run(&self, words: &[&str], patience: Duration) -> Result<String, Fault> {
         match self.run_once(words, patience) {
             Err(Fault::NoDomain) => self.run_once(words, patience),
             said => said,
@@ -221,23 +221,51 @@ impl Virsh {
     }
 
     fn run_once(&self, words: &[&str], patience: Duration) -> Result<String, Fault> {
-        let mut child = self
-            .command(words)
+        Call::begin(self.command(words))?.end(patience)
+    }
+
+    /// Starts a virsh that may take hours. It is killed if this thread or the daemon ends first.
+    pub(super) fn begin_tied(&self, words: &[&str]) -> Result<Call, Fault> {
+        Call::begin(self.complete(tied_command("virsh"), words))
+    }
+}
+
+/// A virsh that was started.
+pub(super) struct Call {
+    child: Child,
+    /// Readers of its output and its errors: a definition may be longer than a pipe holds.
+    said: [io::Result<JoinHandle<Vec<u8>>>; 2],
+}
+
+impl Call {
+    fn begin(mut virsh: Command) -> Result<Self, Fault> {
+        let mut child = virsh
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
             .map_err(|error| Fault::Said(format!("virsh cannot be run: {error}")))?;
-        // Read meanwhile: a definition may be longer than a pipe holds.
         let said = [read(child.stdout.take()), read(child.stderr.take())];
-        let ended = ends_within(&child, patience);
-        if !ended {
-            // virsh is given up; libvirt may still do what it was asked for.
-            child.kill().ok();
+        Ok(Self { child, said })
+    }
+
+    pub(super) fn ends_within(&self, patience: Duration) -> bool {
+        ends_within(&self.child, patience)
+    }
+
+    /// Waits for its end, at most `patience`, and returns what it has printed.
+    pub(super) fn end(mut self, patience: Duration) -> Result<String, Fault> {
+        if !self.ends_within(patience) {
+            // virsh is given up; libvirt may still do what it was asked for. Its pipes are not read to their end: an
+            // ssh that it has started may keep them open.
+            self.child.kill().ok();
+            self.child.wait().ok();
+            return Err(Fault::TimedOut);
         }
-        let status = child.wait();
-        let [stdout, stderr] = said.map(|it| it.map_or_else(|_| String::new(), text_of));
+        let status = self.child.wait();
+        let [stdout, stderr] = self
+            .said
+            .map(|it| it.map_or_else(|_| String::new(), text_of));
         match status {
-            _ if !ended => Err(Fault::TimedOut),
             Ok(status) if status.success() => Ok(stdout),
             _ => Err(fault_of(&stderr)),
         }
@@ -321,6 +349,7 @@ fn state_of(said: &str) -> Result<DomainState, Fault> {
         "running" | "idle" | "blocked" => DomainState::Running,
         "paused" => DomainState::Paused(match reason {
             "starting up" => PauseReason::Starting,
+            "migrating" => PauseReason::Migration,
             // See [`STOPPED_BY_QEMU`].
             "I/O error" | "unknown" => PauseReason::IoError,
             _ => PauseReason::Other,
@@ -332,7 +361,8 @@ fn state_of(said: &str) -> Result<DomainState, Fault> {
         "in shutdown" => DomainState::ShuttingDown,
         "shut off" => DomainState::Off(match reason {
             "shutdown" => Ended::ByHand,
-            "destroyed" | "saved" | "migrated" => Ended::ByOthers,
+            "destroyed" | "saved" => Ended::ByOthers,
+            "migrated" => Ended::Migrated,
             "unknown" => Ended::Never,
             _ => Ended::Crashed,
         }),

@@ -59,7 +59,7 @@ struct Going<'a> {
 
 impl Node {
     /// Which of the addresses that both nodes ping this node reaches.
-    pub(super) fn reached(&self) -> Vec<Seen> {
+    pub(in crate::daemon) fn reached(&self) -> Vec<Seen> {
         let now = clock::now();
         self.board.read(|board| {
             let targets = board.reach.iter();

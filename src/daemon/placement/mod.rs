@@ -183,8 +183,9 @@ impl Node {
             resource = name,
             "going back to {peer}, the preferred node"
         );
-        // No operator ordered this, so the guest is asked to shut down, and never killed.
-        let outcome = self.move_over(Stop::Wished, resource, placement, |placement| {
+        // No operator ordered this, so a guest that cannot migrate is asked to shut down, and never killed.
+        let stop = self.migrate_or(Stop::Wished, resource);
+        let outcome = self.move_over(stop, resource, placement, |placement| {
             self.check_still_due(name, placement)
         });
         let text = match &outcome {

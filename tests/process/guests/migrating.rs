@@ -1,19 +1,13 @@
-//! Live migration, and what becomes of the guest when a host dies or the link is cut before it is over.
+//! Live migration by hand (`forward`), and what becomes of the guest when the link is cut before its volume has followed.
 
 use std::fs;
-use std::io;
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::thread;
 
 use serde_json::Value;
 
-use super::{DOMAIN, Hosts, LIMIT};
+use super::{DOMAIN, Hosts};
 use crate::cluster::{A, B, NAMES, RES, Setup};
-use crate::libvirt::Libvirt;
-use crate::ports::occupy;
-use crate::tools::{have, wait_for};
+use crate::tools::have;
 
 impl Hosts {
     /// Two hosts, and a guest on `kvm-a` that can be migrated.
@@ -73,68 +67,6 @@ fn forwarding() -> Setup {
     }
 }
 
-#[track_caller]
-fn wait_domain(libvirt: &Libvirt, state: &str) {
-    wait_for(state, LIMIT, || {
-        let said = libvirt.virsh(&["domstate", DOMAIN]).stdout;
-        (said.trim() == state).then_some(())
-    });
-}
-
-/// A migration at its narrowest moment: `kvm-a` has paused the guest and sent all of it, and `kvm-b` has nothing yet.
-/// The test is the network between the two, and swallows everything.
-struct Halted {
-    virsh: Virsh,
-    /// As long as it is open, `kvm-a` waits for an answer.
-    _network: TcpStream,
-}
-
-struct Virsh(Child);
-
-impl Drop for Virsh {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
-impl Halted {
-    fn begin(hosts: &Hosts) -> Self {
-        let port = hosts.cluster.nbd_address(B).port();
-        let listener = occupy(|| TcpListener::bind((Ipv4Addr::LOCALHOST, port)));
-        listener.set_nonblocking(true).unwrap();
-        let here = hosts.libvirts[A].as_ref().unwrap();
-        let mut command = Command::new("virsh");
-        command
-            .args(["--quiet", "--connect", &here.uri()])
-            .args(hosts.migration())
-            // Where QEMU on `kvm-b` waits for the guest.
-            .args(["--listen-address", "127.0.0.2"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null());
-        let mut virsh = Virsh(command.spawn().unwrap());
-        let (network, _) = wait_for("the guest is being sent", 3 * LIMIT, || {
-            let ended = virsh.0.try_wait().unwrap();
-            assert!(ended.is_none(), "virsh: {ended:?}");
-            listener.accept().ok()
-        });
-        let mut sent = network.try_clone().unwrap();
-        thread::spawn(move || io::copy(&mut sent, &mut io::sink()));
-        wait_domain(here, "paused");
-        assert!(hosts.process(B).is_some());
-        Self {
-            virsh,
-            _network: network,
-        }
-    }
-
-    /// Waits until virsh has given it up.
-    fn fails(mut self) {
-        let ended = wait_for("virsh gives up", LIMIT, || self.virsh.0.try_wait().unwrap());
-        assert!(!ended.success());
-    }
-}
-
 /// Story: a host is emptied without a pause. First the guest migrates, and reaches its volume through the Secondary
 /// for a while; then the volume follows. The guest never boots again, and only one process uses the volume at a time.
 #[test]
@@ -154,40 +86,6 @@ fn a_guest_is_migrated_live_and_its_volume_follows() {
     hosts.cluster.wait_both_up_to_date(B);
     let drained = hosts.cluster.adm(B, &["node", "drain", NAMES[B]]).exits(0);
     assert!(drained.contains("on kvm-a: virsh start web"), "{drained}");
-}
-
-/// Story: the target loses power in the last moment of a migration, and the guest goes on where it was. When the target
-/// is back, the migration is repeated, and now the source dies. What the target has of the guest is worth nothing: the
-/// guest boots there once somebody starts it, and finds everything that it had written.
-#[test]
-fn whoever_dies_in_the_middle_of_a_migration_the_other_host_has_the_guest() {
-    let Some(mut hosts) = Hosts::migratable(&forwarding()) else {
-        return;
-    };
-    let process = hosts.process(A);
-    let halted = Halted::begin(&hosts);
-    hosts.lose(B);
-    // A host without power closes no connection. Some versions of libvirt may notice by themselves that it is gone.
-    let here = hosts.libvirts[A].as_ref().unwrap();
-    drop(here.virsh(&["domjobabort", DOMAIN]));
-    hosts.wait_boots(A, 1);
-    assert_eq!(hosts.process(A), process);
-    halted.fails();
-
-    wait_domain(hosts.start_libvirt(B), "shut off");
-    hosts.cluster.start(B);
-    hosts.cluster.wait_both_up_to_date(A);
-    let halted = Halted::begin(&hosts);
-    hosts.lose(A);
-    drop(halted);
-    hosts.cluster.wait_primary(B);
-    let there = hosts.libvirts[B].as_ref().unwrap();
-    wait_domain(there, "shut off");
-    hosts.wait_guest(B, "off");
-    assert_eq!(hosts.process(B), None);
-    there.virsh(&["start", DOMAIN]).ok();
-    hosts.wait_guest(B, "running");
-    hosts.wait_boots(B, 2);
 }
 
 /// Story: the link is cut when the guest has been migrated, but not its volume. The guest waits for its disk, and

@@ -43,6 +43,9 @@ pub struct Move {
     /// The data node that becomes Primary
     #[arg(value_name = "NODE")]
     pub to: String,
+    /// Shut the guest down and start it on NODE, although its table has `migrate-to`
+    #[arg(long)]
+    pub restart: bool,
 }
 
 /// `node`.

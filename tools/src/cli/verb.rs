@@ -160,6 +160,9 @@ pub enum Verb {
     /// takes over at once, without waiting for a lease. Unlike `secondary`, this does not stop automatic
     /// takeovers afterwards. The old Primary stays up as Secondary. If NODE does not take over within the
     /// time of an unplanned takeover, the old Primary serves again and the exit code is 9.
+    ///
+    /// The resource's guest is shut down, and started on NODE. If its table has `migrate-to`, it is migrated
+    /// live instead. Ctrl-C does not end a migration; `virsh domjobabort` does.
     Move(Move),
     /// Take a node out of service, or put it back
     #[command(subcommand)]

@@ -139,7 +139,7 @@ fn obstacle(drbd: &Drbd, resource: &Resource) -> Option<Obstacle> {
     if let Some(set) = two_primaries.filter(|set| set.value != "no") {
         let why = "only one node serves a volume at a time, so cluster filesystems do not work; if you need it only \
                    for live migration, remove it and import again: guests move by shutdown and start, or live with \
-                   `forward` (docs/guests.md)";
+                   `migrate-to` (docs/guests.md)";
         return refused("allow-two-primaries", why, set.key.at);
     }
     if data_hosts(resource).is_none() {
