@@ -1,10 +1,10 @@
 //! The engines and the session between them, reduced to what the controller can notice: which acknowledged writes
 //! each has, and whether the other one is there.
 
-use replicator::types::{InSync, Instant, NodeId, View, ViewCause};
+use replicator::types::{InSync, Instant, NodeId, View, ViewCause, ViewNumber};
 
 use super::super::*;
-use super::{A, B, Happening, RESOURCE, World, ms};
+use super::{A, B, Happening, RESOURCE, World, ms, used_replica};
 
 impl World {
     /// Once the Accept of an Add is sent, the peer may soon count as in sync. Then guests of this node must not be
@@ -24,6 +24,31 @@ impl World {
     /// The protocols that the node's engine was given, in order.
     pub(crate) fn protocols_told(&self, node: usize) -> &[ReplicationProtocol] {
         &self.nodes[node].engine.told
+    }
+
+    /// Whether A's engine prepares an Add.
+    pub(crate) fn add_is_begun(&self) -> bool {
+        self.nodes[A].engine.add_begun
+    }
+
+    /// Whether the engine of `node` was told to drain for a takeover of `view`.
+    pub(in crate::controller) fn is_sealed(&self, node: usize, view: ViewNumber) -> bool {
+        self.nodes[node].engine.seal >= view
+    }
+
+    /// What A's engine reports when it has prepared the Add of B that it was last told to begin.
+    pub(in crate::controller) fn add_prepared(&self) -> EngineReport {
+        EngineReport::AddPrepared {
+            view: self.view(A).number.next(),
+            replica: used_replica(B).replica,
+            attempt: self.nodes[A].engine.add_attempt,
+        }
+    }
+
+    /// Like [`Self::add_prepared`], when it has given that Add up.
+    pub(in crate::controller) fn add_aborted(&self) -> EngineReport {
+        let attempt = self.nodes[A].engine.add_attempt;
+        EngineReport::AddAborted { attempt }
     }
 
     pub(super) fn command(&mut self, index: usize, command: EngineCommand) {

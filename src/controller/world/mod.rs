@@ -454,31 +454,6 @@ impl World {
             && (!self.strict(node, &view) || self.local_now(node) < engine.lease)
     }
 
-    /// Whether A's engine prepares an Add.
-    pub(crate) fn add_is_begun(&self) -> bool {
-        self.nodes[A].engine.add_begun
-    }
-
-    /// Whether the engine of `node` was told to drain for a takeover of `view`.
-    pub(in crate::controller) fn is_sealed(&self, node: usize, view: ViewNumber) -> bool {
-        self.nodes[node].engine.seal >= view
-    }
-
-    /// What A's engine reports when it has prepared the Add of B that it was last told to begin.
-    pub(in crate::controller) fn add_prepared(&self) -> EngineReport {
-        EngineReport::AddPrepared {
-            view: self.view(A).number.next(),
-            replica: used_replica(B).replica,
-            attempt: self.nodes[A].engine.add_attempt,
-        }
-    }
-
-    /// Like [`Self::add_prepared`], when it has given that Add up.
-    pub(in crate::controller) fn add_aborted(&self) -> EngineReport {
-        let attempt = self.nodes[A].engine.add_attempt;
-        EngineReport::AddAborted { attempt }
-    }
-
     pub(crate) fn who_serves(&self) -> Option<usize> {
         (0..2).find(|node| self.serves(*node) && self.nodes[*node].engine.lineage == self.lineage)
     }

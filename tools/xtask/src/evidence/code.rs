@@ -61,6 +61,7 @@ const LEFT_OUT: &[&str] = &[
     "/tests/",
     "/tests.rs",
     "/scenarios",
+    "src/controller/world/",
     "tests/sim/src/bin/",
     "/corpora/",
 ];
@@ -162,6 +163,7 @@ mod tests {
             "replicator/src/engine/tests/growing.rs",
             "replicator/src/protocol/tests.rs",
             "src/controller/scenarios/force.rs",
+            "src/controller/world/engines.rs",
             "tests/sim/src/bin/sim.rs",
             "tests/fuzz/corpora/nbd_client",
         ] {
