@@ -33,7 +33,8 @@ struct Sole<'a> {
 impl<'a> Sole<'a> {
     fn of(all: &'a Mutex<BTreeSet<ResourceId>>, mine: ResourceId) -> Option<Self> {
         let fresh = lock(all).insert(mine);
-        fresh.then_some(Self { all, mine })
+        // Made only for the first client: dropping it lets the next one in.
+        fresh.then(|| Self { all, mine })
     }
 }
 
@@ -341,6 +342,18 @@ fn is_copying_all(engine: &Snapshot) -> bool {
 mod tests {
     use super::*;
     use crate::daemon::status::tests::serving;
+
+    #[test]
+    fn a_client_that_is_refused_lets_no_other_one_in() {
+        let (all, resource) = (Mutex::default(), ResourceId(1));
+        let first = Sole::of(&all, resource);
+        assert!(first.is_some());
+        for _ in 0..2 {
+            assert!(Sole::of(&all, resource).is_none());
+        }
+        drop(first);
+        assert!(Sole::of(&all, resource).is_some());
+    }
 
     /// Story: the first resync to kvm-b waits for its turn, and somebody wants to hurry it with `invalidate`. Then
     /// kvm-a dies, and kvm-b is promoted by force.

@@ -232,7 +232,8 @@ impl Node {
     fn pass(&self, resource: &ResourceConfig, way: Way, force: bool) -> Option<Passing<'_>> {
         let id = resource.id();
         let change = |board: &mut BoardState| board.resource(id).passage.begin(way, force);
-        self.board.update(change).then_some(Passing {
+        // Made only if it was begun: dropping it ends it.
+        self.board.update(change).then(|| Passing {
             node: self,
             resource: id,
             way,
