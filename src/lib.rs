@@ -17,7 +17,8 @@ pub mod explorer;
 pub mod guests;
 pub mod identity;
 pub mod seam;
-#[cfg(all(test, feature = "daemon"))]
+#[cfg(test)]
+#[cfg(feature = "daemon")]
 #[path = "../tests/common/stand_in.rs"]
 mod stand_in;
 #[cfg(all(test, feature = "identity"))]
