@@ -158,12 +158,25 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
                 format!("{name}: demote; no node serves it until `primary`, `move` or `up`"),
             );
         }
-        Verb::Move { to, .. } => {
+        Verb::Move { to, restart, .. } => {
             let there = resource.view_primary.as_ref() == Some(to) && !resource.held;
             let demote = match resource.held {
                 true => "",
                 false => "demote, and ",
             };
+            let runs = resource
+                .guest
+                .iter()
+                .filter(|it| it.state.starts_with("running"));
+            for domain in runs.map(|it| &it.domain) {
+                let how = match restart {
+                    true => format!("stop {domain}"),
+                    false => format!(
+                        "migrate {domain} live if it has `migrate-to`, and stop it otherwise"
+                    ),
+                };
+                step(!there, format!("{name}: {how}"));
+            }
             step(!there, format!("{name}: {demote}promote on {to}"));
         }
         // Other requests only read, or their commands list their own steps.
@@ -182,7 +195,6 @@ fn is_alone(connection: ConnectionState) -> bool {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
     use crate::show::samples::{down, healthy};
 
@@ -306,7 +318,10 @@ mod tests {
         assert_eq!(plan(&to("kvm-a"), here), Vec::<String>::new());
         assert_eq!(
             plan(&to("kvm-b"), here),
-            ["vm-web: demote, and promote on kvm-b"]
+            [
+                "vm-web: migrate web live if it has `migrate-to`, and stop it otherwise",
+                "vm-web: demote, and promote on kvm-b"
+            ]
         );
     }
 
