@@ -78,8 +78,8 @@ pub struct BoardState {
     pub config_drift: Vec<NodeId>,
     /// Resources that were up before this process started, but had no configuration file then: id and name.
     pub without_file: Vec<(ResourceId, String)>,
-    /// This node is moving a resource to the peer automatically.
-    pub moves: bool,
+    /// The resource that this node is moving to the peer automatically.
+    pub moves: Option<ResourceId>,
     /// The process is in an orderly stop.
     pub stopping: bool,
     /// `reexec` was ordered: the process starts its program again in its place.

@@ -28,7 +28,29 @@ impl Drop for Hurried<'_> {
     }
 }
 
+/// Whether the peer is at most [`LAG_MAX`] behind.
+fn is_close(engine: &Snapshot) -> bool {
+    engine
+        .lag_since
+        .is_none_or(|at| clock::now().since(at) <= LAG_MAX)
+}
+
 impl Node {
+    /// Slows guests down until the returned value is dropped, if the peer is more than [`LAG_MAX`] behind.
+    pub(super) fn hurry_if_behind<'a>(
+        &'a self,
+        resource: &'a ResourceConfig,
+    ) -> Option<Hurried<'a>> {
+        if self.engine(resource, is_close) {
+            return None;
+        }
+        self.admin(resource, AdminRequest::Hurry(true));
+        Some(Hurried {
+            node: self,
+            resource,
+        })
+    }
+
     /// Waits until the peer is at most [`LAG_MAX`] behind. If it is further behind, guests are slowed down until the
     /// returned value is dropped. `command` has the peer serve, and is named if it cannot.
     pub(super) fn let_peer_catch_up<'a>(
@@ -37,20 +59,11 @@ impl Node {
         command: &str,
         timeout: Duration,
     ) -> Result<Option<Hurried<'a>>, ErrorReport> {
-        let lag = |it: &Snapshot| {
-            it.lag_since
-                .map_or(Duration::ZERO, |at| clock::now().since(at))
-        };
-        if self.engine(resource, |it| lag(it) <= LAG_MAX) {
+        let Some(hurried) = self.hurry_if_behind(resource) else {
             return Ok(None);
-        }
-        self.admin(resource, AdminRequest::Hurry(true));
-        let hurried = Hurried {
-            node: self,
-            resource,
         };
         let patience = timeout.saturating_sub(MOVE_TAKES).max(timeout / 2);
-        if self.wait_engine(resource, patience, |it| lag(it) <= LAG_MAX) {
+        if self.wait_engine(resource, patience, is_close) {
             return Ok(Some(hurried));
         }
         let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));

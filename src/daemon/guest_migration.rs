@@ -9,6 +9,7 @@
 //! Invariant: the guest is released only if libvirt has reported that all of it has arrived, and no guest has had the
 //! volume here since.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb};
@@ -16,6 +17,7 @@ use replicator::io::clock;
 use replicator::types::{Role, ViewNumber};
 
 use super::board::BoardState;
+use super::catching_up::Hurried;
 use super::control_socket::{Asker, ClientStream};
 use super::guest_orders::GuestStopped;
 use super::guest_reception::RELEASE_PATIENCE;
@@ -23,13 +25,13 @@ use super::guests::LiveMigration;
 use super::move_order::HandedOver;
 use super::node::Node;
 use super::orders::{Outcome, done};
+use super::placement::Chosen;
 use super::process_stat::ProcessStat;
 use super::shard_api::{MigrationSide, ShardCommand};
 use super::voice::Voice;
 use super::wire::Wire;
 use super::{relay, words};
 use crate::config::{GuestConfig, MigrationConfig, ResourceConfig};
-use crate::controller::reach::lost;
 use crate::controller::{Automation, Blocker};
 use crate::guests::{Fault, Stop};
 
@@ -56,11 +58,21 @@ struct Departure<'a> {
     ticket: u64,
     /// [`ActivationBoard::taken`](super::board::ActivationBoard::taken) when it began.
     taken: Option<u64>,
-    /// What operators had switched off here when it began.
-    automation: Automation,
+    before: Circumstances,
+    /// Under protocols A and B the memory competes with the writes for the link. What the peer lacks in the end is
+    /// sent while the guest is paused.
+    hurried: Option<Hurried<'a>>,
     /// The other node awaits the guest for as long as this is open.
     awaited: Wire,
     stopped: GuestStopped<'a>,
+}
+
+/// What a migration was decided on. It is given up when that changes for the worse.
+struct Circumstances {
+    /// What operators had switched off here.
+    automation: Automation,
+    /// Only for a failback: the pinged addresses that this host had lost.
+    failback: Option<Vec<IpAddr>>,
 }
 
 impl Drop for Departure<'_> {
@@ -102,8 +114,11 @@ impl Node {
             }
             Err(why) => return Err(stays(why)),
         };
+        // Read first, so that whatever `still` misses counts as a change.
+        let before = self.circumstances(resource);
         still()?;
-        let departure = self.begin_departure(resource, guest, pid).map_err(stays)?;
+        let departure = self.begin_departure(resource, guest, pid, before);
+        let mut departure = departure.map_err(stays)?;
         let sent = departure.send(how, voice);
         sent.map_err(|why| match departure.is_here() {
             true => stays(why),
@@ -162,11 +177,20 @@ impl Node {
         }
     }
 
+    fn circumstances(&self, resource: &ResourceConfig) -> Circumstances {
+        let (automation, moves) = self.board.read(|board| (board.automation, board.moves));
+        Circumstances {
+            automation,
+            failback: (moves == Some(resource.id())).then(|| self.lost_addresses()),
+        }
+    }
+
     fn begin_departure<'a>(
         &'a self,
         resource: &'a ResourceConfig,
         guest: &'a GuestConfig,
         pid: i32,
+        before: Circumstances,
     ) -> Result<Departure<'a>, String> {
         let ticket = clock::now().0;
         let awaited = self.have_peer_await(resource, ticket)?;
@@ -178,7 +202,8 @@ impl Node {
             pid,
             ticket,
             taken: self.board.read(|board| taken(board, resource)),
-            automation: self.board.read(|board| board.automation),
+            before,
+            hurried: None,
             awaited,
             stopped: self.ask_guest(resource, Stop::Migrates),
         })
@@ -223,7 +248,7 @@ impl Node {
 
 impl Departure<'_> {
     /// Migrates the guest. Success means that the other host has all of it, and that it has ended here.
-    fn send(&self, how: &MigrationConfig, voice: &mut Voice<'_>) -> Result<(), String> {
+    fn send(&mut self, how: &MigrationConfig, voice: &mut Voice<'_>) -> Result<(), String> {
         let (node, domain) = (self.node, &self.guest.domain);
         let [own, peer] = [node.node, node.node.peer()].map(|it| {
             node.config
@@ -240,6 +265,9 @@ impl Departure<'_> {
                 here_at = clock::now();
                 if let Err(why) = migration.check().and_then(|()| self.check()) {
                     return migration.abort().map_err(|_| why);
+                }
+                if self.hurried.is_none() {
+                    self.hurried = node.hurry_if_behind(self.resource);
                 }
             } else if clock::now().since(here_at) >= STEP_PATIENCE {
                 break;
@@ -260,22 +288,43 @@ impl Departure<'_> {
     /// Why the migration must be given up, while the guest can still go on here.
     fn check(&self) -> Result<(), String> {
         let node = self.node;
-        let is_cut_off = node.reached().iter().any(lost);
+        self.check_failback()?;
         node.board.read(|board| {
             self.check_still_wanted(board)?;
-            let (before, now) = (self.automation, board.automation);
+            let (before, now) = (self.before.automation, board.automation);
             if before.standby && !now.standby || now.keeps_places() && !before.keeps_places() {
                 return Err(
                     "an operator has ended the drain, or stopped automatic moves".to_owned(),
                 );
             }
-            // A failback must not keep the other guests from leaving.
-            if board.moves && is_cut_off {
-                return Err("this host has lost its network".to_owned());
-            }
             node.check_peer_could_serve(board, self.resource)
         })?;
-        let peer = node.config.node_name(node.node.peer());
+        self.check_awaited()
+    }
+
+    fn check_failback(&self) -> Result<(), String> {
+        let Some(lost) = &self.before.failback else {
+            return Ok(());
+        };
+        // Automatic moves take turns, and this one must not keep the other guests from leaving.
+        if self
+            .node
+            .lost_addresses()
+            .iter()
+            .any(|it| !lost.contains(it))
+        {
+            return Err("this host has lost its network".to_owned());
+        }
+        match self.node.placement.mark(&self.resource.name) {
+            Some(mark) if mark.chosen == Chosen::Here => {
+                Err("an operator has chosen this host".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_awaited(&self) -> Result<(), String> {
+        let peer = self.node.config.node_name(self.node.node.peer());
         match self.awaited.is_gone() {
             true => Err(format!(
                 "{peer} awaits it no longer: it was drained or stopped, or a link has failed"
@@ -302,6 +351,8 @@ impl Departure<'_> {
         }
         loop {
             node.board.read(|board| self.check_still_wanted(board))?;
+            // Otherwise the other node has killed the guest, and may be about to be switched off.
+            self.check_awaited()?;
             let report = match node.hand_over(resource, timeout, voice) {
                 Ok(handed) => return Ok(handed),
                 Err(report) => report,

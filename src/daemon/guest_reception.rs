@@ -67,6 +67,7 @@ impl Node {
             Ok(resource) => resource,
             Err(report) => return answers.send(&Response::Error(report)),
         };
+        let automation = self.board.read(|board| board.automation);
         let _reception = match self.begin_reception(&resource, ticket) {
             Ok(reception) => reception,
             Err(why) => return answers.send(&Response::Error(self.not_received(name, why))),
@@ -75,7 +76,7 @@ impl Node {
         answers.send(&Response::Progress { message })?;
         let mut watch = Watch {
             source: self.node.peer(),
-            automation: self.board.read(|board| board.automation),
+            automation,
             serves_since: None,
         };
         while !answers.is_gone() {

@@ -290,7 +290,7 @@ impl Guests {
         let (role, (stop, wish), arrival, elsewhere, clients) = self.node.board.read(|board| {
             one.guest.set_still(board.automation.frozen);
             one.guest.set_standby(board.automation.standby);
-            one.guest.set_moves(board.moves);
+            one.guest.set_moves(board.moves.is_some());
             let shard = board.shard_state(one.resource);
             let controller = board.controller_state(one.resource);
             let view = controller.and_then(|it| it.view.as_ref());

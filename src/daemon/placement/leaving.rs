@@ -5,6 +5,7 @@
 //! their guests shut down at the same time, since that may take a minute.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ struct Going<'a> {
 
 impl Node {
     /// Which of the addresses that both nodes ping this node reaches.
-    pub(in crate::daemon) fn reached(&self) -> Vec<Seen> {
+    pub(super) fn reached(&self) -> Vec<Seen> {
         let now = clock::now();
         self.board.read(|board| {
             let targets = board.reach.iter();
@@ -130,7 +131,7 @@ impl Node {
             loss.asked = Some(clock::now());
         }
         let (here, peer) = (self.name(), self.config.node_name(self.node.peer()));
-        let addresses = self.lost_addresses();
+        let addresses = self.name_lost_addresses();
         for resource in next.into_iter().take(room) {
             tracing::warn!(
                 message_id = message_ids::PLACEMENT,
@@ -146,11 +147,18 @@ impl Node {
         }
     }
 
-    /// The addresses that this node does not reach, as text.
-    fn lost_addresses(&self) -> String {
-        let reached = self.reached();
-        let addresses = reached.iter().filter(|it| lost(it));
-        let addresses: Vec<_> = addresses.map(|it| it.address.to_string()).collect();
+    /// The addresses that this node has reached, and reaches no more.
+    pub(in crate::daemon) fn lost_addresses(&self) -> Vec<IpAddr> {
+        let seen = self.reached().into_iter();
+        seen.filter(lost).map(|it| it.address).collect()
+    }
+
+    fn name_lost_addresses(&self) -> String {
+        let addresses: Vec<_> = self
+            .lost_addresses()
+            .iter()
+            .map(IpAddr::to_string)
+            .collect();
         addresses.join(", ")
     }
 
@@ -183,7 +191,7 @@ impl Node {
         let (id, name) = (resource.id(), &resource.name);
         let peer = self.config.node_name(self.node.peer());
         let here = self.name();
-        let addresses = self.lost_addresses();
+        let addresses = self.name_lost_addresses();
         let message_id = message_ids::PLACEMENT;
         let going = loss.going.remove(&id);
         let outcome = self.move_over(Stop::Asked, resource, placement, |placement| {

@@ -218,7 +218,7 @@ impl Node {
         let mut nobody = Nobody;
         let mut voice = Voice::new(&mut nobody);
         // Guests that shut down late wait for their turn.
-        self.board.update(|board| board.moves = true);
+        self.board.update(|board| board.moves = Some(id));
         let outcome = self.move_stopping(stop, resource, peer, None, &mut voice, || {
             still(placement)?;
             let clocks = clocks();
@@ -228,7 +228,7 @@ impl Node {
             }
             Ok(())
         });
-        self.board.update(|board| board.moves = false);
+        self.board.update(|board| board.moves = None);
         let ended = match &outcome {
             Ok(Response::Done { changed: true, .. }) => Ended::Home,
             Ok(_) => Ended::Idle,

@@ -93,12 +93,16 @@ struct Halted {
 
 impl Halted {
     fn begin(hosts: &Hosts) -> Self {
+        Self::during(hosts, || hosts.begin_move())
+    }
+
+    /// `order` begins a command that causes a migration.
+    fn during(hosts: &Hosts, order: impl FnOnce() -> JoinHandle<Ran>) -> Self {
         let port = hosts.cluster.nbd_address(B).port();
         let listener = occupy(|| TcpListener::bind((Ipv4Addr::LOCALHOST, port)));
         listener.set_nonblocking(true).unwrap();
-        let order = hosts.begin_move();
+        let order = order();
         let (network, _) = wait_for("the guest is being sent", 3 * LIMIT, || {
-            assert!(!order.is_finished(), "{}", hosts.cluster.logs());
             listener.accept().ok()
         });
         let mut sent = network.try_clone().unwrap();
@@ -196,6 +200,7 @@ fn a_migration_is_given_up_when_the_nodes_lose_each_other() {
         let refused = hosts.cluster.adm(node, &["reexec"]).exits(4);
         assert!(refused.contains("is being migrated"), "{refused}");
     }
+    hosts.cluster.adm(A, &["suspend-io", RES]).exits(4);
     hosts.cluster.adm(B, &["node", "drain", NAMES[B]]).ok();
     let said = halted.fails();
     assert!(said.contains("kvm-b awaits it no longer"), "{said}");
@@ -261,16 +266,31 @@ fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_in
     );
 }
 
-/// Story: the network between the two libvirts swallows everything, while the nodes hear each other well.
+/// Story: the network between the two libvirts swallows everything, while the nodes hear each other well. Later the
+/// guest is on its way to its preferred node over that network, and the operator calls it back.
 #[test]
 fn a_migration_shows_how_far_it_is_and_is_given_up_when_it_stands_still() {
-    let Some(hosts) = Hosts::live(&Setup::default(), SWALLOWED) else {
+    let setup = Setup {
+        resource: "prefer = \"kvm-b\"\nhold-down = \"500ms\"\n",
+        ..Setup::default()
+    };
+    let Some(hosts) = Hosts::live(&setup, SWALLOWED) else {
         return;
     };
     let process = hosts.process(A);
     let said = Halted::begin(&hosts).fails();
     let shown = ["web [=", "% ", "MiB", "nothing was sent for"];
     assert!(shown.iter().all(|it| said.contains(it)), "{said}");
+    hosts.wait_only_on(A, 1);
+
+    let mut up = hosts.cluster.adm_command(A, &["up", RES]);
+    let _halted = Halted::during(&hosts, || thread::spawn(move || run(&mut up)));
+    hosts.cluster.adm(A, &["move", RES, NAMES[A]]).ok();
+    wait_for("the failback is given up", LIMIT, || {
+        let logs = hosts.cluster.logs();
+        logs.contains("an operator has chosen this host")
+            .then_some(())
+    });
     hosts.wait_only_on(A, 1);
     assert_eq!(hosts.process(A), process);
 }
