@@ -24,9 +24,8 @@ impl Node {
         resource: &ResourceConfig,
         timeout: Option<Duration>,
     ) -> Outcome {
-        self.check_running(resource)?;
         let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        let _claim = Claim::take(self, resource, timeout)?;
+        let _claim = self.claim_running(resource, timeout)?;
         let attached = |disk| {
             !matches!(
                 disk,
@@ -55,6 +54,17 @@ impl Node {
             true,
             format!("{}{} is attached", resource.name, all_volumes(resource)),
         )
+    }
+
+    /// Takes the claim of a resource that is up. The order that had the claim before may have been a `down`.
+    fn claim_running(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+    ) -> Result<Claim<'_>, ErrorReport> {
+        let claim = Claim::take(self, resource, timeout)?;
+        self.check_running(resource)?;
+        Ok(claim)
     }
 
     /// `up` of a resource that is up: attaches and connects it again if that was undone by hand. Returns whether
@@ -129,7 +139,8 @@ impl Node {
         self.counts_on_only(resource, self.node.peer())
     }
 
-    fn counts_on_only(&self, resource: &ResourceConfig, node: NodeId) -> bool {
+    /// Whether the newest view that is known here has only the replica of `node` in sync.
+    pub(super) fn counts_on_only(&self, resource: &ResourceConfig, node: NodeId) -> bool {
         self.board.update(|board| {
             let controller = board.resource(resource.id()).controller.as_ref();
             let view = controller.and_then(|it| it.view.as_ref());
@@ -195,9 +206,8 @@ impl Node {
         resource: &ResourceConfig,
         timeout: Option<Duration>,
     ) -> Outcome {
-        self.check_running(resource)?;
         let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        let _claim = Claim::take(self, resource, timeout)?;
+        let _claim = self.claim_running(resource, timeout)?;
         let name = &resource.name;
         let retried = self.board.update(|board| {
             let known = board.resource(resource.id());

@@ -168,21 +168,32 @@ impl Node {
         } else {
             "is already up"
         };
-        let hold = match held_by {
-            None => String::new(),
-            Some(node) if node == self.node => match self.is_lifted(resource) {
-                true => ", and an operator's hold is lifted".to_owned(),
-                false => format!(
-                    ", and an operator's hold ends once {name} can be served here: twinadm why {name}; if the daemon \
-                     restarts before that, run `up` again"
-                ),
-            },
-            Some(node) => {
-                let node = self.config.node_name(node);
-                format!(", but an operator holds it until: twinadm up {name} --node {node}")
-            }
-        };
+        let hold = held_by.map_or_else(String::new, |node| self.tell_of_hold(resource, node));
         done(changed || !ended.already, format!("{name} {word}{hold}"))
+    }
+
+    /// The end of the answer to `up`: what has become of an operator's hold on `holder`, and what ends it.
+    fn tell_of_hold(&self, resource: &ResourceConfig, holder: NodeId) -> String {
+        let name = &resource.name;
+        // It had served from its peer's disk, and gets a resync only from a Primary.
+        if self.counts_on_only(resource, holder.peer()) {
+            let peer = self.config.node_name(holder.peer());
+            return format!(
+                ", but an operator holds it, and only {peer} has the data; to serve it: twinadm primary {name} --node \
+                 {peer}"
+            );
+        }
+        if holder != self.node {
+            let holder = self.config.node_name(holder);
+            return format!(", but an operator holds it until: twinadm up {name} --node {holder}");
+        }
+        match self.is_lifted(resource) {
+            true => ", and an operator's hold is lifted".to_owned(),
+            false => format!(
+                ", and an operator's hold ends once {name} can be served here: twinadm why {name}; if the daemon \
+                 restarts before that, run `up` again"
+            ),
+        }
     }
 
     /// The node on which an operator demoted the resource; until that hold ends no node promotes itself.

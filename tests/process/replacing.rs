@@ -224,6 +224,21 @@ fn a_primary_gets_a_new_disk_while_its_guest_writes() {
     assert_both_hold(&mut cluster, &[(5, 7), (9, 9), (11, 11)]);
 }
 
+/// Story: an administrator of DRBD takes the resource down for a new disk, and up again. `up` once promised that the
+/// resource would be served here, which never came.
+#[test]
+fn up_names_the_node_that_can_serve_after_a_primary_without_a_disk_was_taken_down() {
+    let cluster = Cluster::serving(&Setup::default());
+    for order in ["detach", "down"] {
+        cluster.adm(A, &[order, RES]).ok();
+    }
+    let said = cluster.adm(A, &["up", RES]).exits(0);
+    let step = ["primary", RES, "--node", NAMES[B]];
+    assert!(said.contains(&step.join(" ")), "{said}");
+    cluster.adm(B, &step[..2]).ok();
+    cluster.wait_both_up_to_date(B);
+}
+
 /// Story: the new disk has another name, and the file first names wrong ones. The guest stays where it is all the time.
 #[test]
 fn a_primary_gets_a_disk_with_another_path_while_its_guest_writes() {
