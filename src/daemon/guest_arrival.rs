@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, GuestStatus, Status};
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Status};
 use replicator::io::clock;
 use replicator::types::ResourceId;
 
@@ -70,6 +70,8 @@ enum Fate {
     Nowhere(String),
     /// The resource stays on the other node, and the guest does not start there. The text says why.
     Stays(String),
+    /// An operator has demoted the resource since.
+    Held,
     /// The guest was not seen running in time. The text is the last known reason.
     Unseen(Option<String>),
 }
@@ -99,8 +101,12 @@ impl Awaited<'_> {
         }
     }
 
-    /// Judges by what both nodes say; `there` is the other node's status of the guest.
-    fn look(&mut self, there: Option<&GuestStatus>) -> Arrival {
+    /// Judges by what both nodes say; `there` is the other node's status of the resource.
+    fn look(&mut self, there: Option<&ResourceStatus>) -> Arrival {
+        if there.is_some_and(|it| it.held) {
+            return Arrival::Astray(Fate::Held);
+        }
+        let there = there.and_then(|it| it.guest.as_ref());
         if let Some(why) = there.and_then(|it| it.failed.clone()) {
             self.failed = Some(why);
         }
@@ -162,6 +168,14 @@ impl Awaited<'_> {
                     .next(start(there))
                     .next(format!("or move it back: twinadm move {name} {here}"))
             }
+            Fate::Held => {
+                let what = format!("{name} was moved to {there}, but {domain} does not run");
+                report(
+                    what,
+                    "an operator has demoted it since, so no node serves it",
+                )
+                .next(format!("twinadm why {name}"))
+            }
             Fate::Unseen(why) => {
                 let what = format!("{name} is on {there}, where {domain} does not run yet");
                 let why = why.as_deref().unwrap_or("the time for waiting is over");
@@ -174,6 +188,8 @@ impl Awaited<'_> {
 
 /// How the guest is, if this node serves the resource again since the activation number `before`.
 fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival> {
+    // Another order may have sent it there again.
+    board.controller_state(resource).filter(|it| it.activated)?;
     let guest = &board.resources.get(&resource)?.guest;
     let activation = guest.activation.filter(|it| it.number > before)?;
     let shown = guest.shown.as_ref();
@@ -229,7 +245,7 @@ impl Node {
             let said = self.ask_peer(None);
             let is_over = clock::now() >= deadline || self.board.read(|board| board.stopping);
             awaited.retain_mut(|it| {
-                let there = guest_of(said.as_deref(), &it.resource.name);
+                let there = resource_of(said.as_deref(), &it.resource.name);
                 let fate = match it.look(there) {
                     Arrival::Runs => return false,
                     Arrival::Open(why) if !is_over => {
@@ -258,8 +274,6 @@ impl Node {
     }
 }
 
-fn guest_of<'a>(status: Option<&'a Status>, resource: &str) -> Option<&'a GuestStatus> {
-    let all = status?.resources.iter();
-    all.filter(|it| it.name == resource)
-        .find_map(|it| it.guest.as_ref())
+fn resource_of<'a>(status: Option<&'a Status>, name: &str) -> Option<&'a ResourceStatus> {
+    status?.resources.iter().find(|it| it.name == name)
 }

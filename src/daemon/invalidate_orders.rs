@@ -85,7 +85,7 @@ impl Node {
         let Some(_sole) = Sole::of(&self.resources.invalidating, resource.id()) else {
             let why = "another client is waiting for the same command".to_owned();
             let what = self.refusing(&resource.name, from);
-            return Err(ErrorReport::new(ErrorId::Busy, what, why));
+            return Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why));
         };
         let before = known.engine.invalidations;
         let given_up = |it: &Snapshot| it.invalidations > before;

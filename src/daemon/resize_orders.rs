@@ -361,10 +361,12 @@ impl Node {
             meta: meta.map(ByteLen),
         });
         let measured = self.board.wait(ORDER_TIMEOUT, |board| {
-            let shard = board.shard_state(id)?;
-            shard.engine.room.filter(|it| it.number > before)
+            let engine = board.shard_state(id).map(|it| &it.engine);
+            let room = engine.and_then(|it| it.room.filter(|it| it.number > before));
+            let is_attached = engine.is_some_and(|it| it.disk != DiskState::Diskless);
+            (room.is_some() || !is_attached).then_some(room)
         });
-        measured.ok_or_else(|| {
+        measured.flatten().ok_or_else(|| {
             let what = format!("the devices of {} could not be measured", resource.name);
             let why = format!("no backing device is attached on {}", self.name());
             ErrorReport::new(ErrorId::NotAttached, what, why)

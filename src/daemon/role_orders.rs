@@ -39,6 +39,7 @@ impl Node {
         self.check_running(resource)?;
         self.check_said_equal(resource)?;
         let timeout = timeout.unwrap_or(PRIMARY_TIMEOUT);
+        let deadline = clock::now().plus(timeout);
         let mut told = String::new();
         let outcome = self.order(resource, order, timeout, || {
             let waiting = self.waiting_for(resource);
@@ -55,9 +56,8 @@ impl Node {
         });
         let ended = self.order_result(resource, order, timeout, outcome)?;
         // The view is committed. The engine is informed, and serves within a few turns of its loop.
-        let serves = self.wait_engine(resource, ORDER_TIMEOUT, |engine| {
-            engine.role == Role::Primary
-        });
+        let patience = deadline.since(clock::now()).max(FIRST_LEASE_GRACE);
+        let serves = self.wait_engine(resource, patience, |engine| engine.role == Role::Primary);
         let (name, node) = (&resource.name, self.name());
         if !ended.already {
             self.wait_first_lease(resource, timeout);
@@ -72,7 +72,9 @@ impl Node {
                 "view {} is committed, but the engine has not started to serve",
                 ended.view
             );
-            return Err(ErrorReport::new(ErrorId::TimedOut, what, why));
+            return Err(
+                ErrorReport::new(ErrorId::TimedOut, what, why).next(format!("twinadm why {name}"))
+            );
         }
         match ended.already {
             true => done(false, format!("{name} is Primary on {node} already")),

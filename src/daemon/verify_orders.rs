@@ -140,7 +140,16 @@ impl Node {
             resource,
             AdminRequest::Verify(VerifyOrder::Start { repair }),
         );
-        self.await_verify(resource, timeout, |it| it.verifies_begun > before)?;
+        // The engine drops the order if the replicas have stopped mirroring since the check.
+        let has_begun = |it: &Snapshot| it.verifies_begun > before;
+        self.await_verify(resource, timeout, |it| {
+            has_begun(it) || it.replication != ReplicationState::Established
+        })?;
+        let engine = self.newest(resource).ok_or_else(|| no_answer(resource))?;
+        if !has_begun(&engine) {
+            self.check_may_verify(resource, &engine)?;
+            return Err(no_answer(resource));
+        }
         done(true, format!("{name} is being compared{word}"))
     }
 
