@@ -19,6 +19,7 @@ mod bad_input;
 mod benching;
 mod cluster;
 mod commands;
+mod crowd;
 mod devices;
 mod draining;
 mod drilling;

@@ -11,8 +11,9 @@ use std::{fs, io};
 
 use super::{DOMAIN, Hosts, LIMIT};
 use crate::cluster::{A, B, NAMES, RES, Setup};
+use crate::crowd::{ABOUT_ROLES, Crowd, seeds};
 use crate::ports::occupy;
-use crate::tools::{Ran, have, now, program, run, wait_for};
+use crate::tools::{Ran, have, hold_for, now, program, run, wait_for};
 
 /// Options with which the guest's memory goes straight to the target.
 const DIRECT: &str = "--migrateuri unix://{dir}/{node}.memory";
@@ -293,4 +294,39 @@ fn a_migration_shows_how_far_it_is_and_is_given_up_when_it_stands_still() {
     });
     hosts.wait_only_on(A, 1);
     assert_eq!(hosts.process(A), process);
+}
+
+/// As in [`crate::crowd`]. The guest never runs twice, and in the end it runs where its volume is.
+#[test]
+#[ignore = "never the same twice: a command"]
+fn a_crowd_of_operators_leaves_one_guest() {
+    let Some(mut hosts) = Hosts::live(&Setup::default(), DIRECT) else {
+        return;
+    };
+    let moves = ["move RES PEER", "move RES SELF", "move RES PEER --restart"].repeat(4);
+    let orders = &[ABOUT_ROLES, &moves].concat();
+    for seed in seeds() {
+        let crowd = Crowd {
+            orders,
+            timeout: "4s",
+            seed,
+        };
+        thread::scope(|scope| {
+            let operators = scope.spawn(|| crowd.operate(&hosts.cluster));
+            wait_for("all orders are answered", 10 * LIMIT, || {
+                hosts.judge();
+                operators.is_finished().then_some(())
+            });
+        });
+        let primary = crowd.mend(&mut hosts.cluster);
+        hosts.wait_guest(primary, "running");
+        let (boots, _) = wait_for("the volume is read", LIMIT, || hosts.counters(primary));
+        println!("the guest has booted {boots} times");
+        wait_for("the guest writes, and is alone", LIMIT, || {
+            let before = hosts.counters(primary)?;
+            hold_for(Duration::from_millis(200), || hosts.judge());
+            let is_alone = hosts.process(1 - primary).is_none();
+            (hosts.counters(primary)? > before && is_alone).then_some(())
+        });
+    }
 }
