@@ -188,9 +188,12 @@ impl Resource {
             return Some(self.found(cx, &facts));
         };
         if view.primary == me {
+            // The other node may have finished a lossy takeover, which then activated nobody. Only an activation ends
+            // `behind`, so no guest has been told yet (R17).
+            let is_untold = view.lossy && facts.behind;
             return Some(Change::Recover {
                 replica,
-                lossy,
+                lossy: lossy || is_untold,
                 ends_hold: ordered || self.ends_hold,
             });
         }

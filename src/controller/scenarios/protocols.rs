@@ -1,6 +1,6 @@
 //! Protocols A and B: which node may take over, and what the view says about lost writes.
 
-use replicator::types::{Failover, InSync, NodeId, ReplicationProtocol};
+use replicator::types::{Failover, InSync, NodeId, ReplicationProtocol, ViewCause};
 
 use crate::controller::world::{A, B, T, World, lost_its_cache, ms, used_replica};
 use crate::controller::*;
@@ -105,6 +105,31 @@ fn a_takeover_is_lossy_if_the_engine_reports_late_that_it_may_be_behind() {
     world.report_facts(B, behind);
     world.run_until(ms(5_000), |world| world.serves(B));
     assert!(world.view(B).lossy);
+}
+
+/// Story: B's lossy takeover is decided, but B does not hear of it from its own round. So it needs another view, before
+/// any guest has been told.
+#[test]
+fn a_lossy_takeover_that_activated_nobody_is_followed_by_a_lossy_view() {
+    let mut world = configured(ReplicationProtocol::A, Failover::Bounded);
+    let behind = ReplicaFacts {
+        behind: true,
+        ..used_replica(B)
+    };
+    world.report_facts(B, behind);
+    world.kill(A);
+    world.run_until(ms(5_000), |world| {
+        let accepted = world.record(T).acceptor.accepted;
+        accepted.is_some_and(|(_, view)| view.primary == NodeId::B)
+    });
+    assert!(!world.active(B));
+    world.restart(B);
+    world.report_facts(B, behind);
+    world.run_until(ms(5_000), |world| world.serves(B));
+    assert_eq!(
+        (world.view(B).cause, world.view(B).lossy),
+        (ViewCause::Recovered, true)
+    );
 }
 
 /// Both hosts lost power: each replica may lack what the other one has, and no operator is asked.
