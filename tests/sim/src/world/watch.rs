@@ -496,8 +496,14 @@ impl World {
             AttachError::OnlyCopyMissing => self.is_renewed(node),
             _ => false,
         };
-        if is_right && self.nodes[node.index()].exchanged.is_foreign {
+        let target = &self.nodes[node.index()];
+        if is_right && target.exchanged.is_foreign {
             self.node(node).exchanged.is_refused = true;
+        } else if *error == AttachError::OtherReplica
+            && target.record().replica != Some(target.replica)
+        {
+            // The voter store was full from the arrival of a new replica until a crash. It must be replaced again.
+            self.over_budget = true;
         } else if !known && !self.lacks_a_volume(node, error) {
             let detail = format!("{node:?} cannot attach: {error:?}");
             self.fail(Violation::new("metadata is atomic", detail));
