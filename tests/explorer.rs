@@ -11,7 +11,7 @@ fn the_tiny_scope_is_exhausted_and_clean() {
     let report = run(Scope::TINY);
     assert!(report.exhausted, "{report:?}");
     assert!(report.found.is_none(), "{report:#?}");
-    assert!(report.states > 10_000, "the scope is not empty: {report:?}");
+    assert!(report.states > 3_000, "the scope is not empty: {report:?}");
 }
 
 /// Even by force, no node serves beside one whose lease still runs.

@@ -1,7 +1,8 @@
 //! Model of the engines, reduced to which writes are on which disk. What the real engine does is tested by the
 //! simulator; here the model only gives the promises of the register a meaning.
 
-use super::machine::{Action, Machine, Successor, end_session, node_id};
+use super::Scope;
+use super::machine::{Action, Machine, Successor, end_session, lapse, node_id};
 use super::state::{State, ViewIndex};
 
 impl Machine {
@@ -62,7 +63,7 @@ impl Machine {
     fn cut(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         if state.nodes[node].session && usize::from(state.cuts) < self.scope.cuts {
             let mut next = *state;
-            next.cuts += 1;
+            next.cuts += u8::from(self.scope.cuts != Scope::ANY);
             end_session(&mut next.nodes[node]);
             out.push((Action::Cut { node }, next, None));
         }
@@ -163,9 +164,9 @@ impl Machine {
     /// Here it waits until lease and grant are over, which they may be at any time. That keeps the states few.
     fn cancel_add(&self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
-        let leased = me.lease || state.nodes[1 - node].granted;
-        if me.strict_add && me.add_sent == 0 && !leased {
+        if me.strict_add && me.add_sent == 0 {
             let mut next = *state;
+            lapse(&mut next, 1 - node);
             next.nodes[node].strict_add = false;
             next.nodes[node].add_ready = false;
             out.push((Action::CancelAdd { node }, next, None));
@@ -184,7 +185,7 @@ mod tests {
     use std::collections::HashSet;
 
     use super::super::check::Violation;
-    use super::super::{Rules, Scope, Start};
+    use super::super::{Rules, Start};
     use super::*;
 
     /// A Primary once forgot that it had sent an Add when it heard from others that this was decided.

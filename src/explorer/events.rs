@@ -1,7 +1,8 @@
-//! All steps that are no rounds: news of views, beacons, the end of leases and grants, crashes, lost stores, orders.
+//! All steps that are no rounds: news of views, beacons, crashes, lost stores, orders.
 
 use replicator::types::ViewNumber;
 
+use super::Scope;
 use super::check::Violation;
 use super::machine::{Action, Machine, NOW, Successor, TIMING, end_session, node_id};
 use super::state::{AbsentStore, NUMBERS_MAX, Node, State, Voter};
@@ -46,33 +47,17 @@ impl Machine {
         let from = node_id(node);
         let counts = self.has_vote(state, other, &active) || !self.rules.known_granters;
         let answer = answer_beacon(&mut grant, committed, from, active.number, NOW, &TIMING);
-        for reply in [true, false] {
-            let mut next = *state;
-            next.nodes[other].granted = grant.runs(NOW);
-            match answer {
-                GrantAnswer::Granted if reply => next.nodes[node].lease |= counts,
-                GrantAnswer::Refused { seal } if reply && active.number <= seal => {
-                    self.step_down(&mut next, node);
-                }
-                _ => {}
+        let mut next = *state;
+        next.nodes[other].granted = grant.runs(NOW);
+        match answer {
+            GrantAnswer::Granted => next.nodes[node].lease |= counts,
+            GrantAnswer::Refused { seal } if active.number <= seal => {
+                self.step_down(&mut next, node)
             }
-            if next != *state {
-                out.push((Action::Beacon { node, reply }, next, None));
-            }
+            GrantAnswer::Refused { .. } => {}
         }
-    }
-
-    /// Ends a lease or a grant. A lease may end at any time, a grant only after the lease that rests on it.
-    pub(super) fn ends(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
-        if state.nodes[node].lease {
-            let mut next = *state;
-            next.nodes[node].lease = false;
-            out.push((Action::LeaseEnds { node }, next, None));
-        }
-        if state.nodes[node].granted && !state.nodes[1 - node].lease {
-            let mut next = *state;
-            next.nodes[node].granted = false;
-            out.push((Action::GrantEnds { node }, next, None));
+        if next != *state {
+            out.push((Action::Beacon { node }, next, None));
         }
     }
 
@@ -86,11 +71,10 @@ impl Machine {
             if lands && old.queue == 0 {
                 continue;
             }
-            next.crashes += 1;
+            next.crashes += u8::from(self.scope.crashes != Scope::ANY);
             let seal = ViewNumber(u64::from(old.seal_on_disk));
             let grant = Grant::at_start(NOW, seal, &TIMING, &self.rules);
             next.nodes[node] = Node {
-                incarnation: old.incarnation + 1,
                 seal: old.seal_on_disk,
                 seal_on_disk: old.seal_on_disk,
                 granted: grant.runs(NOW),
@@ -147,7 +131,6 @@ impl Machine {
             let seal = ViewNumber(u64::from(other.seal));
             let grant = Grant::at_start(NOW, seal, &TIMING, &self.rules);
             next.nodes[voter] = Node {
-                incarnation: old.incarnation + 1,
                 seal: other.seal,
                 seal_on_disk: other.seal,
                 granted: grant.runs(NOW),

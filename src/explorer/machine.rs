@@ -1,8 +1,8 @@
 //! All steps that can happen next to voters and proposers, computed with the production functions.
 //!
-//! Messages are never removed: a Prepare or an Accept that was sent may arrive at any time, twice, after its sender
-//! died, or never. A reply arrives together with its request or is lost. Which change a node wants is left to
-//! chance; whether it is *allowed* is decided by the production functions.
+//! An Accept that was sent may arrive at any time, twice, after its sender died, or never. Which change a node wants is
+//! left to chance; whether it is *allowed* is decided by the production functions. Steps that could only take choices
+//! away are left out: see `reduce.rs`.
 
 use replicator::types::{
     DataGeneration, InSync, Instant, NodeId, ReplicaId, View, ViewCause, ViewNumber, VoterId,
@@ -11,8 +11,7 @@ use replicator::types::{
 
 use super::check::Violation;
 use super::state::{
-    Accepted, BallotCode, Kind, NUMBERS_MAX, Node, ROUNDS_MAX, Sent, Stage, State, Table,
-    ViewIndex, Voter, VoterIdentity,
+    Accepted, Kind, NUMBERS_MAX, Node, ROUNDS_MAX, Rank, Stage, State, Table, Voter, VoterIdentity,
 };
 use super::{Scope, Start};
 use crate::controller::decision::Knowledge;
@@ -28,83 +27,27 @@ use crate::controller::view::Change;
     reason = "the names are the steps; `Display` says them in words"
 )]
 pub(super) enum Action {
-    Begin {
-        node: usize,
-    },
-    Prepare {
-        slot: usize,
-        voter: usize,
-        reply: bool,
-    },
-    Decide {
-        node: usize,
-        kind: Option<Kind>,
-    },
-    Drained {
-        node: usize,
-    },
-    Accept {
-        slot: usize,
-        voter: usize,
-        reply: bool,
-    },
-    Learn {
-        node: usize,
-        number: usize,
-    },
-    Beacon {
-        node: usize,
-        reply: bool,
-    },
-    LeaseEnds {
-        node: usize,
-    },
-    GrantEnds {
-        node: usize,
-    },
-    Crash {
-        node: usize,
-        lands: bool,
-    },
-    Wipe {
-        voter: usize,
-    },
-    Stop {
-        node: usize,
-    },
-    GiveStopUp {
-        node: usize,
-    },
-    Connect {
-        node: usize,
-    },
-    Cut {
-        node: usize,
-    },
-    Write {
-        node: usize,
-    },
-    Replicate {
-        node: usize,
-        write: u8,
-    },
-    Land {
-        node: usize,
-        write: u8,
-    },
-    Complete {
-        node: usize,
-        write: u8,
-    },
-    Resync {
-        node: usize,
-    },
-    BeginAdd {
-        node: usize,
-    },
-    CancelAdd {
-        node: usize,
-    },
+    Begin { node: usize },
+    Prepare { node: usize, voter: usize },
+    Decide { node: usize, kind: Option<Kind> },
+    Drained { node: usize },
+    Accept { slot: usize, voter: usize },
+    Commit { node: usize },
+    Learn { node: usize, number: usize },
+    Beacon { node: usize },
+    Crash { node: usize, lands: bool },
+    Wipe { voter: usize },
+    Stop { node: usize },
+    GiveStopUp { node: usize },
+    Connect { node: usize },
+    Cut { node: usize },
+    Write { node: usize },
+    Replicate { node: usize, write: u8 },
+    Land { node: usize, write: u8 },
+    Complete { node: usize, write: u8 },
+    Resync { node: usize },
+    BeginAdd { node: usize },
+    CancelAdd { node: usize },
 }
 
 /// A step and the state after it, and the promise that the step itself broke, if any.
@@ -162,11 +105,7 @@ impl Machine {
             cause: ViewCause::Founded,
         };
         let index = self.table.index(&view);
-        let ballot = BallotCode::pack(replicator::types::Ballot {
-            round: 1,
-            node: 0,
-            incarnation: 0,
-        });
+        let ballot = Rank::new(2, 0);
         let mut state = State::default();
         for voter in &mut state.voters {
             *voter = Voter {
@@ -194,30 +133,26 @@ impl Machine {
         out.clear();
         for node in 0..2 {
             self.begin(state, node, out);
+            self.prepare(state, node, out);
             self.decide(state, node, out);
             self.drained(state, node, out);
+            self.commit(state, node, out);
             self.learn(state, node, out);
             self.beacon(state, node, out);
-            self.ends(state, node, out);
             self.crash(state, node, out);
             self.stop(state, node, out);
             self.engine(state, node, out);
         }
-        for slot in 0..ROUNDS_MAX {
-            if state.sent[slot].ballot != BallotCode::default() {
-                for voter in 0..3 {
-                    for reply in [true, false] {
-                        self.prepare(state, slot, voter, reply, out);
-                        self.accept(state, slot, voter, reply, out);
-                    }
-                }
+        for slot in (0..ROUNDS_MAX).take_while(|slot| state.sent[*slot].ballot != Rank::NONE) {
+            for voter in 0..3 {
+                self.accept(state, slot, voter, out);
             }
         }
         for voter in 0..3 {
             self.wipe(state, voter, out);
         }
         for (_, next, violation) in out.iter_mut() {
-            normalise(next);
+            self.reduce(next);
             if violation.is_none() {
                 *violation = self.check(next);
             }
@@ -228,28 +163,28 @@ impl Machine {
 
     pub(super) fn acceptor(&self, voter: &Voter) -> Acceptor {
         Acceptor {
-            promised: voter.promised.unpack(),
+            promised: voter.promised.ballot(),
             accepted: self.accepted(voter.accepted),
         }
     }
 
     pub(super) fn accepted(&self, accepted: Accepted) -> Option<(replicator::types::Ballot, View)> {
         let view = self.table.view(accepted.view)?;
-        Some((accepted.ballot.unpack(), view))
+        Some((accepted.ballot.ballot(), view))
     }
 
     pub(super) fn keep(&mut self, voter: &mut Voter, acceptor: &Acceptor) {
-        voter.promised = BallotCode::pack(acceptor.promised);
+        voter.promised = Rank::of(acceptor.promised);
         if let Some((ballot, view)) = &acceptor.accepted {
             voter.accepted = Accepted {
-                ballot: BallotCode::pack(*ballot),
+                ballot: Rank::of(*ballot),
                 view: self.table.index(view),
             };
         }
     }
 
     pub(super) fn round(&self, node: &Node) -> Round {
-        let mut round = Round::new(node.ballot.unpack());
+        let mut round = Round::new(node.ballot.ballot());
         for (voter, note) in node.promises.iter().enumerate() {
             if note.given {
                 let promise = Promise {
@@ -261,12 +196,6 @@ impl Machine {
         }
         if node.stage == Stage::Accepting {
             round.propose(self.table.get(node.proposed));
-            for voter in 0..3 {
-                if node.accepted_by >> voter & 1 == 1 {
-                    let replaced = node.accepted_by_replaced >> voter & 1 == 1;
-                    round.note_accepted(NodeId::ALL[voter], voter_id(voter, replaced));
-                }
-            }
         }
         round
     }
@@ -350,36 +279,19 @@ impl Machine {
 }
 
 /// The steps from the founding to [`Start::TookOver`].
-const TAKEOVER: [Action; 10] = [
+const TAKEOVER: [Action; 9] = [
     Action::Write { node: 0 },
-    Action::LeaseEnds { node: 0 },
     Action::Begin { node: 1 },
-    Action::GrantEnds { node: 1 },
-    Action::Prepare {
-        slot: 0,
-        voter: 0,
-        reply: true,
-    },
+    Action::Prepare { node: 1, voter: 0 },
     Action::Decide {
         node: 1,
         kind: Some(Kind::Takeover),
     },
     Action::Drained { node: 1 },
-    Action::Accept {
-        slot: 0,
-        voter: 0,
-        reply: true,
-    },
-    Action::Accept {
-        slot: 0,
-        voter: 1,
-        reply: true,
-    },
-    Action::Accept {
-        slot: 0,
-        voter: 2,
-        reply: true,
-    },
+    Action::Accept { slot: 0, voter: 0 },
+    Action::Accept { slot: 0, voter: 1 },
+    Action::Accept { slot: 0, voter: 2 },
+    Action::Commit { node: 1 },
 ];
 
 const LINEAGE: DataGeneration = DataGeneration(1);
@@ -421,44 +333,8 @@ pub(super) fn end_session(node: &mut Node) {
     node.peer_has = 0;
 }
 
-/// Resets everything that cannot matter any more, so that equivalent states are equal.
-fn normalise(state: &mut State) {
-    for (node, voter) in state.nodes.iter_mut().zip(&state.voters) {
-        if u32::from(node.highest_round) <= voter.promised.unpack().round {
-            node.highest_round = 0;
-        }
-        if node.stage == Stage::None {
-            node.ballot = BallotCode::default();
-        }
-        if !matches!(node.stage, Stage::Draining | Stage::Accepting) {
-            node.kind = Kind::Finish;
-            node.proposed = ViewIndex::NONE;
-        }
-        if node.stage != Stage::Preparing {
-            node.promises = Default::default();
-            node.committed_at_begin = ViewIndex::NONE;
-        }
-        if node.stage != Stage::Accepting {
-            node.accepted_by = 0;
-            node.accepted_by_replaced = 0;
-        }
-        if node.queue == 0 {
-            node.queue_view = 0;
-        }
-        if node.undecided.is_none() {
-            node.undecided_kind = Kind::Finish;
-        }
-    }
-    let (voters, nodes) = (state.voters, state.nodes);
-    for sent in &mut state.sent {
-        // Every voter would refuse this message, and no proposer waits for an answer.
-        let refused = voters.iter().all(|voter| voter.promised > sent.ballot);
-        let awaited = nodes.iter().any(|node| node.ballot == sent.ballot);
-        if refused && !awaited {
-            *sent = Sent::default();
-        }
-    }
-    state
-        .sent
-        .sort_unstable_by_key(|sent| core::cmp::Reverse(sent.ballot));
+/// Lets the grant of `node` end, and before it the lease that rests on it.
+pub(super) fn lapse(state: &mut State, node: usize) {
+    state.nodes[1 - node].lease = false;
+    state.nodes[node].granted = false;
 }

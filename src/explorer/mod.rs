@@ -10,7 +10,7 @@
 //! nodes may serve only separately, and never connect.
 //!
 //! A checker that finds nothing proves little about itself. So each safety rule can be taken away ([`Rules`]), and
-//! then a violation must be found ([`mutants`]).
+//! then a violation must be found ([`mutants`]). That also checks what makes the search short (`reduce.rs`).
 //!
 //! Not in the model are clock arithmetic (proven by a test in `lease.rs`), founding, Leave, a force without a
 //! majority (`controller/scenarios/force.rs`), and power loss of disk caches. The simulator tests these.
@@ -21,6 +21,7 @@ mod check;
 mod engines;
 mod events;
 mod machine;
+mod reduce;
 mod rounds;
 mod search;
 mod state;
@@ -41,9 +42,9 @@ pub struct Scope {
     pub rounds: usize,
     /// Guest writes.
     pub writes: usize,
-    /// Crashes of data nodes, each followed by a restart.
+    /// Crashes of data nodes, each followed by a restart; or [`Self::ANY`].
     pub crashes: usize,
-    /// Cuts of the session between the data nodes.
+    /// Cuts of the session between the data nodes; or [`Self::ANY`].
     pub cuts: usize,
     /// Losses and returns of one voter's store.
     pub wipes: usize,
@@ -69,38 +70,38 @@ impl Scope {
     /// Searched completely by a test, in seconds even without optimisation.
     pub const TINY: Self = Self::of(Start::Both, [1, 1, 1, 0, 0, 0]);
 
-    /// Searched completely by `cargo xtask test`, in seconds: what follows a takeover; two rounds with a crash; an
-    /// undecided Add, and one with a cut; voters that lose their stores, are replaced and come back; a demotion by hand
-    /// and a claim; a promotion by force.
+    /// Searched completely by `cargo xtask test`, in seconds: two rounds with any crashes and cuts, from both
+    /// beginnings; three rounds, and what follows a takeover; voters that lose their stores, are replaced and come back;
+    /// a demotion by hand and a claim; a promotion by force.
     pub const SMALL: [Self; 8] = [
-        Self::of(Start::TookOver, [3, 1, 0, 0, 0, 0]),
-        Self::of(Start::Both, [2, 0, 1, 0, 0, 0]),
-        Self::of(Start::Solo, [2, 1, 0, 0, 0, 0]),
-        Self::of(Start::Solo, [1, 1, 0, 1, 0, 0]),
-        Self::of(Start::Both, [1, 1, 0, 0, 2, 0]),
-        Self::of(Start::Both, [2, 1, 0, 0, 0, 1]),
-        Self::of(Start::Solo, [1, 1, 0, 0, 0, 0]).with_force(),
-        Self::of(Start::Both, [1, 1, 0, 0, 0, 0]).with_force(),
-    ];
-
-    /// Searched completely by `cargo xtask explore`, in a minute or two of one core. All that can happen in the small
-    /// ones can happen in these, and more: three rounds at a time, and two with both a write and a crash.
-    pub const LARGE: [Self; 7] = [
         Self::of(Start::Both, [3, 1, 0, 0, 0, 0]),
-        Self::of(Start::Both, [2, 1, 1, 0, 0, 0]),
-        Self::of(Start::Solo, [2, 1, 0, 1, 0, 0]),
+        Self::of(Start::Both, [2, 1, Self::ANY, Self::ANY, 0, 0]),
+        Self::of(Start::Solo, [2, 1, Self::ANY, Self::ANY, 0, 0]),
+        Self::of(Start::TookOver, [3, 1, 0, 0, 0, 0]),
         Self::of(Start::Both, [1, 1, 0, 0, 2, 0]),
         Self::of(Start::Both, [2, 1, 0, 0, 0, 1]),
         Self::of(Start::Solo, [2, 1, 0, 0, 0, 0]).with_force(),
         Self::of(Start::Both, [2, 1, 0, 0, 0, 0]).with_force(),
     ];
 
+    /// Searched completely by `cargo xtask explore`, in a quarter of an hour and with 6 GiB. All that can happen in the
+    /// small ones can happen in these, with a round or two more.
+    pub const LARGE: [Self; 7] = [
+        Self::of(Start::Both, [4, 1, Self::ANY, Self::ANY, 0, 0]),
+        Self::of(Start::Solo, [3, 1, Self::ANY, Self::ANY, 0, 0]),
+        Self::of(Start::Both, [2, 2, Self::ANY, Self::ANY, 0, 0]),
+        Self::of(Start::Both, [2, 1, 0, 0, 2, 0]),
+        Self::of(Start::Both, [3, 1, 0, 0, 0, 1]),
+        Self::of(Start::Solo, [3, 1, 0, 0, 0, 0]).with_force(),
+        Self::of(Start::Both, [3, 1, 0, 0, 0, 0]).with_force(),
+    ];
+
     /// Most rounds a state can hold.
     pub const ROUNDS_MAX: usize = state::ROUNDS_MAX - 1;
     /// Most writes a state can hold.
     pub const WRITES_MAX: usize = 8;
-    /// Most crashes a ballot can tell apart.
-    pub const CRASHES_MAX: usize = 7;
+    /// As a limit for crashes or cuts: there is none. They are not counted then, which saves states.
+    pub const ANY: usize = 255;
 
     /// A scope with these limits for rounds, writes, crashes, cuts, wipes and orders, in this order.
     #[must_use]

@@ -4,100 +4,61 @@ use replicator::types::{CommittedView, NodeId, View, ViewNumber, VoterSet};
 
 use super::check::Violation;
 use super::machine::{
-    Action, FORCED_LINEAGE, Machine, NOW, Successor, end_session, node_id, small, voter_id,
+    Action, FORCED_LINEAGE, Machine, NOW, Successor, end_session, lapse, node_id, small, voter_id,
 };
+use super::reduce::highest_place;
 use super::state::{
-    Accepted, BallotCode, Kind, Node, PromiseNote, Sent, Stage, State, ViewIndex, VoterIdentity,
+    Accepted, Kind, Node, PromiseNote, Rank, Sent, Stage, State, ViewIndex, VoterIdentity,
 };
 use crate::controller::decision::{Outcome, Step};
 use crate::controller::register::VoteResult;
 use crate::controller::view::{Change, Proposal};
 
 impl Machine {
+    /// Begins a round, with any ballot that the node's own voter takes. A round that is under way is given up.
     pub(super) fn begin(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
-        let me = &state.nodes[node];
-        let wishes = !self.wishes(state, node).is_empty();
-        if me.stage != Stage::None || usize::from(state.rounds) >= self.scope.rounds || !wishes {
+        if usize::from(state.rounds) >= self.scope.rounds || self.wishes(state, node).is_empty() {
             return;
         }
-        let mut next = *state;
-        let promised = state.voters[node].promised.unpack().round;
-        let ballot = replicator::types::Ballot {
-            round: promised.max(u32::from(me.highest_round)) + 1,
-            node: u8::from(node == 1),
-            incarnation: u32::from(me.incarnation),
-        };
-        let code = BallotCode::pack(ballot);
-        next.rounds += 1;
-        let slot = next
-            .sent
-            .iter()
-            .position(|sent| sent.ballot == BallotCode::default())
-            .expect("a slot for each round of the scope");
-        next.sent[slot] = Sent {
-            ballot: code,
-            view: ViewIndex::NONE,
-        };
-        // The node's own voter answers like the others. Losing that message would show nothing new.
-        let mut acceptor = self.acceptor(&next.voters[node]);
-        acceptor.prepare(ballot, &self.rules);
-        self.keep(&mut next.voters[node], &acceptor);
-        let voter = next.voters[node];
-        let me = &mut next.nodes[node];
-        me.ballot = code;
-        me.committed_at_begin = me.committed;
-        me.stage = Stage::Preparing;
-        me.promises[node] = PromiseNote {
-            given: true,
-            replaced: voter.replaced,
-            accepted: voter.accepted,
-        };
-        out.push((Action::Begin { node }, next, None));
+        let above = state.voters[node].promised.place() + 1;
+        for place in (above..=highest_place(state) + 1).step_by(2) {
+            let mut next = *state;
+            next.rounds += 1;
+            let me = &mut next.nodes[node];
+            me.ballot = Rank::new(place, node);
+            me.committed_at_begin = me.committed;
+            me.stage = Stage::Preparing;
+            me.promises = Default::default();
+            // The node's own voter answers like the others. Losing that message would show nothing new.
+            self.promise(&mut next, node, node);
+            out.push((Action::Begin { node }, next, None));
+        }
     }
 
-    pub(super) fn prepare(
-        &mut self,
-        state: &State,
-        slot: usize,
-        voter: usize,
-        reply: bool,
-        out: &mut Vec<Successor>,
-    ) {
-        let code = state.sent[slot].ballot;
-        let ballot = code.unpack();
-        let owner = usize::from(ballot.node);
-        if voter == owner {
+    pub(super) fn prepare(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
+        if state.nodes[node].stage != Stage::Preparing {
             return;
         }
-        let mut next = *state;
-        if let Some(other) = next.nodes.get_mut(voter) {
-            // A node gives way to a higher round if it has sent no Accept yet.
-            let gives_way = matches!(other.stage, Stage::Preparing | Stage::Draining);
-            if gives_way && code > other.ballot {
-                other.stage = Stage::None;
+        for voter in (0..3).filter(|voter| *voter != node) {
+            let mut next = *state;
+            self.promise(&mut next, node, voter);
+            if next != *state {
+                out.push((Action::Prepare { node, voter }, next, None));
             }
         }
+    }
+
+    /// `voter` gets the Prepare of `node`, and `node` the answer.
+    fn promise(&mut self, next: &mut State, node: usize, voter: usize) {
         let mut acceptor = self.acceptor(&next.voters[voter]);
-        let result = acceptor.prepare(ballot, &self.rules);
+        let result = acceptor.prepare(next.nodes[node].ballot.ballot(), &self.rules);
         self.keep(&mut next.voters[voter], &acceptor);
-        let answered = next.voters[voter];
-        let proposer = &mut next.nodes[owner];
-        let in_round = proposer.ballot == code && proposer.stage == Stage::Preparing;
-        match result {
-            VoteResult::Agreed if reply && in_round => {
-                proposer.promises[voter] = PromiseNote {
-                    given: true,
-                    replaced: answered.replaced,
-                    accepted: answered.accepted,
-                };
-            }
-            VoteResult::Refused { promised } if reply => {
-                refused(proposer, code, promised.round, true)
-            }
-            _ => {}
-        }
-        if next != *state {
-            out.push((Action::Prepare { slot, voter, reply }, next, None));
+        if result == VoteResult::Agreed {
+            next.nodes[node].promises[voter] = PromiseNote {
+                given: true,
+                replaced: next.voters[voter].replaced,
+                accepted: next.voters[voter].accepted,
+            };
         }
     }
 
@@ -267,7 +228,9 @@ impl Machine {
             // A view is held only once its Primary serves no more.
             grant.seal_handed_over(seal, &rules);
         } else if !grant.seal_if_over(NOW, seal, &rules) {
-            return;
+            lapse(next, node);
+            grant = self.grant(&next.nodes[node]);
+            assert!(grant.seal_if_over(NOW, seal, &rules), "it has ended");
         }
         let proposed = self.table.index(view);
         let me = &mut next.nodes[node];
@@ -306,52 +269,62 @@ impl Machine {
             me.add_sent = small(view.number.0);
         }
         let ballot = me.ballot;
-        let sent = next.sent.iter_mut().find(|sent| sent.ballot == ballot);
-        sent.expect("its Prepare was sent").view = index;
+        let free = next.sent.iter_mut().find(|sent| sent.ballot == Rank::NONE);
+        *free.expect("a slot for each round of the scope") = Sent {
+            ballot,
+            view: index,
+        };
     }
 
+    /// `voter` gets an Accept. Its answer may reach the proposer from now on.
     pub(super) fn accept(
         &mut self,
         state: &State,
         slot: usize,
         voter: usize,
-        reply: bool,
         out: &mut Vec<Successor>,
     ) {
         let sent = state.sent[slot];
-        let Some(view) = self.table.view(sent.view) else {
+        let view = self.table.get(sent.view);
+        let mut acceptor = self.acceptor(&state.voters[voter]);
+        if acceptor.accept(sent.ballot.ballot(), &view, &self.rules) != VoteResult::Agreed {
             return;
-        };
-        let ballot = sent.ballot.unpack();
-        let owner = usize::from(ballot.node);
+        }
         let mut next = *state;
-        let mut acceptor = self.acceptor(&next.voters[voter]);
-        let result = acceptor.accept(ballot, &view, &self.rules);
         self.keep(&mut next.voters[voter], &acceptor);
-        let mut violation = self.note_chosen(&mut next, sent);
-        let replaced = next.voters[voter].replaced;
-        let proposer = &mut next.nodes[owner];
-        let in_round = proposer.ballot == sent.ballot && proposer.stage == Stage::Accepting;
-        match result {
-            VoteResult::Agreed if reply && in_round => {
-                proposer.accepted_by |= 1 << voter;
-                proposer.accepted_by_replaced &= !(1 << voter);
-                proposer.accepted_by_replaced |= u8::from(replaced) << voter;
-                let mut round = self.round(&next.nodes[owner]);
-                let from = NodeId::ALL[voter];
-                if let Some(committed) = round.note_accepted(from, voter_id(voter, replaced)) {
-                    let kind = next.nodes[owner].kind;
-                    next.nodes[owner].stage = Stage::None;
-                    violation = violation.or(self.committed(&mut next, owner, committed, kind));
-                }
-            }
-            VoteResult::Refused { promised } if reply => {
-                refused(proposer, sent.ballot, promised.round, false);
-            }
-            _ => {}
+        let violation = self.note_chosen(&mut next, sent);
+        let counts = self.has_vote(state, voter, &view);
+        let waits = |it: &&mut Node| it.ballot == sent.ballot && it.stage == Stage::Accepting;
+        // Of the answers of both stores of a voter, the one that does not count may be lost.
+        if let Some(proposer) = next.nodes.iter_mut().find(waits)
+            && (counts || proposer.accepted_by >> voter & 1 == 0)
+        {
+            proposer.accepted_by |= 1 << voter;
+            proposer.accepted_by_replaced &= !(1 << voter);
+            proposer.accepted_by_replaced |= u8::from(state.voters[voter].replaced) << voter;
         }
         if next != *state {
-            out.push((Action::Accept { slot, voter, reply }, next, violation));
+            out.push((Action::Accept { slot, voter }, next, violation));
+        }
+    }
+
+    /// The answers to the Accept of `node` reach it, if they prove a commit.
+    pub(super) fn commit(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
+        let me = &state.nodes[node];
+        if me.stage != Stage::Accepting {
+            return;
+        }
+        let mut round = self.round(me);
+        let answers = (0..3).filter(|voter| me.accepted_by >> voter & 1 == 1);
+        let mut proofs = answers.filter_map(|voter| {
+            let replaced = me.accepted_by_replaced >> voter & 1 == 1;
+            round.note_accepted(NodeId::ALL[voter], voter_id(voter, replaced))
+        });
+        if let Some(committed) = proofs.next() {
+            let mut next = *state;
+            next.nodes[node].stage = Stage::None;
+            let violation = self.committed(&mut next, node, committed, me.kind);
+            out.push((Action::Commit { node }, next, violation));
         }
     }
 
@@ -449,20 +422,5 @@ impl Machine {
         if self.rules.drop_inflight {
             me.inflight = 0;
         }
-    }
-}
-
-/// Handles a refusal that reached its proposer.
-fn refused(proposer: &mut Node, ballot: BallotCode, promised_round: u32, preparing: bool) {
-    let same_phase = match proposer.stage {
-        Stage::Preparing => preparing,
-        Stage::Accepting => !preparing,
-        Stage::None | Stage::Draining => false,
-    };
-    if proposer.ballot == ballot && same_phase {
-        proposer.highest_round = proposer
-            .highest_round
-            .max(u8::try_from(promised_round).expect("rounds of a scope are few"));
-        proposer.stage = Stage::None;
     }
 }

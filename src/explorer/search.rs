@@ -1,9 +1,9 @@
-//! Searches all states breadth first, or some of them by random walks.
+//! Searches all states, or some of them by random walks.
 
 use std::collections::VecDeque;
 
 use super::check::Violation;
-use super::machine::{Action, Machine};
+use super::machine::{Action, Machine, Successor};
 use super::state::State;
 use super::visited::{Fingerprint, Visited};
 use super::{Rules, Scope, Start};
@@ -15,7 +15,7 @@ pub struct Report {
     pub states: usize,
     /// Steps examined.
     pub steps: usize,
-    /// Steps from the initial state to the farthest state.
+    /// Steps on the longest way by which a state was first reached.
     pub depth: usize,
     /// Whether all states were examined.
     pub exhausted: bool,
@@ -38,74 +38,143 @@ pub fn run(scope: Scope) -> Report {
     run_with(scope, Rules::ALL, usize::MAX)
 }
 
-/// Searches breadth first with `rules` until all states were seen, a violation is found, or more than `states_max`
-/// states were seen.
+/// Searches with `rules` until all states were seen, a violation is found, or more than `states_max` states were seen.
+///
+/// States that take fewer rounds come first, and among them the nearer ones. So a state is first seen with the most
+/// rounds left, and is not searched again with fewer.
 #[must_use]
 pub fn run_with(scope: Scope, rules: Rules, states_max: usize) -> Report {
-    let mut machine = Machine::new(scope, rules);
-    let mut visited = Visited::new();
-    let mut queue = VecDeque::new();
-    // For each state in order of discovery: its parent, and which of the parent's successors it is.
-    let mut origins: Vec<(u32, u16)> = Vec::new();
-    let mut successors = Vec::new();
-    let initial = machine.initial();
-    visited.insert(Fingerprint::of(&initial));
-    origins.push((0, 0));
-    queue.push_back((0_u32, 0_usize, initial));
-    let (mut steps, mut depth) = (0, 0);
-    while let Some((index, at_depth, state)) = queue.pop_front() {
-        depth = at_depth;
-        machine.successors(&state, &mut successors);
-        steps += successors.len();
-        for (choice, (_, next, violation)) in successors.iter().enumerate() {
-            let new = visited.insert(Fingerprint::of(next));
-            if !new && violation.is_none() {
-                continue;
-            }
-            let choice = u16::try_from(choice).expect("a state has few successors");
-            origins.push((index, choice));
-            let next_index = u32::try_from(origins.len() - 1).expect("fewer states than 2^32");
-            if let Some(violation) = *violation {
-                let choices = way_to(&origins, next_index);
-                let found = Some(retrace(scope, rules, &choices, violation));
-                let states = visited.len();
-                return Report {
-                    states,
-                    steps,
-                    depth: depth + 1,
-                    exhausted: false,
-                    found,
-                };
-            }
-            queue.push_back((next_index, at_depth + 1, *next));
-        }
-        if visited.len() > states_max {
-            break;
+    let mut search = Search::new(Machine::new(scope, rules));
+    let mut found = None;
+    let mut exhausted = false;
+    while found.is_none() && !exhausted && search.visited.len() <= states_max {
+        match search.next_state() {
+            Some(reached) => found = search.expand(&reached),
+            None => exhausted = true,
         }
     }
     Report {
-        states: visited.len(),
-        steps,
-        depth,
-        exhausted: queue.is_empty(),
-        found: None,
+        states: search.visited.len(),
+        steps: search.steps,
+        depth: search.depth,
+        exhausted,
+        found,
     }
 }
 
-fn way_to(origins: &[(u32, u16)], end: u32) -> Vec<u16> {
+/// A search under way.
+struct Search {
+    machine: Machine,
+    visited: Visited,
+    /// States whose successors are not searched yet.
+    waiting: VecDeque<Reached>,
+    /// States after the beginning of another round. They may still be reached without it, so they are not visited yet.
+    later: Vec<Reached>,
+    /// For each state that was expanded, in that order: how it was reached.
+    origins: Vec<Origin>,
+    successors: Vec<Successor>,
+    steps: usize,
+    depth: usize,
+}
+
+/// The last step to a state.
+#[derive(Clone, Copy, Default)]
+struct Origin {
+    /// Index of the state before it in [`Search::origins`].
+    parent: u32,
+    /// Which of that state's successors it is.
+    choice: u8,
+    /// Steps from the initial state.
+    depth: u16,
+}
+
+struct Reached {
+    state: State,
+    origin: Origin,
+}
+
+impl Search {
+    fn new(mut machine: Machine) -> Self {
+        let initial = Reached {
+            state: machine.initial(),
+            origin: Origin::default(),
+        };
+        Self {
+            machine,
+            visited: Visited::new(),
+            waiting: VecDeque::new(),
+            later: vec![initial],
+            origins: Vec::new(),
+            successors: Vec::new(),
+            steps: 0,
+            depth: 0,
+        }
+    }
+
+    fn next_state(&mut self) -> Option<Reached> {
+        if self.waiting.is_empty() {
+            let later = self.later.drain(..);
+            self.waiting
+                .extend(later.filter(|it| self.visited.insert(fingerprint(&it.state))));
+        }
+        self.waiting.pop_front()
+    }
+
+    /// Examines all steps from a state.
+    fn expand(&mut self, reached: &Reached) -> Option<Found> {
+        let parent = u32::try_from(self.origins.len()).expect("fewer states than 2^32");
+        self.origins.push(reached.origin);
+        self.depth = self.depth.max(reached.origin.depth.into());
+        self.machine
+            .successors(&reached.state, &mut self.successors);
+        self.steps += self.successors.len();
+        for (choice, &(_, state, violation)) in self.successors.iter().enumerate() {
+            let origin = Origin {
+                parent,
+                choice: u8::try_from(choice).expect("a state has few successors"),
+                depth: reached.origin.depth + 1,
+            };
+            if let Some(violation) = violation {
+                let choices = way_to(&self.origins, origin);
+                return Some(retrace(
+                    self.machine.scope,
+                    self.machine.rules,
+                    &choices,
+                    violation,
+                ));
+            }
+            if state.rounds > reached.state.rounds {
+                if !self.visited.contains(fingerprint(&state)) {
+                    self.later.push(Reached { state, origin });
+                }
+            } else if self.visited.insert(fingerprint(&state)) {
+                self.waiting.push_back(Reached { state, origin });
+            }
+        }
+        None
+    }
+}
+
+/// The same for states that differ only in how many rounds it took to reach them.
+fn fingerprint(state: &State) -> u64 {
+    Fingerprint::of(&State {
+        rounds: 0,
+        ..*state
+    })
+}
+
+fn way_to(origins: &[Origin], mut origin: Origin) -> Vec<u8> {
     let mut choices = Vec::new();
-    let mut at = end;
-    while at != 0 {
-        let (parent, choice) = origins[usize::try_from(at).expect("it is an index")];
-        choices.push(choice);
-        at = parent;
+    while origin.depth > 0 {
+        choices.push(origin.choice);
+        origin = origins[usize::try_from(origin.parent).expect("it is an index")];
     }
     choices.reverse();
     choices
 }
 
 /// Repeats the steps to describe them.
-fn retrace(scope: Scope, rules: Rules, choices: &[u16], violation: Violation) -> Found {
+fn retrace(scope: Scope, rules: Rules, choices: &[u8], violation: Violation) -> Found {
     let mut machine = Machine::new(scope, rules);
     let mut state = machine.initial();
     let mut successors = Vec::new();

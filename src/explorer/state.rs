@@ -15,28 +15,37 @@ impl ViewIndex {
     }
 }
 
-/// A ballot: four bits of round, one of node, three of incarnation, so that order is kept.
+/// A ballot, by its place among those that matter, and its node: voters and proposers look at nothing else. Places are
+/// even between steps, so that a new ballot fits between any two; 0 is "none".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct BallotCode(pub(super) u8);
+pub(super) struct Rank(u8);
 
-impl BallotCode {
-    pub(super) fn pack(ballot: Ballot) -> Self {
-        let field = |value: u32, bits: u32| {
-            assert!(value < 1 << bits, "{ballot:?} is beyond every scope");
-            u8::try_from(value).expect("checked above")
-        };
-        Self(
-            field(ballot.round, 4) << 4
-                | field(u32::from(ballot.node), 1) << 3
-                | field(ballot.incarnation, 3),
-        )
+impl Rank {
+    pub(super) const NONE: Self = Self(0);
+
+    pub(super) fn new(place: u8, node: usize) -> Self {
+        Self(place << 1 | u8::from(node == 1))
     }
 
-    pub(super) fn unpack(self) -> Ballot {
+    /// The rank of a ballot that [`Self::ballot`] has made.
+    pub(super) fn of(ballot: Ballot) -> Self {
+        let place = u8::try_from(ballot.round).expect("it was a place");
+        Self::new(place, ballot.node.into())
+    }
+
+    pub(super) fn place(self) -> u8 {
+        self.0 >> 1
+    }
+
+    pub(super) fn node(self) -> usize {
+        usize::from(self.0 & 1)
+    }
+
+    pub(super) fn ballot(self) -> Ballot {
         Ballot {
-            round: u32::from(self.0 >> 4),
-            node: self.0 >> 3 & 1,
-            incarnation: u32::from(self.0 & 7),
+            round: self.place().into(),
+            node: self.0 & 1,
+            incarnation: 0,
         }
     }
 }
@@ -44,7 +53,7 @@ impl BallotCode {
 /// What a voter has recorded durably.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Voter {
-    pub(super) promised: BallotCode,
+    pub(super) promised: Rank,
     pub(super) accepted: Accepted,
     /// Whether its original store was lost and it has the new one, with another id.
     pub(super) replaced: bool,
@@ -53,7 +62,7 @@ pub(super) struct Voter {
 /// A ballot and the view accepted under it; the view is `NONE` if none was accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Accepted {
-    pub(super) ballot: BallotCode,
+    pub(super) ballot: Rank,
     pub(super) view: ViewIndex,
 }
 
@@ -119,14 +128,12 @@ pub(super) struct PromiseNote {
 /// The state of a data node without its voter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Node {
-    pub(super) incarnation: u8,
-    pub(super) highest_round: u8,
     pub(super) committed: ViewIndex,
     pub(super) active: ViewIndex,
     pub(super) undecided: ViewIndex,
     pub(super) undecided_kind: Kind,
 
-    pub(super) ballot: BallotCode,
+    pub(super) ballot: Rank,
     /// The newest committed view known when that round began.
     pub(super) committed_at_begin: ViewIndex,
     pub(super) stage: Stage,
@@ -167,11 +174,10 @@ pub(super) struct Node {
     pub(super) forced: bool,
 }
 
-/// A round that was begun: its messages may arrive at any time, more than once, or never.
+/// An Accept that was sent: it may arrive at any time, more than once, or never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Sent {
-    pub(super) ballot: BallotCode,
-    /// The view in its Accept, once that was sent.
+    pub(super) ballot: Rank,
     pub(super) view: ViewIndex,
 }
 

@@ -1,5 +1,5 @@
 //! The states seen so far: 64-bit fingerprints in one open-addressing table. If two states had the same fingerprint,
-//! one of them would be skipped; with ten million states the chance of that is below 1 in 300,000.
+//! one of them would be skipped; with a hundred million states the chance of that is below 1 in 3,000.
 
 /// A set of non-zero fingerprints.
 #[derive(Debug)]
@@ -30,6 +30,10 @@ impl Visited {
         inserted
     }
 
+    pub(super) fn contains(&self, fingerprint: u64) -> bool {
+        self.slots[slot_of(&self.slots, fingerprint.max(1))] != 0
+    }
+
     fn grow(&mut self) {
         let mut larger = vec![0; self.slots.len() * 2];
         for fingerprint in self.slots.iter().filter(|slot| **slot != 0) {
@@ -40,19 +44,18 @@ impl Visited {
 }
 
 fn place(slots: &mut [u64], fingerprint: u64) -> bool {
+    core::mem::replace(&mut slots[slot_of(slots, fingerprint)], fingerprint) == 0
+}
+
+/// The slot that has the fingerprint, or the empty one where it belongs.
+fn slot_of(slots: &[u64], fingerprint: u64) -> usize {
     let mask = slots.len() - 1;
     let wide = usize::try_from(fingerprint & u64::from(u32::MAX)).expect("32 bits fit");
     let mut at = wide & mask;
-    loop {
-        match slots[at] {
-            0 => {
-                slots[at] = fingerprint;
-                return true;
-            }
-            there if there == fingerprint => return false,
-            _ => at = (at + 1) & mask,
-        }
+    while ![0, fingerprint].contains(&slots[at]) {
+        at = (at + 1) & mask;
     }
+    at
 }
 
 /// Fingerprint of anything hashable: two independent multiply-rotate lanes, mixed at the end.

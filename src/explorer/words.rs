@@ -1,24 +1,17 @@
 //! Describes steps in words, for the trace of a violation.
 
 use super::machine::{Action, Machine};
-use super::state::{Sent, State};
+use super::state::State;
 
 const NAMES: [&str; 3] = ["A", "B", "T"];
 
 impl Machine {
     /// One step and the situation after it, as a line of text.
     pub(super) fn tell(&self, before: &State, action: &Action, after: &State) -> String {
-        let round = |slot: usize| self.round_name(before.sent[slot]);
-        let lost = |reply: bool| if reply { "" } else { ", the answer is lost" };
         let text = match *action {
             Action::Begin { node } => format!("{} begins a round", NAMES[node]),
-            Action::Prepare { slot, voter, reply } => {
-                format!(
-                    "{} gets the Prepare of {}{}",
-                    NAMES[voter],
-                    round(slot),
-                    lost(reply)
-                )
+            Action::Prepare { node, voter } => {
+                format!("{} promises the ballot of {}", NAMES[voter], NAMES[node])
             }
             Action::Decide { node, kind } => match kind {
                 Some(kind) => format!("{} reads the register and wishes {kind:?}", NAMES[node]),
@@ -28,20 +21,16 @@ impl Machine {
                 ),
             },
             Action::Drained { node } => format!("{} has drained and sealed on disk", NAMES[node]),
-            Action::Accept { slot, voter, reply } => {
+            Action::Accept { slot, voter } => {
+                let view = self.table.get(before.sent[slot].view);
                 format!(
-                    "{} gets the Accept of {}{}",
-                    NAMES[voter],
-                    round(slot),
-                    lost(reply)
+                    "{} accepts view {} ({:?})",
+                    NAMES[voter], view.number, view.cause
                 )
             }
+            Action::Commit { node } => format!("{} hears that its view is accepted", NAMES[node]),
             Action::Learn { node, number } => format!("{} hears of view {number}", NAMES[node]),
-            Action::Beacon { node, reply } => {
-                format!("{}'s beacon is answered{}", NAMES[node], lost(reply))
-            }
-            Action::LeaseEnds { node } => format!("{}'s lease ends", NAMES[node]),
-            Action::GrantEnds { node } => format!("{}'s grant ends", NAMES[node]),
+            Action::Beacon { node } => format!("{}'s beacon is answered", NAMES[node]),
             Action::Crash { node, lands } => {
                 let queued = if lands {
                     ", what was submitted lands"
@@ -69,18 +58,6 @@ impl Machine {
             Action::CancelAdd { node } => format!("{} gives its Add up", NAMES[node]),
         };
         format!("{text}; {}", self.situation(after))
-    }
-
-    fn round_name(&self, sent: Sent) -> String {
-        let ballot = sent.ballot.unpack();
-        let view = self.table.view(sent.view).map_or_else(String::new, |view| {
-            format!(" for view {} ({:?})", view.number, view.cause)
-        });
-        format!(
-            "{}'s round {}{view}",
-            NAMES[usize::from(ballot.node)],
-            ballot.round
-        )
     }
 
     /// The active nodes, their views, and whether their gates are open.

@@ -5,7 +5,7 @@
 //! explore [--report FILE]                    the large scopes, then all mutants; figures into a file
 //! explore --small                            the small scopes, then all mutants: what `cargo xtask test` runs
 //! explore --mutants [WORD]                   only these, or those with the word in their names
-//! explore --scope 4,1,1,0,0,0                rounds,writes,crashes,cuts,wipes,orders[,forces]
+//! explore --scope 3,1,any,0,0,0              rounds,writes,crashes,cuts,wipes,orders[,forces]
 //! explore --walks 100000 [--seed S] [--scope ...]   random walks, 120 steps each
 //! ```
 //! The last line is the verdict; exit 1 if a promise was broken or a mutant was not noticed.
@@ -82,7 +82,7 @@ fn parse_scope(text: &str) -> Result<Scope, String> {
         Some((other, _)) => return Err(format!("{other}: is neither solo: nor took-over:")),
         None => (Start::Both, text),
     };
-    let numbers: Result<Vec<usize>, _> = text.split(',').map(str::parse).collect();
+    let numbers: Result<Vec<usize>, _> = text.split(',').map(parse_limit).collect();
     let mut numbers = numbers.map_err(|error| format!("{text}: {error}"))?;
     let forces = if numbers.len() == 7 {
         numbers.pop().unwrap_or(0)
@@ -94,7 +94,9 @@ fn parse_scope(text: &str) -> Result<Scope, String> {
         .map_err(|_| "a scope has six numbers: rounds,writes,crashes,cuts,wipes,orders")?;
     if bounds[0] > Scope::ROUNDS_MAX
         || bounds[1] > Scope::WRITES_MAX
-        || bounds[2] > Scope::CRASHES_MAX
+        || bounds[2] > Scope::ANY
+        || bounds[3] > Scope::ANY
+        || bounds[4].max(bounds[5]) >= Scope::ANY
         || forces > 1
     {
         return Err("that scope is larger than a state can hold".to_owned());
@@ -110,6 +112,14 @@ fn parse_scope(text: &str) -> Result<Scope, String> {
     } else {
         scope
     })
+}
+
+/// A number, or `any` for crashes and cuts without a limit.
+fn parse_limit(text: &str) -> Result<usize, std::num::ParseIntError> {
+    match text {
+        "any" => Ok(Scope::ANY),
+        number => number.parse(),
+    }
 }
 
 fn exhausted(scope: Scope) -> bool {
@@ -229,6 +239,10 @@ fn scope_text(scope: &Scope) -> String {
         forces,
         ..
     } = scope;
+    let [crashes, cuts] = [*crashes, *cuts].map(|limit| match limit {
+        Scope::ANY => "any".to_owned(),
+        number => number.to_string(),
+    });
     format!("{start}{rounds},{writes},{crashes},{cuts},{wipes},{orders},{forces}")
 }
 
