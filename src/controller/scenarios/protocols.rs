@@ -123,6 +123,7 @@ fn a_lossy_takeover_that_activated_nobody_is_followed_by_a_lossy_view() {
         accepted.is_some_and(|(_, view)| view.primary == NodeId::B)
     });
     assert!(!world.active(B));
+    world.kill(B);
     world.restart(B);
     world.report_facts(B, behind);
     world.run_until(ms(5_000), |world| world.serves(B));
