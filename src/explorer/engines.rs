@@ -161,7 +161,7 @@ impl Machine {
     /// time before the Accept is sent. After that only a view that this node commits itself ends the Add. What others
     /// say of it does not, since the engine does not go by that.
     ///
-    /// Here it waits until lease and grant are over, which they may be at any time. That keeps the states few.
+    /// Here lease and grant end with it, which they may do at any time. That keeps the states few.
     fn cancel_add(&self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
         if me.strict_add && me.add_sent == 0 {

@@ -10,7 +10,7 @@
 //! nodes may serve only separately, and never connect.
 //!
 //! A checker that finds nothing proves little about itself. So each safety rule can be taken away ([`Rules`]), and
-//! then a violation must be found ([`mutants`]). That also checks what makes the search short (`reduce.rs`).
+//! then a violation must be found ([`mutants`]).
 //!
 //! Not in the model are clock arithmetic (proven by a test in `lease.rs`), founding, Leave, a force without a
 //! majority (`controller/scenarios/force.rs`), and power loss of disk caches. The simulator tests these.

@@ -12,7 +12,7 @@
 //! | lost answers to an Accept or a beacon | the answer: the proposer need never commit, and the lease may end at once |
 //! | the end of a lease or a grant | it ends when a step needs that; no promise breaks because a gate is shut |
 //!
-//! That every removed rule is still noticed is the check of this file.
+//! No test proves this table. But a reduction that hides much lets a removed rule go unnoticed.
 
 use super::machine::Machine;
 use super::state::{Kind, Node, Rank, Sent, Stage, State, ViewIndex, Voter};
@@ -20,7 +20,9 @@ use super::state::{Kind, Node, Rank, Sent, Stage, State, ViewIndex, Voter};
 impl Machine {
     pub(super) fn reduce(&self, state: &mut State) {
         // Otherwise a voter may still take what it has refused or accepted already.
-        let voters_remember = usize::from(state.wipes) >= self.scope.wipes && self.rules.ballots;
+        let voters_remember = usize::from(state.wipes) >= self.scope.wipes
+            && self.rules.ballots
+            && self.rules.durable_votes;
         for node in 0..2 {
             if voters_remember && is_hopeless(state, node) {
                 state.nodes[node].stage = Stage::None;

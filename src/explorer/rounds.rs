@@ -8,7 +8,7 @@ use super::machine::{
 };
 use super::reduce::highest_place;
 use super::state::{
-    Accepted, Kind, Node, PromiseNote, Rank, Sent, Stage, State, ViewIndex, VoterIdentity,
+    Accepted, Kind, Node, PromiseNote, Rank, Sent, Stage, State, ViewIndex, Voter, VoterIdentity,
 };
 use crate::controller::decision::{Outcome, Step};
 use crate::controller::register::VoteResult;
@@ -335,9 +335,15 @@ impl Machine {
             ballot: sent.ballot,
             view: sent.view,
         };
-        let votes = (0..3).filter(|voter| {
-            next.voters[*voter].accepted == accepted && self.has_vote(next, *voter, &view)
-        });
+        let holds = |voter: usize, store: &Voter| {
+            let id = voter_id(voter, store.replaced);
+            store.accepted == accepted && view.voters.recognises(NodeId::ALL[voter], id)
+        };
+        // A store that is lost has voted all the same, and may come back.
+        let held = |voter: usize| {
+            usize::from(next.absent.voter) == voter + 1 && holds(voter, &next.absent.store)
+        };
+        let votes = (0..3).filter(|voter| holds(*voter, &next.voters[*voter]) || held(*voter));
         if votes.count() < VoterSet::MAJORITY {
             return None;
         }

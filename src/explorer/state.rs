@@ -140,7 +140,7 @@ pub(super) struct Node {
     pub(super) kind: Kind,
     pub(super) proposed: ViewIndex,
     pub(super) promises: [PromiseNote; 3],
-    /// Bit n is set if voter n accepted, with its present id or the other one.
+    /// Bit n is set if voter n accepted, with its present id or the other one. All are set if any majority will do.
     pub(super) accepted_by: u8,
     /// Of these, the voters that accepted with their second id.
     pub(super) accepted_by_replaced: u8,
