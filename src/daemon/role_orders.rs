@@ -56,7 +56,9 @@ impl Node {
         });
         let ended = self.order_result(resource, order, timeout, outcome)?;
         // The view is committed. The engine is informed, and serves within a few turns of its loop.
-        let patience = deadline.since(clock::now()).max(FIRST_LEASE_GRACE);
+        let patience = deadline
+            .since(clock::now())
+            .clamp(FIRST_LEASE_GRACE, ORDER_TIMEOUT);
         let serves = self.wait_engine(resource, patience, |engine| engine.role == Role::Primary);
         let (name, node) = (&resource.name, self.name());
         if !ended.already {
