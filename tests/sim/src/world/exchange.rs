@@ -275,9 +275,9 @@ impl World {
     /// An operator forces the node to serve with what it has. If a resync was not finished, the rest is that of the
     /// other disk, which is excused: it counts as never written, since no guest wrote it.
     pub(super) fn excuse_exchanged(&mut self, node: NodeId) {
-        // It was exchanged while the voters decided. No force serves a disk that the metadata do not know.
+        // It was exchanged while the voters decided. The force is about the one in the drawer.
         let drawer = &self.nodes[node.index()].exchanged.drawer;
-        if matches!(drawer, Some(Taken::Disk { .. })) && self.is_remembered(node) {
+        if !matches!(drawer, Some(Taken::Newest(_))) && self.is_remembered(node) {
             return;
         }
         let target = self.node(node);
