@@ -133,6 +133,7 @@ impl Engine {
         };
         Some(ReplicaFacts {
             replica: superblock.replica,
+            data_generation: superblock.data_generation,
             eligible: self.eligible(),
             size_blocks,
             blank: superblock.state == ReplicaState::Blank,

@@ -1,12 +1,14 @@
 //! What an engine reports about its replica, in the terms that the controller decides by.
 
-use super::{ReplicaId, ViewNumber};
+use super::{DataGeneration, ReplicaId, ViewNumber};
 
 /// What the controller knows of an attached replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaFacts {
     /// Identity of the replica.
     pub replica: ReplicaId,
+    /// The lineage that it was last served or copied in; `None` if there was none.
+    pub data_generation: Option<DataGeneration>,
     /// Usable size in blocks; 0 if not known yet.
     pub size_blocks: u64,
     /// Its own superblock does not forbid promoting it (R10): it is whole, not outdated and not failed.

@@ -188,9 +188,12 @@ impl Resource {
             return Some(self.found(cx, &facts));
         };
         if view.primary == me {
-            // The other node may have finished a lossy takeover, which then activated nobody. Only an activation ends
-            // `behind`, so no guest has been told yet (R17).
-            let is_untold = view.lossy && facts.behind;
+            // A lossy takeover or a force may have activated nobody: the other node has finished it, or this one died.
+            // Then the replica is as it was before, and no guest has been told yet (R17).
+            let is_of_before = facts
+                .data_generation
+                .is_some_and(|it| it != view.data_generation);
+            let is_untold = view.lossy && facts.behind || view.forced && is_of_before;
             return Some(Change::Recover {
                 replica,
                 lossy: lossy || is_untold,

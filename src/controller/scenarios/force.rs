@@ -96,6 +96,30 @@ fn what_was_decided_unheard_of_is_not_given_up_by_an_order_that_knew_less() {
     world.run_until(ms(1_000), |world| world.serves(B));
 }
 
+/// Story: the daemon dies between the decision and the activation. Its guest may have been there all the time.
+#[test]
+fn a_force_that_activated_nobody_is_followed_by_a_lossy_view() {
+    let mut world = left_behind(120);
+    let as_before = ReplicaFacts {
+        data_generation: Some(lineage(&world, B)),
+        ..used_replica(B)
+    };
+    world.order(9, B, Order::Force);
+    world.run_until(ms(1_000), |world| {
+        let accepted = world.record(T).acceptor.accepted;
+        accepted.is_some_and(|(_, view)| view.forced)
+    });
+    assert!(!world.active(B));
+    world.kill(B);
+    world.restart(B);
+    world.report_facts(B, as_before);
+    world.run_until(ms(5_000), |world| world.active(B));
+    assert_eq!(
+        (world.view(B).cause, world.view(B).lossy),
+        (ViewCause::Recovered, true)
+    );
+}
+
 #[test]
 fn a_live_primary_is_never_forced_aside() {
     for behind in [false, true] {

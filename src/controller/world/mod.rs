@@ -189,6 +189,7 @@ pub(crate) fn used_replica(node: usize) -> ReplicaFacts {
         behind: false,
         ahead: false,
         unvouched: None,
+        data_generation: None,
     }
 }
 

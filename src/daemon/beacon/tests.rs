@@ -202,6 +202,7 @@ fn blank(replica: u128) -> EngineReport {
         behind: false,
         ahead: false,
         unvouched: None,
+        data_generation: None,
     })
 }
 
