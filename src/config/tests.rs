@@ -119,17 +119,21 @@ fn the_order_of_resource_files_does_not_matter() {
 
 #[test]
 fn what_the_example_has_behind_a_hash_may_be_used() {
-    let lines = WEB.lines().map(|line| match line.strip_prefix("# ") {
-        Some(key) if key.contains(" = ") || key.starts_with('[') => key,
-        _ => line,
-    });
-    let text = lines.collect::<Vec<_>>().join("\n");
-    assert!(text.contains("\nal-extents = "));
-    let files = [
-        example()[0].clone(),
-        file(FileKind::Resources, "vm-web.toml", &text),
-    ];
-    assert_eq!(parse(&files).unwrap().config.resources.len(), 1);
+    // A guest without libvirt cannot be migrated.
+    for left_out in [&["qemu ", "qmp "][..], &["migrate-"]] {
+        let is_used = |key: &str| !left_out.iter().any(|it| key.starts_with(it));
+        let lines = WEB.lines().map(|line| match line.strip_prefix("# ") {
+            Some(key) if (key.contains(" = ") || key.starts_with('[')) && is_used(key) => key,
+            _ => line,
+        });
+        let text = lines.collect::<Vec<_>>().join("\n");
+        assert!(text.contains("\nal-extents = "));
+        let files = [
+            example()[0].clone(),
+            file(FileKind::Resources, "vm-web.toml", &text),
+        ];
+        assert_eq!(parse(&files).unwrap().config.resources.len(), 1);
+    }
 }
 
 #[test]
