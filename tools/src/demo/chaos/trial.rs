@@ -288,14 +288,26 @@ impl Trial<'_> {
         Ok(())
     }
 
-    fn kill(&mut self, nodes: &[usize], begins: bool, writer: &Writer) -> Result<(), DemoError> {
+    fn kill(
+        &mut self,
+        nodes: &[usize],
+        begins: bool,
+        writer: &mut Writer,
+    ) -> Result<(), DemoError> {
         for node in nodes {
             count(&mut self.down[*node], begins);
         }
         if begins {
             self.cluster.kill_all(nodes);
+            let was_kept = self.lacking.is_all_kept([true; 2]);
             self.note_deaths(nodes, writer);
-            return Ok(());
+            // The Primary has lost its power before, and now the Secondary what it had received.
+            let is_lost = was_kept && !self.lacking.is_all_kept([true; 2]);
+            return if is_lost {
+                self.note_all_lost(writer)
+            } else {
+                Ok(())
+            };
         }
         let back = nodes.iter().filter(|node| self.down[**node] == 0);
         back.copied().try_for_each(|node| {
@@ -325,6 +337,11 @@ impl Trial<'_> {
         if self.lacking.is_all_kept(self.cluster.in_sync()) {
             return Ok(());
         }
+        self.note_all_lost(writer)
+    }
+
+    /// Has the journal say that no replica has kept everything.
+    fn note_all_lost(&mut self, writer: &mut Writer) -> Result<(), DemoError> {
         writer.note_caches_lost();
         self.wait("the writer has noted the power cut", |_| {
             writer.check()?;
