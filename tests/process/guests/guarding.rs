@@ -7,8 +7,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::cluster::{A, B, RES, Setup};
-use crate::guests::{Hosts, processes_with};
-use crate::tools::{have, hold_for};
+use crate::guests::{Hosts, LIMIT, processes_with};
+use crate::tools::{have, hold_for, wait_for};
 
 /// A process that does nothing until this is dropped.
 struct Stopped(Pid);
@@ -17,7 +17,12 @@ impl Stopped {
     fn new(pid: i32) -> Self {
         let pid = Pid::from_raw(pid);
         kill(pid, Signal::SIGSTOP).unwrap();
-        Self(pid)
+        let stopped = Self(pid);
+        // It stops only when it gets a processor.
+        wait_for("it has stopped", LIMIT, || {
+            stopped.is_still_stopped().then_some(())
+        });
+        stopped
     }
 
     fn is_still_stopped(&self) -> bool {
