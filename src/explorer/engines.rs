@@ -48,7 +48,9 @@ impl Machine {
         };
         let sealed = view.number.0 <= u64::from(other.seal);
         let diverged = me.forced != other.forced;
-        if !other.active.is_none() || sealed || diverged || other.queue != 0 {
+        // The handshake sees this even if the seal was lost with the voter store.
+        let is_newer = view.number.0 < u64::from(other.last_view);
+        if !other.active.is_none() || sealed || is_newer || diverged || other.queue != 0 {
             return;
         }
         let mut next = *state;

@@ -84,6 +84,7 @@ impl Machine {
                     old.data
                 },
                 forced: old.forced,
+                last_view: old.last_view,
                 ..Node::default()
             };
             if !self.rules.own_commit {
@@ -136,6 +137,7 @@ impl Machine {
                 granted: grant.runs(NOW),
                 data: old.data | old.queue,
                 forced: old.forced,
+                last_view: old.last_view,
                 ..Node::default()
             };
             end_session(&mut next.nodes[1 - voter]);

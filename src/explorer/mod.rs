@@ -84,10 +84,12 @@ impl Scope {
         Self::of(Start::Both, [2, 1, 0, 0, 0, 0]).with_force(),
     ];
 
-    /// Searched completely by `cargo xtask explore`, in a quarter of an hour and with 6 GiB. All that can happen in the
-    /// small ones can happen in these, with a round or two more.
-    pub const LARGE: [Self; 7] = [
-        Self::of(Start::Both, [4, 1, Self::ANY, Self::ANY, 0, 0]),
+    /// Searched completely by `cargo xtask explore`, in a few minutes. All that can happen in the small ones can happen
+    /// in these, with a round more. Four rounds with any crashes and cuts take a quarter of an hour and 10 GiB:
+    /// `cargo xtask explore --scope 4,1,any,any,0,0`.
+    pub const LARGE: [Self; 8] = [
+        Self::of(Start::Both, [3, 1, Self::ANY, Self::ANY, 0, 0]),
+        Self::of(Start::Both, [4, 1, 0, 0, 0, 0]),
         Self::of(Start::Solo, [3, 1, Self::ANY, Self::ANY, 0, 0]),
         Self::of(Start::Both, [2, 2, Self::ANY, Self::ANY, 0, 0]),
         Self::of(Start::Both, [2, 1, 0, 0, 2, 0]),

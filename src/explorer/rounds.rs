@@ -409,6 +409,10 @@ impl Machine {
     pub(super) fn activate(&self, next: &mut State, node: usize, view: ViewIndex) {
         let me = &mut next.nodes[node];
         me.active = view;
+        // While no store is lost the seal says the same, and this would only keep states apart.
+        if self.scope.wipes > 0 {
+            me.last_view = small(self.table.get(view).number.0);
+        }
         me.forced = self.table.get(view).data_generation == FORCED_LINEAGE;
         me.lease = false;
         me.strict_add = false;

@@ -160,6 +160,8 @@ pub(super) struct Node {
     pub(super) stopped: bool,
     /// The node is Primary and has a session with the other one.
     pub(super) session: bool,
+    /// Number of the view in which its replica was served last, as its metadata say.
+    pub(super) last_view: u8,
     /// Writes on the disk, as bits.
     pub(super) data: u8,
     /// Writes that the other node sent and that are not on this disk yet.

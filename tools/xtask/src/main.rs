@@ -93,7 +93,7 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "explore",
-        summary: "explore the view register exhaustively, in a quarter of an hour; --small: only what `test` explores",
+        summary: "explore the view register exhaustively, in a few minutes; --small: only what `test` explores",
         run: plan::explore,
     },
     Verb {

@@ -100,7 +100,9 @@ pub(super) fn id(kind: &str, commit: &str) -> Option<String> {
     let mut list = vec!["ls-tree", "-r", commit, "--"];
     list.extend(paths(kind));
     let files = git(&list)?;
-    let files = files.lines().filter(|line| counts(line));
+    // The explorer is built with the programs, but none of them runs it.
+    let is_run = |line: &str| kind == "explore" || !line.contains("\tsrc/explorer/");
+    let files = files.lines().filter(|line| counts(line) && is_run(line));
     let (rust, others): (Vec<&str>, Vec<&str>) = files.partition(|line| line.ends_with(".rs"));
     // All sources at once, one behind the other.
     let mut show = vec!["show"];
