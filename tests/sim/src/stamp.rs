@@ -25,24 +25,36 @@ pub enum Value {
     Garbage,
 }
 
-/// The bytes that `write` puts into `cell`.
-fn stamp(write: WriteNr, cell: u64) -> [u8; CELL_LEN] {
-    let mut bytes = [0; CELL_LEN];
+/// What is added to a word of a stamp to get the next one.
+const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Makes the bytes that `write` puts into `cell`.
+fn stamp(write: WriteNr, cell: u64, bytes: &mut [u8; CELL_LEN]) {
     let mut word = u64::from(write.0) << 32 | cell;
     for place in bytes.as_chunks_mut().0 {
         *place = word.to_le_bytes();
-        word = word.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        word = word.wrapping_add(STEP);
     }
-    bytes
+}
+
+/// Whether all words follow from the first one. It does not stop at one that does not, so that several are compared at
+/// once.
+fn is_stamp(first: u64, bytes: &[u8]) -> bool {
+    let (mut word, mut wrong) = (first, 0);
+    for found in bytes.as_chunks().0 {
+        wrong |= u64::from_le_bytes(*found) ^ word;
+        word = word.wrapping_add(STEP);
+    }
+    wrong == 0
 }
 
 /// The data `write` puts into `count` cells from `first` on.
 #[must_use]
 pub fn fill(write: WriteNr, first: u64, count: u64) -> Payload {
     let len = usize::try_from(count).expect("a request fits in memory") * CELL_LEN;
-    let mut bytes = Vec::with_capacity(len);
-    for cell in first..first + count {
-        bytes.extend_from_slice(&stamp(write, cell));
+    let mut bytes = vec![0; len];
+    for (cell, bytes) in (first..).zip(bytes.as_chunks_mut().0) {
+        stamp(write, cell, bytes);
     }
     Payload::from(bytes)
 }
@@ -63,7 +75,7 @@ pub fn identify(cell: u64, bytes: &[u8]) -> Value {
         };
     }
     let write = WriteNr(u32::try_from(first >> 32).expect("the upper half"));
-    let whole = first & 0xffff_ffff == cell && bytes == stamp(write, cell);
+    let whole = first & 0xffff_ffff == cell && is_stamp(first, bytes);
     if whole {
         Value::Written(write)
     } else {

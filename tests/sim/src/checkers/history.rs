@@ -8,7 +8,10 @@
 //! Zeroes are not unique. A cell that reads as zeroes is legal if any zeroing, or the initial
 //! content, explains it; such a read proves nothing about others.
 
+mod cell;
 mod loss;
+
+use std::collections::BTreeSet;
 
 use replicator::types::NodeId;
 
@@ -16,6 +19,7 @@ use crate::clock::SimTime;
 use crate::stamp::{Value, WriteNr};
 
 use super::{Checked, Violation};
+use cell::Cell;
 
 /// What a write does to its cells.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +54,8 @@ struct Write {
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     write: WriteNr,
+    /// Neither its zone nor that of an earlier entry has ever started later.
+    latest_start: SimTime,
     /// Earliest end of a read that saw it.
     seen_by: Option<SimTime>,
     /// Latest begin of a read that saw it.
@@ -122,11 +128,13 @@ pub enum Covers {
 #[derive(Clone, Debug, Default)]
 pub struct History {
     writes: Vec<Write>,
-    cells: Vec<Vec<Entry>>,
+    cells: Vec<Cell>,
     /// Writes of unknown outcome that may still take effect.
     open: Vec<WriteNr>,
-    /// Cells with entries that are not known durable.
-    not_durable: Vec<u64>,
+    /// Entries that are demanded and not known durable, as their cells and their places there; some more than once.
+    not_durable: Vec<(u64, usize)>,
+    /// The first so many of these are durable on this node, so another flush of it alone changes nothing of them.
+    durable_alone: Option<(NodeId, usize)>,
     /// Something may be lost of which no guest has been told.
     has_untold: bool,
 }
@@ -140,7 +148,7 @@ impl History {
     #[must_use]
     pub fn new(cell_count: u64) -> Self {
         Self {
-            cells: vec![Vec::new(); at(cell_count)],
+            cells: vec![Cell::default(); at(cell_count)],
             ..Self::default()
         }
     }
@@ -169,15 +177,7 @@ impl History {
             outcome: Outcome::InFlight,
         });
         for cell in first_cell..first_cell + cell_count {
-            self.cells[at(cell)].push(Entry {
-                write,
-                seen_by: None,
-                seen_from: None,
-                durable: false,
-                durable_on: None,
-                excused: false,
-                untold: None,
-            });
+            self.cells[at(cell)].add(write, now);
         }
         write
     }
@@ -199,11 +199,12 @@ impl History {
         let cells = record.first_cell..record.first_cell + record.cell_count;
         self.open.retain(|open| *open != write);
         for cell in cells {
+            let place = self.place_of(cell, write);
             if let Some(covers) = fua {
-                self.entry_mut(cell, write).make_durable(covers);
+                self.cells[at(cell)].entries[place].make_durable(covers);
             }
             if fua != Some(Covers::All) {
-                self.not_durable.push(cell);
+                self.not_durable.push((cell, place));
             }
         }
         Ok(())
@@ -245,11 +246,10 @@ impl History {
     ) -> Checked {
         self.explain(cell, value, invoked, ended, Must::Acknowledged)?;
         if let Value::Written(write) = value {
-            let entry = self.entry_mut(cell, write);
-            entry.seen_by = Some(entry.seen_by.map_or(ended, |seen| seen.min(ended)));
-            entry.seen_from = Some(entry.seen_from.map_or(invoked, |seen| seen.max(invoked)));
-            if !entry.durable {
-                self.not_durable.push(cell);
+            let place = self.place_of(cell, write);
+            self.cells[at(cell)].see(place, invoked, ended);
+            if !self.cells[at(cell)].entries[place].durable {
+                self.not_durable.push((cell, place));
             }
         }
         Ok(())
@@ -272,42 +272,42 @@ impl History {
     /// A flush that began at `invoked` is acknowledged. Returns the cells with newly durable
     /// content.
     pub fn flush(&mut self, invoked: SimTime, covers: Covers) -> Vec<u64> {
-        let mut cells = core::mem::take(&mut self.not_durable);
-        cells.sort_unstable();
-        cells.dedup();
-        let mut covered = Vec::new();
-        for cell in cells {
-            let mut left = false;
-            let mut newly = false;
-            for index in 0..self.cells[at(cell)].len() {
-                let entry = self.cells[at(cell)][index];
-                if entry.durable {
-                    continue;
-                }
-                match self.zone(&entry, Must::Acknowledged) {
-                    Some(zone) if zone.finish <= invoked => {
-                        newly |= self.cells[at(cell)][index].make_durable(covers);
-                        left |= covers != Covers::All;
-                    }
-                    Some(_) => left = true,
-                    None => {}
-                }
+        let known = self.durable_alone.take();
+        let known = known.filter(|(node, _)| covers == Covers::Only(*node));
+        let entries = self.not_durable.split_off(known.map_or(0, |it| it.1));
+        let (mut covered, mut later) = (Vec::new(), Vec::new());
+        for (cell, place) in entries {
+            let entry = &self.cells[at(cell)].entries[place];
+            let zone = self.zone(entry, Must::Acknowledged);
+            let Some(zone) = zone.filter(|_| !entry.durable) else {
+                continue;
+            };
+            if zone.finish > invoked {
+                later.push((cell, place));
+                continue;
             }
-            if left {
-                self.not_durable.push(cell);
-            }
-            if newly {
+            if self.cells[at(cell)].entries[place].make_durable(covers) {
                 covered.push(cell);
             }
+            if covers != Covers::All {
+                self.not_durable.push((cell, place));
+            }
         }
+        if let Covers::Only(node) = covers {
+            self.durable_alone = Some((node, self.not_durable.len()));
+        }
+        self.not_durable.append(&mut later);
+        covered.sort_unstable();
+        covered.dedup();
         covered
     }
 
     /// Flushes that only this node's disk covered do not count any more: another node serves, or the disk
     /// failed.
     pub fn give_up_alone(&mut self, node: NodeId) {
-        for cell in &self.not_durable {
-            for entry in &mut self.cells[at(*cell)] {
+        self.durable_alone = None;
+        for cell in self.cells_not_durable() {
+            for entry in &mut self.cells[at(cell)].entries {
                 entry.durable_on = entry.durable_on.filter(|it| *it != node);
             }
         }
@@ -319,10 +319,7 @@ impl History {
     /// # Errors
     /// If there are survivors and something acknowledged is on none of them.
     pub fn power_cut(&mut self, now: SimTime, survivors: impl Fn(u64) -> Vec<Value>) -> Checked {
-        let mut cells = self.not_durable.clone();
-        cells.sort_unstable();
-        cells.dedup();
-        for cell in cells {
+        for cell in self.cells_not_durable() {
             let values = survivors(cell);
             if values.is_empty() {
                 self.excuse(cell, |entry| entry.durable_on.is_none());
@@ -386,7 +383,7 @@ impl History {
         let there = match value {
             Value::Written(write) => Some(write),
             Value::Zero => {
-                let newest = self.cells[at(cell)].iter().rev().find(zeroing);
+                let newest = self.cells[at(cell)].entries.iter().rev().find(zeroing);
                 newest.map(|entry| entry.write)
             }
             Value::Garbage => None,
@@ -394,7 +391,7 @@ impl History {
         let from = there.map_or(SimTime(0), |write| {
             self.writes[at(u64::from(write.0) - 1)].invoked
         });
-        let entries = self.cells[at(cell)].iter();
+        let entries = self.cells[at(cell)].entries.iter();
         entries
             .filter(|entry| !entry.durable && Some(entry.write) != there)
             .filter_map(|entry| self.zone(entry, Must::Acknowledged))
@@ -406,14 +403,19 @@ impl History {
 
     /// An operator promoted a replica by force: what was written before may be there or not.
     pub fn force(&mut self) {
-        self.cells.iter_mut().flatten().for_each(Entry::disown);
+        self.entries_mut().for_each(Entry::disown);
         self.not_durable.clear();
+        self.durable_alone = None;
     }
 
     /// A disk reported a write of these cells as done and does not have it: what was written may be there or not.
     pub fn disown(&mut self, cells: core::ops::Range<u64>) {
+        self.durable_alone = None;
         for cell in cells {
-            self.cells[at(cell)].iter_mut().for_each(Entry::disown);
+            self.cells[at(cell)]
+                .entries
+                .iter_mut()
+                .for_each(Entry::disown);
         }
     }
 
@@ -427,18 +429,25 @@ impl History {
     }
 
     /// Cells that any write touched, in order.
-    pub fn touched(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn touched(&self) -> impl Iterator<Item = u64> + Clone + '_ {
         (0..)
             .zip(&self.cells)
-            .filter(|(_, entries)| !entries.is_empty())
+            .filter(|(_, cell)| !cell.entries.is_empty())
             .map(|(cell, _)| cell)
     }
 
-    fn entry_mut(&mut self, cell: u64, write: WriteNr) -> &mut Entry {
-        self.cells[at(cell)]
-            .iter_mut()
-            .find(|entry| entry.write == write)
-            .expect("a write is entered in each of its cells")
+    /// Cells with entries that are not known durable, in order.
+    fn cells_not_durable(&self) -> BTreeSet<u64> {
+        self.not_durable.iter().map(|(cell, _)| *cell).collect()
+    }
+
+    fn entries_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+        self.cells.iter_mut().flat_map(|cell| &mut cell.entries)
+    }
+
+    fn place_of(&self, cell: u64, write: WriteNr) -> usize {
+        let place = self.cells[at(cell)].place_of(write);
+        place.expect("a write is entered in each of its cells")
     }
 
     fn record(&self, entry: &Entry) -> &Write {
@@ -508,39 +517,29 @@ impl History {
         ended: SimTime,
         must: Must,
     ) -> bool {
+        let cell = &self.cells[at(cell)];
+        let fits = |own| self.fits(cell, own, invoked, ended, must);
         match value {
             Value::Garbage => false,
-            Value::Written(write) => {
-                self.cells[at(cell)]
-                    .iter()
-                    .any(|entry| entry.write == write)
-                    && self.fits(cell, Some(write), invoked, ended, must)
-            }
+            Value::Written(write) => cell
+                .place_of(write)
+                .is_some_and(|place| fits(Some(&cell.entries[place]))),
             Value::Zero => {
-                self.fits(cell, None, invoked, ended, must)
-                    || self.cells[at(cell)].iter().any(|entry| {
-                        self.record(entry).effect != Effect::Data
-                            && self.fits(cell, Some(entry.write), invoked, ended, must)
-                    })
+                let zeroes = |entry: &&Entry| self.record(entry).effect != Effect::Data;
+                fits(None) || cell.entries.iter().rev().filter(zeroes).map(Some).any(fits)
             }
         }
     }
 
-    /// Whether a read of `write` (or of the initial content) contradicts nothing.
+    /// Whether a read of the write `own` (or of the initial content) contradicts nothing.
     fn fits(
         &self,
-        cell: u64,
-        write: Option<WriteNr>,
+        cell: &Cell,
+        own: Option<&Entry>,
         invoked: SimTime,
         ended: SimTime,
         must: Must,
     ) -> bool {
-        let own = write.map(|write| {
-            self.cells[at(cell)]
-                .iter()
-                .find(|entry| entry.write == write)
-                .expect("looked up by the caller")
-        });
         if own.is_some_and(|entry| self.record(entry).invoked > ended) {
             return false;
         }
@@ -558,9 +557,8 @@ impl History {
             finish: before.finish.min(ended),
             start: before.start.max(invoked),
         };
-        self.cells[at(cell)]
-            .iter()
-            .filter(|entry| Some(entry.write) != write)
+        cell.after(zone.finish)
+            .filter(|entry| own.is_none_or(|own| own.write != entry.write))
             .filter_map(|entry| self.zone(entry, must))
             .all(|other| !zone.contradicts(other))
     }
@@ -569,7 +567,7 @@ impl History {
     #[must_use]
     pub fn tell(&self, cell: u64) -> String {
         use core::fmt::Write as _;
-        let entries = &self.cells[at(cell)];
+        let entries = &self.cells[at(cell)].entries;
         let mut text = String::from("writes:");
         for entry in &entries[entries.len().saturating_sub(14)..] {
             let record = self.record(entry);

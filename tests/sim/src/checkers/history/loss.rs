@@ -12,14 +12,15 @@ use super::{Checked, Entry, History, Must, at};
 impl History {
     /// The last volatile copy of a cell may be gone: what was never flushed may be there or not.
     pub(super) fn excuse(&mut self, cell: u64, may_be_gone: impl Fn(&Entry) -> bool) {
-        for index in 0..self.cells[at(cell)].len() {
-            let entry = self.cells[at(cell)][index];
+        self.durable_alone = None;
+        for index in 0..self.cells[at(cell)].entries.len() {
+            let entry = self.cells[at(cell)].entries[index];
             if entry.durable || !may_be_gone(&entry) {
                 continue;
             }
             let untold = self.zone(&entry, Must::Acknowledged).or(entry.untold);
             self.has_untold |= untold.is_some();
-            let entry = &mut self.cells[at(cell)][index];
+            let entry = &mut self.cells[at(cell)].entries[index];
             (entry.seen_by, entry.seen_from, entry.excused) = (None, None, true);
             entry.untold = untold;
         }
@@ -28,8 +29,7 @@ impl History {
     /// Guests are served, and were told that writes may be missing. Only what they see from now on must stay.
     pub fn tell_loss(&mut self) {
         if core::mem::take(&mut self.has_untold) {
-            let entries = self.cells.iter_mut().flatten();
-            entries.for_each(|entry| entry.untold = None);
+            self.entries_mut().for_each(|entry| entry.untold = None);
         }
     }
 
