@@ -174,7 +174,9 @@ impl Device {
             self.volatile.remove(&page);
         } else {
             entry.volatile.push(Version { completed, content });
-            self.volatile.insert(page);
+            if entry.volatile.len() == 1 {
+                self.volatile.insert(page);
+            }
         }
     }
 
@@ -286,7 +288,7 @@ impl Device {
     }
 }
 
-fn index(page: u64) -> usize {
+pub(crate) fn index(page: u64) -> usize {
     usize::try_from(page).expect("a simulated disk fits in memory")
 }
 

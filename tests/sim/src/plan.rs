@@ -12,6 +12,7 @@ mod given_up;
 mod growing;
 mod haste;
 mod lasting;
+mod load;
 mod long_flush;
 mod moments;
 mod narrow;
@@ -46,6 +47,8 @@ use haste::draw_haste;
 pub use haste::{HASTE_FROM, HastyOrder};
 pub use lasting::LASTING_FROM;
 use lasting::draw_lasting;
+pub use load::LOAD_FROM;
+use load::draw_load;
 use long_flush::draw_long_flush;
 use moments::{chase, gather};
 pub use narrow::{EXCHANGES_FROM, LATE_DISKS_FROM};
@@ -288,6 +291,7 @@ impl Plan {
             draw_lost_write(seed, &options, &mut ops, &mut faults);
         }
         faults = draw_strikes(seed, faults);
+        draw_load(seed, &mut options, &mut ops, &faults);
         Self {
             seed,
             options,

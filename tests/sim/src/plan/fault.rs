@@ -118,6 +118,18 @@ impl FaultWhat {
         )
     }
 
+    /// Whether it changes the data of this block behind the nodes' backs.
+    #[must_use]
+    pub fn damages(&self, found: u64) -> bool {
+        match self {
+            Self::Rot { block, .. } => *block == found,
+            Self::LoseWrite {
+                block, lands_at, ..
+            } => *block == found || *lands_at == Some(found),
+            _ => false,
+        }
+    }
+
     /// Whether guests may wait until it ends: they wait by order, or messages may take too long for a lease.
     #[must_use]
     pub fn holds_guests(&self) -> bool {

@@ -9,7 +9,7 @@ use replicator::types::{ByteLen, ByteOffset, NodeId, RequestId, Role};
 use crate::checkers::history::Effect;
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
 use crate::draws::Whose;
-use crate::plan::{DAMAGE_FROM, FaultWhat, LASTING_FROM, Op, OpKind};
+use crate::plan::{DAMAGE_FROM, LASTING_FROM, LOAD_FROM, Op, OpKind};
 use crate::rng::Stream;
 use crate::stamp::{self, CELL_LEN, CELLS_PER_BLOCK, WriteNr};
 
@@ -120,6 +120,13 @@ impl World {
         self.schedule_at(at, Event::Client(nr));
     }
 
+    /// The heal ends floods, too: on a slow disk they would take longer than the pair has to settle.
+    pub(super) fn end_floods(&mut self) {
+        if self.plan.seed >= LOAD_FROM {
+            self.clients.iter_mut().for_each(|it| it.waiting.clear());
+        }
+    }
+
     /// Whether every client has done all its work.
     pub(super) fn clients_done(&self) -> bool {
         self.clients.iter().enumerate().all(|(nr, client)| {
@@ -152,16 +159,9 @@ impl World {
 
     /// The first block whose data no fault changes behind the nodes' backs.
     fn undamaged_block(&self) -> u64 {
-        let damages = |what: &FaultWhat, found: u64| match what {
-            FaultWhat::Rot { block, .. } => *block == found,
-            FaultWhat::LoseWrite {
-                block, lands_at, ..
-            } => *block == found || *lands_at == Some(found),
-            _ => false,
-        };
         let faults = &self.plan.faults;
         (0..)
-            .find(|block| !faults.iter().any(|fault| damages(&fault.what, *block)))
+            .find(|block| !faults.iter().any(|fault| fault.what.damages(*block)))
             .expect("a plan has fewer faults than there are numbers")
     }
 

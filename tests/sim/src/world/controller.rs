@@ -238,7 +238,7 @@ impl World {
         target.note_persisted(op, ok);
         self.note_store(node);
         let ended = Input::Persisted { op, ok };
-        self.arrive(node, life, Arrival::Controller(ended));
+        self.arrive(node, life, Arrival::Controller(Box::new(ended)));
     }
 
     /// What an operator would do: found the resource, keep both nodes up, end holds after the heal.
@@ -378,7 +378,7 @@ impl World {
     /// Whether only an operator may have another node serve: writes that were acknowledged under protocol A
     /// are not given up automatically, even if the protocol has changed since.
     pub(super) fn people_decide(&self) -> bool {
-        self.plan.options.failover == Failover::Manual || self.plan.switches()
+        self.plan.options.failover == Failover::Manual || self.switches
     }
 
     pub(super) fn is_served(&self) -> bool {

@@ -82,7 +82,7 @@ impl World {
         } = &self.plan.options;
         let what = &self.plan.faults[nr].what;
         let hangs = matches!(what, FaultWhat::DiskHang { node, .. } if *node == primary);
-        let under_a = *protocol == ReplicationProtocol::A || self.plan.switches();
+        let under_a = *protocol == ReplicationProtocol::A || self.switches;
         let is_chosen = under_a && ahead.beyond == CongestionPolicy::PullAhead;
         let newest = self.writer.newest().map(|view| view.in_sync);
         let is_alone = newest == Some(InSync::only(primary));

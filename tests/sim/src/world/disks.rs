@@ -14,7 +14,7 @@ use replicator::types::{
 
 use crate::checkers::Violation;
 use crate::clock::SECS;
-use crate::disk::{Content, FlushTicket, PAGE_LEN};
+use crate::disk::{Content, FlushTicket, PAGE_LEN, index};
 use crate::draws::Whose;
 use crate::plan::DiskOp;
 use crate::rng::Stream;
@@ -184,9 +184,6 @@ impl Node {
 
 impl World {
     pub(super) fn submit_disk(&mut self, node: NodeId, op: OpId, command: DiskCommand) {
-        if let Some(range) = written(&command) {
-            self.check_overlap(node, range);
-        }
         if command == DiskCommand::Flush {
             self.check_single_flush(node);
         }
@@ -201,6 +198,9 @@ impl World {
             self.node(node).in_pieces.insert(op, waiting);
         }
         for (place, command) in pieces {
+            if let Some(range) = written(&command) {
+                self.check_overlap(node, range);
+            }
             let latency = self.draw(
                 Whose::Node(node),
                 Stream::Disk,
@@ -228,18 +228,32 @@ impl World {
         }
     }
 
-    /// Two writes of one block in flight end in any order: the engine must never ask for that.
+    /// The node's next job writes this range. Two writes of one block in flight end in any order: the engine must never
+    /// ask for that. So of the earlier jobs, only the last one of each block can still be under way.
     fn check_overlap(&mut self, node: NodeId, range: BlockRange) {
-        let clash = self
-            .node(node)
-            .jobs
-            .values()
-            .find_map(|job| written(&job.command).filter(|other| other.overlaps(range)));
+        let target = self.node(node);
+        let [start, end] = [range.start(), range.end()].map(|block| index(block.0));
+        if target.last_jobs.len() < end {
+            target.last_jobs.resize(end, 0);
+        }
+        let last_jobs = &mut target.last_jobs[start..end];
+        let mut earlier = last_jobs.chunk_by(u64::eq).map(|same| same[0]);
+        let clash = earlier.find_map(|job| written(&target.jobs.get(&job)?.command));
+        last_jobs.fill(target.job_count + 1);
         if let Some(other) = clash {
             self.fail(Violation::new(
                 "ordered disk writes",
                 format!("{node:?} writes {range:?} while {other:?} is still being written"),
             ));
+        }
+    }
+
+    /// The engine says that its node may take over: no write of the old Primary may still land (R13).
+    pub(super) fn check_drained(&mut self, node: NodeId) {
+        let mut jobs = self.nodes[node.index()].jobs.values();
+        if let Some(range) = jobs.find_map(|job| written(&job.command)) {
+            let detail = format!("{node:?} would take over while {range:?} is still being written");
+            self.fail(Violation::new("drained before a takeover", detail));
         }
     }
 

@@ -129,7 +129,7 @@ impl World {
     /// One turn of the shard: the newest lease first, then the input.
     pub(super) fn step_engine(&mut self, node: NodeId, input: Input) {
         let local = self.local_now(node);
-        let mut out = Vec::new();
+        let mut out = self.spare_actions.pop().unwrap_or_default();
         let Some(side) = self.node(node).engine_side() else {
             return;
         };
@@ -162,12 +162,13 @@ impl World {
             return;
         };
         side.engine.handle(local, input, &mut out);
-        self.carry_engine(node, out);
+        self.carry_engine(node, &mut out);
+        self.spare_actions.push(out);
         self.schedule_engine_tick(node);
     }
 
-    fn carry_engine(&mut self, node: NodeId, actions: Vec<Action>) {
-        for action in actions {
+    fn carry_engine(&mut self, node: NodeId, actions: &mut Vec<Action>) {
+        for action in actions.drain(..) {
             if self.trace.is_text() && !is_dull_action(&action) {
                 let text = short(&action);
                 self.trace
@@ -278,6 +279,7 @@ impl World {
                 self.note_lineage(node);
                 self.watch_marks("at a handshake");
             }
+            EngineEvent::Drained { ok: true, .. } => self.check_drained(node),
             EngineEvent::Serving => self.on_serving(node),
             // Needed for a handover: the order to step down may come after the new Primary's view is chosen.
             EngineEvent::NotServing | EngineEvent::Quiesced(_) => {

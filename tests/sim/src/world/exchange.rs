@@ -154,7 +154,7 @@ impl World {
             (0..size).for_each(|page| data.write(page, Some(foreign.clone()), true));
         }
         let other = Image::new(data, Device::tearing(self.plan.options.tears_at));
-        let new = ReplicaId(random_id(&self.plan, node, (1 << 40) + self.sequence));
+        let new = ReplicaId(random_id(&self.plan, node, (1 << 40) + self.agenda.added()));
         let target = self.node(node);
         let image = target.take_image(other);
         let id = core::mem::replace(&mut target.replica, new);

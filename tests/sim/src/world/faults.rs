@@ -454,6 +454,7 @@ impl World {
             }
         }
         self.healed = true;
+        self.end_floods();
         self.end_choices();
         self.schedule(LOOK_EVERY, Event::Look);
     }

@@ -13,16 +13,27 @@ use crate::stamp::{CELLS_PER_BLOCK, WriteNr};
 use super::World;
 use super::watch::cell_of;
 
+/// While guests are ahead by at most this many writes, these are looked at with each answer.
+const FEW_WRITES: usize = 32;
+
+/// A look costs as much as there are writes `ahead`, so under load one is taken for every so many answers.
+fn is_worth_a_look(answered: WriteNr, ahead: usize) -> bool {
+    ahead <= FEW_WRITES || (answered.0 as usize).is_multiple_of(ahead.next_power_of_two())
+}
+
 impl World {
     /// A guest got an answer to a write, or the state of a node has changed. Only a peer that the view counts on is
     /// looked at, and none that has lost its cache or its disk: its Primary cannot know that yet.
     pub(super) fn watch_lag(&mut self, node: NodeId, answered: Option<WriteNr>) {
         let under_c = self.plan.options.protocol == ReplicationProtocol::C;
-        let switches = self.plan.switches();
+        let switches = self.switches;
         if self.plan.seed < DAMAGE_FROM || (under_c && !switches) {
             return;
         }
         self.ahead.extend(answered);
+        if answered.is_some_and(|write| !is_worth_a_look(write, self.ahead.len())) {
+            return;
+        }
         let Some(view) = self.writer.newest().filter(|view| view.primary == node) else {
             return;
         };

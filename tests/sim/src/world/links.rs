@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use replicator::engine::{Engine, Input};
-use replicator::protocol::Message;
+use replicator::protocol::{Encoded, Message, codec};
 use replicator::types::{NodeId, SessionId, ViewNumber};
 
 use crate::checkers::Violation;
@@ -120,8 +120,8 @@ impl World {
         if connection.socket(end) != Socket::Open {
             return;
         }
-        let bytes = frames::encode(session, view, message);
-        connection.send(end, now, delay, Segment::Frame(bytes));
+        let frame = codec::encode(session, view, message);
+        connection.send(end, now, delay, Segment::Frame(frame));
         self.arm(session, end);
     }
 
@@ -157,11 +157,11 @@ impl World {
             let to = from.other();
             let node = connection.node(to);
             match (connection.socket(to), segment) {
-                (Socket::Open, Segment::Frame(bytes)) => {
-                    let takes = self.links.per_byte * bytes.len() as u64;
+                (Socket::Open, Segment::Frame(frame)) => {
+                    let takes = self.links.per_byte * frames::len(&frame) as u64;
                     connection.occupy(from, now.plus(takes));
-                    let bytes = self.carry(node.peer(), session, bytes);
-                    self.send_to(node, 0, Arrival::Frame { session, bytes });
+                    let frame = self.carry(node.peer(), session, frame);
+                    self.send_to(node, 0, Arrival::Frame { session, frame });
                 }
                 (Socket::Open, Segment::End) => {
                     connection.note_ended(to);
@@ -184,23 +184,24 @@ impl World {
     }
 
     /// Carries a frame from `from`, and flips a bit of it if that is due. Then no receiver may accept it.
-    fn carry(&mut self, from: NodeId, session: SessionId, mut bytes: Vec<u8>) -> Vec<u8> {
+    fn carry(&mut self, from: NodeId, session: SessionId, mut frame: Encoded) -> Encoded {
         let mut flips = self.links.flips.iter();
         let Some(at) = flips.position(|(_, node)| *node == from) else {
-            return bytes;
+            return frame;
         };
         self.links.flips.remove(at);
         self.links.damaged.insert(session);
         let mut rng = self.rng(Whose::Node(from), Stream::Link);
-        let at = usize::try_from(rng.below(bytes.len() as u64)).expect("below a length");
+        let len = frames::len(&frame) as u64;
+        let at = usize::try_from(rng.below(len)).expect("below a length");
         let bit = rng.below(8);
-        bytes[at] ^= 1 << bit;
-        if let Ok(message) = frames::decode(session, &bytes) {
+        frames::flip(&mut frame, at, bit);
+        if let Ok(message) = frames::decode(session, frame.clone()) {
             let message = short(&message);
             let detail = format!("bit {bit} of byte {at} is wrong, and it counts as {message}");
             self.fail(Violation::new("no damaged frame is accepted", detail));
         }
-        bytes
+        frame
     }
 
     /// Something between the hosts resets all connections of the data nodes.
@@ -237,11 +238,11 @@ impl World {
         }
     }
 
-    pub(super) fn on_frame(&mut self, node: NodeId, session: SessionId, bytes: &[u8]) {
+    pub(super) fn on_frame(&mut self, node: NodeId, session: SessionId, frame: Encoded) {
         if !self.nodes[node.index()].has_session(session) {
             return;
         }
-        let message = match frames::decode(session, bytes) {
+        let message = match frames::decode(session, frame) {
             Ok(message) => message,
             // As in production, the connection cannot be used after that.
             Err(error) if self.links.damaged.contains(&session) => {

@@ -1,4 +1,4 @@
-//! The world: a heap of events in virtual time, three machines, a network, clients, and the checkers that
+//! The world: events in virtual time, three machines, a network, clients, and the checkers that
 //! look on.
 //!
 //! Nothing here decides anything about replication or views: engines and controllers are the production
@@ -27,6 +27,7 @@
 //! | `volumes` | files that name a further volume, orders to grow |
 //! | `watch`, `lag`, `losses` | calls of the checkers |
 
+mod agenda;
 mod backups;
 mod clients;
 mod controller;
@@ -54,6 +55,8 @@ mod whole;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use replicator::engine::Action;
+use replicator::protocol::Encoded;
 use replicator::types::{NodeId, RequestId, ResourceId, SessionId};
 use replicator::{choices, marks};
 
@@ -63,11 +66,12 @@ use crate::checkers::writer::OneWriter;
 use crate::clock::{MILLIS, SECS, SimTime};
 use crate::draws::{Draws, Whose};
 use crate::net::{Connection, End, Wire, Wires};
-use crate::plan::{LASTING_FROM, Plan, Profile};
+use crate::plan::{LASTING_FROM, LOAD_FROM, Op, Plan, Profile};
 use crate::rng::{Rng, Stream};
 use crate::stamp::{CELLS_PER_BLOCK, WriteNr};
 use crate::trace::Trace;
 
+use agenda::Agenda;
 use clients::Client;
 use node::{Arrival, Node};
 
@@ -76,10 +80,6 @@ const EVENTS_MAX: u64 = 3_000_000;
 
 /// Something that happens at a moment.
 #[derive(Debug)]
-#[allow(
-    clippy::large_enum_variant,
-    reason = "boxed as a whole: the heap moves its entries about"
-)]
 enum Event {
     /// Something arrives at a process, if it still lives. It waits while the process is paused.
     Arrive {
@@ -176,8 +176,11 @@ pub struct World {
     plan: Plan,
     resource: ResourceId,
     now: SimTime,
-    heap: BTreeMap<(SimTime, u64), Box<Event>>,
-    sequence: u64,
+    agenda: Agenda<Event>,
+    /// Whether the plan changes the protocol.
+    switches: bool,
+    /// Lists for the actions of engines, kept for their capacity.
+    spare_actions: Vec<Vec<Action>>,
     draws: Draws,
     nodes: [Node; 3],
     wires: Wires,
@@ -187,7 +190,7 @@ pub struct World {
     /// What the data nodes know of preferred places.
     places: [placement::Places; 3],
     promotion: Option<moves::Promotion>,
-    connections: BTreeMap<SessionId, Connection<Vec<u8>>>,
+    connections: BTreeMap<SessionId, Connection<Encoded>>,
     sessions: u64,
     clients: Vec<Client>,
     requests: u64,
@@ -232,8 +235,9 @@ impl World {
             wires: Wires::new(plan.seed, plan.options.net),
             resource: ResourceId::of_name("sim"),
             now: SimTime(0),
-            heap: BTreeMap::new(),
-            sequence: 0,
+            agenda: Agenda::new(),
+            switches: plan.switches(),
+            spare_actions: Vec::new(),
             draws: Draws::new(plan.seed),
             nodes,
             slow: 0,
@@ -272,7 +276,7 @@ impl World {
     pub fn run(mut self) -> Outcome {
         self.begin();
         while !self.done && self.violation.is_none() {
-            let Some(((at, _), event)) = self.heap.pop_first() else {
+            let Some((at, event)) = self.agenda.take() else {
                 self.fail(Violation::new(
                     "liveness",
                     "nothing happens any more".into(),
@@ -285,7 +289,7 @@ impl World {
                 let detail = format!("{EVENTS_MAX} events and no end: {}", self.who_waits());
                 self.fail(Violation::new("liveness", detail));
             }
-            self.handle(*event);
+            self.handle(event);
         }
         self.figures.failovers = self.writer.failovers() as u64;
         self.figures.over_budget = u64::from(self.over_budget);
@@ -335,9 +339,9 @@ impl World {
 
     #[cfg(test)]
     fn run_until(&mut self, end: SimTime) {
-        while let Some(((at, _), event)) = self.heap.pop_first() {
+        while let Some((at, event)) = self.agenda.take() {
             self.now = at;
-            self.handle(*event);
+            self.handle(event);
             if at >= end {
                 return;
             }
@@ -399,6 +403,11 @@ impl World {
         }
         for nr in 0..self.plan.ops.len() {
             let op = self.plan.ops[nr];
+            // One look finds a whole flood.
+            let is_like = |it: &Op| (it.at, it.client) == (op.at, op.client);
+            if self.plan.seed >= LOAD_FROM && self.plan.ops[..nr].last().is_some_and(is_like) {
+                continue;
+            }
             let client = usize::try_from(op.client).expect("few clients");
             self.schedule(op.at.0, Event::Client(client));
         }
@@ -416,9 +425,7 @@ impl World {
     }
 
     fn schedule_at(&mut self, at: SimTime, event: Event) {
-        self.sequence += 1;
-        self.heap
-            .insert((at.max(self.now), self.sequence), Box::new(event));
+        self.agenda.add(at.max(self.now), event);
     }
 
     fn fail(&mut self, violation: Violation) {
@@ -440,7 +447,7 @@ impl World {
     fn rng(&mut self, whose: Whose, stream: Stream) -> Rng {
         match self.plan.seed >= LASTING_FROM {
             true => self.draws.next(self.now, whose, stream),
-            false => Rng::keyed(self.plan.seed, stream, self.sequence),
+            false => Rng::keyed(self.plan.seed, stream, self.agenda.added()),
         }
     }
 

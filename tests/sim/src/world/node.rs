@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 
 use replicator::engine::{AdminRequest, Engine, Input as EngineInput};
+use replicator::protocol::Encoded;
 use replicator::types::{
     DataGeneration, Instant, NodeId, OpId, ReplicaId, ReplicationProtocol, RequestId, SessionId,
     VolumeRow, VoterId,
@@ -25,7 +26,7 @@ use super::disks::{Broken, Job, MetaJob, Pieces};
 use super::exchange::Disks;
 use super::losses::LostCache;
 use super::watch::Metadata;
-use super::{Event, World};
+use super::{Event, World, frames};
 
 /// Something that arrives at a process.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ pub(super) enum Arrival {
     /// A datagram for the controller.
     Datagram { path: u8, bytes: Vec<u8> },
     /// From the engine's thread, the store's thread or an operator.
-    Controller(ControllerInput),
+    Controller(Box<ControllerInput>),
     /// From the controller's thread, the disks or an operator.
     Engine(EngineInput),
     /// A guest's request.
@@ -45,7 +46,7 @@ pub(super) enum Arrival {
     /// A connection is up.
     LinkUp(SessionId),
     /// A frame arrived.
-    Frame { session: SessionId, bytes: Vec<u8> },
+    Frame { session: SessionId, frame: Encoded },
     /// A connection ended.
     LinkDown { session: SessionId },
     /// A deadline of the controller.
@@ -66,7 +67,7 @@ impl Arrival {
             Self::Engine(_) => 3,
             Self::Guest { request, .. } => 4 | request.0 << 16,
             Self::LinkUp(session) => 5 | session.0 << 16,
-            Self::Frame { bytes, .. } => 6 | (bytes.len() as u64) << 16,
+            Self::Frame { frame, .. } => 6 | (frames::len(frame) as u64) << 16,
             Self::LinkDown { .. } => 7,
             Self::ControllerTick => 8,
             Self::EngineTick => 9,
@@ -133,6 +134,8 @@ pub(super) struct Node {
     /// Disk operations not over, of this process and earlier ones.
     pub(super) jobs: BTreeMap<u64, Job>,
     pub(super) job_count: u64,
+    /// For each block the number of the last job that wrote it; 0: none did.
+    pub(super) last_jobs: Vec<u64>,
     /// Commands that concern several disks.
     pub(super) in_pieces: BTreeMap<OpId, Pieces>,
     pub(super) meta_queue: VecDeque<MetaJob>,
@@ -275,6 +278,7 @@ impl Node {
             store_free_at: SimTime(0),
             jobs: BTreeMap::new(),
             job_count: 0,
+            last_jobs: Vec::new(),
             in_pieces: BTreeMap::new(),
             meta_queue: VecDeque::new(),
             broken: Broken::default(),
@@ -352,11 +356,11 @@ impl World {
     fn deliver(&mut self, node: NodeId, what: Arrival) {
         match what {
             Arrival::Datagram { path, bytes } => self.on_datagram(node, path, &bytes),
-            Arrival::Controller(input) => self.step_controller(node, input),
+            Arrival::Controller(input) => self.step_controller(node, *input),
             Arrival::Engine(input) => self.step_engine(node, input),
             Arrival::Guest { request, asked } => self.on_guest(node, request, asked),
             Arrival::LinkUp(session) => self.on_link_up(node, session),
-            Arrival::Frame { session, bytes } => self.on_frame(node, session, &bytes),
+            Arrival::Frame { session, frame } => self.on_frame(node, session, frame),
             Arrival::LinkDown { session } => self.on_link_down(node, session),
             Arrival::ControllerTick => self.on_controller_tick(node),
             Arrival::EngineTick | Arrival::Wake => self.on_engine_tick(node),
@@ -364,7 +368,7 @@ impl World {
         }
     }
 
-    /// Puts an arrival at the living process of `node` on the heap.
+    /// Puts an arrival at the living process of `node` on the agenda.
     pub(super) fn send_to(&mut self, node: NodeId, after: u64, what: Arrival) {
         let life = self.node(node).life;
         self.schedule(after, Event::Arrive { node, life, what });
@@ -402,7 +406,7 @@ impl World {
         };
         process.to_controller_at = process.to_controller_at.max(earliest);
         let at = process.to_controller_at;
-        let what = Arrival::Controller(input);
+        let what = Arrival::Controller(Box::new(input));
         self.schedule_at(at, Event::Arrive { node, life, what });
     }
 

@@ -33,6 +33,11 @@ pub(super) fn cell_of(content: &Content, cell: u64) -> Value {
     stamp::identify(cell, &bytes[at..at + CELL_LEN])
 }
 
+/// Whether both are the same bytes in memory, as they are when one write has put them on two disks.
+fn is_same(one: &Content, other: &Content) -> bool {
+    core::ptr::eq(bytes_of(one), bytes_of(other))
+}
+
 impl World {
     // --- Answers ----------------------------------------------------------------------------
 
@@ -74,12 +79,12 @@ impl World {
                         .check_told(cell, value, asked.invoked, self.now)?;
                 }
                 // What a guest has read must survive like what it has written (R15).
-                self.check_replicas(cells.collect(), Must::Acknowledged, false)?;
+                self.check_replicas(&cells, Must::Acknowledged, false)?;
             }
             (OpKind::Flush, GuestReply::Done) => {
                 self.figures.flushes += 1;
                 let cells = self.history.flush(asked.invoked, self.flush_covers(node));
-                self.check_replicas(cells, Must::Flushed, false)?;
+                self.check_replicas(&cells.iter().copied(), Must::Flushed, false)?;
             }
             (kind, GuestReply::Done) => {
                 let write = asked.write.expect("every other request writes");
@@ -88,9 +93,9 @@ impl World {
                 let durable = fua.then(|| self.flush_covers(node));
                 self.history.acknowledge(self.now, write, durable)?;
                 let cells = self.history.cells_of(write);
-                self.check_replicas(cells.clone().collect(), Must::Acknowledged, false)?;
+                self.check_replicas(&cells, Must::Acknowledged, false)?;
                 if fua {
-                    self.check_replicas(cells.collect(), Must::Flushed, false)?;
+                    self.check_replicas(&cells, Must::Flushed, false)?;
                 }
             }
             (kind, reply) => {
@@ -99,8 +104,7 @@ impl World {
             }
         }
         if core::mem::take(&mut self.disturbed) {
-            let cells: Vec<_> = self.history.touched().collect();
-            self.check_replicas(cells, Must::Acknowledged, true)?;
+            self.check_replicas(&self.history.touched(), Must::Acknowledged, true)?;
             let in_sync = self
                 .writer
                 .newest()
@@ -118,12 +122,18 @@ impl World {
 
     /// Checks these cells on every replica that the newest view counts on. A replica that lost its power may have
     /// lost what it had confirmed before: it is only checked for flushed data, or if `all`.
-    fn check_replicas(&self, cells: Vec<u64>, must: Must, all: bool) -> Checked {
+    fn check_replicas(
+        &self,
+        cells: &(impl Iterator<Item = u64> + Clone),
+        must: Must,
+        all: bool,
+    ) -> Checked {
         let Some(in_sync) = self.writer.newest().map(|view| view.in_sync) else {
             return Ok(());
         };
         // Just after the answer, since at the very moment the write could still count as pending.
         let then = self.now.plus(1);
+        let mut checked: Option<&Device> = None;
         for node in DATA_NODES {
             let target = &self.nodes[node.index()];
             let excused =
@@ -135,16 +145,21 @@ impl World {
                 Must::Acknowledged | Must::Untold => must,
                 Must::Flushed | Must::FlushedOn(_) => Must::FlushedOn(node),
             };
-            for cell in &cells {
+            for cell in cells.clone() {
                 let page = cell / CELLS_PER_BLOCK;
                 let content = match must {
                     Must::Acknowledged | Must::Untold => target.data.current(page),
                     Must::Flushed | Must::FlushedOn(_) => target.data.durable(page),
                 };
+                if checked.is_some_and(|other| is_same(other.current(page), content)) {
+                    continue;
+                }
                 self.history
-                    .check(*cell, cell_of(content, *cell), then, must)
+                    .check(cell, cell_of(content, cell), then, must)
                     .map_err(|violation| on_replica(node, violation))?;
             }
+            // The same is demanded of both replicas then, so the same bytes need no second look.
+            checked = (must == Must::Acknowledged).then_some(&target.data);
         }
         Ok(())
     }
@@ -181,14 +196,14 @@ impl World {
             .engine()
             .is_some_and(|engine| engine.role() == Role::Primary);
         let below_c = self.plan.options.protocol != ReplicationProtocol::C;
-        !active && (below_c || self.plan.switches()) && !self.answers_for_all(node)
+        !active && (below_c || self.switches) && !self.answers_for_all(node)
     }
 
     /// Whether the protocol changes in this run, and the node reports that everything older is on its disk and new
     /// writes use protocol C.
     fn answers_for_all(&self, node: NodeId) -> bool {
         let engine = self.nodes[node.index()].engine();
-        self.plan.switches()
+        self.switches
             && engine.is_some_and(|engine| {
                 let snapshot = engine.snapshot();
                 snapshot.replication == ReplicationState::Established
@@ -305,7 +320,7 @@ impl World {
     /// Whether the Primary of this view may lack writes that were acknowledged by its predecessor.
     fn may_be_behind(&self, view: &View) -> bool {
         let below_c = self.plan.options.protocol != ReplicationProtocol::C;
-        view.lossy && (below_c || self.plan.switches())
+        view.lossy && (below_c || self.switches)
     }
 
     /// Requests of another activation stay with their engine, but count as unknown.
