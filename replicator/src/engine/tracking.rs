@@ -350,13 +350,9 @@ impl Engine {
         if self.queues.cold.is_empty() {
             return;
         }
-        let waiting: Vec<BlockRange> = self
-            .queues
-            .cold
-            .iter()
-            .filter_map(|key| self.writes.get(*key))
-            .map(|w| w.range)
-            .collect();
+        // Not collected: every input comes here, and while a transaction is being written nobody looks at them.
+        let cold = self.queues.cold.iter();
+        let waiting = cold.filter_map(|key| Some(self.writes.get(*key)?.range));
         let Some(replica) = &mut self.replica else {
             return;
         };
