@@ -6,6 +6,7 @@
 //! ```text
 //! bug   ack-before-peer
 //! class acknowledged before it is safe
+//! for   K11
 //! seen  NATS 2.12.1
 //! does  A write is answered as soon as this disk has it.
 //! in    replicator/src/engine/write.rs write_result
@@ -13,7 +14,8 @@
 //! + false
 //! ```
 //! The right code (`-`) must occur exactly once in the named function; blanks and line breaks do not count.
-//! It and the wrong code (`+`) are whole expressions or whole statements.
+//! It and the wrong code (`+`) are whole expressions or whole statements. `for` names the known mistakes that the
+//! bug stands for, if any (`known.rs`).
 
 use std::fs;
 use std::path::Path;
@@ -27,6 +29,8 @@ pub(crate) struct Bug {
     pub(crate) name: String,
     /// The kind of mistake, as people who made it would describe it.
     pub(crate) class: String,
+    /// The kinds of mistakes (K1…) and interleavings (F1…) that it stands for.
+    pub(crate) stands_for: Vec<String>,
     /// A known system in which such a bug was found, if there is one.
     pub(crate) seen: String,
     pub(crate) does: String,
@@ -85,6 +89,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Bug>, String> {
             .ok_or(format!("line {number}: no `bug` before it"))?;
         match word {
             "class" => bug.class = rest.to_owned(),
+            "for" => bug.stands_for = rest.split_whitespace().map(str::to_owned).collect(),
             "seen" => bug.seen = rest.to_owned(),
             "does" => join(&mut bug.does, rest),
             "in" => {

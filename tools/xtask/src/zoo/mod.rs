@@ -2,6 +2,7 @@
 //! within a limited number of seeds. The resulting page says how many it took.
 
 mod catalogue;
+mod known;
 mod page;
 mod plant;
 

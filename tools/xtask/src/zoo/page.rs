@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::catalogue::Bug;
+use super::catalogue::{Bug, Edit};
+use super::known;
 use crate::run;
 
 pub(super) const PAGE: &str = "docs/bug-zoo.md";
@@ -14,8 +15,8 @@ const INTRODUCTION: &str = "\
 <!-- Written by `cargo xtask zoo`: what is changed by hand is lost with the next run. -->
 
 A simulator that finds nothing proves little: it may be blind. So each of these mistakes was made on purpose,
-one at a time and in the code that runs in production, and then the simulator ran one seed after the other
-until one of its checkers objected. Most are a line or two that somebody could write on a bad day, and many
+one at a time, and then the simulator ran one seed after the other until one of its checkers objected.
+Most are a line or two that somebody could write on a bad day, and many
 were written, in the systems named beside them.
 
 The mistakes are in [tests/zoo](../tests/zoo), as the right words and the wrong ones. The code itself knows nothing
@@ -50,8 +51,10 @@ pub(super) fn write(root: &Path, bugs: &[Bug], report: &Path, budget: u64) -> Re
         return Ok(());
     }
     let text = format!(
-        "{INTRODUCTION}{}",
-        rendered(bugs, &catches, budget, &commit())
+        "{INTRODUCTION}{}{}{}",
+        places(bugs),
+        rendered(bugs, &catches, budget, &commit()),
+        known::section(bugs)
     );
     fs::write(root.join(PAGE), text).map_err(|error| format!("{PAGE}: {error}"))?;
     println!("written: {PAGE}");
@@ -98,6 +101,33 @@ fn parse(line: &str) -> Option<Catch> {
     })
 }
 
+/// Says which bugs are not in production code alone.
+fn places(bugs: &[Bug]) -> String {
+    let names = |wanted: fn(&Bug) -> bool| -> Vec<String> {
+        let found = bugs.iter().filter(|bug| wanted(bug));
+        found.map(|bug| format!("`{}`", bug.name)).collect()
+    };
+    let only = names(|bug| bug.edits.iter().all(is_in_simulator));
+    let any = names(|bug| bug.edits.iter().any(is_in_simulator));
+    let both: Vec<String> = any
+        .iter()
+        .filter(|it| !only.contains(it))
+        .cloned()
+        .collect();
+    format!(
+        "{} of them change only code that runs in production. The others change what the simulator has in place of the \
+         daemon's\nI/O, so they test its checkers, and not that part of the daemon. Only that: {}.\n\
+         That and the engine: {}.\n\n",
+        bugs.len() - any.len(),
+        only.join(", "),
+        both.join(", ")
+    )
+}
+
+fn is_in_simulator(edit: &Edit) -> bool {
+    edit.file.starts_with("tests/")
+}
+
 fn rendered(bugs: &[Bug], catches: &[Catch], budget: u64, commit: &str) -> String {
     let mut found: Vec<u64> = catches.iter().filter_map(|it| it.seeds).collect();
     found.sort_unstable();
@@ -137,6 +167,29 @@ fn rendered(bugs: &[Bug], catches: &[Catch], budget: u64, commit: &str) -> Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bugs_that_change_the_simulator_are_named() {
+        let bug = |name: &str, files: &[&str]| {
+            let edit = |file: &&str| Edit {
+                file: (*file).into(),
+                ..Edit::default()
+            };
+            Bug {
+                name: name.into(),
+                edits: files.iter().map(edit).collect(),
+                ..Bug::default()
+            }
+        };
+        let (real, model) = ("src/seam.rs", "tests/sim/src/net.rs");
+        let text = places(&[
+            bug("a", &[real]),
+            bug("b", &[model]),
+            bug("c", &[real, model]),
+        ]);
+        assert!(text.starts_with("1 of them"), "{text}");
+        assert!(text.contains("Only that: `b`.\nThat and the engine: `c`."));
+    }
 
     #[test]
     fn what_was_not_found_is_said() {
