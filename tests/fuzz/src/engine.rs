@@ -3,10 +3,11 @@
 //! The input of [`session`] is a stream of frames, whose checksums are corrected; that of [`messages`] is a list of
 //! valid messages. Before them the peer may send a proper greeting. Whatever it sends: nothing panics, this side's
 //! metadata can still be opened, no guest is answered twice, and while this side serves, only the writes of its own
-//! guests reach its disk.
+//! guests reach its disk. A Secondary serves no guest, and writes only what a Primary has sent (`secondary.rs`).
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
+mod secondary;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -129,6 +130,7 @@ struct Host {
     sent: Vec<WriteId>,
     /// Everything that this side has asked the peer for, by the id that the answer must have.
     asked: Vec<(u64, BlockRange)>,
+    received: secondary::Sent,
 }
 
 impl Host {
@@ -179,6 +181,7 @@ impl Host {
             answered: BTreeSet::new(),
             sent: Vec::new(),
             asked: Vec::new(),
+            received: secondary::Sent::default(),
         };
         for page in plan.pages {
             host.write_page(page.offset, &page.bytes);
@@ -277,6 +280,11 @@ impl Host {
     }
 
     fn step(&mut self, input: Input) {
+        match &input {
+            Input::LinkUp { .. } => self.received.begin_session(),
+            Input::Received { message, .. } => self.received.note(message),
+            _ => {}
+        }
         self.waiting.push_back(input);
         while let Some(input) = self.waiting.pop_front() {
             self.steps += 1;
@@ -301,7 +309,11 @@ impl Host {
                 self.waiting
                     .push_back(Input::MarkDone { op, result: Ok(()) });
             }
-            Action::Complete { request, .. } => {
+            Action::Complete { request, result } => {
+                assert!(
+                    self.serves || result.is_err(),
+                    "a Secondary serves {request:?}"
+                );
                 assert!(
                     self.answered.insert(request.0),
                     "{request:?} is answered twice"
@@ -331,13 +343,16 @@ impl Host {
     }
 
     fn disk(&self, command: DiskCommand) -> DiskReply {
-        let wrote = |range: BlockRange| {
+        let wrote = |range: BlockRange, payload: Option<&Payload>| {
             assert!(range.end().0 <= BLOCKS, "{range:?} is beyond the device");
             let own = range.end().0 <= WRITTEN;
             assert!(
                 !self.serves || own,
                 "the peer made the Primary write {range:?}"
             );
+            if !self.serves {
+                self.received.assert_has(range, payload);
+            }
             DiskReply::Done
         };
         match command {
@@ -353,9 +368,9 @@ impl Host {
                     !self.serves || is_own,
                     "the peer's bytes reached the Primary's disk"
                 );
-                wrote(range)
+                wrote(range, Some(&payload))
             }
-            DiskCommand::Zeroes { range, .. } => wrote(range),
+            DiskCommand::Zeroes { range, .. } => wrote(range, None),
         }
     }
 
@@ -396,6 +411,7 @@ impl Host {
 // `cargo xtask test` leaves out `engine::tests` in every package, so this module has another name.
 #[cfg(test)]
 mod pair_tests {
+    use replicator::protocol::{DataKind, WriteTerms};
     use replicator::types::ReplicationState;
 
     use super::*;
@@ -415,5 +431,39 @@ mod pair_tests {
             took: Duration::ZERO,
         });
         assert!(host.answered.contains(&1), "{:?}", host.answered);
+    }
+
+    /// A Secondary that has met its Primary.
+    fn secondary() -> Host {
+        let mut host = Host::new(false, false);
+        host.step(Input::LinkUp { session: SESSION });
+        host.hear(Message::Hello(Box::new(greeting(false, false))));
+        host
+    }
+
+    fn write_of_peer() -> Message {
+        Message::Data {
+            write: WriteId(1),
+            range: BlockRange::new(BlockIndex(8), BlockCount(1)),
+            kind: DataKind::Write(vec![9; PAGE_LEN].into()),
+            terms: WriteTerms {
+                fua: false,
+                protocol: ReplicationProtocol::C,
+                after_earlier: false,
+            },
+        }
+    }
+
+    #[test]
+    fn a_secondary_may_write_what_its_primary_sends() {
+        secondary().hear(write_of_peer());
+    }
+
+    #[test]
+    #[should_panic(expected = "what no Primary has sent")]
+    fn a_write_for_a_peer_that_has_not_greeted_would_be_noticed() {
+        let mut host = secondary();
+        host.received.begin_session();
+        host.hear(write_of_peer());
     }
 }
