@@ -10,7 +10,7 @@
 //! disks back to a backup, and choose between two histories. Each copy then has to keep what only it has (`truth.rs`).
 //!
 //! Each test run tries four steps of the first search and two of the second; `cargo xtask evidence meet` tries eight
-//! and four.
+//! and six.
 
 mod truth;
 
@@ -293,7 +293,8 @@ impl World {
             Step::Recover => self.pair.recover(primary),
             Step::Force(node) => {
                 self.pair.lapse_lease(node.peer());
-                let peer_serves = self.is_active(node.peer());
+                // A Primary that was taken over from answers nothing, so it has no history of its own.
+                let peer_serves = self.primary() == Some(node.peer());
                 super::lineages::force(&mut self.pair, node);
                 self.truth.note_force(&self.pair, node, peer_serves);
             }
@@ -603,10 +604,8 @@ impl Drop for Told<'_> {
 struct Search {
     /// All steps that are tried.
     steps: Vec<Step>,
-    /// Pairs that were reached, with the number of steps that were left.
-    seen: BTreeMap<String, usize>,
-    /// Pairs that are known to recover.
-    well: BTreeSet<String>,
+    /// Pairs that were reached.
+    seen: BTreeSet<String>,
     /// Kinds of meetings that were seen.
     meetings: BTreeSet<String>,
     /// Whether a decision that ignored the marks would have been noticed.
@@ -616,36 +615,37 @@ struct Search {
     taken: u64,
 }
 
+/// A beginning, and the steps since. Taking them again costs little, and keeping the pairs would cost much memory.
+type Way<'a> = (&'a World, Vec<Step>);
+
 impl Search {
-    fn go_on(&mut self, world: &World, history: &mut Vec<Step>, left: usize) {
-        let name = world.name();
-        match self.seen.get(&name) {
-            Some(before) if *before >= left => return,
-            _ if self.well.contains(&name) => {}
-            _ => {
-                let _told = Told(world.beginning, history);
-                self.has_chosen |= world.clone().get_well();
-                self.well.insert(name.clone());
-            }
+    /// Whether this pair is new. If so, it must recover.
+    fn reach(&mut self, world: World) -> bool {
+        let is_new = self.seen.insert(world.name());
+        if is_new {
+            self.has_chosen |= world.get_well();
         }
-        self.seen.insert(name, left);
-        if left == 0 {
-            return;
-        }
-        let steps = self.steps.iter().copied();
-        let possible: Vec<Step> = steps.filter(|step| world.may(*step)).collect();
+        is_new
+    }
+
+    /// Tries each step that is possible after this way, and returns the ways to new pairs.
+    fn go_on<'a>(&mut self, (beginning, history): &Way<'a>) -> Vec<Way<'a>> {
+        let world = (*beginning).clone().after(history);
+        let mut possible = self.steps.clone();
+        possible.retain(|step| world.may(*step));
+        let mut ways = Vec::new();
         for step in possible {
-            history.push(step);
+            let history = [history.as_slice(), &[step]].concat();
+            let _told = Told(world.beginning, &history);
             let mut next = world.clone();
-            {
-                let _told = Told(world.beginning, history);
-                self.meetings.extend(next.take(step));
-                self.marks_mattered |= next.marks_mattered;
-            }
+            self.meetings.extend(next.take(step));
+            self.marks_mattered |= next.marks_mattered;
             self.taken += 1;
-            self.go_on(&next, history, left - 1);
-            history.pop();
+            if self.reach(next) {
+                ways.push((*beginning, history.clone()));
+            }
         }
+        ways
     }
 }
 
@@ -655,11 +655,10 @@ fn search(name: &str, beginnings: &[World], steps: Vec<Step>, most: usize) -> Se
         steps,
         ..Search::default()
     };
+    let mut ways: Vec<Way<'_>> = beginnings.iter().map(|it| (it, Vec::new())).collect();
+    ways.retain(|(world, _)| search.reach((*world).clone()));
     for steps in 1..=most {
-        search.seen.clear();
-        for world in beginnings {
-            search.go_on(world, &mut Vec::new(), steps);
-        }
+        ways = ways.iter().flat_map(|way| search.go_on(way)).collect();
         println!(
             "{name} steps={steps} pairs={} kinds={} taken={} exhausted=1",
             search.seen.len(),
@@ -709,5 +708,5 @@ fn and_after_more_steps() {
 #[test]
 #[ignore = "the same, further: takes minutes, and `cargo xtask evidence meet` runs it"]
 fn and_after_more_orders() {
-    search_orders(4);
+    search_orders(6);
 }
