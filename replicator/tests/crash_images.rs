@@ -1,6 +1,11 @@
 //! Cuts the power at every moment of every metadata transaction, with subsets of what was not flushed yet and one
 //! torn sector, and opens what is left. That must be the old or the new state, never "blank", with a mark on every
-//! block that may differ from the peer (promises 4 and 7). `crash_images` says which subsets.
+//! block that may differ from the peer (promises 4 and 7).
+//!
+//! Exhaustive: every prefix of the batches, every subset of the sectors that the next batch changes, and with each
+//! subset every sector torn in three ways. Sampled: the subsets of batches that change more than twelve sectors
+//! (making the area, the new bitmap pages of a larger volume), and which images get a second crash while they are
+//! attached.
 //!
 //! A small replica lives through its whole life: made, opened, written to, cut off from its peer,
 //! reconnected and resynced, a resync target itself, closed. Each step is a list of batches as the
@@ -73,6 +78,9 @@ enum Tear {
 
 const TEARS: [Tear; 3] = [Tear::HalfOld, Tear::Garbage, Tear::Zeroes];
 
+/// Most sectors that a batch may change for all their subsets to be tried.
+const CHANGED_MAX: u32 = 12;
+
 /// Subsets of a page's sectors, one bit for each that arrived: none, all, and three cuts between two sectors.
 const SAMPLED: [u8; 5] = [
     0b0000_0000,
@@ -82,26 +90,41 @@ const SAMPLED: [u8; 5] = [
     0b1111_1111,
 ];
 
+/// The sectors that `page` changes, one bit for each. Whether the others arrive makes no difference.
+fn changed(before: &Disk, page: &MetaPage) -> u8 {
+    let old = before.page(page.offset.0);
+    let sectors = (0..).zip(old.chunks(SECTOR).zip(page.bytes.chunks(SECTOR)));
+    sectors
+        .map(|(nr, (old, new))| u8::from(old != new) << nr)
+        .sum()
+}
+
+fn is_exhausted(before: &Disk, batch: &[MetaPage]) -> bool {
+    let counts = batch.iter().map(|page| changed(before, page).count_ones());
+    counts.sum::<u32>() <= CHANGED_MAX
+}
+
 /// Calls `check` with images that a crash during `batch` can leave, and returns how many these are.
 ///
-/// Exhaustive: for a batch of one page every subset of its sectors, each also with every sector torn in every way;
-/// for a batch of two pages every subset of the sectors of one, while the other is old or new.
-///
-/// Sampled: several pages that are all cut at once. Each has one of the [`SAMPLED`] subsets, in every combination,
-/// also with each sector torn in every way.
+/// If it changes at most [`CHANGED_MAX`] sectors, these are all their subsets. Otherwise each page has one of the
+/// [`SAMPLED`] subsets, in every combination. Each of these images comes also with every sector of the batch torn in
+/// every way.
 fn crash_images(before: &Disk, batch: &[MetaPage], mut check: impl FnMut(&Disk)) -> u64 {
-    let choices: Vec<u8> = match batch {
-        [_] => (0..=255).collect(),
-        _ => SAMPLED.to_vec(),
+    let is_exhausted = is_exhausted(before, batch);
+    let subsets = |page: &MetaPage| -> Vec<u8> {
+        let changed = changed(before, page);
+        match is_exhausted {
+            true => (0..=255).filter(|it| it & !changed == 0).collect(),
+            false => SAMPLED.to_vec(),
+        }
     };
-    let combinations = choices
-        .len()
-        .pow(u32::try_from(batch.len()).expect("a few pages"));
+    let choices: Vec<Vec<u8>> = batch.iter().map(subsets).collect();
+    let combinations: usize = choices.iter().map(Vec::len).product();
     let mut images = 0;
     for combination in 0..combinations {
         let mut image = before.clone();
         let mut rest = combination;
-        for page in batch {
+        for (page, choices) in batch.iter().zip(&choices) {
             let arrived = choices[rest % choices.len()];
             rest /= choices.len();
             image.write_part(before, page, arrived);
@@ -122,7 +145,9 @@ fn crash_images(before: &Disk, batch: &[MetaPage], mut check: impl FnMut(&Disk))
             image.0.insert(page.offset.0, Rc::new(whole));
         }
     }
-    if let [first, second] = batch {
+    if let [first, second] = batch
+        && !is_exhausted
+    {
         images += one_of_two_in_part(before, [first, second], &mut check);
         images += one_of_two_in_part(before, [second, first], &mut check);
     }
@@ -175,9 +200,12 @@ struct Life {
     /// The superblocks that may be found: those before and after the batch under way.
     superblocks: Vec<Superblock>,
     images: u64,
-    /// Every `deeper_every`th image is opened, attached and crashed again.
-    deeper_every: u64,
+    /// Number of images after one crash.
+    firsts: u64,
 }
+
+/// Every so many images one is opened, attached and crashed again.
+const DEEPER_EVERY: u64 = 79;
 
 fn blank() -> Superblock {
     Superblock::blank(NewReplica {
@@ -255,12 +283,12 @@ impl Life {
         for batch in batches.into_iter().filter(|batch| !batch.is_empty()) {
             let new = self.replica.superblock.current().clone();
             self.superblocks.push(new);
-            let mut counted = 0;
+            assert!(is_exhausted(&self.disk, &batch));
             let mut deeper = 0;
             self.images += crash_images(&self.disk, &batch, |image| {
-                counted += 1;
+                self.firsts += 1;
                 let opened = check_image(image, &self.superblocks, &self.differs);
-                if counted % self.deeper_every == 0 {
+                if self.firsts.is_multiple_of(DEEPER_EVERY) {
                     deeper += crash_again(
                         image.clone(),
                         opened,
@@ -339,13 +367,8 @@ fn crash_again(
     let mut images = 0;
     for batch in attach_batches(&mut replica) {
         superblocks.push(replica.superblock.current().clone());
-        let mut counted = 0;
-        crash_images(&disk, &batch, |image| {
-            counted += 1;
-            if counted % 41 == 0 {
-                check_image(image, &superblocks, differs);
-                images += 1;
-            }
+        images += crash_images(&disk, &batch, |image| {
+            check_image(image, &superblocks, differs);
         });
         for page in &batch {
             disk.write(page);
@@ -368,7 +391,7 @@ fn whatever_a_crash_leaves_opens_as_old_or_new_and_marks_all_that_differs() {
         disk,
         differs: BTreeSet::new(),
         images: 0,
-        deeper_every: 1009,
+        firsts: 0,
     };
     let batches = attach_batches(&mut life.replica);
     life.run(batches);
@@ -490,23 +513,20 @@ fn a_crash_after_a_failed_write_leaves_what_was_durable_or_the_record_of_the_fai
     assert_eq!(recorded.bitmap_base, durable.bitmap_base, "it was dropped");
     assert_eq!(recorded.boot_id, durable.boot_id, "it failed");
 
-    let (mut halves, mut images) = (0, 0);
+    let mut images = 0;
     crash_images(&disk, &[failing], |half_written| {
-        halves += 1;
-        if halves % 499 == 0 {
-            images += crash_images(half_written, std::slice::from_ref(&record), |image| {
-                let found = image.open().expect("one copy is always whole");
-                let mut found = found.superblock.current().clone();
-                found.bits_coarse = durable.bits_coarse;
-                assert!(
-                    [&durable, &failed, &recorded].contains(&&found),
-                    "{found:?}"
-                );
-            });
-        }
+        images += crash_images(half_written, std::slice::from_ref(&record), |image| {
+            let found = image.open().expect("one copy is always whole");
+            let mut found = found.superblock.current().clone();
+            found.bits_coarse = durable.bits_coarse;
+            assert!(
+                [&durable, &failed, &recorded].contains(&&found),
+                "{found:?}"
+            );
+        });
     });
     println!("{images} crash images after a failure");
-    assert!(images >= 10_000, "only {images} images");
+    assert!(images >= 1_000, "only {images} images");
 }
 
 /// `resize` writes the pages of the larger bitmap, then the superblock. What is opened afterwards has the old or
