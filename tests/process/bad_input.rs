@@ -3,12 +3,14 @@
 use std::fs;
 use std::io::Write;
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use crate::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
 use crate::ports::occupy;
-use crate::tools::{Ran, wait_for};
+use crate::tools::{Ran, am_root, skip, wait_for};
 
 /// Starts a daemon that cannot start; returns its message and exit code.
 fn refused_start(cluster: &Cluster, node: usize) -> Ran {
@@ -184,4 +186,31 @@ fn idle_handshakes_do_not_lock_a_guest_out() {
     assert!(!idle.is_empty());
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
+}
+
+#[test]
+fn the_group_of_the_control_socket_only_reads_and_others_get_nothing() {
+    const NOBODY: u32 = 65534;
+    if !am_root() {
+        return;
+    }
+    let cluster = Cluster::serving(&Setup::default());
+    let socket = fs::metadata(cluster.run_dir(A).join("control.sock")).unwrap();
+    let adm = |group: u32, verb: &str| {
+        let mut command = cluster.adm_command(A, &[verb, RES]);
+        command
+            .uid(NOBODY)
+            .gid(group)
+            .output()
+            .map(|it| Ran::of(&it))
+    };
+    let Ok(status) = adm(socket.gid(), "status") else {
+        skip("other users cannot run the programs of this build");
+        return;
+    };
+    status.ok();
+    let refused = adm(socket.gid(), "disconnect").unwrap().exits(8);
+    assert!(refused.contains("may only read the status"), "{refused}");
+    adm(NOBODY, "status").unwrap().exits(8);
+    cluster.wait_both_up_to_date(A);
 }

@@ -15,7 +15,7 @@ use crate::nbd::Nbd;
 use crate::nbd_clients::map;
 use crate::spreading::bring_up;
 use crate::test_dir::TestDir;
-use crate::tools::{am_root, have, hold_for, program, wait_for};
+use crate::tools::{am_root, have, hold_for, program, skip, wait_for};
 
 /// Another resource than the first.
 const OTHER: &str = "vm-mail";
@@ -302,6 +302,48 @@ fn a_full_filesystem_under_one_of_two_replicas_costs_the_guest_nothing() {
     drop(nbd);
     cluster.adm(B, &["down", RES, "--force"]).ok();
     drop(cluster);
+}
+
+/// A block device that is read-only until this is dropped. A loop device would stay so for its next user.
+struct ReadOnly<'a>(&'a str);
+
+impl Drop for ReadOnly<'_> {
+    fn drop(&mut self) {
+        program("blockdev", &["--setrw", self.0]).ok();
+    }
+}
+
+#[test]
+fn a_disk_that_becomes_read_only_costs_the_guest_nothing() {
+    if !(am_root() && have(&["losetup", "blockdev"])) {
+        return;
+    }
+    let mut loops = Loops::default();
+    let mut cluster = Cluster::new(&Setup::default());
+    let backing = cluster.disk(A).with_extension("backing");
+    fs::rename(cluster.disk(A), &backing).unwrap();
+    let device = loops.attach(&backing, "512");
+    symlink(&device, cluster.disk(A)).unwrap();
+    cluster.bring_up();
+    let mut nbd = cluster.attach(A);
+    nbd.write(0, &[1; 4096]).unwrap();
+    let read_only = ReadOnly(device.to_str().unwrap());
+    program("blockdev", &["--setro", read_only.0]).ok();
+    nbd.write(0, &[2; 4096]).unwrap();
+    nbd.flush().unwrap();
+    // Old kernels let those write on who have the device open.
+    if fs::read(&backing).unwrap()[0] == 2 {
+        skip("this kernel writes to a read-only device");
+        return;
+    }
+    assert_eq!(nbd.read(0, 4096).unwrap(), [2; 4096]);
+    cluster.wait_status(A, "its replica failed", |status| {
+        status["role"] == "Primary" && status["volumes"][0]["disk"] == "Failed"
+    });
+    drop(nbd);
+    cluster.kill(A);
+    cluster.wait_primary(B);
+    assert_eq!(cluster.attach(B).read(0, 4096).unwrap(), [2; 4096]);
 }
 
 /// Story: guests of kvm-a are served from the disk of kvm-b, because their own one failed. Then both hosts go down, and

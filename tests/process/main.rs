@@ -16,6 +16,7 @@ mod alone;
 mod authority;
 mod bad_disks;
 mod bad_input;
+mod bare_connects;
 mod benching;
 mod cluster;
 mod commands;

@@ -11,7 +11,7 @@ use nbd_frontend::{ClientCommand, HANDSHAKE_TIMEOUT};
 use crate::cluster::{A, Cluster, PATIENCE, RES, Setup, Tcp};
 use crate::idle::resident;
 use crate::nbd::Nbd;
-use crate::tools::{now, wait_for};
+use crate::tools::{have, hold_for, now, program, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const MIB: u64 = 1 << 20;
@@ -257,6 +257,36 @@ fn strangers_keep_nobody_out() {
     assert!(descriptors(&cluster) <= before + 300);
     drop(strangers);
     no_descriptor_is_left(&cluster, before);
+}
+
+/// Story: the daemon may open no further descriptor, and clients keep connecting.
+#[test]
+fn a_daemon_without_descriptors_serves_on_and_accepts_again() {
+    if !have(&["prlimit"]) {
+        return;
+    }
+    let cluster = Cluster::serving(&Setup::default());
+    let mut guest = attach(&cluster);
+    let before = descriptors(&cluster);
+    let (pid, most) = (cluster.pid(A).to_string(), before + 10);
+    program("prlimit", &["--pid", &pid, &format!("--nofile={most}:")]).ok();
+    let strangers: Vec<UnixStream> = (0..50)
+        .map(|_| UnixStream::connect(cluster.nbd_socket(A)).unwrap())
+        .collect();
+    wait_for("all descriptors are taken", PATIENCE, || {
+        (descriptors(&cluster) >= most).then_some(())
+    });
+    // Longer than a takeover takes.
+    let (time, begun) = (Duration::from_secs(1), shard_time(&cluster));
+    hold_for(time, || guest.write(0, &[0x22; 4096]).unwrap());
+    let used = shard_time(&cluster) - begun;
+    assert!(
+        used < time / 2,
+        "it tries to accept without a pause: {used:?}"
+    );
+    drop(strangers);
+    assert_eq!(attach(&cluster).read(0, 4096).unwrap(), [0x22; 4096]);
+    cluster.wait_both_up_to_date(A);
 }
 
 /// What a client sends after the server's greeting: its flags, and an option without the 32 bytes of its data.

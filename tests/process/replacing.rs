@@ -2,10 +2,11 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
 
 use crate::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, pair};
 use crate::nbd::Nbd;
-use crate::tools::{now, wait_for};
+use crate::tools::{hold_for, now, wait_for};
 
 const MIB: u64 = 1 << 20;
 
@@ -599,6 +600,60 @@ fn a_replica_that_was_put_back_to_a_backup_is_noticed() {
     cluster.start(B);
     cluster.wait_both_up_to_date(A);
     assert_both_hold(&mut cluster, &[(5, 7), (9, 0)]);
+}
+
+/// Story: the volumes of both hosts are put back to last night's backup. Their voter stores know that there was more.
+#[test]
+fn replicas_that_were_both_put_back_serve_only_by_order() {
+    let mut cluster = Cluster::serving(&Setup::default());
+    let write = |cluster: &Cluster, at: u64| {
+        let mut nbd = cluster.attach(A);
+        nbd.write(at * MIB, &vec![7; 1 << 20]).unwrap();
+        nbd.flush().unwrap();
+    };
+    write(&cluster, 1);
+    for node in [A, B] {
+        copy_replica(&cluster, node, "", ".kept");
+    }
+    write(&cluster, 5);
+    // A crash hides a backup that is newer than the last start.
+    cluster.kill(A);
+    cluster.kill(B);
+    cluster.start(A);
+    cluster.start(B);
+    cluster.wait_both_up_to_date(cluster.wait_any_primary());
+    cluster.kill(A);
+    cluster.kill(B);
+    for node in [A, B] {
+        copy_replica(&cluster, node, ".kept", "");
+        cluster.start(node);
+    }
+    for node in [A, B] {
+        cluster.wait_status(node, "it does not trust its disk", |status| {
+            status["volumes"][0]["disk"] == "Inconsistent"
+        });
+    }
+    // Longer than a takeover takes.
+    hold_for(Duration::from_secs(2), || {
+        for node in [A, B] {
+            assert_eq!(cluster.look(node).unwrap()["role"], "Secondary");
+        }
+    });
+    for node in [A, B] {
+        let refused = cluster.adm(node, &["primary", RES]).exits(4);
+        assert!(refused.contains("restored from a backup"), "{refused}");
+    }
+    // As the refusal advises.
+    cluster.adm(A, &["down", RES]).ok();
+    cluster.adm(A, &["repair-md", RES, "--yes"]).ok();
+    cluster.adm(A, &["up", RES]).ok();
+    let asked = cluster.adm(A, &["primary", RES, "--force"]);
+    let mut words = asked.stderr.split_whitespace();
+    match words.find(|it| it.starts_with("--yes-lose=")) {
+        Some(yes) => cluster.adm(A, &["primary", RES, "--force", yes]).ok(),
+        None => asked.ok(),
+    };
+    assert_eq!(cluster.attach(A).read(MIB, 512).unwrap(), [7; 512]);
 }
 
 /// Story: a whole host is put back to last night's backup. Its voter store is deleted, as the manual says, and with it
