@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::parts::{Part, Parts};
-use super::{HISTORIES, MARKS, ORDERS, found, fuzz, goals};
+use super::{HISTORIES, MARKS, ORDERS, code, found, fuzz, goals};
 
 const PAGE: &str = "docs/evidence.md";
 const CHART: &str = "docs/evidence.svg";
@@ -75,11 +75,14 @@ fn tables(parts: &Parts) -> String {
             sum.commit
         ));
     }
-    let explored = parts.newest("explore");
+    for sum in parts.newest("load").into_iter().filter(is_sum) {
+        text.push_str(&simulated(UNDER_LOAD, &sum));
+    }
+    let explored = dated(parts, "explore");
     if !explored.is_empty() {
         text.push_str(&explored_table(&explored));
     }
-    for sum in parts.newest("meet") {
+    for sum in dated(parts, "meet") {
         text.push_str(&met(&sum));
     }
     for sum in parts.newest("zoo") {
@@ -97,6 +100,18 @@ fn tables(parts: &Parts) -> String {
         text.push_str(&fuzzed_table(&fuzzed));
     }
     text
+}
+
+/// The newest sums of a kind that has no row among the goals, which would say if its code has changed since.
+fn dated(parts: &Parts, kind: &str) -> Vec<Part> {
+    let current = code::id(kind, "HEAD");
+    let mut sums = parts.newest(kind);
+    for sum in &mut sums {
+        if current.as_ref() != Some(&sum.code) {
+            sum.commit.push_str(", changed since");
+        }
+    }
+    sums
 }
 
 fn met(sum: &Part) -> String {
