@@ -73,7 +73,7 @@ impl Engine {
             may_be_decided: known.is_some_and(|add| add.may_be_decided),
         });
         // The peer must not begin later writes, under protocol A or B, before the earlier ones under C are over.
-        self.answered_ahead = true;
+        self.turns.close();
         let change = |superblock: &mut Superblock| superblock.only_copy_in = None;
         self.record(change, MetaThen::AddBegun(view), out);
     }

@@ -14,7 +14,7 @@
 //! | | `gate` | whether this node may serve guests now |
 //! | | `write` | a write on the Primary, with a flow chart |
 //! | | `edge`, `overlap` | any byte alignment to whole blocks; which operation may use which blocks |
-//! | | `replica` | a write on the Secondary |
+//! | | `replica`, `turns` | a write on the Secondary, and which ones it carries out together |
 //! | | `tracking` | which blocks may differ: bitmap, activity log, unretired writes |
 //! | | `flush`, `shared_flush` | rounds that flush both replicas; one flush of a disk at a time |
 //! | | `read` | reads, from this disk or from the peer |
@@ -95,6 +95,7 @@ mod switch;
 mod target;
 mod throttle;
 mod tracking;
+mod turns;
 mod trim;
 mod verify;
 mod volumes;
@@ -271,9 +272,8 @@ pub struct Engine {
     epoch: WriteEpoch,
     /// Writes of the open epoch that are not over on both replicas.
     open_writes: usize,
-    /// A write was acknowledged that the peer may not have on its disk: the peer must complete it before it begins
-    /// the next one that is sent (protocols A and B; interleavings F4).
-    answered_ahead: bool,
+    /// Which writes the peer may carry out together (protocols A and B; interleavings F4).
+    turns: turns::Turns,
     /// Bytes of writes acknowledged under protocols A and B that the peer may not have on its disk.
     ahead_bytes: u64,
     /// Payloads of acknowledged writes that a peer which is not in sync has not completed. They stay in memory.
@@ -441,7 +441,7 @@ impl Engine {
             granting: false,
             epoch: WriteEpoch(1),
             open_writes: 0,
-            answered_ahead: false,
+            turns: turns::Turns::default(),
             ahead_bytes: 0,
             trailing_bytes: 0,
             ahead_lost: false,

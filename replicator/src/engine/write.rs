@@ -20,6 +20,7 @@ use super::ops::DiskOp;
 use super::output::{CloseReason, DiskCommand, Outbox};
 use super::overlap::{Access, Ticket};
 use super::repair::{RepairOutcome, RepairReason};
+use super::turns::Turn;
 use super::{Engine, LockOwner};
 use crate::protocol::{DataKind, Message, WriteId, WriteTerms};
 use crate::types::slab::Key;
@@ -74,6 +75,7 @@ impl Write {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Submitted {
     pub(super) epoch: WriteEpoch,
+    turn: Turn,
     /// When the write was submitted, or last sent to the peer.
     at: Instant,
     pub(super) local: Leg,
@@ -322,11 +324,12 @@ impl Engine {
         let terms = WriteTerms {
             fua: write.fua,
             protocol,
-            after_earlier: replicating && core::mem::take(&mut self.answered_ahead),
+            after_earlier: replicating && self.turns.begins_next(),
         };
         let leg = |asked: bool| if asked { Leg::Pending } else { Leg::Unneeded };
         let submitted = Submitted {
             epoch,
+            turn: self.turns.newest(),
             at: self.now,
             local: leg(goes_here),
             peer: leg(replicating),
@@ -604,7 +607,6 @@ impl Engine {
     /// Releases the lock of a write that was answered ahead of the peer. The guest may now write the same blocks
     /// again: here this write has ended, and on the peer the next write begins after it.
     fn answer_ahead(&mut self, key: Key, out: &mut Outbox) {
-        self.answered_ahead = true;
         let now = self.now;
         let Some(write) = self.writes.get_mut(key) else {
             return;
@@ -612,6 +614,7 @@ impl Engine {
         let (ticket, len) = (write.ticket, write.range.len().0);
         if let Some(submitted) = &mut write.submitted {
             submitted.answered_early = AnsweredEarly::Ahead { since: now };
+            self.turns.note_answer(submitted.turn);
         }
         self.ahead_bytes += len;
         self.note_late(len);
@@ -625,11 +628,14 @@ impl Engine {
     /// If no block is marked, the peer has a whole, if old, copy that an operator may come to need. It must stay
     /// a prefix of the acknowledged writes, as under protocols A and B.
     fn note_trailing(&mut self, key: Key, out: &mut Outbox) {
-        self.answered_ahead |= self.dirty_blocks() == 0;
+        let is_whole = self.dirty_blocks() == 0;
         if let Some(write) = self.writes.get_mut(key)
             && let Some(submitted) = &mut write.submitted
         {
             submitted.answered_early = AnsweredEarly::Trailing;
+            if is_whole {
+                self.turns.note_answer(submitted.turn);
+            }
             let (ticket, len) = (write.ticket, write.range.len().0);
             self.trailing_bytes += write.content.payload_len();
             self.note_late(len);
