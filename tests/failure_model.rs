@@ -1,4 +1,4 @@
-//! Checks that the tests which docs/failure-model.md names are where it says.
+//! Checks that the tests which the pages about failures and security name are where they say.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -18,10 +18,13 @@ fn links(line: &str) -> Vec<(&str, &str)> {
         .collect()
 }
 
+fn read(path: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
+}
+
 #[test]
-fn every_scenario_has_its_row_and_every_row_names_tests_that_exist() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let page = fs::read_to_string(root.join("docs/failure-model.md")).unwrap();
+fn every_scenario_has_its_row_and_every_row_says_what_shows_it() {
+    let page = read("docs/failure-model.md");
     let (_, table) = page.split_once("## Ninety scenarios").unwrap();
     let rows: Vec<&str> = table
         .lines()
@@ -38,9 +41,23 @@ fn every_scenario_has_its_row_and_every_row_names_tests_that_exist() {
             .any(|word| row.contains(word));
         assert!(said || !links(row).is_empty(), "{row}: shown by nothing");
     }
-    let tests = page.lines().flat_map(links);
+}
+
+#[test]
+fn every_fault_and_every_invariant_has_its_row() {
+    let page = read("docs/fault-coverage.md");
+    let cells = page.lines().filter_map(|line| line.split('|').nth(1));
+    let numbers: Vec<u32> = cells.filter_map(|it| it.trim().parse().ok()).collect();
+    assert_eq!(numbers, (1..=56).chain(1..=34).collect::<Vec<_>>());
+}
+
+#[test]
+fn the_tests_that_are_named_exist() {
+    let pages = ["failure-model", "fault-coverage", "security"];
+    let pages = pages.map(|name| read(&format!("docs/{name}.md"))).concat();
+    let tests = pages.lines().flat_map(links);
     for (name, path) in tests.filter(|(_, path)| path.ends_with(".rs")) {
-        let text = fs::read_to_string(root.join(path)).unwrap();
+        let text = read(path);
         assert!(
             text.contains(&format!("fn {name}(")),
             "{path} has no {name}"
