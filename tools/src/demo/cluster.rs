@@ -1,7 +1,9 @@
 //! The three processes of the demo: their directory, configuration and addresses, and the faults that they
 //! can suffer.
 
+mod marks;
 mod power;
+mod wiring;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
@@ -10,7 +12,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use nix::fcntl::OFlag;
@@ -22,10 +24,11 @@ use replicator::admin::{Response, Status, Verb};
 use super::error::DemoError;
 use super::fault_disk::FaultDisk;
 use super::interrupt::Interrupt;
-use super::ports;
-use super::relay::{LinkFault, Relay};
+use super::network::Network;
+use super::relay::Relay;
 use crate::client::Conversation;
 use crate::clock::now;
+pub(super) use marks::{AtMark, Mark};
 
 /// Nodes of the demo: two data nodes, then the arbitrator.
 pub(super) const NODES: usize = 3;
@@ -62,15 +65,6 @@ const STOPPED_AT_MARK: Duration = Duration::from_secs(1);
 /// How fast each node's clock runs, in millionths of the true rate, if all are right.
 pub(super) const TRUE_CLOCKS: [u64; NODES] = [1_000_000; NODES];
 
-/// What a node does to itself once it has taken this many different branches that are marked as rare (`rare!`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AtMark {
-    /// It kills itself. [`Cluster::check`] starts it again.
-    Die(u64),
-    /// It stops itself. [`Cluster::check`] lets it go on a while later.
-    Stop(u64),
-}
-
 /// What a cluster is made with.
 pub(super) struct Setup {
     /// Part of the directory's name.
@@ -92,6 +86,9 @@ pub(super) struct Setup {
     /// Hosts can lose power, and their disks what was not flushed. Then the disks are smaller, since they are in
     /// memory, and the nodes need [`Cluster::has_disks`].
     pub(super) volatile: bool,
+    /// Each node has a host of its own, and the thread that prepares the cluster becomes their client for good: see
+    /// [`Network::enter`].
+    pub(super) own_hosts: bool,
     /// Directory of the programs.
     pub(super) programs: PathBuf,
 }
@@ -114,7 +111,10 @@ pub(super) struct Cluster {
     twinadm: PathBuf,
     programs: [PathBuf; NODES],
     children: [Option<Child>; NODES],
-    relay: Option<Relay>,
+    /// `None`: all nodes are on loopback.
+    network: Option<Network>,
+    /// One for each network, or none.
+    relays: Vec<Relay>,
     clocks: [u64; NODES],
     /// What each node was started to do.
     at_mark: [Option<AtMark>; NODES],
@@ -137,13 +137,16 @@ impl Cluster {
     pub(super) fn prepare(setup: &Setup) -> Result<Self, DemoError> {
         let daemon = program(&setup.programs, "twinblkd")?;
         let arbitrator = program(&setup.programs, "twinblk-arbitrator")?;
+        let network = setup.own_hosts.then(Network::enter).transpose();
+        let network = network.map_err(|error| DemoError::io("making namespaces", error))?;
         let mut cluster = Self {
             dir: make_dir(setup.seed)?,
             keep: setup.keep,
             twinadm: program(&setup.programs, "twinadm")?,
             programs: [daemon.clone(), daemon, arbitrator],
             children: Default::default(),
-            relay: None,
+            network,
+            relays: Vec::new(),
             clocks: setup.clocks,
             at_mark: [None; NODES],
             deaths_at_marks: 0,
@@ -235,11 +238,8 @@ impl Cluster {
             command.env("TWINBLK_TEST_CLOCK_RATE", self.clocks[node].to_string());
         }
         if let Some(mark) = mark {
-            let (variable, nr) = match mark {
-                AtMark::Die(nr) => ("TWINBLK_TEST_KILL_AT", nr),
-                AtMark::Stop(nr) => ("TWINBLK_TEST_STOP_AT", nr),
-            };
-            command.env(variable, nr.to_string());
+            let (variable, value) = mark.variable();
+            command.env(variable, value);
         }
         self.at_mark[node] = mark;
         self.stopped_since[node] = None;
@@ -285,20 +285,6 @@ impl Cluster {
                     Signal::SIGCONT
                 },
             );
-        }
-    }
-
-    /// Cuts a node off from both others, or heals that.
-    pub(super) fn isolate(&self, node: usize, cut: bool) {
-        if let Some(relay) = &self.relay {
-            relay.isolate(node, cut);
-        }
-    }
-
-    /// Begins or ends a fault of the link from one node to another.
-    pub(super) fn set_link(&self, from: usize, to: usize, fault: LinkFault, begins: bool) {
-        if let Some(relay) = &self.relay {
-            relay.set(from, to, fault, begins);
         }
     }
 
@@ -369,7 +355,8 @@ impl Cluster {
         words: &[&str],
         interrupt: &Interrupt,
     ) -> Result<String, DemoError> {
-        let mut child = Command::new(&self.twinadm)
+        let mut child = self
+            .on_host(node, &self.twinadm)
             .arg("--config")
             .arg(self.config_dir(node))
             .arg("--run-dir")
@@ -459,7 +446,7 @@ impl Cluster {
     /// The node's configuration directory. All nodes share one, unless a relay gives each of them its own
     /// addresses.
     fn config_dir(&self, node: usize) -> PathBuf {
-        if self.relay.is_some() {
+        if !self.relays.is_empty() {
             self.node_dir(node).join("etc")
         } else {
             self.dir.join("etc")
@@ -471,32 +458,6 @@ impl Cluster {
             File::create_new(self.disk(node))
                 .and_then(|file| file.set_len(DISK_LEN))
                 .map_err(|error| DemoError::io("making a sparse disk", error))?;
-        }
-        Ok(())
-    }
-
-    fn configure(&mut self, setup: &Setup) -> Result<(), DemoError> {
-        let failed = |error| DemoError::io("finding free ports", error);
-        let mut held = Vec::new();
-        for _ in 0..NODES {
-            held.push(ports::bind_pair().map_err(failed)?);
-        }
-        let real = [held[A].0, held[B].0, held[ARBITRATOR].0];
-        if setup.relayed {
-            self.relay = Some(Relay::start(real).map_err(failed)?);
-        }
-        drop(held);
-        let disks = [A, B].map(|node| self.disk(node));
-        for node in 0..NODES {
-            let addresses = std::array::from_fn(|other| {
-                self.relay
-                    .as_ref()
-                    .and_then(|relay| relay.door(node, other))
-                    .unwrap_or(real[other])
-            });
-            let dir = self.config_dir(node);
-            write_config(&dir, addresses, &disks, setup)
-                .map_err(|error| DemoError::io(format!("writing {}", dir.display()), error))?;
         }
         Ok(())
     }
@@ -517,25 +478,32 @@ impl Drop for Cluster {
 
 fn write_config(
     dir: &Path,
-    addresses: [SocketAddr; NODES],
+    addresses: [Vec<SocketAddr>; NODES],
     disks: &[PathBuf; 2],
     setup: &Setup,
 ) -> io::Result<()> {
-    let [a, b, arbitrator] = addresses;
+    let [a, b, arbitrator] = addresses.map(|of_node| {
+        let quoted: Vec<_> = of_node.iter().map(|it| format!("\"{it}\"")).collect();
+        quoted.join(", ")
+    });
     let [disk_a, disk_b] = disks.each_ref().map(|disk| disk.display());
     let (timing, tls, resource) = (setup.timing, setup.tls, setup.resource);
     let resync = setup.resync_rate.map_or_else(String::new, |rate| {
         format!("[resync]\nmax-rate = \"{rate}MiB/s\"\n")
     });
+    let insecure = match setup.own_hosts && tls == "off" {
+        true => "insecure = true\n",
+        false => "",
+    };
     fs::create_dir_all(dir.join("resources.d"))?;
     fs::write(
         dir.join("twinblk.toml"),
         format!(
             "config-version = 1\n[cluster]\nname = \"{CLUSTER}\"\n\
-             [node.kvm-a]\naddress = [\"{a}\"]\n[node.kvm-b]\naddress = [\"{b}\"]\n\
-             [node.arb]\nrole = \"arbitrator\"\naddress = [\"{arbitrator}\"]\n\
+             [node.kvm-a]\naddress = [{a}]\n[node.kvm-b]\naddress = [{b}]\n\
+             [node.arb]\nrole = \"arbitrator\"\naddress = [{arbitrator}]\n\
              [quorum]\ntiming = \"{timing}\"\nwatchdog = \"off\"\n[net]\ntls = \"{tls}\"\n\
-             [metrics]\nlisten = \"\"\n{resync}"
+             {insecure}[metrics]\nlisten = \"\"\n{resync}"
         ),
     )?;
     fs::write(

@@ -53,6 +53,14 @@ pub(super) enum DemoError {
         /// The time limit.
         limit: Duration,
     },
+    /// A verify did not find what the disks show.
+    #[error("{differing} blocks differed, but the bytes that verify found are {found_bytes:?}")]
+    Verify {
+        /// Blocks in which the disks differed before it.
+        differing: u64,
+        /// What its status says.
+        found_bytes: Option<u64>,
+    },
     /// A thread of the demo ended early.
     #[error("the writer stopped: {0}")]
     Writer(String),

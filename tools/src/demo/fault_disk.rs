@@ -70,7 +70,7 @@ pub(crate) enum Fault {
     Freeze,
     /// Writes are acknowledged, and that is all.
     Swallow,
-    /// Writes land this many bytes after their place.
+    /// Writes land this many bytes after their place, or at the end of the disk.
     Misdirect(usize),
 }
 
@@ -83,6 +83,11 @@ pub(crate) struct FaultDisk {
 impl FaultDisk {
     /// A disk full of zeroes, which becomes the file `path`: see [`Self::is_mounted`].
     pub(crate) fn start(path: PathBuf, len: usize) -> io::Result<Self> {
+        Self::start_by(Command::new("nbdfuse"), path, len)
+    }
+
+    /// Like [`Self::start`], with the command that runs `nbdfuse`.
+    pub(crate) fn start_by(nbdfuse: Command, path: PathBuf, len: usize) -> io::Result<Self> {
         let socket = format!("{}.sock", path.display());
         let listener = UnixListener::bind(&socket)?;
         let shared = Arc::new(Shared {
@@ -97,7 +102,7 @@ impl FaultDisk {
                 .and_then(|(stream, _)| serve(stream, &served));
             served.ok();
         });
-        let file = NbdFile::start(path, &format!("nbd+unix:///?socket={socket}"))?;
+        let file = NbdFile::start_by(nbdfuse, path, &format!("nbd+unix:///?socket={socket}"))?;
         Ok(Self { shared, file })
     }
 
@@ -115,6 +120,16 @@ impl FaultDisk {
     pub(crate) fn heal(&self) {
         self.shared.lock().bad = None;
         self.shared.changed.notify_all();
+    }
+
+    /// How many writes it has swallowed or misdirected.
+    pub(crate) fn spoilt_writes(&self) -> u64 {
+        self.shared.lock().spoilt_writes
+    }
+
+    /// What reads return at present.
+    pub(crate) fn bytes(&self) -> Vec<u8> {
+        self.shared.lock().now.clone()
     }
 
     /// The power fails. `survives` is asked for each `unit` bytes of each write since the last flush whether they
@@ -176,6 +191,8 @@ struct Content {
     cached_len: usize,
     /// Requests that touch these bytes meet this fault.
     bad: Option<(Fault, Range<usize>)>,
+    /// Writes that were swallowed or misdirected.
+    spoilt_writes: u64,
 }
 
 /// A number of bytes in memory.
@@ -197,6 +214,7 @@ impl Content {
             cached: VecDeque::new(),
             cached_len: 0,
             bad: None,
+            spoilt_writes: 0,
         }
     }
 
@@ -219,8 +237,11 @@ impl Content {
         match (request.command, self.fault(request)) {
             (_, Some(Fault::Fail)) => return None,
             (command::READ, _) => return Some(self.now[start..end].to_vec()),
-            (command::WRITE, Some(Fault::Swallow)) => {}
-            (command::WRITE, Some(Fault::Misdirect(by))) => self.write(start + by, data),
+            (command::WRITE, Some(Fault::Swallow)) => self.spoilt_writes += 1,
+            (command::WRITE, Some(Fault::Misdirect(by))) => {
+                self.spoilt_writes += 1;
+                self.write((start + by).min(self.now.len() - data.len()), data);
+            }
             (command::WRITE, _) => self.write(start, data),
             (command::FLUSH, _) => self.flush(),
             // It was not offered.
@@ -319,9 +340,13 @@ pub(crate) struct NbdFile {
 impl NbdFile {
     /// Begins to mount the export over `path`, where a file is created.
     pub(crate) fn start(path: PathBuf, uri: &str) -> io::Result<Self> {
+        Self::start_by(Command::new("nbdfuse"), path, uri)
+    }
+
+    fn start_by(mut nbdfuse: Command, path: PathBuf, uri: &str) -> io::Result<Self> {
         File::create(&path)?;
         // It reports each request that fails.
-        let nbdfuse = silent(Command::new("nbdfuse").arg(&path).arg(uri))
+        let nbdfuse = silent(nbdfuse.arg(&path).arg(uri))
             .process_group(0)
             .spawn()?;
         Ok(Self { path, nbdfuse })

@@ -23,6 +23,7 @@ mod error;
 mod fault_disk;
 mod interrupt;
 mod journal;
+mod network;
 mod options;
 mod pattern;
 mod ports;

@@ -1,7 +1,7 @@
-//! Finds free loopback ports.
+//! Finds free ports.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::random::Random;
@@ -19,15 +19,15 @@ const TRIES_MAX: usize = 4096;
 /// dead for a while is free, but still belongs to it.
 static TRIED: AtomicU64 = AtomicU64::new(0);
 
-/// A TCP listener and a UDP socket on one free loopback port.
-pub(super) fn bind_pair() -> io::Result<(SocketAddr, TcpListener, UdpSocket)> {
+/// A TCP listener and a UDP socket on one free port of this address.
+pub(super) fn bind_pair(ip: IpAddr) -> io::Result<(SocketAddr, TcpListener, UdpSocket)> {
     // From the process id, not from the demo's seed: two demos with the same seed may run at once.
     let first = Random::new(u64::from(std::process::id())).next() % COUNT;
     let mut last = io::Error::from(io::ErrorKind::AddrInUse);
     for _ in 0..TRIES_MAX {
         let tried = TRIED.fetch_add(1, Ordering::Relaxed);
         let port = u16::try_from(FIRST + (first + tried) % COUNT).unwrap_or(u16::MAX);
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let address = SocketAddr::new(ip, port);
         match TcpListener::bind(address).and_then(|tcp| Ok((tcp, UdpSocket::bind(address)?))) {
             Ok((tcp, udp)) => return Ok((address, tcp, udp)),
             Err(error) => last = error,
@@ -42,12 +42,13 @@ mod tests {
 
     #[test]
     fn a_port_is_not_given_again_once_it_is_free() {
-        let first = bind_pair().unwrap();
+        let loopback = IpAddr::from([127, 0, 0, 1]);
+        let first = bind_pair(loopback).unwrap();
         assert_eq!(first.1.local_addr().unwrap(), first.2.local_addr().unwrap());
         let address = first.0;
         drop(first);
         for _ in 0..20 {
-            assert_ne!(bind_pair().unwrap().0, address);
+            assert_ne!(bind_pair(loopback).unwrap().0, address);
         }
     }
 }

@@ -10,14 +10,15 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::AsFd;
+use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
 
 use super::cluster::NODES;
 use super::ports;
@@ -27,6 +28,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// How often a held direction checks whether it may go on.
 const HELD_LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// The other end of a connection is gone if it takes nothing for this long, or does not accept it.
+const GONE_AFTER: Duration = Duration::from_secs(1);
 
 /// Longest datagram that is passed on, in bytes: no UDP datagram is longer.
 const DATAGRAM_LEN_MAX: usize = 65_536;
@@ -143,8 +147,12 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    /// Opens all doors between nodes with these real addresses.
-    pub(super) fn start(real: [SocketAddr; NODES]) -> io::Result<Self> {
+    /// Opens all doors between nodes with these real addresses. For the others, everything of a node is at the
+    /// address that `stand_in` gives: its doors, and the connections that are made for it.
+    pub(super) fn start(
+        real: &[SocketAddr],
+        stand_in: impl Fn(usize) -> IpAddr,
+    ) -> io::Result<Self> {
         let switches = Arc::new(Switches {
             faults: Mutex::default(),
             stop: AtomicBool::new(false),
@@ -154,10 +162,10 @@ impl Relay {
             switches,
             threads: Vec::new(),
         };
-        for x in 0..NODES {
+        for x in 0..real.len() {
             for y in 0..x {
-                let (there, there_tcp, there_udp) = ports::bind_pair()?;
-                let (back, back_tcp, back_udp) = ports::bind_pair()?;
+                let (there, there_tcp, there_udp) = ports::bind_pair(stand_in(y))?;
+                let (back, back_tcp, back_udp) = ports::bind_pair(stand_in(x))?;
                 relay.doors[x][y] = Some(there);
                 relay.doors[y][x] = Some(back);
                 let forth = Link { from: x, to: y };
@@ -169,14 +177,14 @@ impl Relay {
                     forth,
                 )?;
                 relay.pass_datagrams(back_udp, there_udp, real[x], reverse)?;
-                relay.pass_streams(there_tcp, real[y], forth)?;
-                relay.pass_streams(back_tcp, real[x], reverse)?;
+                relay.pass_streams(there_tcp, back.ip(), real[y], forth)?;
+                relay.pass_streams(back_tcp, there.ip(), real[x], reverse)?;
             }
         }
         Ok(relay)
     }
 
-    /// The address under which `from` reaches `to`; `None` if they are the same node.
+    /// The address under which `from` reaches `to`; `None` if they are the same node, or one is not on this network.
     pub(super) fn door(&self, from: usize, to: usize) -> Option<SocketAddr> {
         self.doors[from][to]
     }
@@ -237,7 +245,13 @@ impl Relay {
         Ok(())
     }
 
-    fn pass_streams(&mut self, door: TcpListener, to: SocketAddr, link: Link) -> io::Result<()> {
+    fn pass_streams(
+        &mut self,
+        door: TcpListener,
+        source: IpAddr,
+        to: SocketAddr,
+        link: Link,
+    ) -> io::Result<()> {
         door.set_nonblocking(true)?;
         let switches = Arc::clone(&self.switches);
         self.threads.push(thread::spawn(move || {
@@ -251,8 +265,10 @@ impl Relay {
                     }
                     continue;
                 }
-                if let Ok((near, _)) = door.accept() {
-                    pumps.extend(connect(near, to, link, &switches).unwrap_or_default());
+                if let Ok((near, caller)) = door.accept() {
+                    let source = SocketAddr::new(source, port_for(caller));
+                    let joined = dial(source, to).and_then(|far| join(near, far, link, &switches));
+                    pumps.extend(joined.unwrap_or_default());
                 }
                 pumps.retain(|pump: &JoinHandle<()>| !pump.is_finished());
             }
@@ -273,19 +289,43 @@ impl Drop for Relay {
     }
 }
 
-/// Connects to `to`, and starts two threads that pass bytes between both connections.
-fn connect(
+/// The port from which the relay connects for a caller; 0 is any. Without TLS a daemon on another host proves by a port
+/// below 1024 that it is one.
+fn port_for(caller: SocketAddr) -> u16 {
+    match caller.port() < 1024 && !caller.ip().is_loopback() {
+        true => caller.port(),
+        false => 0,
+    }
+}
+
+/// Connects from the address `source`, by which a packet filter knows for whom that is.
+fn dial(source: SocketAddr, to: SocketAddr) -> io::Result<TcpStream> {
+    let flags = SockFlag::SOCK_CLOEXEC;
+    let stream = TcpStream::from(socket::socket(
+        AddressFamily::Inet,
+        SockType::Stream,
+        flags,
+        None,
+    )?);
+    // It limits the wait for the connection, too.
+    stream.set_write_timeout(Some(GONE_AFTER))?;
+    socket::setsockopt(&stream, sockopt::ReuseAddr, &true)?;
+    socket::bind(stream.as_raw_fd(), &SockaddrStorage::from(source))?;
+    socket::connect(stream.as_raw_fd(), &SockaddrStorage::from(to))?;
+    Ok(stream)
+}
+
+/// Starts two threads that pass bytes between both connections.
+fn join(
     near: TcpStream,
-    to: SocketAddr,
+    far: TcpStream,
     link: Link,
     switches: &Arc<Switches>,
 ) -> io::Result<Vec<JoinHandle<()>>> {
-    let far = TcpStream::connect(to)?;
     for stream in [&near, &far] {
         stream.set_nonblocking(false)?;
         stream.set_nodelay(true)?;
-        // A reader that takes nothing for this long is gone; its connection is closed.
-        stream.set_write_timeout(Some(Duration::from_secs(1)))?;
+        stream.set_write_timeout(Some(GONE_AFTER))?;
     }
     let (near_too, far_too) = (near.try_clone()?, far.try_clone()?);
     let (forth, back) = (Arc::clone(switches), Arc::clone(switches));
@@ -347,15 +387,16 @@ mod tests {
     }
 
     fn bench() -> Bench {
+        let loopback = IpAddr::from([127, 0, 0, 1]);
         let (mut real, mut tcp, mut udp) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..NODES {
-            let pair = ports::bind_pair().unwrap();
+            let pair = ports::bind_pair(loopback).unwrap();
             real.push(pair.0);
             tcp.push(pair.1);
             pair.2.set_read_timeout(Some(PATIENCE)).unwrap();
             udp.push(pair.2);
         }
-        let relay = Relay::start(real.try_into().unwrap()).unwrap();
+        let relay = Relay::start(&real, |_| loopback).unwrap();
         Bench { relay, tcp, udp }
     }
 

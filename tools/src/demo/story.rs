@@ -50,6 +50,7 @@ pub(super) fn tell(
         tls: "off",
         clocks: TRUE_CLOCKS,
         volatile: false,
+        own_hosts: false,
         programs: own_dir()?,
     })?;
     reporter

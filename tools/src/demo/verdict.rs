@@ -29,6 +29,8 @@ pub(super) struct Verdict {
     /// Acknowledged writes that are missing, too, but were given up by a takeover or lost in a power cut, which a view
     /// said.
     pub(super) given_up: u64,
+    /// Of these, those that were lost with the caches of all replicas in sync.
+    pub(super) only_cached: u64,
     /// Blocks that hold, on at least one replica, something that was never written there.
     pub(super) damaged: u64,
     /// Reads that returned damaged data, or older data than what was acknowledged when they were sent.
@@ -100,6 +102,7 @@ pub(super) fn judge_lossy(
     }
     verdict.lost = count(lost.len());
     verdict.given_up = count(given_up.len() + cached.len());
+    verdict.only_cached = count(cached.len());
     verdict.damaged = count(damaged.len());
     Ok(verdict)
 }

@@ -82,6 +82,11 @@ pub(super) struct Progress {
     pub(super) stall: Duration,
     /// Whether [`Writer::note_caches_lost`] has yet to be carried out.
     pub(super) are_caches_lost: bool,
+    /// When the oldest request was sent that is not answered, on any connection that is still open.
+    pub(super) owed_since: Option<Instant>,
+    /// Longest time that a request has waited since [`Writer::note_healed`], for its answer or the end of its connection.
+    pub(super) longest_wait: Duration,
+    healed: Option<Instant>,
     finish: bool,
 }
 
@@ -111,6 +116,11 @@ impl Writer {
     /// Forgets the longest stall so far.
     pub(super) fn reset_stall(&self) {
         lock(&self.progress).stall = Duration::ZERO;
+    }
+
+    /// All faults are over: from now on [`Progress::longest_wait`] counts, also for requests that were sent before.
+    pub(super) fn note_healed(&self) {
+        lock(&self.progress).healed = Some(now());
     }
 
     /// Has the journal say that no replica kept its cache. The nodes that have lost it are dead, and none of them is
@@ -246,6 +256,7 @@ impl Work {
             .clamp(Duration::from_millis(1), TURN_MAX);
         let everyone = self.current.iter_mut().chain(&mut self.silent);
         connection::wait(everyone, wait).map_err(|error| DemoError::io("polling NBD", error))?;
+        self.note_waits(now());
         let are_caches_lost = lock(&self.progress).are_caches_lost;
         // Everything that a dead node has sent is there to be received.
         self.receive()?;
@@ -256,6 +267,17 @@ impl Work {
         }
         self.leave_if_silent(now());
         Ok(())
+    }
+
+    fn note_waits(&self, at: Instant) {
+        let everyone = self.current.iter().chain(&self.silent);
+        let owed_since = everyone.filter_map(Connection::owed_since).min();
+        let mut progress = lock(&self.progress);
+        progress.owed_since = owed_since;
+        if let Some((sent, healed)) = owed_since.zip(progress.healed) {
+            let wait = at.saturating_duration_since(sent.max(healed));
+            progress.longest_wait = progress.longest_wait.max(wait);
+        }
     }
 
     fn connect(&mut self, at: Instant) {
@@ -344,10 +366,8 @@ impl Work {
             HOT_BLOCKS
         };
         let within = self.random.below(range);
-        // A region keeps its place for the whole run; two of them may share one.
-        let places = (self.plan.blocks / REGION_BLOCKS).max(1);
-        let place = Random::new(self.plan.seed ^ region).below(places);
-        (place * REGION_BLOCKS + within).min(self.plan.blocks - 1)
+        let start = region_start(self.plan.seed, self.plan.blocks, region);
+        (start + within).min(self.plan.blocks - 1)
     }
 
     fn receive(&mut self) -> Result<(), DemoError> {
@@ -454,6 +474,13 @@ impl Work {
             self.silent.push(connection);
         }
     }
+}
+
+/// The first block of a region in a volume of so many `blocks`. A region keeps its place for the whole run; two of them
+/// may share one.
+pub(super) fn region_start(seed: u64, blocks: u64, region: u64) -> u64 {
+    let places = (blocks / REGION_BLOCKS).max(1);
+    Random::new(seed ^ region).below(places) * REGION_BLOCKS
 }
 
 fn note(journal: &mut Journal, entry: &Entry) -> Result<(), DemoError> {

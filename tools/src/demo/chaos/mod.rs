@@ -8,18 +8,23 @@
 //! from the demo. Each trial begins with new disks, so that its seed alone repeats it. Several trials run in
 //! parallel, since most of a trial is waiting.
 //!
-//! In every fourth trial hosts lose power. Where the machine cannot do that, such a seed is skipped, and counted as
-//! that: with a mere kill instead, it would say that something was tried which was not.
+//! As root, each trial has network namespaces of its own, in which nft drops packets. Else the nodes are on loopback,
+//! where the relay makes the cuts.
+//!
+//! In every fourth trial hosts lose power. Where the machine cannot do that, or cannot drop packets for a seed that
+//! needs it, the seed is skipped, and counted as that: else it would say that something was tried which was not.
 
 mod caches;
 mod checker;
+mod figures;
 mod plan;
+#[cfg(test)]
+mod tests;
 mod trial;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
@@ -27,16 +32,17 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use replicator::admin::exit;
-use replicator::types::ReplicationProtocol;
 
-use super::cluster::{TRUE_CLOCKS, own_dir};
+use super::cluster::own_dir;
 use super::error::DemoError;
 use super::fault_disk;
 use super::interrupt::Interrupt;
-use super::relay::LinkFault;
+use super::network;
 use super::story::fresh_seed;
 use crate::clock::now;
-use plan::{Plan, What, Who};
+use figures::Figures;
+use plan::Plan;
+use trial::{Bench, Outcome};
 
 /// Flags of `cargo xtask chaos`.
 #[derive(Parser, Clone, Debug)]
@@ -55,7 +61,7 @@ pub struct ChaosArgs {
     #[arg(long, value_name = "N")]
     pub minutes: Option<u64>,
     /// How many trials run at the same time
-    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=64))]
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=64))]
     pub jobs: u64,
     /// Write the figures into this file, for programs; it is complete after each trial
     #[arg(long, value_name = "FILE")]
@@ -66,56 +72,6 @@ pub struct ChaosArgs {
     /// Keep the directory of each trial: configuration, disks, logs and journal
     #[arg(long)]
     pub keep: bool,
-}
-
-/// Counts over all trials, by name.
-#[derive(Debug, Default)]
-struct Figures(BTreeMap<&'static str, u64>);
-
-impl Figures {
-    fn add(&mut self, name: &'static str, more: u64) {
-        *self.0.entry(name).or_default() += more;
-    }
-
-    fn of(&self, name: &str) -> u64 {
-        self.0.get(name).copied().unwrap_or_default()
-    }
-
-    /// The counts on one line, as `name=value`.
-    fn line(&self) -> String {
-        let words = self
-            .0
-            .iter()
-            .map(|(name, value)| format!(" {name}={value}"));
-        format!("trials{}\n", words.collect::<String>())
-    }
-
-    fn add_plan(&mut self, plan: &Plan) {
-        self.add(
-            "below_c",
-            u64::from(plan.protocol != ReplicationProtocol::C),
-        );
-        self.add("tls", u64::from(plan.tls));
-        self.add("skewed", u64::from(plan.clocks != TRUE_CLOCKS));
-        for fault in plan.faults.iter().chain(&plan.in_resync) {
-            match &fault.what {
-                What::Kill(nodes) if nodes == &[Who::Arbitrator] => self.add("arbitrator_kills", 1),
-                What::Kill(nodes) => self.add("data_kills", nodes.len() as u64),
-                What::PowerCut(nodes) => {
-                    self.add("power_cuts", 1);
-                    self.add("blackouts", u64::from(nodes.len() > 1));
-                }
-                What::Disk(..) => self.add("disk_stalls", 1),
-                What::Stop(_) => self.add("stops", 1),
-                What::Links(LinkFault::Cut, _) => self.add("cuts", 1),
-                What::Links(LinkFault::Hold, _) => self.add("holds", 1),
-                What::Links(LinkFault::Delay(_) | LinkFault::Rate(_), _) => self.add("delays", 1),
-                What::Links(LinkFault::Replay, _) => self.add("replays", 1),
-                What::Links(LinkFault::Flip(_), links) => self.add("flips", links.len() as u64),
-                What::Links(LinkFault::End(_), links) => self.add("breaks", links.len() as u64),
-            }
-        }
-    }
 }
 
 /// Runs the trials, and returns the exit code.
@@ -140,14 +96,27 @@ fn try_run(args: &ChaosArgs) -> Result<bool, DemoError> {
         _ => own,
     };
     let first = args.seed.unwrap_or_else(fresh_seed);
+    let no_hosts = network::obstacle();
+    if let Some(why) = &no_hosts {
+        say(&format!(
+            "chaos: all nodes are on loopback, since a host for each {why}"
+        ));
+    }
     let campaign = Campaign {
         args,
-        interrupt: &interrupt,
-        programs: &programs,
+        bench: Bench {
+            programs: &programs,
+            checker: args.checker.as_deref(),
+            keep: args.keep,
+            own_hosts: no_hosts.is_none(),
+            timing: "fast",
+            interrupt: &interrupt,
+        },
         end: args
             .minutes
             .map(|minutes| now() + Duration::from_secs(minutes * 60)),
-        obstacle: fault_disk::obstacle(),
+        no_power_cuts: fault_disk::obstacle(),
+        no_hosts,
         next: AtomicU64::new(first),
         last: first.saturating_add(args.trials - 1),
         figures: Mutex::default(),
@@ -187,11 +156,12 @@ fn try_run(args: &ChaosArgs) -> Result<bool, DemoError> {
 /// What the threads that run trials in parallel share.
 struct Campaign<'a> {
     args: &'a ChaosArgs,
-    interrupt: &'a Interrupt,
-    programs: &'a Path,
+    bench: Bench<'a>,
     end: Option<Instant>,
     /// Why hosts cannot lose power here, if they cannot.
-    obstacle: Option<String>,
+    no_power_cuts: Option<String>,
+    /// Why they cannot have namespaces.
+    no_hosts: Option<String>,
     next: AtomicU64,
     last: u64,
     figures: Mutex<Figures>,
@@ -212,16 +182,15 @@ impl Campaign<'_> {
 
     fn one(&self, seed: u64) -> Result<(), DemoError> {
         let plan = plan::draw(seed);
-        if let Some(why) = self.obstacle.as_ref().filter(|_| plan.volatile) {
+        if let Some(why) = self.obstacle(&plan) {
             let mut figures = self.figures.lock().unwrap_or_else(PoisonError::into_inner);
             say(&format!("seed {seed}: {plan}"));
-            say(&format!("  skipped: to cut the power of hosts {why}"));
+            say(&format!("  skipped: {why}"));
             figures.add("skipped", 1);
             figures.add("count", 0);
             return self.report(&figures);
         }
-        let (checker, keep) = (self.args.checker.as_deref(), self.args.keep);
-        let result = trial::run(seed, &plan, self.programs, checker, keep, self.interrupt);
+        let result = trial::run(seed, &plan, self.bench);
         if let Err(failure) = &result
             && matches!(failure.error, DemoError::Interrupted)
         {
@@ -231,27 +200,8 @@ impl Campaign<'_> {
         say(&format!("seed {seed}: {plan}"));
         let found = match result {
             Ok((outcome, dir)) => {
-                let verdict = &outcome.verdict;
-                figures.add("writes", verdict.acknowledged);
-                figures.add("given_up", verdict.given_up);
-                figures.add("reads", verdict.reads);
-                figures.add("failovers", outcome.failovers as u64);
-                figures.add("resyncs_hit", outcome.resyncs_hit);
-                figures.add("mark_kills", outcome.deaths_at_marks);
-                figures.add("mark_stops", outcome.stops_at_marks);
-                say(&format!(
-                    "  {} writes acknowledged, {} lost, {} given up, {} failovers, {} resyncs hit, replicas {}",
-                    verdict.acknowledged,
-                    verdict.lost,
-                    verdict.given_up,
-                    outcome.failovers,
-                    outcome.resyncs_hit,
-                    if verdict.identical() {
-                        "equal"
-                    } else {
-                        "DIFFER"
-                    }
-                ));
+                figures.add_outcome(&plan, &outcome);
+                tell(&outcome);
                 outcome.found().map(|what| (what, dir))
             }
             Err(failure) => Some((failure.error.to_string(), failure.dir)),
@@ -265,8 +215,17 @@ impl Campaign<'_> {
             ));
         }
         figures.add("count", 1);
-        figures.add_plan(&plan);
+        figures.add_plan(&plan, self.bench.own_hosts);
         self.report(&figures)
+    }
+
+    /// Why this machine cannot carry out the plan; `None` if it can.
+    fn obstacle(&self, plan: &Plan) -> Option<String> {
+        match (&self.no_power_cuts, &self.no_hosts) {
+            (Some(why), _) if plan.volatile => Some(format!("to cut the power of hosts {why}")),
+            (_, Some(why)) if plan.needs_own_hosts() => Some(format!("to drop packets {why}")),
+            _ => None,
+        }
     }
 
     fn report(&self, figures: &Figures) -> Result<(), DemoError> {
@@ -275,6 +234,35 @@ impl Campaign<'_> {
                 .map_err(|error| DemoError::io("writing the report", error)),
             None => Ok(()),
         }
+    }
+}
+
+fn tell(outcome: &Outcome) {
+    let verdict = &outcome.verdict;
+    say(&format!(
+        "  {} writes acknowledged, {} lost, {} given up, {} failovers, {} resyncs hit, {} packets dropped, \
+             longest wait afterwards {} ms, replicas {}",
+        verdict.acknowledged,
+        verdict.lost,
+        verdict.given_up,
+        outcome.failovers,
+        outcome.resyncs_hit,
+        outcome.dropped_packets,
+        outcome.longest_wait.as_millis(),
+        if verdict.identical() {
+            "equal"
+        } else {
+            "DIFFER"
+        }
+    ));
+    for mark in &outcome.marks_hit {
+        say(&format!("  fail-point: {mark}"));
+    }
+    if outcome.repaired_blocks > 0 {
+        let blocks = outcome.repaired_blocks;
+        say(&format!(
+            "  verify found and mended all {blocks} blocks that differed"
+        ));
     }
 }
 

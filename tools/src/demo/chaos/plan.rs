@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! opening (the serving node is hit, for longer than a takeover) ─▶ up to two more, at any time ─▶ repair
-//!         ─▶ up to two in the middle of the resyncs that follow ─▶ repair
+//!         ─▶ up to two in the middle of the resyncs that follow ─▶ repair ─▶ now and then a bad disk
 //! ```
 
 use std::fmt;
@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use replicator::types::ReplicationProtocol;
 
-use super::super::cluster::{AtMark, NODES, TRUE_CLOCKS};
+use super::super::cluster::{AtMark, Mark, NODES, TRUE_CLOCKS};
 use super::super::fault_disk::Fault as DiskFault;
+use super::super::network::{Loss, Net};
+use super::super::pattern::BLOCK_LEN;
 use super::super::random::Random;
 use super::super::relay::LinkFault;
 
@@ -42,6 +44,20 @@ const SLOWEST: u64 = 10;
 const BYTE_BITS: u64 = 16;
 /// Nodes that die or stop in a rare branch do so in one of the first few that they take.
 const MARKS_MAX: u64 = 5;
+/// The others do so in one of these, which nodes that return often take.
+pub(super) const NAMED_MARKS: [&str; 6] = [
+    "a replica hears that it is outdated (R10)",
+    "a replica hears from others that it was added (R19)",
+    "a flush waits for what the metadata write beside it says",
+    "a peer is lost",
+    "serving waits for operations of before (R14)",
+    "what the peer may lack is marked (R21)",
+];
+/// Most packets that a lossy link drops, in percent.
+const LOSS_MAX: u64 = 30;
+/// Fewest blocks in the bad part of a disk: the writer comes by within some tenths of a second. The most are 64 times as
+/// many.
+const BAD_BLOCKS_MIN: u64 = 16;
 /// What clocks may do, in millionths of the true rate: leases are safe while each is off by at most 1 %.
 const CLOCK_RATES: [u64; 3] = [990_000, 1_000_000, 1_010_000];
 
@@ -77,6 +93,36 @@ pub(super) struct Plan {
     pub(super) clocks: [u64; NODES],
     /// Hosts can lose power. That needs disks that not every machine can have, and that are slower than files.
     pub(super) volatile: bool,
+    /// What comes when all other faults are over. It needs these disks, too.
+    pub(super) bad_disk: Option<BadDisk>,
+}
+
+/// A part of a disk that fails, swallows writes or misdirects them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct BadDisk {
+    pub(super) fault: DiskFault,
+    pub(super) of: Who,
+    /// How many blocks, from the first of a region that the writer writes to.
+    pub(super) blocks: u64,
+}
+
+impl Plan {
+    /// What its faults do, except for the bad disk.
+    pub(super) fn whats(&self) -> impl Iterator<Item = &What<Who>> {
+        self.faults.iter().chain(&self.in_resync).map(|it| &it.what)
+    }
+
+    /// Whether something is done to bytes on their way. Else hosts of their own need no relay, and one TCP connection
+    /// goes from daemon to daemon.
+    pub(super) fn needs_relay(&self) -> bool {
+        self.whats()
+            .any(|it| matches!(it, What::Links(fault, _) if *fault != LinkFault::Cut))
+    }
+
+    /// Whether it has faults that no relay can make on loopback.
+    pub(super) fn needs_own_hosts(&self) -> bool {
+        self.whats().any(|it| matches!(it, What::Packets(..)))
+    }
 }
 
 /// One fault.
@@ -112,20 +158,21 @@ pub(super) enum What<Node> {
     Disk(DiskFault, Node),
     /// The links from one node to the other have this fault.
     Links(LinkFault, Vec<(Node, Node)>),
+    /// They lose some of their packets, or all on one network.
+    Packets(Loss, Vec<(Node, Node)>),
 }
 
 impl<Node: Copy> What<Node> {
     /// The same fault with other names for the nodes.
     pub(super) fn map<Name>(&self, name: impl Fn(Node) -> Name) -> What<Name> {
+        let link = |(from, to): &(Node, Node)| (name(*from), name(*to));
         match self {
             Self::Kill(nodes) => What::Kill(nodes.iter().map(|node| name(*node)).collect()),
             Self::PowerCut(nodes) => What::PowerCut(nodes.iter().map(|node| name(*node)).collect()),
             Self::Stop(node) => What::Stop(name(*node)),
             Self::Disk(fault, node) => What::Disk(*fault, name(*node)),
-            Self::Links(fault, links) => {
-                let link = |(from, to): &(Node, Node)| (name(*from), name(*to));
-                What::Links(*fault, links.iter().map(link).collect())
-            }
+            Self::Links(fault, links) => What::Links(*fault, links.iter().map(link).collect()),
+            Self::Packets(loss, links) => What::Packets(*loss, links.iter().map(link).collect()),
         }
     }
 }
@@ -146,15 +193,22 @@ impl<Node: fmt::Display> fmt::Display for What<Node> {
             let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
             nodes.join(" and ")
         };
+        let arrows = |links: &[(Node, Node)]| {
+            let links: Vec<_> = links
+                .iter()
+                .map(|(from, to)| format!("{from}→{to}"))
+                .collect();
+            links.join(" ")
+        };
         match self {
             Self::Kill(nodes) => write!(f, "SIGKILL {}", all(nodes)),
             Self::PowerCut(nodes) => write!(f, "power cut of {}", all(nodes)),
             Self::Stop(node) => write!(f, "SIGSTOP {node}"),
             Self::Disk(fault, node) => write!(f, "{fault:?} the disk of {node}"),
-            Self::Links(fault, links) => {
-                let arrow = |(from, to): &(Node, Node)| format!("{from}→{to}");
-                let links: Vec<_> = links.iter().map(arrow).collect();
-                write!(f, "{fault:?} {}", links.join(" "))
+            Self::Links(fault, links) => write!(f, "{fault:?} {}", arrows(links)),
+            Self::Packets(loss, links) => {
+                let net = loss.only_on.map_or("both networks", Net::name);
+                write!(f, "Drop {} % on {net} {}", loss.percent, arrows(links))
             }
         }
     }
@@ -176,6 +230,9 @@ impl fmt::Display for Plan {
         let words: Vec<_> = faults.map(ToString::to_string).collect();
         let tls = if self.tls { " in TLS" } else { "" };
         write!(f, "protocol {}{tls}; {}", self.protocol, words.join("; "))?;
+        if let Some(BadDisk { fault, of, blocks }) = self.bad_disk {
+            write!(f, "; at last: {fault:?} {blocks} blocks of {of}")?;
+        }
         if let Some(rate) = self.resync_rate {
             write!(f, "; resyncs at {rate} MiB/s")?;
         }
@@ -183,8 +240,8 @@ impl fmt::Display for Plan {
             write!(f, "; clocks at {:?} millionths of their rate", self.clocks)?;
         }
         match self.mark {
-            Some(AtMark::Die(nr)) => write!(f, "; nodes that return die at rare branch {nr}"),
-            Some(AtMark::Stop(nr)) => write!(f, "; nodes that return stop at rare branch {nr}"),
+            Some(AtMark::Die(mark)) => write!(f, "; nodes that return die {mark}"),
+            Some(AtMark::Stop(mark)) => write!(f, "; nodes that return stop {mark}"),
             None => Ok(()),
         }
     }
@@ -200,6 +257,7 @@ pub(super) fn draw(seed: u64) -> Plan {
         faults.push(draw_fault(&mut random, when, volatile));
     }
     faults.sort_by_key(|fault| fault.when);
+    let bad_disk = (volatile && random.below(3) == 0).then(|| draw_bad_disk(&mut random));
     let hits = random.below(RESYNCS_HIT_MAX + 1);
     let in_resync = (0..hits).map(|_| {
         let when = When::Resynced(u32::try_from(random.below(95)).unwrap_or(0));
@@ -215,17 +273,40 @@ pub(super) fn draw(seed: u64) -> Plan {
             _ => ReplicationProtocol::C,
         },
         tls: random.below(4) == 0,
-        mark: match (random.below(4), 1 + random.below(MARKS_MAX)) {
-            (0, nr) => Some(AtMark::Die(nr)),
-            (1, nr) => Some(AtMark::Stop(nr)),
-            _ => None,
-        },
+        // A fail-point could be hit while the disk is bad, which has to be the only fault.
+        mark: draw_mark(&mut random).filter(|_| bad_disk.is_none()),
         clocks: match random.below(2) {
             0 => TRUE_CLOCKS,
             _ => std::array::from_fn(|_| CLOCK_RATES[index(&mut random, CLOCK_RATES.len())]),
         },
         volatile,
+        bad_disk,
     }
+}
+
+fn draw_mark(random: &mut Random) -> Option<AtMark> {
+    let mark = match random.below(2) {
+        0 => Mark::Nr(1 + random.below(MARKS_MAX)),
+        _ => Mark::Named(NAMED_MARKS[index(random, NAMED_MARKS.len())]),
+    };
+    match random.below(4) {
+        0 => Some(AtMark::Die(mark)),
+        1 => Some(AtMark::Stop(mark)),
+        _ => None,
+    }
+}
+
+/// Only the Secondary's disk lies: a guest would read from the Primary's what it did, and a repair would copy that.
+fn draw_bad_disk(random: &mut Random) -> BadDisk {
+    let astray = DiskFault::Misdirect(BLOCK_LEN << random.below(11));
+    let (fault, of) = match random.below(4) {
+        0 => (DiskFault::Fail, Who::Serving),
+        1 => (DiskFault::Fail, Who::Peer),
+        2 => (DiskFault::Swallow, Who::Peer),
+        _ => (astray, Who::Peer),
+    };
+    let blocks = BAD_BLOCKS_MIN << random.below(7);
+    BadDisk { fault, of, blocks }
 }
 
 /// A fault that removes the serving node for longer than the others wait for it.
@@ -289,7 +370,7 @@ fn draw_what(random: &mut Random, volatile: bool) -> What<Who> {
             _ => draw_power_cut(random, data_nodes),
         };
     }
-    match random.below(100) {
+    match random.below(112) {
         0..24 => What::Kill(vec![data_nodes[0]]),
         24..32 => What::Kill(data_nodes.to_vec()),
         32..37 => What::Kill(vec![Who::Arbitrator]),
@@ -298,6 +379,7 @@ fn draw_what(random: &mut Random, volatile: bool) -> What<Who> {
         57..64 => cut(vec![(any, other), (other, any)]),
         64..68 => cut(from_all(any).collect()),
         68..72 => cut(vec![(any, other)]),
+        72..84 => draw_loss(random, (any, other)),
         _ => draw_bad_link(random, (any, other)),
     }
 }
@@ -317,7 +399,7 @@ fn draw_bad_link(random: &mut Random, any: (Who, Who)) -> What<Who> {
     // Each doubling of the distance is equally likely.
     let bits = 1 + random.below(BYTE_BITS);
     let byte = random.below(1 << bits);
-    let (fault, (one, other)) = match random.below(6) {
+    let (fault, link) = match random.below(6) {
         0 => (LinkFault::Hold, any),
         1 => (LinkFault::Delay(1 + random.below(DELAY_MAX)), any),
         2 => (LinkFault::Rate(RATE_MIN << random.below(4)), data),
@@ -325,12 +407,26 @@ fn draw_bad_link(random: &mut Random, any: (Who, Who)) -> What<Who> {
         4 => (LinkFault::Replay, any),
         _ => (LinkFault::End(byte), data),
     };
-    let links = match random.below(3) {
+    What::Links(fault, draw_directions(random, link))
+}
+
+/// A link that loses some packets, `any`, or one that loses all of them on one network.
+fn draw_loss(random: &mut Random, any: (Who, Who)) -> What<Who> {
+    let (only_on, percent, link) = match random.below(4) {
+        0 => (Some(Net::Backplane), 100, (Who::Serving, Who::Peer)),
+        1 => (Some(Net::Lan), 100, any),
+        _ => (None, 1 + random.below(LOSS_MAX), any),
+    };
+    What::Packets(Loss { only_on, percent }, draw_directions(random, link))
+}
+
+/// One direction between two nodes, or both.
+fn draw_directions(random: &mut Random, (one, other): (Who, Who)) -> Vec<(Who, Who)> {
+    match random.below(3) {
         0 => vec![(one, other)],
         1 => vec![(other, one)],
         _ => vec![(one, other), (other, one)],
-    };
-    What::Links(fault, links)
+    }
 }
 
 /// The links from a node to the others.
@@ -355,86 +451,4 @@ fn index(random: &mut Random, len: usize) -> usize {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_seed_is_a_plan_and_every_kind_of_fault_is_drawn() {
-        let mut seen = [false; 20];
-        let mut protocols = Vec::new();
-        for seed in 0..300 {
-            let plan = draw(seed);
-            assert_eq!(plan, draw(seed));
-            protocols.push((plan.protocol, plan.tls, plan.volatile));
-            assert!(plan.faults.is_sorted_by_key(|fault| fault.when), "{plan}");
-            for fault in plan.faults.iter().chain(&plan.in_resync) {
-                assert!(fault.length <= Duration::from_millis(LENGTHS[1]), "{fault}");
-                let kind = match &fault.what {
-                    What::Kill(nodes) if nodes.len() == 2 => 0,
-                    What::Kill(nodes) if nodes == &[Who::Arbitrator] => 1,
-                    What::Kill(_) if plan.in_resync.contains(fault) => 2,
-                    What::Kill(_) => 3,
-                    What::Stop(_) => 4,
-                    What::Links(LinkFault::Cut, links) => 4 + links.len().min(3),
-                    What::Links(LinkFault::Hold, _) => 8,
-                    What::Links(LinkFault::Delay(_), _) => 9,
-                    What::Links(LinkFault::Rate(_), _) => 10,
-                    What::Links(LinkFault::Flip(_), _) => 11,
-                    What::Links(LinkFault::End(_), _) => 12,
-                    What::Links(LinkFault::Replay, _) => 13,
-                    What::Disk(DiskFault::Freeze, _) => 14,
-                    What::Disk(_, _) => 15,
-                    What::PowerCut(nodes) if nodes == &[Who::Peer] => 16,
-                    What::PowerCut(nodes) => 16 + nodes.len(),
-                };
-                seen[kind] = true;
-            }
-        }
-        assert_eq!(seen, [true; 20]);
-        for protocol in ReplicationProtocol::ALL {
-            for (tls, volatile) in [(false, false), (false, true), (true, false), (true, true)] {
-                let terms = (*protocol, tls, volatile);
-                assert!(protocols.contains(&terms), "{terms:?}");
-            }
-        }
-    }
-
-    /// Most trials need nothing special of the machine, and the others need it for something.
-    #[test]
-    fn power_is_cut_exactly_where_disks_have_caches() {
-        let mut volatile = 0;
-        for seed in 0..300 {
-            let plan = draw(seed);
-            let all = || plan.faults.iter().chain(&plan.in_resync);
-            let is_cut = all().any(|fault| matches!(fault.what, What::PowerCut(_)));
-            assert_eq!(is_cut, plan.volatile, "{plan}");
-            for fault in all().filter(|fault| matches!(fault.what, What::Disk(..))) {
-                let longest = Duration::from_millis(DISK_FAULT_MAX);
-                assert!(plan.volatile && fault.length <= longest, "{fault}");
-            }
-            volatile += u32::from(plan.volatile);
-        }
-        assert!((45..105).contains(&volatile), "{volatile}");
-    }
-
-    #[test]
-    fn in_every_trial_whoever_serves_is_gone_for_longer_than_a_takeover() {
-        for seed in 0..300 {
-            let plan = draw(seed);
-            let is_long = |fault: &&Fault| fault.length >= Duration::from_millis(TAKEOVER);
-            let takes_it_away = |fault: &Fault| match &fault.what {
-                What::Kill(nodes) | What::PowerCut(nodes) => nodes.contains(&Who::Serving),
-                What::Stop(node) => *node == Who::Serving,
-                What::Disk(..) => false,
-                What::Links(fault, links) => {
-                    let to_it = links.iter().filter(|link| link.1 == Who::Serving);
-                    *fault == LinkFault::Cut && to_it.count() == 2
-                }
-            };
-            assert!(
-                plan.faults.iter().filter(is_long).any(takes_it_away),
-                "{plan}"
-            );
-        }
-    }
-}
+mod tests;

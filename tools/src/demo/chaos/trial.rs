@@ -1,14 +1,18 @@
 //! One trial: a new pair, a writer, the faults of a plan; then everything is repaired and compared.
 
+mod bad_disk;
+
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use replicator::admin::Status;
 use replicator::types::{ReplicationProtocol, ReplicationState};
 
 use super::super::cluster::{A, ARBITRATOR, AtMark, B, Cluster, NODES, RESOURCE, Setup};
 use super::super::error::DemoError;
+use super::super::fault_disk::Fault as DiskFault;
 use super::super::interrupt::Interrupt;
+use super::super::network;
 use super::super::pattern::BLOCK_LEN;
 use super::super::random::Random;
 use super::super::story::both_up_to_date;
@@ -21,12 +25,31 @@ use crate::clock::now;
 
 /// How long a pair without faults may take for any step: many times what it needs on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// Once the faults are over, each request is answered within this time, or its connection is closed, so that the guest
+/// can send it elsewhere. A takeover needs a tenth of it.
+const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 /// How long writes go on after the last fault.
 const LOAD_AFTER: Duration = Duration::from_millis(300);
 /// How long to wait for a resync that a fault should hit: there may be nothing to resync.
 const RESYNC_WITHIN: Duration = Duration::from_millis(1500);
 /// How often the progress of a resync is checked: one of a few MiB takes little longer.
 const LOOK_EVERY: Duration = Duration::from_millis(3);
+
+/// What all trials of a campaign are run with.
+#[derive(Clone, Copy)]
+pub(super) struct Bench<'a> {
+    /// Directory of the programs.
+    pub(super) programs: &'a Path,
+    /// A program that judges the journal, too.
+    pub(super) checker: Option<&'a Path>,
+    /// The directory of a trial is kept even if nothing was found.
+    pub(super) keep: bool,
+    /// Hosts have namespaces of their own; else all nodes are on loopback.
+    pub(super) own_hosts: bool,
+    /// `[quorum] timing`.
+    pub(super) timing: &'static str,
+    pub(super) interrupt: &'a Interrupt,
+}
 
 /// The result of a trial.
 pub(super) struct Outcome {
@@ -41,13 +64,26 @@ pub(super) struct Outcome {
     pub(super) deaths_at_marks: u64,
     /// Nodes that stopped themselves there.
     pub(super) stops_at_marks: u64,
+    /// The names of these branches, each with its signal.
+    pub(super) marks_hit: Vec<String>,
+    /// Packets that nft dropped.
+    pub(super) dropped_packets: u64,
+    /// Blocks that a disk had spoilt, and a verify found and mended.
+    pub(super) repaired_blocks: u64,
+    /// Of any request, once the faults were over.
+    pub(super) longest_wait: Duration,
 }
 
 impl Outcome {
     /// What is wrong, if anything is.
     pub(super) fn found(&self) -> Option<String> {
         let verdict = (!self.verdict.passed()).then(|| format!("{:?}", self.verdict));
-        let all: Vec<String> = verdict.into_iter().chain(self.history.clone()).collect();
+        let late = (self.longest_wait > REQUEST_DEADLINE)
+            .then(|| format!("a request waited {:?} without a fault", self.longest_wait));
+        let all: Vec<String> = [verdict, late, self.history.clone()]
+            .into_iter()
+            .flatten()
+            .collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
 }
@@ -58,27 +94,25 @@ pub(super) struct Failure {
     pub(super) dir: String,
 }
 
-/// Runs the faults against a new pair. Its directory is kept if anything was found. `checker` is a program that judges
-/// the journal, too.
-pub(super) fn run(
-    seed: u64,
-    plan: &Plan,
-    programs: &Path,
-    checker: Option<&Path>,
-    keep: bool,
-    interrupt: &Interrupt,
-) -> Result<(Outcome, String), Failure> {
+/// Runs the faults against a new pair. Its directory is kept if anything was found.
+pub(super) fn run(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String), Failure> {
+    // The namespaces of the client end with this thread.
+    network::in_thread(|| run_here(seed, plan, bench))
+}
+
+fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String), Failure> {
     let setup = Setup {
         seed,
-        relayed: true,
-        keep,
-        timing: "fast",
+        relayed: !bench.own_hosts || plan.needs_relay(),
+        keep: bench.keep,
+        timing: bench.timing,
         resync_rate: plan.resync_rate,
         resource: terms(plan.protocol).0,
         tls: if plan.tls { "required" } else { "off" },
         clocks: plan.clocks,
         volatile: plan.volatile,
-        programs: programs.to_owned(),
+        own_hosts: bench.own_hosts,
+        programs: bench.programs.to_owned(),
     };
     let cluster = Cluster::prepare(&setup).map_err(|error| Failure {
         error,
@@ -86,8 +120,8 @@ pub(super) fn run(
     })?;
     let mut trial = Trial {
         cluster,
-        checker,
-        interrupt,
+        checker: bench.checker,
+        interrupt: bench.interrupt,
         blocks: setup.disk_len() / BLOCK_LEN as u64,
         // Not the numbers that the plan was drawn from.
         random: Random::new(!seed),
@@ -172,15 +206,20 @@ impl Trial<'_> {
         for fault in &plan.in_resync {
             self.strike_in_resync(fault, &mut writer)?;
         }
-        let mended = now();
-        self.wait("writes are acknowledged again", |trial| {
-            trial.look_after(&mut writer)?;
-            let last = writer.progress().last;
-            Ok(last.filter(|(at, _)| *at > mended).map(drop))
-        })?;
+        writer.note_healed();
+        self.wait_for_a_write_after(now(), &mut writer)?;
+        if let Some(bad) = plan.bad_disk {
+            self.spoil(seed, bad, &mut writer)?;
+        }
         self.interrupt.wait(LOAD_AFTER)?;
+        self.wait_for_answers(&mut writer)?;
+        let primary = serving(&writer);
         let progress = writer.finish()?;
         self.wait_until_equal()?;
+        let repaired_blocks = match plan.bad_disk {
+            Some(bad) if bad.fault != DiskFault::Fail => self.repair(primary)?,
+            _ => 0,
+        };
         self.cluster.kill_all(&[A, B, ARBITRATOR]);
         self.cluster.release_disks()?;
         let disks = [A, B].map(|node| self.cluster.disk(node));
@@ -203,7 +242,36 @@ impl Trial<'_> {
             resyncs_hit: self.resyncs_hit,
             deaths_at_marks: self.cluster.deaths_at_marks,
             stops_at_marks: self.cluster.stops_at_marks,
+            marks_hit: self.cluster.marks_hit(),
+            dropped_packets: self.cluster.dropped_packets()?,
+            repaired_blocks,
+            longest_wait: progress.longest_wait,
         })
+    }
+
+    fn wait_for_a_write_after(
+        &mut self,
+        since: Instant,
+        writer: &mut Writer,
+    ) -> Result<(), DemoError> {
+        self.wait("writes are acknowledged again", |trial| {
+            trial.look_after(writer)?;
+            let last = writer.progress().last;
+            Ok(last.filter(|(at, _)| *at > since).map(drop))
+        })
+    }
+
+    /// Waits until no request that was sent so far is open, not even at a node that serves no more.
+    fn wait_for_answers(&mut self, writer: &mut Writer) -> Result<(), DemoError> {
+        let asked = now();
+        self.wait(
+            "each request is answered, or its connection closed",
+            |trial| {
+                trial.look_after(writer)?;
+                let owed_since = writer.progress().owed_since;
+                Ok(owed_since.is_none_or(|sent| sent > asked).then_some(()))
+            },
+        )
     }
 
     /// Begins and ends each fault at its time.
@@ -279,11 +347,8 @@ impl Trial<'_> {
                     self.cluster.pause(*node, begins);
                 }
             }
-            What::Links(fault, links) => {
-                for (from, to) in links {
-                    self.cluster.set_link(*from, *to, *fault, begins);
-                }
-            }
+            What::Links(fault, links) => self.cluster.set_links(*fault, links, begins)?,
+            What::Packets(loss, links) => self.cluster.set_loss(*loss, links, begins)?,
         }
         Ok(())
     }

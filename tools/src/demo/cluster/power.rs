@@ -3,6 +3,7 @@
 //! Voter stores are ordinary files, and lose nothing.
 
 use std::fs;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -11,6 +12,7 @@ use twinblk::voter_store::VoterStore;
 
 use super::super::error::DemoError;
 use super::super::fault_disk::{BOOTED, Fault, FaultDisk, SECTOR_LEN};
+use super::super::network::tethered;
 use super::super::pattern::BLOCK_LEN;
 use super::super::random::Random;
 use super::{A, B, CLUSTER, Cluster, NAMES, NODES, RESOURCE};
@@ -26,10 +28,15 @@ impl Cluster {
             let data = self.disk(node);
             let meta = PathBuf::from(format!("{}.md", data.display()));
             let start = |path, len| {
-                FaultDisk::start(path, len)
+                let nbdfuse = match self.network {
+                    Some(_) => tethered("nbdfuse"),
+                    None => Command::new("nbdfuse"),
+                };
+                FaultDisk::start_by(nbdfuse, path, len)
                     .map_err(|error| DemoError::io("making a disk with a cache", error))
             };
-            self.disks.push([start(data, len)?, start(meta, META_LEN)?]);
+            let both = [start(data, len)?, start(meta, META_LEN)?];
+            self.disks.push(both);
         }
         Ok(())
     }
@@ -67,6 +74,30 @@ impl Cluster {
         }
     }
 
+    /// Begins a fault of these bytes of a node's data; [`Self::set_disk`] ends it.
+    pub(in crate::demo) fn break_data(&self, node: usize, fault: Fault, bytes: Range<usize>) {
+        if let Some([data, _]) = self.disks.get(node) {
+            data.break_bytes(fault, bytes);
+        }
+    }
+
+    /// How many writes of data a node's disk has swallowed or misdirected.
+    pub(in crate::demo) fn spoilt_writes(&self, node: usize) -> u64 {
+        self.disks
+            .get(node)
+            .map_or(0, |[data, _]| data.spoilt_writes())
+    }
+
+    /// In how many blocks the data on the two disks differ.
+    pub(in crate::demo) fn differing_blocks(&self) -> u64 {
+        let [[a, _], [b, _]] = self.disks.as_slice() else {
+            return 0;
+        };
+        let (a, b) = (a.bytes(), b.bytes());
+        let blocks = a.chunks(BLOCK_LEN).zip(b.chunks(BLOCK_LEN));
+        blocks.filter(|(a, b)| a != b).count() as u64
+    }
+
     /// Makes the disks ordinary files with the same content. No daemon may run.
     pub(in crate::demo) fn release_disks(&mut self) -> Result<(), DemoError> {
         let disks = std::mem::take(&mut self.disks);
@@ -94,9 +125,9 @@ impl Cluster {
     pub(super) fn program_after_boot(&self, node: usize) -> Command {
         let program = &self.programs[node];
         if !self.rebooted[node] {
-            return Command::new(program);
+            return self.on_host(node, program);
         }
-        let mut command = Command::new(BOOTED[0]);
+        let mut command = self.on_host(node, BOOTED[0]);
         command
             .args(&BOOTED[1..])
             .arg(self.boot_id(node))

@@ -53,6 +53,7 @@ pub(super) fn run(
             tls: "off",
             clocks: TRUE_CLOCKS,
             volatile: false,
+            own_hosts: false,
             programs,
         })?,
         interrupt,

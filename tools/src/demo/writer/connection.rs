@@ -47,7 +47,8 @@ pub(in crate::demo) struct Connection {
     node: usize,
     stream: UnixStream,
     client: Client,
-    orders: BTreeMap<u64, Order>,
+    /// What is unanswered, by cookie, and when it was sent.
+    orders: BTreeMap<u64, (Order, Instant)>,
     unsent: VecDeque<u8>,
     /// When the server last sent something, or first owed an answer.
     heard: Instant,
@@ -85,6 +86,11 @@ impl Connection {
         self.orders.len()
     }
 
+    /// When the oldest request was sent that is not answered.
+    pub(in crate::demo) fn owed_since(&self) -> Option<Instant> {
+        self.orders.values().map(|(_, sent)| *sent).min()
+    }
+
     /// How long the server has been silent although it owes an answer; zero while it owes none.
     pub(in crate::demo) fn silent_for(&self, at: Instant) -> Duration {
         if self.is_attached() && self.orders.is_empty() {
@@ -116,7 +122,7 @@ impl Connection {
             }),
             Order::Flush { .. } => self.client.submit(ClientCommand::Flush),
         };
-        self.orders.insert(cookie.map_err(|_| Ended)?, order);
+        self.orders.insert(cookie.map_err(|_| Ended)?, (order, at));
         self.flush()
     }
 
@@ -144,7 +150,7 @@ impl Connection {
             }
         };
         while let Some(reply) = self.client.next_reply() {
-            let Some(order) = self.orders.remove(&reply.cookie) else {
+            let Some((order, _)) = self.orders.remove(&reply.cookie) else {
                 return Err(Ended);
             };
             let result = reply.result.map_err(|error| error.to_string());

@@ -220,6 +220,24 @@ fn a_node_that_falls_silent_is_left_for_the_one_that_serves() {
     );
 }
 
+/// Guests are served again, but those that asked the old node would hang.
+#[test]
+fn a_request_that_a_silent_node_keeps_waits_on_after_the_heal() {
+    let bench = Bench::new("kept");
+    let mut writer = bench.writer();
+    wait_until(&mut writer, |progress| progress.acknowledged >= 50);
+    bench.set(0, SILENT);
+    bench.set(1, SERVE);
+    let progress = wait_until(&mut writer, |progress| {
+        progress.last.is_some_and(|(_, node)| node == 1)
+    });
+    assert_eq!(progress.longest_wait, Duration::ZERO, "not before the heal");
+    let healed = now();
+    writer.note_healed();
+    let progress = wait_until(&mut writer, |progress| progress.longest_wait > SILENCE_MAX);
+    assert!(progress.owed_since.is_some_and(|sent| sent < healed));
+}
+
 #[test]
 fn a_dropped_acknowledged_write_is_found() {
     let bench = Bench::new("dropped");

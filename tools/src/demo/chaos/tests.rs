@@ -1,0 +1,129 @@
+//! A few fixed trials in every run of the tests, with the programs that were built for these.
+
+use std::fs::File;
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use replicator::types::ReplicationProtocol;
+
+use super::super::cluster::{AtMark, Mark, TRUE_CLOCKS};
+use super::super::fault_disk::{self, Fault as DiskFault};
+use super::super::interrupt::Interrupt;
+use super::super::network::{self, Loss, Net};
+use super::super::relay::LinkFault;
+use super::plan::Who::{Arbitrator, Peer, Serving};
+use super::plan::{BadDisk, Fault, NAMED_MARKS, Plan, What, When, Who};
+use super::trial::{self, Bench, Outcome};
+
+/// Longer than a takeover with the timing "fast".
+const LENGTH: Duration = Duration::from_millis(1500);
+
+/// Under protocol C these faults come one after the other. The disks are those in memory, which are soon compared.
+fn plan(whats: Vec<What<Who>>) -> Plan {
+    let faults = (0..).zip(whats).map(|(nr, what)| Fault {
+        when: When::After(Duration::from_millis(100) + LENGTH * nr),
+        length: LENGTH,
+        what,
+    });
+    Plan {
+        faults: faults.collect(),
+        in_resync: Vec::new(),
+        resync_rate: None,
+        protocol: ReplicationProtocol::C,
+        tls: false,
+        mark: None,
+        clocks: TRUE_CLOCKS,
+        volatile: true,
+        bad_disk: None,
+    }
+}
+
+/// Runs a trial, which must find nothing. `None` if it cannot run here.
+fn passes(seed: u64, plan: &Plan, timing: &'static str) -> Option<Outcome> {
+    let Some(programs) = std::env::var_os("TWINBLK_TEST_PROGRAMS").map(PathBuf::from) else {
+        return skip("needs the programs that `cargo xtask test` builds");
+    };
+    if let Some(why) = network::obstacle().or_else(fault_disk::obstacle) {
+        return skip(&why);
+    }
+    let bench = Bench {
+        programs: &programs,
+        checker: Some(&programs.join("sim")),
+        keep: false,
+        own_hosts: true,
+        timing,
+        interrupt: &Interrupt::never(),
+    };
+    let (outcome, dir) = trial::run(seed, plan, bench)
+        .unwrap_or_else(|failure| panic!("{}; see {}", failure.error, failure.dir));
+    assert_eq!(outcome.found(), None, "see {dir}");
+    Some(outcome)
+}
+
+/// As the tests of whole clusters do: CI skips nothing, and `cargo xtask test` lists what was skipped.
+fn skip(why: &str) -> Option<Outcome> {
+    let test = std::thread::current().name().unwrap_or("a test").to_owned();
+    let is_ci = std::env::var("CI").as_deref() == Ok("true");
+    assert!(!is_ci, "{test} cannot run: {why}");
+    eprintln!("skipped: {test}: {why}");
+    let list = File::options()
+        .append(true)
+        .open(std::env::var_os("TWINBLK_TEST_SKIPS")?);
+    writeln!(list.unwrap(), "{test}: {why}").unwrap();
+    None
+}
+
+#[test]
+fn a_primary_that_hears_nobody_and_then_a_cut_backplane_lose_nothing() {
+    let backplane = Loss {
+        only_on: Some(Net::Backplane),
+        percent: 100,
+    };
+    let plan = plan(vec![
+        What::Links(LinkFault::Cut, vec![(Peer, Serving), (Arbitrator, Serving)]),
+        What::Packets(backplane, vec![(Serving, Peer), (Peer, Serving)]),
+    ]);
+    if let Some(outcome) = passes(1, &plan, "fast") {
+        assert!(outcome.dropped_packets > 0);
+    }
+}
+
+#[test]
+fn a_damaged_byte_and_a_kill_lose_nothing_and_a_fail_point_that_is_hit_is_named() {
+    let mut plan = plan(vec![
+        What::Links(LinkFault::Flip(5000), vec![(Serving, Peer)]),
+        What::Kill(vec![Serving]),
+    ]);
+    let name = NAMED_MARKS[0];
+    plan.mark = Some(AtMark::Die(Mark::Named(name)));
+    if let Some(outcome) = passes(2, &plan, "fast") {
+        // On a busy machine the node may be back before its peer has taken over, and then it is never outdated.
+        let deaths = usize::try_from(outcome.deaths_at_marks).unwrap();
+        assert_eq!(
+            outcome.marks_hit,
+            vec![format!("SIGKILL where {name}"); deaths]
+        );
+    }
+}
+
+#[test]
+fn a_power_cut_of_both_under_protocol_a_loses_nothing_that_was_flushed() {
+    let mut plan = plan(vec![What::PowerCut(vec![Serving, Peer])]);
+    plan.protocol = ReplicationProtocol::A;
+    passes(3, &plan, "fast");
+}
+
+/// With a faster timing a busy machine could make the bad disk the one that serves.
+#[test]
+fn verify_finds_exactly_the_blocks_that_a_disk_misdirected_under_load() {
+    let mut plan = plan(Vec::new());
+    plan.bad_disk = Some(BadDisk {
+        fault: DiskFault::Misdirect(1 << 20),
+        of: Peer,
+        blocks: 1024,
+    });
+    if let Some(outcome) = passes(4, &plan, "relaxed") {
+        assert!(outcome.repaired_blocks > 0);
+    }
+}

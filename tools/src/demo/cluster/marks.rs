@@ -1,0 +1,64 @@
+//! Fail-points: nodes that kill or stop themselves in a branch that is marked as rare (`rare!`, ADR 0045).
+
+use std::fmt;
+use std::fs;
+
+use super::{A, B, Cluster};
+
+/// What the variables begin with that tell a daemon of its fail-point. It logs `VARIABLE=VALUE: SIGNAL where NAME`.
+const VARIABLES: &str = "TWINBLK_TEST_";
+
+/// What a node does to itself at a mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::demo) enum AtMark {
+    /// It kills itself. [`Cluster::check`] starts it again.
+    Die(Mark),
+    /// It stops itself. [`Cluster::check`] lets it go on a while later.
+    Stop(Mark),
+}
+
+/// Which of the marks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::demo) enum Mark {
+    /// The one with which the process has taken this many different ones.
+    Nr(u64),
+    Named(&'static str),
+}
+
+impl AtMark {
+    /// The variable that tells a daemon of it, and its value.
+    pub(super) fn variable(self) -> (String, String) {
+        let (what, mark) = match self {
+            Self::Die(mark) => ("KILL_AT", mark),
+            Self::Stop(mark) => ("STOP_AT", mark),
+        };
+        let value = match mark {
+            Mark::Nr(nr) => nr.to_string(),
+            Mark::Named(name) => name.to_owned(),
+        };
+        (format!("{VARIABLES}{what}"), value)
+    }
+}
+
+impl fmt::Display for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nr(nr) => write!(f, "at rare branch {nr}"),
+            Self::Named(name) => write!(f, "where {name}"),
+        }
+    }
+}
+
+impl Cluster {
+    /// The fail-points that nodes have hit, by their logs: `SIGKILL where NAME`, or the same with `SIGSTOP`.
+    pub(in crate::demo) fn marks_hit(&self) -> Vec<String> {
+        let logs = [A, B].map(|node| fs::read(self.log(node)).unwrap_or_default());
+        let logs = logs.concat();
+        let logs = String::from_utf8_lossy(&logs);
+        let hit = logs.lines().filter_map(|line| {
+            let (_, told) = line.split_once(VARIABLES)?;
+            Some(told[told.find("SIG")?..].to_owned())
+        });
+        hit.collect()
+    }
+}

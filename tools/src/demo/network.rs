@@ -1,0 +1,280 @@
+//! Hosts with networks of their own, in which the kernel drops packets (ADR 0083).
+//!
+//! ```text
+//!   kvm-a ──┬── backplane ──┬── kvm-b        Each host is a network namespace. The fourth one is the client's: it
+//!           └───── LAN ─────┴── arb          has the writer, the relay, a bridge for each network, and the rules of nft.
+//! ```
+//!
+//! No namespace has a name. Each lasts as long as a thread, a process or an open file refers to it, and every process
+//! dies with the thread that started it. So nothing is left, however this program ends.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::net::{IpAddr, Ipv4Addr};
+use std::os::fd::AsRawFd;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+use std::thread;
+
+use nix::sched::{CloneFlags, unshare};
+
+use super::cluster::NODES;
+
+/// Before the id of this process and a command: runs the command, which is killed when the thread ends that started it.
+/// The shell notices if that was before the kernel had been told.
+const TETHERED: [&str; 5] = [
+    "--pdeathsig",
+    "KILL",
+    "sh",
+    "-c",
+    "[ \"$PPID\" = \"$0\" ] && exec \"$@\"",
+];
+
+/// The rules of nft while nothing is dropped. Packets from host to host are forwarded; those of the relay come in and
+/// go out.
+const RULES: &str = "table bridge chaos {
+    counter dropped { }
+    chain losses { }
+    chain from_host { type filter hook input priority 0; jump losses; }
+    chain between { type filter hook forward priority 0; jump losses; }
+    chain to_host { type filter hook output priority 0; jump losses; }
+}
+";
+
+/// One of the two networks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Net {
+    /// Between the data nodes, which prefer it.
+    Backplane,
+    /// Between all nodes.
+    Lan,
+}
+
+impl Net {
+    /// In the order of a node's addresses.
+    pub(super) const ALL: [Self; 2] = [Self::Backplane, Self::Lan];
+
+    /// The nodes on it are those below this number.
+    pub(super) fn node_count(self) -> usize {
+        match self {
+            Self::Backplane => 2,
+            Self::Lan => NODES,
+        }
+    }
+
+    /// The address of a node's host.
+    pub(super) fn host(self, node: usize) -> IpAddr {
+        self.address(1 + node)
+    }
+
+    /// The address under which the relay stands in for a node.
+    pub(super) fn stand_in(self, node: usize) -> IpAddr {
+        self.address(101 + node)
+    }
+
+    fn address(self, last: usize) -> IpAddr {
+        let last = u8::try_from(last).unwrap_or(u8::MAX);
+        match self {
+            Self::Backplane => Ipv4Addr::new(10, 9, 0, last).into(),
+            Self::Lan => Ipv4Addr::new(192, 168, 1, last).into(),
+        }
+    }
+
+    /// Of its bridge, and of each host's interface.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Backplane => "backplane",
+            Self::Lan => "lan",
+        }
+    }
+}
+
+/// Which of the packets from one node to another are dropped. Nobody is told: TCP sends them again, and a connection
+/// stays open at one end when the other one has given it up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Loss {
+    /// `None`: on both networks.
+    pub(super) only_on: Option<Net>,
+    pub(super) percent: u64,
+}
+
+impl Loss {
+    /// Nothing arrives.
+    pub(super) const CUT: Self = Self {
+        only_on: None,
+        percent: 100,
+    };
+}
+
+/// The namespaces of three hosts, and what is dropped between them.
+pub(super) struct Network {
+    hosts: Vec<File>,
+    /// Each with its sender and its receiver.
+    losses: Vec<(Loss, usize, usize)>,
+}
+
+impl Network {
+    /// Makes the namespaces. The calling thread is in the client's for the rest of its life, and so are the threads and
+    /// processes that it starts. What they mount is seen by nobody else.
+    pub(super) fn enter() -> io::Result<Self> {
+        unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)?;
+        run(tethered("mount").args(["--make-rslave", "/"]), "")?;
+        let hosts = (0..NODES).map(|_| new_namespace());
+        let network = Self {
+            hosts: hosts.collect::<io::Result<_>>()?,
+            losses: Vec::new(),
+        };
+        run(tethered("ip").args(["-batch", "-"]), &network.cables())?;
+        for node in 0..NODES {
+            let mut on_host = network.on_host(node);
+            run(on_host.args(["ip", "-batch", "-"]), &interfaces(node))?;
+        }
+        nft(RULES)?;
+        Ok(network)
+    }
+
+    /// A command that runs its arguments on a node's host.
+    pub(super) fn on_host(&self, node: usize) -> Command {
+        let mut command = tethered("nsenter");
+        command.arg(format!("--net={}", self.path(node)));
+        command
+    }
+
+    /// Begins or ends a loss on these links. If it began twice, it must also end twice.
+    pub(super) fn set(
+        &mut self,
+        loss: Loss,
+        links: &[(usize, usize)],
+        begins: bool,
+    ) -> io::Result<()> {
+        for (from, to) in links {
+            let one = (loss, *from, *to);
+            if begins {
+                self.losses.push(one);
+            } else if let Some(at) = self.losses.iter().position(|it| *it == one) {
+                self.losses.swap_remove(at);
+            }
+        }
+        // One transaction: no packet passes between the old rules and the new ones.
+        let mut script = "flush chain bridge chaos losses\n".to_owned();
+        for (loss, from, to) in &self.losses {
+            script.extend(rules(*loss, *from, *to));
+        }
+        nft(&script).map(drop)
+    }
+
+    /// How many packets were dropped so far.
+    pub(super) fn dropped(&self) -> io::Result<u64> {
+        let listed = nft("list counter bridge chaos dropped\n")?;
+        let mut words = listed.split_whitespace().skip_while(|it| *it != "packets");
+        let count = words.nth(1).and_then(|it| it.parse().ok());
+        count.ok_or_else(|| io::Error::other(format!("nft counts no packets: {listed}")))
+    }
+
+    /// The orders for ip(8) that make the bridges, and a cable from them to each host.
+    fn cables(&self) -> String {
+        let mut orders = "link set lo up\n".to_owned();
+        for name in Net::ALL.map(Net::name) {
+            orders += &format!("link add name {name} up type bridge\n");
+        }
+        for net in Net::ALL {
+            for node in 0..net.node_count() {
+                let (name, host, stand_in) = (net.name(), self.path(node), net.stand_in(node));
+                orders += &format!(
+                    "link add name {name}{node} master {name} up type veth peer name {name} netns {host}\n\
+                     address add {stand_in}/24 dev {name}\n"
+                );
+            }
+        }
+        orders
+    }
+
+    /// Where other programs find a host's namespace.
+    fn path(&self, node: usize) -> String {
+        let fd = self.hosts[node].as_raw_fd();
+        format!("/proc/{}/fd/{fd}", std::process::id())
+    }
+}
+
+/// Why hosts cannot have networks of their own on this machine; `None` if they can.
+pub(super) fn obstacle() -> Option<String> {
+    if !nix::unistd::geteuid().is_root() {
+        return Some("needs root".to_owned());
+    }
+    let tried = in_thread(|| Network::enter().map(drop));
+    let needs = "needs network namespaces, veth, bridges, ip, nft and util-linux";
+    tried.err().map(|error| format!("{needs}: {error}"))
+}
+
+/// A command for a program that does not outlive the thread which starts it.
+pub(super) fn tethered(program: &str) -> Command {
+    let mut command = Command::new("setpriv");
+    command.args(TETHERED);
+    command.arg(std::process::id().to_string()).arg(program);
+    command
+}
+
+/// Does `work` in a new thread, which may leave the namespaces of this one.
+pub(super) fn in_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let ended = thread::scope(|scope| scope.spawn(work).join());
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn new_namespace() -> io::Result<File> {
+    in_thread(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
+        File::open("/proc/thread-self/ns/net")
+    })
+}
+
+/// The orders for ip(8) that give a host its addresses.
+fn interfaces(node: usize) -> String {
+    let mut orders = "link set lo up\n".to_owned();
+    for net in Net::ALL.into_iter().filter(|net| node < net.node_count()) {
+        let (name, address) = (net.name(), net.host(node));
+        orders += &format!("address add {address}/24 dev {name}\nlink set dev {name} up\n");
+    }
+    orders
+}
+
+/// The rules of nft for a loss. With a relay, packets are lost both before and behind it.
+fn rules(loss: Loss, from: usize, to: usize) -> impl Iterator<Item = String> {
+    let chance = match loss.percent {
+        100.. => String::new(),
+        percent => format!("numgen random mod 100 < {percent}"),
+    };
+    let nets = Net::ALL.into_iter();
+    nets.filter(move |net| loss.only_on.is_none_or(|only| only == *net))
+        .map(move |net| {
+            let [from, to] =
+                [from, to].map(|node| format!("{{ {}, {} }}", net.host(node), net.stand_in(node)));
+            format!(
+                "add rule bridge chaos losses ip saddr {from} ip daddr {to} {chance} counter name dropped drop\n"
+            )
+        })
+}
+
+fn nft(script: &str) -> io::Result<String> {
+    run(tethered("nft").args(["--file", "-"]), script)
+}
+
+/// Runs a program with this input, which fits into a pipe, and returns what it printed.
+fn run(command: &mut Command, input: &str) -> io::Result<String> {
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        // Ctrl-C is for the trials, which end in order.
+        .process_group(0)
+        .spawn()?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A program that has ended already says why.
+        stdin.write_all(input.as_bytes()).ok();
+    }
+    let output = child.wait_with_output()?;
+    if !output.status.success() {
+        let words = String::from_utf8_lossy(&output.stderr);
+        return Err(io::Error::other(words.trim().to_owned()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
