@@ -22,8 +22,9 @@ was run against it, and how to run it again: check out the commit and give the c
 out the same to the last figure; real processes meet the same faults in other moments. What the simulator does and checks is in [tests/sim](../tests/sim/README.md); whether it would
 notice a mistake is in the [bug zoo](bug-zoo.md).
 
-N runs without a failure bound the rate of failures below 3/N, nineteen times out of twenty, and only for faults
-that are drawn at all.
+Only faults that are drawn at all can be met. And a campaign begins with the same seeds each time, after what they
+found has been mended ([the list](#found-on-the-way)): so it shows that these runs hold, and is no estimate of how often
+new ones fail. When its seeds were new, one in 37,000 failed.
 
 ";
 
@@ -35,6 +36,11 @@ anybody and on any machine: `cargo xtask evidence sim --minutes 10` goes on wher
 [evidence.txt](evidence.txt), and this page anew. With `--parts /dev/null` it only runs, and records nothing.
 
 ";
+
+const UNDER_LOAD: &str = "## Simulated under load
+
+The runs above have a few hundred requests each, so that many faults are tried in a second; they come to about a tenth of
+the writes a second. These have the same faults and checkers, and guests that keep 16 to 128 requests in flight.";
 
 pub(super) fn write(root: &Path, parts: &Parts) -> Result<(), String> {
     let goals = goals::goals(parts, crate::zoo::count(root)?);
@@ -57,7 +63,7 @@ fn tables(parts: &Parts) -> String {
     let mut text = String::new();
     let is_sum = |part: &Part| part.name != MARKS;
     for sum in parts.newest("sim").into_iter().filter(is_sum) {
-        text.push_str(&simulated(&sum));
+        text.push_str(&simulated("## Simulated", &sum));
     }
     let never = goals::never_taken(parts);
     if !never.is_empty() {
@@ -156,7 +162,7 @@ fn met(sum: &Part) -> String {
     )
 }
 
-fn simulated(sum: &Part) -> String {
+fn simulated(heading: &str, sum: &Part) -> String {
     let rows = [
         (
             "count",
@@ -183,7 +189,7 @@ fn simulated(sum: &Part) -> String {
         ),
     ];
     let mut text = format!(
-        "## Simulated\n\nCommit {}, `{}`\n\n| | |\n|---|---:|\n",
+        "{heading}\n\nCommit {}, `{}`\n\n| | |\n|---|---:|\n",
         sum.commit,
         sum.simulated_again()
     );
@@ -195,11 +201,12 @@ fn chaos(sum: &Part) -> String {
     let rows = [
         (
             "count",
-            "trials, each with a new pair, a writer, and up to five faults",
+            "trials, each with a new pair, a writer, and up to six faults",
         ),
         (
             "violations",
-            "**trials that found something**: a lost write, an error, replicas that differ, nobody who serves",
+            "**trials that found something**: a lost write, an error, replicas that differ, nobody who serves, a request \
+             that waits for 10 s once the faults are over",
         ),
         (
             "writes",
@@ -208,6 +215,28 @@ fn chaos(sum: &Part) -> String {
         (
             "given_up",
             "of these, not flushed, and missing afterwards, as a view said: given up by a takeover, or lost with every cache",
+        ),
+        (
+            "missing_c",
+            "of these, **missing under protocol C** although a replica in sync kept its cache, or flushed; must be 0",
+        ),
+        (
+            "missing_c_caches",
+            "of these, not flushed, and missing under protocol C after every replica in sync (both, or the only one) had \
+             lost its cache in a power cut, as a view said",
+        ),
+        (
+            "missing_below_c",
+            "of these, not flushed, and missing under protocol A or B, as a view said: given up by a takeover, or lost \
+             with every cache",
+        ),
+        (
+            "own_hosts",
+            "trials in network namespaces: two hosts, arbitrator and client, with backplane and LAN",
+        ),
+        (
+            "direct",
+            "of these, without a relay between the nodes, since nothing is done to single bytes",
         ),
         (
             "below_c",
@@ -234,6 +263,22 @@ fn chaos(sum: &Part) -> String {
             "disk_stalls",
             "disks that were slow, or did not answer for a while",
         ),
+        (
+            "disk_errors",
+            "disks with a range that could be neither read nor written, and were attached again",
+        ),
+        (
+            "disk_swallows",
+            "disks of a Secondary that swallowed writes",
+        ),
+        (
+            "disk_misdirects",
+            "disks of a Secondary that wrote to other places",
+        ),
+        (
+            "repaired_blocks",
+            "blocks that differed after these two; `verify --repair` has to find exactly so many",
+        ),
         ("kills", "SIGKILLs"),
         ("data_kills", "SIGKILLs of data nodes"),
         (
@@ -246,7 +291,22 @@ fn chaos(sum: &Part) -> String {
             "mark_stops",
             "more of them, at a branch that is rarely taken",
         ),
+        (
+            "marks_by_name",
+            "of the kills and stops at such branches, those at one that was chosen by its name",
+        ),
         ("cuts", "cuts of the network, in one direction or both"),
+        ("nft_cuts", "of these, made by nft"),
+        ("nft_one_way", "of these, in one direction"),
+        (
+            "nft_one_network",
+            "further cuts by nft, of only the backplane or only the LAN",
+        ),
+        (
+            "nft_lossy",
+            "links on which nft dropped up to 30 % of the packets",
+        ),
+        ("dropped_packets", "packets that nft dropped in all"),
         (
             "holds",
             "links that kept everything for a while, and then delivered it",
