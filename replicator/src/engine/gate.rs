@@ -105,7 +105,8 @@ impl Engine {
             || self.reads.len() >= Self::READS_MAX
             || self.unretired_is_full()
             || self.ahead_bytes >= Self::AHEAD_BYTES_MAX
-            || self.trailing_bytes >= Self::TRAILING_BYTES_MAX;
+            || self.trailing_bytes >= Self::TRAILING_BYTES_MAX
+            || (self.turns.are_many() && self.owed_acks > 0 && !self.strict());
         if full {
             return Err(Closed::Busy);
         }

@@ -13,6 +13,8 @@
 //! ```
 //! A write that may not be answered yet (lease over, peer lost while strict) waits in `blocked`.
 
+mod early;
+
 use core::time::Duration;
 
 use super::edge::{self, Content, Part};
@@ -316,6 +318,10 @@ impl Engine {
         let replicating = self.replicating();
         let protocol = self.protocol_now();
         let here_only = self.flushes_here_only();
+        if self.owed_acks == 0 {
+            // Also if it will never complete them, because their session has ended.
+            self.turns.note_completed(self.turns.newest());
+        }
         let Some(write) = self.writes.get_mut(key) else {
             return;
         };
@@ -440,7 +446,8 @@ impl Engine {
             && submitted.peer == Leg::Pending
         {
             submitted.peer = Leg::Done;
-            let (at, epoch) = (submitted.at, submitted.epoch);
+            let (at, epoch, turn) = (submitted.at, submitted.epoch, submitted.turn);
+            self.turns.note_completed(turn);
             self.note_peer_leg(at, took);
             self.note_barrier_passed(epoch);
             self.owed_acks -= 1;
@@ -602,60 +609,6 @@ impl Engine {
             }
         }
         true
-    }
-
-    /// Releases the lock of a write that was answered ahead of the peer. The guest may now write the same blocks
-    /// again: here this write has ended, and on the peer the next write begins after it.
-    fn answer_ahead(&mut self, key: Key, out: &mut Outbox) {
-        let now = self.now;
-        let Some(write) = self.writes.get_mut(key) else {
-            return;
-        };
-        let (ticket, len) = (write.ticket, write.range.len().0);
-        if let Some(submitted) = &mut write.submitted {
-            submitted.answered_early = AnsweredEarly::Ahead { since: now };
-            self.turns.note_answer(submitted.turn);
-        }
-        self.ahead_bytes += len;
-        self.note_late(len);
-        self.release_lock(ticket, out);
-    }
-
-    /// Releases the lock of a write that was answered although a resyncing peer has not written its blocks yet.
-    /// Later writes and resync reads reach the peer after this one, on the same stream. Before the view counts on
-    /// the peer, a barrier covers the write (R19).
-    ///
-    /// If no block is marked, the peer has a whole, if old, copy that an operator may come to need. It must stay
-    /// a prefix of the acknowledged writes, as under protocols A and B.
-    fn note_trailing(&mut self, key: Key, out: &mut Outbox) {
-        let is_whole = self.dirty_blocks() == 0;
-        if let Some(write) = self.writes.get_mut(key)
-            && let Some(submitted) = &mut write.submitted
-        {
-            submitted.answered_early = AnsweredEarly::Trailing;
-            if is_whole {
-                self.turns.note_answer(submitted.turn);
-            }
-            let (ticket, len) = (write.ticket, write.range.len().0);
-            self.trailing_bytes += write.content.payload_len();
-            self.note_late(len);
-            self.release_lock(ticket, out);
-        }
-    }
-
-    /// When the oldest write was answered that is not known to be on the peer's disk.
-    pub(super) fn ahead_since(&self) -> Option<Instant> {
-        if self.ahead_bytes == 0 {
-            return None;
-        }
-        let pending = self.writes.iter().filter_map(|(_, write)| write.submitted);
-        pending
-            .filter(|submitted| submitted.peer == Leg::Pending)
-            .filter_map(|submitted| match submitted.answered_early {
-                AnsweredEarly::Ahead { since } => Some(since),
-                AnsweredEarly::No | AnsweredEarly::Trailing => None,
-            })
-            .min()
     }
 
     /// The completion policy (R3, R4): what the guest may be answered; `None`: nothing yet.

@@ -98,54 +98,6 @@ fn the_same_block_may_be_written_again_and_ends_newest_on_both() {
 }
 
 #[test]
-fn what_a_guest_wrote_after_an_answer_is_not_begun_before_what_was_answered() {
-    let mut pair = under(ReplicationProtocol::B);
-    pair.hold_disk(B, true);
-    let first = [pair.write(A, 1, 0x11), pair.write(A, 2, 0x22)];
-    pair.run();
-    assert_eq!(first.map(|request| pair.answer(request)), [OK, OK]);
-    assert_eq!(pair.disk_ops(B).len(), 2, "neither knew of the other");
-    let second = pair.write(A, 3, 0x33);
-    pair.run();
-    assert_eq!(pair.answer(second), OK);
-    assert_eq!(pair.disk_ops(B).len(), 2);
-    pair.end_disk_op(B, 1);
-    pair.run();
-    assert_eq!(pair.disk_ops(B).len(), 1, "one of two is not both");
-    pair.end_disk_op(B, 0);
-    pair.run();
-    assert_eq!(pair.disk_ops(B).len(), 1);
-    pair.hold_disk(B, false);
-    pair.run();
-    assert_eq!(pair.disk(B, 3), block(0x33));
-}
-
-#[test]
-fn the_peer_writes_as_many_at_once_as_a_guest_keeps_in_flight() {
-    const DEPTH: u8 = 8;
-    let mut pair = under(ReplicationProtocol::A);
-    // The first write also waits for the activity log.
-    pair.written(A, 0, 1);
-    pair.hold_disk(A, true);
-    pair.hold_disk(B, true);
-    for nr in 0..4 * DEPTH {
-        if nr >= DEPTH {
-            pair.end_disk_op(A, 0);
-            pair.run();
-        }
-        pair.write(A, u64::from(nr), nr);
-        pair.run();
-    }
-    for _ in 0..4 {
-        for left in (1..=DEPTH).rev() {
-            assert_eq!(pair.disk_ops(B).len(), usize::from(left));
-            pair.end_disk_op(B, 0);
-            pair.run();
-        }
-    }
-}
-
-#[test]
 fn handing_over_waits_for_what_was_answered_ahead() {
     // The successor serves from its own disk, so acknowledged writes must be there first.
     let mut pair = under(ReplicationProtocol::B);

@@ -41,6 +41,7 @@ mod suspending;
 mod switching;
 mod takeover;
 mod trims;
+mod turns;
 mod verifying;
 mod waits;
 mod zeroing;
