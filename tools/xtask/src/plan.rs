@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use crate::Outcome;
+use crate::evidence::FIRST_LOAD_SEED;
 use crate::report::Report;
 use crate::{beside, deb, deny, kernel, packages as debian, run};
 
@@ -18,6 +19,9 @@ const FRESH_SEEDS: &str = "1200";
 
 /// First of the new seeds. From here on every kind of fault is drawn, and every seventh run is a series of takeovers.
 const FRESH_FROM: u64 = 8_000_000_000_000;
+
+/// Number of runs under load, always the same ones.
+const LOAD_SEEDS: &str = "20";
 
 /// How many planted bugs each test run looks for: others whenever the catalogue changes.
 const ZOO_SAMPLE: &str = "10";
@@ -180,6 +184,12 @@ fn proofs() -> Vec<beside::Step> {
             "sim fresh",
             words(&format!(
                 "zoo --healthy sim --seeds {FRESH_SEEDS} --base {base}"
+            )),
+        ),
+        (
+            "sim load",
+            words(&format!(
+                "zoo --healthy sim --seeds {LOAD_SEEDS} --base {FIRST_LOAD_SEED}"
             )),
         ),
         ("zoo", words(&format!("zoo --sample {ZOO_SAMPLE}"))),

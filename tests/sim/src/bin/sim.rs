@@ -159,7 +159,7 @@ fn many_seeds(seeds: u64, arguments: &Arguments) -> bool {
     );
     let written = match &arguments.report {
         Some(path) => sim::marks::figures_line()
-            .and_then(|marks| std::fs::write(path, figures_line(base, &summary) + &marks)),
+            .and_then(|marks| std::fs::write(path, figures_line(base, core_seconds, &summary) + &marks)),
         None => Ok(()),
     };
     if let Err(error) = &written {
@@ -215,11 +215,11 @@ fn tell(seed: u64, violation: &Violation) {
 }
 
 /// A line for programs: a name, and then figures as `key=value`.
-fn figures_line(base: u64, summary: &Summary) -> String {
+fn figures_line(base: u64, core_seconds: f64, summary: &Summary) -> String {
     let figures = &summary.figures;
     format!(
         "seeds base={base} count={} violations={} events={} writes={} reads={} flushes={} faults={} failovers={} \
-         takeovers={} forced={} over_budget={}\n",
+         takeovers={} forced={} over_budget={} core_ms={:.0}\n",
         summary.seeds,
         summary.failures.len(),
         figures.events,
@@ -231,6 +231,7 @@ fn figures_line(base: u64, summary: &Summary) -> String {
         figures.takeovers,
         figures.forced,
         figures.over_budget,
+        core_seconds * 1000.0,
     )
 }
 

@@ -68,7 +68,7 @@ const LEFT_OUT: &[&str] = &[
 
 fn paths(kind: &str) -> Vec<&'static str> {
     match kind {
-        "sim" | "twice" => SIMULATED.to_vec(),
+        "sim" | "twice" | "load" => SIMULATED.to_vec(),
         "zoo" => [SIMULATED, &["tests/zoo"]].concat(),
         "explore" => EXPLORED.to_vec(),
         "meet" => MEETING.to_vec(),

@@ -90,6 +90,21 @@ pub(super) fn goals(parts: &Parts, planted: u64) -> Vec<Goal> {
         )],
     );
     add(
+        "load",
+        command("load"),
+        &[("promises broken under load", sum("load", "violations"), 0)],
+    );
+    // `cargo xtask sim` is built sooner, and runs more slowly.
+    add(
+        "load",
+        "cargo xtask evidence load --parts /dev/null".to_owned(),
+        &[(
+            "simulated writes a second and core, under load",
+            sum("load", "writes") * 1000 / sum("load", "core_ms").max(1),
+            100_000,
+        )],
+    );
+    add(
         "zoo",
         "cargo xtask zoo".to_owned(),
         &[("planted mistakes found", sum("zoo", "found"), planted)],

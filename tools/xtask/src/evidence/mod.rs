@@ -27,6 +27,9 @@ use parts::{Part, Parts};
 /// takeovers.
 const FIRST_SEED: u64 = 8_000_000_000_000;
 
+/// First seed of runs under load.
+pub(crate) const FIRST_LOAD_SEED: u64 = 10_000_000_000_000;
+
 /// Name of the line in a simulated part that counts the rare branches taken.
 const MARKS: &str = "marks";
 
@@ -37,7 +40,9 @@ const HISTORIES: &str = "histories";
 const ORDERS: &str = "orders";
 
 /// The kinds of evidence.
-const KINDS: &[&str] = &["sim", "twice", "explore", "meet", "zoo", "fuzz", "chaos"];
+const KINDS: &[&str] = &[
+    "sim", "twice", "load", "explore", "meet", "zoo", "fuzz", "chaos",
+];
 
 struct Arguments {
     minutes: String,
@@ -83,8 +88,7 @@ pub(crate) fn evidence(arguments: &[String]) -> Outcome {
             report: report.clone(),
         };
         good &= match kind.as_str() {
-            "sim" => begun.simulate(&mut parts, false)?,
-            "twice" => begun.simulate(&mut parts, true)?,
+            "sim" | "twice" | "load" => begun.simulate(&mut parts, kind)?,
             "explore" => begun.explore(&mut parts)?,
             "meet" => begun.meet(&mut parts)?,
             "zoo" => begun.zoo(&mut parts)?,
@@ -108,15 +112,14 @@ struct Begun<'a> {
 
 impl Begun<'_> {
     /// Simulates the seeds that follow those of earlier parts.
-    fn simulate(&self, parts: &mut Parts, twice: bool) -> Outcome {
-        let kind = if twice { "twice" } else { "sim" };
+    fn simulate(&self, parts: &mut Parts, kind: &str) -> Outcome {
         let from = parts.next_seed(&self.code, kind);
         let mut command = plan::campaign();
         command.args(["--seeds", "1000000000", "--base", &from.to_string()]);
         command
             .args(["--minutes", self.minutes, "--report"])
             .arg(&self.report);
-        if twice {
+        if kind == "twice" {
             command.arg("--twice");
         }
         self.add(parts, kind, &mut command)

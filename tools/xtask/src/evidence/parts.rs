@@ -5,7 +5,7 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use super::FIRST_SEED;
+use super::{FIRST_LOAD_SEED, FIRST_SEED};
 
 /// Its path from the top of the tree.
 pub(super) const FILE: &str = "docs/evidence.txt";
@@ -169,7 +169,11 @@ impl Parts {
     /// The seed after those of all parts of a simulated kind about this code.
     pub(crate) fn next_seed(&self, code: &str, kind: &str) -> u64 {
         let sums = self.sums(code, kind);
-        sums.first().map_or(FIRST_SEED, Part::base) + self.count(code, kind)
+        let first = match kind {
+            "load" => FIRST_LOAD_SEED,
+            _ => FIRST_SEED,
+        };
+        sums.first().map_or(first, Part::base) + self.count(code, kind)
     }
 
     /// How many seeds all parts of a kind about this code have taken.
