@@ -3,7 +3,7 @@
 
 use super::Engine;
 use super::output::HeldReason;
-use crate::types::InSync;
+use crate::types::{InSync, ReplicationProtocol};
 
 /// Why a request is not admitted now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,11 +106,16 @@ impl Engine {
             || self.unretired_is_full()
             || self.ahead_bytes >= Self::AHEAD_BYTES_MAX
             || self.trailing_bytes >= Self::TRAILING_BYTES_MAX
-            || (self.turns.are_many() && self.owed_acks > 0 && !self.strict());
+            || self.is_many_turns_ahead();
         if full {
             return Err(Closed::Busy);
         }
         Ok(())
+    }
+
+    /// Whether the peer has too many turns to do. Under protocol A its own terms say how far it may be behind.
+    fn is_many_turns_ahead(&self) -> bool {
+        self.turns.are_many() && self.owed_acks > 0 && self.protocol_now() != ReplicationProtocol::A
     }
 
     /// Why guests' requests are held, for `status`; `None` if they are not.

@@ -9,7 +9,7 @@
 //! one, since it makes each write after some answer; the peer's disk would then do one at a time.
 
 /// Number of a turn, as counted by the Primary.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Turn(u64);
 
 /// The turn that writes are sent in.
@@ -20,12 +20,16 @@ pub(super) struct Turns {
     is_closed: bool,
     /// The peer has completed all turns before this one.
     of_peer: Turn,
+    /// The turns since then, but never more than [`Self::AHEAD_MAX`]. There may have been more under protocol A:
+    /// guests then go on with each turn that it completes, and do not wait for all the others.
+    owed: u64,
 }
 
 impl Turns {
-    /// Most turns that guests are ahead of a peer outside the view. When it is added, their next write waits for all of
-    /// these, and each takes as long as its slowest write: on rotating disks this many take about a second.
-    pub(super) const TRAILING_MAX: u64 = 64;
+    /// Most turns that guests are ahead under protocol B, or of a peer outside the view. A flush, a takeover and the
+    /// first write after an Add wait for all of these, and each takes as long as its slowest write: on rotating disks
+    /// this many take about a second.
+    pub(super) const AHEAD_MAX: u64 = 64;
 
     pub(super) fn newest(self) -> Turn {
         self.newest
@@ -35,6 +39,7 @@ impl Turns {
     pub(super) fn begins_next(&mut self) -> bool {
         let begins = core::mem::take(&mut self.is_closed);
         self.newest.0 += u64::from(begins);
+        self.owed = (self.owed + u64::from(begins)).min(Self::AHEAD_MAX);
         begins
     }
 
@@ -45,16 +50,39 @@ impl Turns {
 
     /// The peer has completed a write of `turn`.
     pub(super) fn note_completed(&mut self, turn: Turn) {
-        self.of_peer = self.of_peer.max(turn);
+        let completed = turn.0.saturating_sub(self.of_peer.0);
+        self.of_peer.0 += completed;
+        self.owed = self.owed.saturating_sub(completed);
     }
 
-    /// Whether the peer has [`Self::TRAILING_MAX`] turns to do, if it owes anything.
+    /// Whether the peer has [`Self::AHEAD_MAX`] turns to do, if it owes anything.
     pub(super) fn are_many(self) -> bool {
-        self.newest.0 - self.of_peer.0 >= Self::TRAILING_MAX
+        self.owed == Self::AHEAD_MAX
     }
 
     /// The next write must wait for all that were sent.
     pub(super) fn close(&mut self) {
         self.is_closed = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn far_beyond_the_limit_each_completed_turn_makes_room_for_one() {
+        let mut turns = Turns::default();
+        let send = |turns: &mut Turns| {
+            turns.close();
+            assert!(turns.begins_next());
+        };
+        (0..1000).for_each(|_| send(&mut turns));
+        for completed in 1..100 {
+            assert!(turns.are_many());
+            turns.note_completed(Turn(completed));
+            assert!(!turns.are_many());
+            send(&mut turns);
+        }
     }
 }

@@ -745,7 +745,7 @@ fn a_replica_that_loses_its_source_while_it_is_added_has_no_hole() {
 /// The client of the large write may disappear, and the next client must not see a part of it appear later.
 #[test]
 fn no_read_passes_the_part_of_a_write_that_waits_for_room() {
-    let mut pair = under(ReplicationProtocol::B);
+    let mut pair = under(ReplicationProtocol::A);
     pair.hold_disk(B, true);
     for nr in 0..1023 {
         pair.written(A, nr, 0x11);

@@ -58,12 +58,10 @@ fn the_peer_writes_as_many_at_once_as_a_guest_keeps_in_flight() {
     }
 }
 
-/// A pair whose Secondary is whole, but not in the view, and a guest that waits for each answer until one does not
-/// come. Returns that request.
+/// The Secondary's disk stands still, and a guest waits for each answer until one does not come. Returns that request.
 fn trail(pair: &mut Pair) -> u64 {
-    pair.connect();
     pair.hold_disk(B, true);
-    for nr in 0..Turns::TRAILING_MAX {
+    for nr in 0..Turns::AHEAD_MAX {
         pair.written(A, nr % 8, 1);
     }
     let request = pair.write(A, 0, 2);
@@ -76,7 +74,17 @@ fn with_peer_removed() -> Pair {
     let mut pair = Pair::in_sync();
     pair.disconnect();
     pair.remove_peer(A);
+    pair.connect();
     pair
+}
+
+#[test]
+fn under_b_guests_are_not_many_turns_ahead() {
+    let mut pair = under(ReplicationProtocol::B);
+    let request = trail(&mut pair);
+    pair.hold_disk(B, false);
+    pair.run();
+    assert_eq!(pair.answer(request), OK);
 }
 
 #[test]
