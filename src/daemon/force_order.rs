@@ -174,6 +174,8 @@ impl Node {
         }
         let what = format!("refusing `primary {name} --force` on {node}");
         let mut report = ErrorReport::new(ErrorId::WouldLose, what, reasons.join("; "));
+        let see_peer =
+            format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}");
         let instead = match why.force_loss(self.node) {
             ForceLoss::Replica(
                 Blocker::PeerKeptMore { ahead: true, .. }
@@ -185,12 +187,12 @@ impl Node {
             ) => {
                 format!("to continue with the data of {peer}, on {peer}: twinadm primary {name}")
             }
+            // A peer that answers and does not serve has a reason of its own.
+            ForceLoss::LeftOut | ForceLoss::Replica(_) if self.peer_answers() => see_peer,
             ForceLoss::LeftOut | ForceLoss::Replica(_) => {
                 format!("to lose nothing: bring {peer} back; it then serves automatically")
             }
-            ForceLoss::MayBeOverruled => {
-                format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}")
-            }
+            ForceLoss::MayBeOverruled => see_peer,
             _ => "to lose nothing: bring another voter back".to_owned(),
         };
         report = match self.steps_without_vote(resource) {
@@ -209,6 +211,13 @@ impl Node {
                 "if that may be lost: twinadm primary {name} --force --yes-lose={}",
                 word_for(resource, why)
             ))
+    }
+
+    fn peer_answers(&self) -> bool {
+        self.board.read(|board| {
+            let node = board.node.as_ref();
+            node.is_some_and(|node| node.voters[self.node.peer().index()].seen)
+        })
     }
 
     /// Whether the peer may be serving, as far as this node can tell.

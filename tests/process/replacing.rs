@@ -648,6 +648,11 @@ fn replicas_that_were_both_put_back_serve_only_by_order() {
     cluster.adm(A, &["repair-md", RES, "--yes"]).ok();
     cluster.adm(A, &["up", RES]).ok();
     let asked = cluster.adm(A, &["primary", RES, "--force"]);
+    assert!(
+        !asked.stderr.contains("serves automatically"),
+        "{}",
+        asked.stderr
+    );
     let mut words = asked.stderr.split_whitespace();
     match words.find(|it| it.starts_with("--yes-lose=")) {
         Some(yes) => cluster.adm(A, &["primary", RES, "--force", yes]).ok(),
