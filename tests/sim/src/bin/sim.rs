@@ -158,8 +158,9 @@ fn many_seeds(seeds: u64, arguments: &Arguments) -> bool {
         per_second(summary.figures.writes, core_seconds)
     );
     let written = match &arguments.report {
-        Some(path) => sim::marks::figures_line()
-            .and_then(|marks| std::fs::write(path, figures_line(base, core_seconds, &summary) + &marks)),
+        Some(path) => sim::marks::figures_line().and_then(|marks| {
+            std::fs::write(path, figures_line(base, core_seconds, &summary) + &marks)
+        }),
         None => Ok(()),
     };
     if let Err(error) = &written {

@@ -7,21 +7,22 @@ use replicator::types::{
 };
 
 use crate::checkers::lag::Lag;
-use crate::plan::DAMAGE_FROM;
+use crate::plan::{DAMAGE_FROM, LOAD_FROM};
 use crate::stamp::{CELLS_PER_BLOCK, WriteNr};
 
 use super::World;
 use super::watch::cell_of;
 
-/// While guests are ahead by at most this many writes, these are looked at with each answer.
+/// Under load, each answer is followed by a look only while guests are ahead by at most this many writes.
 const FEW_WRITES: usize = 32;
 
-/// A look costs as much as there are writes `ahead`, so under load one is taken for every so many answers.
-fn is_worth_a_look(answered: WriteNr, ahead: usize) -> bool {
-    ahead <= FEW_WRITES || (answered.0 as usize).is_multiple_of(ahead.next_power_of_two())
-}
-
 impl World {
+    /// A look costs as much as there are writes ahead, so under load it waits until half of these are new.
+    fn is_worth_a_look(&self) -> bool {
+        let ahead = self.ahead.len();
+        self.plan.seed < LOAD_FROM || ahead <= FEW_WRITES || ahead >= 2 * self.were_ahead
+    }
+
     /// A guest got an answer to a write, or the state of a node has changed. Only a peer that the view counts on is
     /// looked at, and none that has lost its cache or its disk: its Primary cannot know that yet.
     pub(super) fn watch_lag(&mut self, node: NodeId, answered: Option<WriteNr>) {
@@ -31,7 +32,7 @@ impl World {
             return;
         }
         self.ahead.extend(answered);
-        if answered.is_some_and(|write| !is_worth_a_look(write, self.ahead.len())) {
+        if answered.is_some() && !self.is_worth_a_look() {
             return;
         }
         let Some(view) = self.writer.newest().filter(|view| view.primary == node) else {
@@ -40,6 +41,7 @@ impl World {
         let peer = &self.nodes[node.peer().index()];
         if view.in_sync != InSync::BOTH || peer.disordered || peer.exchanged.is_foreign {
             self.ahead.clear();
+            self.were_ahead = 0;
             return;
         }
         // Just after the answer, since at the very moment the write could still count as pending.
@@ -58,6 +60,7 @@ impl World {
             lacking.extend(found);
             is_behind
         });
+        self.were_ahead = self.ahead.len();
         let Some(engine) = self.nodes[node.index()].engine() else {
             return;
         };

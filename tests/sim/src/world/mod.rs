@@ -207,6 +207,8 @@ pub struct World {
     history: History,
     /// Acknowledged writes that the peer may lack (protocols A and B).
     ahead: Vec<WriteNr>,
+    /// How many it lacked at the last look.
+    were_ahead: usize,
     writer: OneWriter,
     verified: verify::Verified,
     strikes: strikes::Strikes,
@@ -256,6 +258,7 @@ impl World {
             over_budget: false,
             history: History::new(cells),
             ahead: Vec::new(),
+            were_ahead: 0,
             writer: OneWriter::default(),
             verified: verify::Verified::default(),
             strikes: strikes::Strikes::of(&plan),

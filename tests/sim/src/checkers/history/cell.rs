@@ -26,15 +26,9 @@ impl Cell {
         });
     }
 
-    /// Where the entry of this write is. Mostly the newest is asked for.
+    /// Where the entry of this write is. Mostly one of the newest is asked for.
     pub(super) fn place_of(&self, write: WriteNr) -> Option<usize> {
-        match self.entries.last()?.write == write {
-            true => Some(self.entries.len() - 1),
-            false => self
-                .entries
-                .binary_search_by_key(&write, |it| it.write)
-                .ok(),
-        }
+        self.entries.iter().rposition(|entry| entry.write == write)
     }
 
     /// A read between `invoked` and `ended` returned the write in this place.
