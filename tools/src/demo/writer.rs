@@ -30,7 +30,7 @@ const PACE: Duration = Duration::from_micros(400);
 const SILENCE_MAX: Duration = Duration::from_millis(300);
 /// Time between two attempts to connect.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
-/// Most silent connections that are still read; the oldest is closed for a newer one.
+/// Most silent connections that are still read; for another one, that which has waited least is closed.
 const LISTENED_TO_MAX: usize = 8;
 /// Longest wait for something to happen on a connection.
 const TURN_MAX: Duration = Duration::from_millis(5);
@@ -469,7 +469,10 @@ impl Work {
         self.try_other(connection.node());
         if connection.is_attached() {
             if self.silent.len() == LISTENED_TO_MAX {
-                self.silent.remove(0);
+                // The request that waits longest stays, or no wait could ever seem long.
+                let since = |nr: &usize| self.silent[*nr].owed_since().unwrap_or(at);
+                let least = (0..LISTENED_TO_MAX).max_by_key(since);
+                self.silent.remove(least.unwrap_or_default());
             }
             self.silent.push(connection);
         }

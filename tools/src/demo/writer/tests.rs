@@ -21,6 +21,8 @@ const SERVE: u8 = 0;
 const REFUSE: u8 = 1;
 const SILENT: u8 = 2;
 const FAIL: u8 = 3;
+/// Like `SILENT`, but only after the handshake.
+const MUTE: u8 = 4;
 
 /// Two nodes, of which one serves. Their threads end with the test process.
 struct Bench {
@@ -111,7 +113,7 @@ fn serve(mut stream: UnixStream, disk: &Mutex<Vec<u8>>, mode: &AtomicU8) -> Opti
                 Output::Send(bytes) => stream.write_all(bytes.as_ref()).ok()?,
                 Output::SendPayload(data, range) => stream.write_all(&data[range]).ok()?,
                 Output::Submit(request) => {
-                    if mode.load(Ordering::SeqCst) == SILENT {
+                    if matches!(mode.load(Ordering::SeqCst), SILENT | MUTE) {
                         fall_silent();
                     }
                     done.push((request.handle, execute(request.kind, disk, mode)));
@@ -236,6 +238,19 @@ fn a_request_that_a_silent_node_keeps_waits_on_after_the_heal() {
     writer.note_healed();
     let progress = wait_until(&mut writer, |progress| progress.longest_wait > SILENCE_MAX);
     assert!(progress.owed_since.is_some_and(|sent| sent < healed));
+}
+
+#[test]
+fn a_wait_counts_on_however_many_connections_fall_silent_meanwhile() {
+    let bench = Bench::new("ever-silent");
+    let mut writer = bench.writer();
+    wait_until(&mut writer, |progress| progress.acknowledged >= 50);
+    for node in [0, 1] {
+        bench.set(node, MUTE);
+    }
+    writer.note_healed();
+    let many = u32::try_from(LISTENED_TO_MAX).unwrap() + 4;
+    wait_until(&mut writer, |it| it.longest_wait > SILENCE_MAX * many);
 }
 
 #[test]
