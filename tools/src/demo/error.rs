@@ -61,6 +61,12 @@ pub(super) enum DemoError {
         /// What its status says.
         found_bytes: Option<u64>,
     },
+    /// The replicas differ where no disk has spoilt anything.
+    #[error("the replicas differ in block {block}, which no disk has spoilt")]
+    Differs {
+        /// The first such block.
+        block: usize,
+    },
     /// A thread of the demo ended early.
     #[error("the writer stopped: {0}")]
     Writer(String),

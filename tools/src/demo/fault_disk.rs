@@ -122,9 +122,9 @@ impl FaultDisk {
         self.shared.changed.notify_all();
     }
 
-    /// How many writes it has swallowed or misdirected.
-    pub(crate) fn spoilt_writes(&self) -> u64 {
-        self.shared.lock().spoilt_writes
+    /// The bytes that writes did not reach, and those that they reached instead.
+    pub(crate) fn spoilt(&self) -> Vec<Range<usize>> {
+        self.shared.lock().spoilt.clone()
     }
 
     /// What reads return at present.
@@ -191,8 +191,8 @@ struct Content {
     cached_len: usize,
     /// Requests that touch these bytes meet this fault.
     bad: Option<(Fault, Range<usize>)>,
-    /// Writes that were swallowed or misdirected.
-    spoilt_writes: u64,
+    /// Places of writes that were swallowed or misdirected, and where these landed.
+    spoilt: Vec<Range<usize>>,
 }
 
 /// A number of bytes in memory.
@@ -214,7 +214,7 @@ impl Content {
             cached: VecDeque::new(),
             cached_len: 0,
             bad: None,
-            spoilt_writes: 0,
+            spoilt: Vec::new(),
         }
     }
 
@@ -237,10 +237,11 @@ impl Content {
         match (request.command, self.fault(request)) {
             (_, Some(Fault::Fail)) => return None,
             (command::READ, _) => return Some(self.now[start..end].to_vec()),
-            (command::WRITE, Some(Fault::Swallow)) => self.spoilt_writes += 1,
+            (command::WRITE, Some(Fault::Swallow)) => self.spoilt.push(start..end),
             (command::WRITE, Some(Fault::Misdirect(by))) => {
-                self.spoilt_writes += 1;
-                self.write((start + by).min(self.now.len() - data.len()), data);
+                let at = (start + by).min(self.now.len() - data.len());
+                self.spoilt.extend([start..end, at..at + data.len()]);
+                self.write(at, data);
             }
             (command::WRITE, _) => self.write(start, data),
             (command::FLUSH, _) => self.flush(),

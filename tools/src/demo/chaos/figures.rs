@@ -32,7 +32,8 @@ impl Figures {
         format!("trials{}\n", words.collect::<String>())
     }
 
-    pub(super) fn add_outcome(&mut self, plan: &Plan, outcome: &Outcome) {
+    pub(super) fn add_outcome(&mut self, plan: &Plan, outcome: &Outcome, own_hosts: bool) {
+        self.add_faults(outcome.in_resyncs.iter(), own_hosts);
         let verdict = &outcome.verdict;
         self.add("writes", verdict.acknowledged);
         self.add("reads", verdict.reads);
@@ -43,7 +44,7 @@ impl Figures {
         self.add("missing_c_caches", under_c(verdict.only_cached));
         self.add("missing_below_c", missing - under_c(missing));
         self.add("failovers", outcome.failovers as u64);
-        self.add("resyncs_hit", outcome.resyncs_hit);
+        self.add("resyncs_hit", outcome.in_resyncs.len() as u64);
         self.add("mark_kills", outcome.deaths_at_marks);
         self.add("mark_stops", outcome.stops_at_marks);
         if let Some(AtMark::Die(Mark::Named(_)) | AtMark::Stop(Mark::Named(_))) = plan.mark {
@@ -56,6 +57,7 @@ impl Figures {
         self.add("repaired_blocks", outcome.repaired_blocks);
     }
 
+    /// Counts what was certain to happen. Faults that wait for a resync may never have come.
     pub(super) fn add_plan(&mut self, plan: &Plan, own_hosts: bool) {
         self.add("own_hosts", u64::from(own_hosts));
         self.add("direct", u64::from(own_hosts && !plan.needs_relay()));
@@ -71,7 +73,11 @@ impl Figures {
         );
         self.add("tls", u64::from(plan.tls));
         self.add("skewed", u64::from(plan.clocks != TRUE_CLOCKS));
-        for what in plan.whats() {
+        self.add_faults(plan.faults.iter().map(|it| &it.what), own_hosts);
+    }
+
+    fn add_faults<'a>(&mut self, whats: impl Iterator<Item = &'a What<Who>>, own_hosts: bool) {
+        for what in whats {
             match what {
                 What::Kill(nodes) if nodes == &[Who::Arbitrator] => self.add("arbitrator_kills", 1),
                 What::Kill(nodes) => self.add("data_kills", nodes.len() as u64),

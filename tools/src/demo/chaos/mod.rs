@@ -200,7 +200,7 @@ impl Campaign<'_> {
         say(&format!("seed {seed}: {plan}"));
         let found = match result {
             Ok((outcome, dir)) => {
-                figures.add_outcome(&plan, &outcome);
+                figures.add_outcome(&plan, &outcome, self.bench.own_hosts);
                 tell(&outcome);
                 outcome.found().map(|what| (what, dir))
             }
@@ -246,7 +246,7 @@ fn tell(outcome: &Outcome) {
         verdict.lost,
         verdict.given_up,
         outcome.failovers,
-        outcome.resyncs_hit,
+        outcome.in_resyncs.len(),
         outcome.dropped_packets,
         outcome.longest_wait.as_millis(),
         if verdict.identical() {

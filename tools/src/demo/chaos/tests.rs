@@ -19,6 +19,9 @@ use super::trial::{self, Bench, Outcome};
 /// Longer than a takeover with the timing "fast".
 const LENGTH: Duration = Duration::from_millis(1500);
 
+/// How often a trial is made whose fault may miss what it aims at.
+const TRIES_MAX: u32 = 6;
+
 /// Under protocol C these faults come one after the other. The disks are those in memory, which are soon compared.
 fn plan(whats: Vec<What<Who>>) -> Plan {
     let faults = (0..).zip(whats).map(|(nr, what)| Fault {
@@ -97,20 +100,25 @@ fn a_damaged_byte_and_a_kill_lose_nothing_and_a_fail_point_that_is_hit_is_named(
     ]);
     let name = NAMED_MARKS[0];
     plan.mark = Some(AtMark::Die(Mark::Named(name)));
-    if let Some(outcome) = passes(2, &plan, "fast") {
-        // On a busy machine the node may be back before its peer has taken over, and then it is never outdated.
-        let deaths = usize::try_from(outcome.deaths_at_marks).unwrap();
-        assert_eq!(
-            outcome.marks_hit,
-            vec![format!("SIGKILL where {name}"); deaths]
-        );
+    // On a busy machine the node may be back before its peer has taken over, and then it is never outdated.
+    for _ in 0..TRIES_MAX {
+        let Some(outcome) = passes(2, &plan, "fast") else {
+            return;
+        };
+        if let Some(hit) = outcome.marks_hit.first() {
+            return assert_eq!(*hit, format!("SIGKILL where {name}"));
+        }
+        plan.faults[1].length += LENGTH;
     }
+    panic!("no node came to the fail-point");
 }
 
 #[test]
 fn a_power_cut_of_both_under_protocol_a_loses_nothing_that_was_flushed() {
     let mut plan = plan(vec![What::PowerCut(vec![Serving, Peer])]);
     plan.protocol = ReplicationProtocol::A;
+    // Time for some flushes.
+    plan.faults[0].when = When::After(LENGTH);
     passes(3, &plan, "fast");
 }
 

@@ -58,8 +58,8 @@ pub(super) struct Outcome {
     history: Option<String>,
     /// How often another node than before acknowledged writes.
     pub(super) failovers: usize,
-    /// Resyncs that a fault hit before they were done.
-    pub(super) resyncs_hit: u64,
+    /// The faults that waited for a resync, and hit one before it was done.
+    pub(super) in_resyncs: Vec<What<Who>>,
     /// Nodes that killed themselves at a rare branch.
     pub(super) deaths_at_marks: u64,
     /// Nodes that stopped themselves there.
@@ -131,7 +131,7 @@ fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String
         stopped: [0; NODES],
         disturbed: [0; NODES],
         mark: plan.mark,
-        resyncs_hit: 0,
+        in_resyncs: Vec::new(),
     };
     let dir = trial.cluster.dir().display().to_string();
     match trial.all(seed, plan) {
@@ -167,7 +167,7 @@ struct Trial<'a> {
     /// Faults of each node's disk.
     disturbed: [u32; NODES],
     mark: Option<AtMark>,
-    resyncs_hit: u64,
+    in_resyncs: Vec<What<Who>>,
 }
 
 impl Trial<'_> {
@@ -239,7 +239,7 @@ impl Trial<'_> {
             verdict,
             history,
             failovers: progress.stretches.len().saturating_sub(1),
-            resyncs_hit: self.resyncs_hit,
+            in_resyncs: self.in_resyncs.clone(),
             deaths_at_marks: self.cluster.deaths_at_marks,
             stops_at_marks: self.cluster.stops_at_marks,
             marks_hit: self.cluster.marks_hit(),
@@ -306,7 +306,7 @@ impl Trial<'_> {
             self.look_after(writer)?;
             let serving = serving(writer);
             if resynced(self.cluster.look(serving).as_ref()).is_some_and(|done| done >= percent) {
-                self.resyncs_hit += 1;
+                self.in_resyncs.push(fault.what.clone());
                 let what = resolved(&fault.what, writer);
                 self.apply(&what, true, writer)?;
                 self.interrupt.wait(fault.length)?;

@@ -2,6 +2,7 @@
 //!
 //! Voter stores are ordinary files, and lose nothing.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -81,21 +82,23 @@ impl Cluster {
         }
     }
 
-    /// How many writes of data a node's disk has swallowed or misdirected.
-    pub(in crate::demo) fn spoilt_writes(&self, node: usize) -> u64 {
-        self.disks
-            .get(node)
-            .map_or(0, |[data, _]| data.spoilt_writes())
+    /// The blocks that a data disk has spoilt, by swallowing or misdirecting writes.
+    pub(in crate::demo) fn spoilt_blocks(&self) -> BTreeSet<usize> {
+        let spoilt = self.disks.iter().flat_map(|[data, _]| data.spoilt());
+        spoilt
+            .flat_map(|bytes| bytes.start / BLOCK_LEN..bytes.end.div_ceil(BLOCK_LEN))
+            .collect()
     }
 
     /// In how many blocks the data on the two disks differ.
-    pub(in crate::demo) fn differing_blocks(&self) -> u64 {
+    pub(in crate::demo) fn differing_blocks(&self) -> BTreeSet<usize> {
         let [[a, _], [b, _]] = self.disks.as_slice() else {
-            return 0;
+            return BTreeSet::new();
         };
         let (a, b) = (a.bytes(), b.bytes());
         let blocks = a.chunks(BLOCK_LEN).zip(b.chunks(BLOCK_LEN));
-        blocks.filter(|(a, b)| a != b).count() as u64
+        let differing = blocks.enumerate().filter(|(_, (a, b))| a != b);
+        differing.map(|(nr, _)| nr).collect()
     }
 
     /// Makes the disks ordinary files with the same content. No daemon may run.

@@ -15,8 +15,8 @@ use super::super::plan::{BadDisk, Who};
 use super::{Trial, serving};
 use crate::clock::now;
 
-/// How many writes a disk loses or misdirects at least.
-const SPOILT_MIN: u64 = 16;
+/// How many blocks a disk spoils at least.
+const SPOILT_MIN: usize = 16;
 
 impl Trial<'_> {
     /// Begins the fault, and waits until it has done harm. A disk that failed is healed and attached again; one that
@@ -41,7 +41,7 @@ impl Trial<'_> {
         if bad.fault != Fault::Fail {
             return self.wait("the disk has spoilt writes", |trial| {
                 trial.look_after(writer)?;
-                Ok((trial.cluster.spoilt_writes(node) >= SPOILT_MIN).then_some(()))
+                Ok((trial.cluster.spoilt_blocks().len() >= SPOILT_MIN).then_some(()))
             });
         }
         self.wait("the replica has failed and left the view", |trial| {
@@ -60,6 +60,11 @@ impl Trial<'_> {
             self.cluster.set_disk(node, None);
         }
         let differing = self.cluster.differing_blocks();
+        // The repair would hide what an earlier fault has left.
+        if let Some(block) = differing.difference(&self.cluster.spoilt_blocks()).next() {
+            return Err(DemoError::Differs { block: *block });
+        }
+        let differing = differing.len() as u64;
         self.verb(primary, &["verify", RESOURCE, "--repair", "--wait"])?;
         let found_bytes = self.cluster.look(primary).as_ref().and_then(found_bytes);
         if found_bytes != Some(differing * BLOCK_LEN as u64) {
