@@ -6,11 +6,11 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use crate::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
 use crate::ports::occupy;
-use crate::tools::{Ran, am_root, skip, wait_for};
+use crate::tools::{Ran, am_root, twinadm, wait_for};
 
 /// Starts a daemon that cannot start; returns its message and exit code.
 fn refused_start(cluster: &Cluster, node: usize) -> Ran {
@@ -196,21 +196,19 @@ fn the_group_of_the_control_socket_only_reads_and_others_get_nothing() {
     }
     let cluster = Cluster::serving(&Setup::default());
     let socket = fs::metadata(cluster.run_dir(A).join("control.sock")).unwrap();
+    // The build may be in a directory that only its owner can enter.
+    let program = cluster.dir.join("twinadm");
+    let copied = Command::new("cp").arg(twinadm()).arg(&program).status();
+    assert!(copied.unwrap().success());
     let adm = |group: u32, verb: &str| {
-        let mut command = cluster.adm_command(A, &[verb, RES]);
-        command
-            .uid(NOBODY)
-            .gid(group)
-            .output()
-            .map(|it| Ran::of(&it))
+        let own = cluster.adm_command(A, &[verb, RES]);
+        let mut command = Command::new(&program);
+        command.args(own.get_args()).uid(NOBODY).gid(group);
+        Ran::of(&command.output().unwrap())
     };
-    let Ok(status) = adm(socket.gid(), "status") else {
-        skip("other users cannot run the programs of this build");
-        return;
-    };
-    status.ok();
-    let refused = adm(socket.gid(), "disconnect").unwrap().exits(8);
+    adm(socket.gid(), "status").ok();
+    let refused = adm(socket.gid(), "disconnect").exits(8);
     assert!(refused.contains("may only read the status"), "{refused}");
-    adm(NOBODY, "status").unwrap().exits(8);
+    adm(NOBODY, "status").exits(8);
     cluster.wait_both_up_to_date(A);
 }

@@ -41,6 +41,8 @@ fn bare_connects_cause_no_work_for_a_disk_or_the_peer() {
     let cluster = Cluster::serving(&Setup {
         tcp: Tcp::Clear,
         tls: "required",
+        // No view may change because the machine is busy.
+        timing: "relaxed",
         ..Setup::default()
     });
     let before = wait_for("the pair is at rest", PATIENCE, || {
