@@ -2,12 +2,13 @@
 //!
 //! It cannot know whether a Primary's data are right. But it writes only what it was sent, at the place that was named,
 //! and only for a peer that has greeted it in this session as the Primary of its view or a newer one, with its history.
+//! In which order it writes is not checked here: the simulator does that.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 use replicator::meta::PAGE_LEN;
 use replicator::protocol::{DataKind, Hello, Message, ResyncReply};
-use replicator::types::{BlockRange, NodeId, Payload};
+use replicator::types::{BlockRange, NodeId, Payload, VolumeId};
 
 use super::{LINEAGE, VIEW};
 
@@ -56,13 +57,14 @@ impl Sent {
         let claim = hello.replica.as_ref().filter(|_| counts);
         let has_our_history = claim.is_none_or(|it| it.data_generation == Some(LINEAGE));
         let is_primary = hello.node == NodeId::B && hello.active >= Some(VIEW);
-        is_primary && (has_our_history || self.could_write)
+        is_primary && hello.volume == VolumeId(0) && (has_our_history || self.could_write)
     }
 
     /// Checks a write of the disk; `None`: of zeroes.
     pub(super) fn assert_has(&self, range: BlockRange, payload: Option<&Payload>) {
         for block in range.iter() {
             let written = block_of(range, payload, block.0);
+            assert!(written.is_some(), "the payload ends before {block:?}");
             let mut sent = self.blocks.iter();
             assert!(
                 sent.any(|(range, payload)| block_of(*range, payload.as_ref(), block.0) == written),
