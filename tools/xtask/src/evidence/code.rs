@@ -29,12 +29,16 @@ const MEETING: &[&str] = &[
     "replicator/src/engine",
 ];
 
-/// The code of the real programs, and of the demo that runs them.
+/// The searches of `meet`, with the oracles that judge. They count, though they are tests.
+const SEARCHES: &[&str] = &["/engine/tests/meetings", "/engine/tests/orders"];
+
+/// The code of the real programs, of the demo that runs them, and of the checker that judges what its client saw.
 const PROGRAMS: &[&str] = &[
     "src",
     "replicator/src",
     "nbd-frontend/src",
     "tools/src/demo",
+    "tests/sim/src/checkers",
 ];
 
 /// The code that reads untrusted bytes, and the fuzz targets.
@@ -102,7 +106,10 @@ pub(super) fn id(kind: &str, commit: &str) -> Option<String> {
     let files = git(&list)?;
     // The explorer is built with the programs, but none of them runs it.
     let is_run = |line: &str| kind == "explore" || !line.contains("\tsrc/explorer/");
-    let files = files.lines().filter(|line| counts(line) && is_run(line));
+    let searches = |line: &str| kind == "meet" && SEARCHES.iter().any(|it| line.contains(it));
+    let files = files
+        .lines()
+        .filter(|line| counts(line) && is_run(line) || searches(line));
     let (rust, others): (Vec<&str>, Vec<&str>) = files.partition(|line| line.ends_with(".rs"));
     // All sources at once, one behind the other.
     let mut show = vec!["show"];

@@ -24,7 +24,7 @@ notice a mistake is in the [bug zoo](bug-zoo.md).
 
 Only faults that are drawn at all can be met. And a campaign begins with the same seeds each time, after what they
 found has been mended ([the list](#found-on-the-way)): so it shows that these runs hold, and is no estimate of how often
-new ones fail. When its seeds were new, one in 37,000 failed.
+new ones fail.
 
 ";
 
