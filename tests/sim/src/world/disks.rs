@@ -18,6 +18,7 @@ use crate::disk::{Content, FlushTicket, PAGE_LEN, index};
 use crate::draws::Whose;
 use crate::plan::DiskOp;
 use crate::rng::Stream;
+use crate::stamp::{self, CELL_LEN, CELLS_PER_BLOCK};
 
 use super::losses::LostCache;
 use super::node::{Arrival, Node};
@@ -184,6 +185,12 @@ impl Node {
 
 impl World {
     pub(super) fn submit_disk(&mut self, node: NodeId, op: OpId, command: DiskCommand) {
+        if let DiskCommand::Write { range, payload } = &command
+            && !self.ahead.is_empty()
+        {
+            let first = range.start().0 * CELLS_PER_BLOCK;
+            self.watch_order(node, stamp::identify(first, &payload[..CELL_LEN]));
+        }
         if command == DiskCommand::Flush {
             self.check_single_flush(node);
         }

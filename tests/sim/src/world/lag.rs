@@ -1,14 +1,20 @@
 //! Looks how far guests are ahead of the peer under protocols A and B, and compares that with what the Primary says.
+//! Also looks whether the peer keeps the order of what it catches up with.
 
 use std::collections::BTreeSet;
 
 use replicator::types::{
-    BLOCK_LEN, CongestionPolicy, DiskState, InSync, NodeId, ReplicationProtocol, Role,
+    BLOCK_LEN, CongestionPolicy, DiskState, InSync, NodeId, ReplicationProtocol, ReplicationState,
+    Role,
 };
 
+use crate::checkers::Violation;
+use crate::checkers::history::History;
 use crate::checkers::lag::Lag;
+use crate::clock::SimTime;
+use crate::disk::Device;
 use crate::plan::{DAMAGE_FROM, LOAD_FROM};
-use crate::stamp::{CELLS_PER_BLOCK, WriteNr};
+use crate::stamp::{CELLS_PER_BLOCK, Value, WriteNr};
 
 use super::World;
 use super::watch::cell_of;
@@ -16,7 +22,55 @@ use super::watch::cell_of;
 /// Under load, each answer is followed by a look only while guests are ahead by at most this many writes.
 const FEW_WRITES: usize = 32;
 
+/// The blocks of an acknowledged write for which the disk has neither that nor anything newer at `then`.
+fn blocks_lacking(
+    history: &History,
+    write: WriteNr,
+    disk: &Device,
+    then: SimTime,
+) -> impl Iterator<Item = u64> {
+    let cells = history.cells_of(write);
+    let blocks = cells.start / CELLS_PER_BLOCK..=(cells.end - 1) / CELLS_PER_BLOCK;
+    blocks.filter(move |block| {
+        let cell = cells.start.max(block * CELLS_PER_BLOCK);
+        !history.may_hold(cell, cell_of(disk.current(*block), cell), then)
+    })
+}
+
 impl World {
+    /// A node's disk begins to write data that begin with `value`. If it is a Secondary that could take over, it must
+    /// have every write whose answer the guest may have known when it made this one: the process may die at any moment.
+    pub(super) fn watch_order(&mut self, node: NodeId, value: Value) {
+        let (Value::Written(write), Some(view)) = (value, self.writer.newest()) else {
+            return;
+        };
+        let target = &self.nodes[node.index()];
+        let counts = view.primary != node && view.in_sync == InSync::BOTH;
+        if !counts || target.tainted || target.exchanged.is_foreign {
+            return;
+        }
+        // They are in the order of their answers.
+        let history = &self.history;
+        let known = self
+            .ahead
+            .partition_point(|it| history.precedes(*it, write));
+        let lacks = |it: &WriteNr| {
+            let mut blocks = blocks_lacking(history, *it, &target.data, self.now.plus(1));
+            blocks.next().is_some()
+        };
+        let Some(lacking) = self.ahead[..known].iter().copied().find(lacks) else {
+            self.ahead.drain(..known);
+            self.were_ahead = self.were_ahead.saturating_sub(known);
+            return;
+        };
+        // A replica that is being made equal gets blocks in any order, and may not take over meanwhile.
+        let replication = target.engine().map(|it| it.snapshot().replication);
+        if replication == Some(ReplicationState::Established) {
+            let detail = format!("{node:?} begins {write:?} without {lacking:?}");
+            self.fail(Violation::new("survivor is a prefix", detail));
+        }
+    }
+
     /// A look costs as much as there are writes ahead, so under load it waits until half of these are new.
     fn is_worth_a_look(&self) -> bool {
         let ahead = self.ahead.len();
@@ -48,13 +102,7 @@ impl World {
         let (history, then) = (&self.history, self.now.plus(1));
         let mut lacking = BTreeSet::new();
         self.ahead.retain(|write| {
-            let cells = history.cells_of(*write);
-            let blocks = cells.start / CELLS_PER_BLOCK..=(cells.end - 1) / CELLS_PER_BLOCK;
-            let is_lacking = |block: &u64| {
-                let cell = cells.start.max(block * CELLS_PER_BLOCK);
-                !history.may_hold(cell, cell_of(peer.data.current(*block), cell), then)
-            };
-            let found: Vec<u64> = blocks.filter(is_lacking).collect();
+            let found: Vec<u64> = blocks_lacking(history, *write, &peer.data, then).collect();
             // It stays even if an earlier write of the same blocks is lacking, too: that one may get there first.
             let is_behind = !found.is_empty();
             lacking.extend(found);
