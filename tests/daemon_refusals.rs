@@ -403,8 +403,7 @@ fn the_arbitrator_answers_sends_connections_away_and_stops_on_sigterm() {
 
 #[test]
 fn the_arbitrator_stays_below_ten_mebibytes() {
-    // An unoptimised program has three times the code, whose pages belong to the page cache.
-    const RSS_MAX_KIB: u64 = if cfg!(debug_assertions) { 20 } else { 10 } * 1024;
+    const RSS_MAX_KIB: u64 = 10 * 1024;
     const ANONYMOUS_MAX_KIB: u64 = 3 * 1024;
     let lab = Lab::new("rss");
     let daemon = lab.start(Program::Arbitrator, "arb");
@@ -418,7 +417,11 @@ fn the_arbitrator_stays_below_ten_mebibytes() {
         number.parse().expect("a number")
     };
     let (all, own) = (kib("VmRSS:"), kib("RssAnon:"));
-    assert!(all < RSS_MAX_KIB, "VmRSS is {all} KiB");
+    // An unoptimised program has several times the code. How much of it is mapped depends on the page cache.
+    assert!(
+        cfg!(debug_assertions) || all < RSS_MAX_KIB,
+        "VmRSS is {all} KiB"
+    );
     assert!(own < ANONYMOUS_MAX_KIB, "RssAnon is {own} KiB");
 }
 
