@@ -10,6 +10,7 @@
 
 mod cell;
 mod loss;
+mod order;
 
 use std::collections::BTreeSet;
 
@@ -215,13 +216,6 @@ impl History {
     pub fn cells_of(&self, write: WriteNr) -> core::ops::Range<u64> {
         let record = &self.writes[at(u64::from(write.0) - 1)];
         record.first_cell..record.first_cell + record.cell_count
-    }
-
-    /// Whether `earlier` had ended when `later` was submitted.
-    #[must_use]
-    pub fn precedes(&self, earlier: WriteNr, later: WriteNr) -> bool {
-        let [earlier, later] = [earlier, later].map(|it| &self.writes[at(u64::from(it.0) - 1)]);
-        earlier.ended.is_some_and(|ended| ended < later.invoked)
     }
 
     /// The client or the server of a write is gone: its outcome stays unknown, and it may still take effect.

@@ -189,7 +189,7 @@ impl World {
             && !self.ahead.is_empty()
         {
             let first = range.start().0 * CELLS_PER_BLOCK;
-            self.watch_order(node, stamp::identify(first, &payload[..CELL_LEN]));
+            self.watch_prefix(node, stamp::identify(first, &payload[..CELL_LEN]));
         }
         if command == DiskCommand::Flush {
             self.check_single_flush(node);

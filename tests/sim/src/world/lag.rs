@@ -9,10 +9,8 @@ use replicator::types::{
 };
 
 use crate::checkers::Violation;
-use crate::checkers::history::History;
 use crate::checkers::lag::Lag;
-use crate::clock::SimTime;
-use crate::disk::Device;
+use crate::disk::index;
 use crate::plan::{DAMAGE_FROM, LOAD_FROM};
 use crate::stamp::{CELLS_PER_BLOCK, Value, WriteNr};
 
@@ -22,25 +20,10 @@ use super::watch::cell_of;
 /// Under load, each answer is followed by a look only while guests are ahead by at most this many writes.
 const FEW_WRITES: usize = 32;
 
-/// The blocks of an acknowledged write for which the disk has neither that nor anything newer at `then`.
-fn blocks_lacking(
-    history: &History,
-    write: WriteNr,
-    disk: &Device,
-    then: SimTime,
-) -> impl Iterator<Item = u64> {
-    let cells = history.cells_of(write);
-    let blocks = cells.start / CELLS_PER_BLOCK..=(cells.end - 1) / CELLS_PER_BLOCK;
-    blocks.filter(move |block| {
-        let cell = cells.start.max(block * CELLS_PER_BLOCK);
-        !history.may_hold(cell, cell_of(disk.current(*block), cell), then)
-    })
-}
-
 impl World {
     /// A node's disk begins to write data that begin with `value`. If it is a Secondary that could take over, it must
     /// have every write whose answer the guest may have known when it made this one: the process may die at any moment.
-    pub(super) fn watch_order(&mut self, node: NodeId, value: Value) {
+    pub(super) fn watch_prefix(&mut self, node: NodeId, value: Value) {
         let (Value::Written(write), Some(view)) = (value, self.writer.newest()) else {
             return;
         };
@@ -55,8 +38,11 @@ impl World {
             .ahead
             .partition_point(|it| history.precedes(*it, write));
         let lacks = |it: &WriteNr| {
-            let mut blocks = blocks_lacking(history, *it, &target.data, self.now.plus(1));
-            blocks.next().is_some()
+            let mut cells = history.cells_of(*it).step_by(index(CELLS_PER_BLOCK));
+            cells.any(|cell| {
+                let held = cell_of(target.data.current(cell / CELLS_PER_BLOCK), cell);
+                history.is_older(cell, held, *it)
+            })
         };
         let Some(lacking) = self.ahead[..known].iter().copied().find(lacks) else {
             self.ahead.drain(..known);
@@ -102,7 +88,13 @@ impl World {
         let (history, then) = (&self.history, self.now.plus(1));
         let mut lacking = BTreeSet::new();
         self.ahead.retain(|write| {
-            let found: Vec<u64> = blocks_lacking(history, *write, &peer.data, then).collect();
+            let cells = history.cells_of(*write);
+            let blocks = cells.start / CELLS_PER_BLOCK..=(cells.end - 1) / CELLS_PER_BLOCK;
+            let is_lacking = |block: &u64| {
+                let cell = cells.start.max(block * CELLS_PER_BLOCK);
+                !history.may_hold(cell, cell_of(peer.data.current(*block), cell), then)
+            };
+            let found: Vec<u64> = blocks.filter(is_lacking).collect();
             // It stays even if an earlier write of the same blocks is lacking, too: that one may get there first.
             let is_behind = !found.is_empty();
             lacking.extend(found);
