@@ -274,7 +274,12 @@ pub(crate) fn simulator(program: &str) -> std::process::Command {
 
 /// The command that runs the simulator with the same assertions, but optimised as a whole: for runs of many minutes.
 pub(crate) fn campaign() -> std::process::Command {
-    run::cargo("run --quiet --locked --profile campaign -p sim --bin sim --")
+    let mut command = run::cargo("run --quiet --locked --profile campaign -p sim --bin sim --");
+    // Each run takes its memory and frees it again. If the allocator keeps that, in huge pages, runs are a tenth faster.
+    let tunables = "glibc.malloc.trim_threshold=1073741824:glibc.malloc.top_pad=67108864:\
+                    glibc.malloc.tcache_count=512:glibc.malloc.hugetlb=1";
+    command.env("GLIBC_TUNABLES", tunables);
+    command
 }
 
 pub(crate) fn is_ci() -> bool {
