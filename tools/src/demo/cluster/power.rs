@@ -82,6 +82,11 @@ impl Cluster {
         }
     }
 
+    /// How many places the data disks have spoilt, each counted as often as it was written.
+    pub(in crate::demo) fn spoilt_count(&self) -> usize {
+        self.disks.iter().map(|[data, _]| data.spoilt().len()).sum()
+    }
+
     /// The blocks that a data disk has spoilt, by swallowing or misdirecting writes.
     pub(in crate::demo) fn spoilt_blocks(&self) -> BTreeSet<usize> {
         let spoilt = self.disks.iter().flat_map(|[data, _]| data.spoilt());

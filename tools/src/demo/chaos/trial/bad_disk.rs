@@ -15,7 +15,7 @@ use super::super::plan::{BadDisk, Who};
 use super::{Trial, serving};
 use crate::clock::now;
 
-/// How many blocks a disk spoils at least.
+/// How often a disk spoils a place at least. Not how many: the writer avoids blocks whose last write was not answered.
 const SPOILT_MIN: usize = 16;
 
 impl Trial<'_> {
@@ -41,7 +41,7 @@ impl Trial<'_> {
         if bad.fault != Fault::Fail {
             return self.wait("the disk has spoilt writes", |trial| {
                 trial.look_after(writer)?;
-                Ok((trial.cluster.spoilt_blocks().len() >= SPOILT_MIN).then_some(()))
+                Ok((trial.cluster.spoilt_count() >= SPOILT_MIN).then_some(()))
             });
         }
         self.wait("the replica has failed and left the view", |trial| {
