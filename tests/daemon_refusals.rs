@@ -85,10 +85,11 @@ address = ["{t}"]
     }
 
     fn start(&self, program: Program, node: &str) -> Daemon {
-        let child = self
-            .command(program, node)
-            .spawn()
-            .expect("the program runs");
+        self.start_by(&mut self.command(program, node), node)
+    }
+
+    fn start_by(&self, command: &mut Command, node: &str) -> Daemon {
+        let child = command.spawn().expect("the program runs");
         let daemon = Daemon {
             child,
             socket: self.socket(node),
@@ -403,10 +404,23 @@ fn the_arbitrator_answers_sends_connections_away_and_stops_on_sigterm() {
 
 #[test]
 fn the_arbitrator_stays_below_ten_mebibytes() {
-    const RSS_MAX_KIB: u64 = 10 * 1024;
+    // An unoptimised program has three times the code, whose pages belong to the page cache.
+    const RSS_MAX_KIB: u64 = if cfg!(debug_assertions) { 20 } else { 10 } * 1024;
     const ANONYMOUS_MAX_KIB: u64 = 3 * 1024;
     let lab = Lab::new("rss");
-    let daemon = lab.start(Program::Arbitrator, "arb");
+    // A file that was written in large pieces, as by a linker, is cached in large pieces, and newer kernels map a whole
+    // one when a byte of it is used. A copy that is written page by page shows what the program touches.
+    let copy = lab.dir.join("twinblk-arbitrator");
+    let copied = Command::new("dd")
+        .arg(format!("if={}", Program::Arbitrator.path()))
+        .arg(format!("of={}", copy.display()))
+        .args(["bs=4096", "status=none"])
+        .status();
+    assert!(copied.expect("dd runs").success());
+    fs::set_permissions(&copy, fs::Permissions::from_mode(0o755)).expect("a file");
+    let mut command = Command::new(copy);
+    command.args(lab.command(Program::Arbitrator, "arb").get_args());
+    let daemon = lab.start_by(command.stderr(Stdio::piped()), "arb");
     for _ in 0..100 {
         daemon.status();
     }
@@ -417,11 +431,8 @@ fn the_arbitrator_stays_below_ten_mebibytes() {
         number.parse().expect("a number")
     };
     let (all, own) = (kib("VmRSS:"), kib("RssAnon:"));
-    // An unoptimised program has several times the code. How much of it is mapped depends on the page cache.
-    assert!(
-        cfg!(debug_assertions) || all < RSS_MAX_KIB,
-        "VmRSS is {all} KiB"
-    );
+    println!("VmRSS {all} KiB, RssAnon {own} KiB");
+    assert!(all < RSS_MAX_KIB, "VmRSS is {all} KiB");
     assert!(own < ANONYMOUS_MAX_KIB, "RssAnon is {own} KiB");
 }
 
