@@ -23,7 +23,7 @@
 //! | `cues` | faults that begin when engine or controller do a certain thing |
 //! | `deadlines` | how long guests may wait while one thing is wrong |
 //! | `whole` | how long guests may wait while a node that could serve has everything |
-//! | `ticks` | deadlines |
+//! | `agenda`, `ticks` | the order of events; deadlines |
 //! | `volumes` | files that name a further volume, orders to grow |
 //! | `watch`, `lag`, `losses` | calls of the checkers |
 

@@ -95,7 +95,7 @@ impl Cluster {
             .collect()
     }
 
-    /// In how many blocks the data on the two disks differ.
+    /// The blocks in which the data on the two disks differ.
     pub(in crate::demo) fn differing_blocks(&self) -> BTreeSet<usize> {
         let [[a, _], [b, _]] = self.disks.as_slice() else {
             return BTreeSet::new();
