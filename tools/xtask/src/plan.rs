@@ -18,7 +18,7 @@ const CORPUS: &str = "tests/seeds.txt";
 const FRESH_SEEDS: &str = "1200";
 
 /// First of the new seeds. From here on every kind of fault is drawn, and every seventh run is a series of takeovers.
-const FRESH_FROM: u64 = 8_000_000_000_000;
+const FRESH_FROM: u64 = 20_000_000_000_000;
 
 /// Number of runs under load, always the same ones.
 const LOAD_SEEDS: &str = "20";

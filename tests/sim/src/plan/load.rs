@@ -3,13 +3,19 @@
 //! Other plans have a few hundred requests, so that many faults can be tried in a second. Their queues are nearly
 //! always empty, and no limit is reached. Here tens of thousands come, in floods.
 
+use core::ops::Range;
+
 use super::{Fault, Op, OpKind, Options};
 use crate::clock::{MILLIS, SimTime};
 use crate::rng::{Rng, Stream};
 use crate::stamp::CELLS_PER_BLOCK;
 
-/// From this seed on every run is one under load.
-pub const LOAD_FROM: u64 = 10_000_000_000_000;
+/// From this seed on runs are ordinary ones again, and have every kind of fault and client that there is.
+pub const COMPLETE_FROM: u64 = 20_000_000_000_000;
+/// From this seed on they have all that, and are under load.
+pub const LOAD_FROM: u64 = 30_000_000_000_000;
+/// Runs under load from before [`COMPLETE_FROM`]. The corpus relies on them.
+const FIRST_LOADS: Range<u64> = 10_000_000_000_000..COMPLETE_FROM;
 /// Key of the draws.
 const LOAD: u64 = 1 << 31;
 /// Fewest and most requests of all floods together.
@@ -21,9 +27,15 @@ const DEPTH: [u64; 2] = [16, 128];
 /// Most blocks that floods go to. Requests in flight still collide all the time.
 const BLOCKS_MAX: u64 = 512;
 
+/// Whether the run of this seed is one under load.
+#[must_use]
+pub fn is_under_load(seed: u64) -> bool {
+    seed >= LOAD_FROM || FIRST_LOADS.contains(&seed)
+}
+
 /// Adds the floods to `ops`. Most begin just before a fault does, or before it ends.
 pub(super) fn draw_load(seed: u64, options: &mut Options, ops: &mut Vec<Op>, faults: &[Fault]) {
-    if seed < LOAD_FROM {
+    if !is_under_load(seed) {
         return;
     }
     let mut rng = Rng::keyed(seed, Stream::Ops, LOAD);

@@ -9,7 +9,7 @@ use replicator::types::{ByteLen, ByteOffset, NodeId, RequestId, Role};
 use crate::checkers::history::Effect;
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
 use crate::draws::Whose;
-use crate::plan::{DAMAGE_FROM, LASTING_FROM, LOAD_FROM, Op, OpKind};
+use crate::plan::{DAMAGE_FROM, LASTING_FROM, Op, OpKind, is_under_load};
 use crate::rng::Stream;
 use crate::stamp::{self, CELL_LEN, CELLS_PER_BLOCK, WriteNr};
 
@@ -122,7 +122,7 @@ impl World {
 
     /// The heal ends floods, too: on a slow disk they would take longer than the pair has to settle.
     pub(super) fn end_floods(&mut self) {
-        if self.plan.seed >= LOAD_FROM {
+        if is_under_load(self.plan.seed) {
             self.clients.iter_mut().for_each(|it| it.waiting.clear());
         }
     }

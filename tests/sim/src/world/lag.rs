@@ -11,7 +11,7 @@ use replicator::types::{
 use crate::checkers::Violation;
 use crate::checkers::lag::Lag;
 use crate::disk::index;
-use crate::plan::{DAMAGE_FROM, LOAD_FROM};
+use crate::plan::{DAMAGE_FROM, is_under_load};
 use crate::stamp::{CELLS_PER_BLOCK, Value, WriteNr};
 
 use super::World;
@@ -60,7 +60,7 @@ impl World {
     /// A look costs as much as there are writes ahead, so under load it waits until half of these are new.
     fn is_worth_a_look(&self) -> bool {
         let ahead = self.ahead.len();
-        self.plan.seed < LOAD_FROM || ahead <= FEW_WRITES || ahead >= 2 * self.were_ahead
+        !is_under_load(self.plan.seed) || ahead <= FEW_WRITES || ahead >= 2 * self.were_ahead
     }
 
     /// A guest got an answer to a write, or the state of a node has changed. Only a peer that the view counts on is

@@ -66,7 +66,7 @@ use crate::checkers::writer::OneWriter;
 use crate::clock::{MILLIS, SECS, SimTime};
 use crate::draws::{Draws, Whose};
 use crate::net::{Connection, End, Wire, Wires};
-use crate::plan::{LASTING_FROM, LOAD_FROM, Op, Plan, Profile};
+use crate::plan::{LASTING_FROM, Op, Plan, Profile, is_under_load};
 use crate::rng::{Rng, Stream};
 use crate::stamp::{CELLS_PER_BLOCK, WriteNr};
 use crate::trace::Trace;
@@ -408,7 +408,7 @@ impl World {
             let op = self.plan.ops[nr];
             // One look finds a whole flood.
             let is_like = |it: &Op| (it.at, it.client) == (op.at, op.client);
-            if self.plan.seed >= LOAD_FROM && self.plan.ops[..nr].last().is_some_and(is_like) {
+            if is_under_load(self.plan.seed) && self.plan.ops[..nr].last().is_some_and(is_like) {
                 continue;
             }
             let client = usize::try_from(op.client).expect("few clients");

@@ -25,10 +25,10 @@ use parts::{Part, Parts};
 
 /// First seed of simulated campaigns. From here on every kind of fault is drawn, and every seventh run is a series of
 /// takeovers.
-const FIRST_SEED: u64 = 8_000_000_000_000;
+const FIRST_SEED: u64 = 20_000_000_000_000;
 
 /// First seed of runs under load.
-pub(crate) const FIRST_LOAD_SEED: u64 = 10_000_000_000_000;
+pub(crate) const FIRST_LOAD_SEED: u64 = 30_000_000_000_000;
 
 /// Name of the line in a simulated part that counts the rare branches taken.
 const MARKS: &str = "marks";
