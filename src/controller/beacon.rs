@@ -35,9 +35,11 @@ pub(super) struct Peer {
     /// How long after its last answered beacon that node, or a guest on it, may still act, as its newest beacon
     /// says. `None` before its first beacon.
     pub(super) relied_on: Option<Duration>,
-    /// When the next beacon to the node is due. The arbitrator sends none: there, the earliest time of the next
-    /// answer to a datagram in an unknown version.
+    /// When the next beacon to the node is due. The arbitrator has no beacons that are due: there, the earliest
+    /// time of the next answer to a datagram in an unknown version.
     pub(super) beacon_at: Instant,
+    /// The earliest time of the next answer to a datagram that is [`Freshness::Retired`].
+    pub(super) challenge_at: Instant,
     /// Whether the node counted as seen at the last check, so that only changes cause events.
     pub(super) was_seen: bool,
     /// Versions of datagrams that the node speaks; `None` while that is uncertain.
@@ -63,6 +65,9 @@ pub(super) enum Freshness {
     /// A duplicate, for example by another path; or a datagram from an earlier life of the node; or one that is far
     /// too late.
     Old,
+    /// From a voter store that another one seems to have replaced. It does not count, but the order of two stores is
+    /// only a guess: see `challenge.rs`.
+    Retired,
     /// It looks old, but answers a beacon newer than all those answered so far, which no recording can. So the node
     /// runs from an older copy of its state directory or of its machine's memory. Its datagrams do not count.
     OldCopy {
@@ -83,6 +88,7 @@ impl Peer {
             rtt: None,
             relied_on: None,
             beacon_at: now,
+            challenge_at: now,
             was_seen: false,
             speaks: None,
         }
@@ -108,7 +114,7 @@ impl Peer {
                 let first = self.from_copy.replace(now).is_none();
                 Freshness::OldCopy { first }
             }
-            Freshness::Old => Freshness::Old,
+            void @ (Freshness::Old | Freshness::Retired) => void,
             counts => {
                 self.from_copy = None;
                 counts
@@ -147,7 +153,7 @@ impl Peer {
         let of_the_past = self.retired.contains(&Some(header.voter))
             && answers.is_none_or(|sent| self.answered.is_some_and(|newest| sent <= newest));
         if of_the_past {
-            return Freshness::Old;
+            return Freshness::Retired;
         }
         if let Some(known) = self.identity.filter(|known| known.voter != header.voter) {
             self.retire(known.voter, header.voter);
@@ -437,13 +443,13 @@ mod tests {
         };
         for voter in 1..=4 {
             let said = peer.note_datagram(at(1), 0, &of(voter, 1), None);
-            assert_ne!(said, Freshness::Old);
+            assert!(matches!(said, Freshness::New | Freshness::NewLife));
         }
         peer.note_answer(at(9), at(8));
         for _ in 0..2 {
             for voter in 1..=3 {
                 let again = peer.note_datagram(at(20), 0, &of(voter, 99), Some(at(8)));
-                assert_eq!(again, Freshness::Old);
+                assert_eq!(again, Freshness::Retired);
             }
             let again = peer.note_datagram(at(20), 0, &of(4, 1), Some(at(8)));
             assert_eq!(again, Freshness::Old);
@@ -466,11 +472,11 @@ mod tests {
         let first = peer.note_datagram(at(10), 0, &recorded(5), None);
         assert_eq!(first, Freshness::NewLife);
         let silent = peer.note_datagram(at(11), 0, &living(2), None);
-        assert_eq!(silent, Freshness::Old);
+        assert_eq!(silent, Freshness::Retired);
         let answer = peer.note_datagram(at(12), 0, &living(3), Some(at(11)));
         assert_eq!(answer, Freshness::NewLife);
         let second = peer.note_datagram(at(13), 0, &recorded(6), None);
-        assert_eq!(second, Freshness::Old);
+        assert_eq!(second, Freshness::Retired);
         assert_eq!(
             peer.note_datagram(at(14), 0, &living(4), None),
             Freshness::New

@@ -28,6 +28,7 @@
 //! acknowledged write. `crate::explorer` checks this exhaustively on the same functions.
 
 mod beacon;
+mod challenge;
 pub(crate) mod codec;
 pub mod decision;
 pub mod header;
@@ -406,8 +407,8 @@ impl Controller {
         }
     }
 
-    /// Whether `node` is seen. A data node counts answers to its beacons; the arbitrator sends none, and counts what
-    /// it hears.
+    /// Whether `node` is seen. A data node counts answers to its beacons; the arbitrator sends none in turn, and
+    /// counts what it hears.
     fn sees(&self, now: Instant, node: NodeId) -> bool {
         let window = seen_window(node, &self.me);
         self.last_seen(node).is_some_and(|at| now < at.plus(window))
@@ -457,6 +458,7 @@ impl Controller {
         let peer = &mut self.peers[header.from.index()];
         match peer.note_datagram(self.now, path, &header, answers) {
             Freshness::Old => return,
+            Freshness::Retired => return self.challenge(&header, &datagram.parts, outlet),
             Freshness::OldCopy { first } => {
                 // After a restore of its memory the arbitrator looks like the same process, and has forgotten as much.
                 let forgot = first && !header.from.is_data();

@@ -47,8 +47,8 @@ impl Controller {
     }
 
     /// Handles a datagram in a version that this node does not know, or from a node with other keys. The arbitrator
-    /// answers now and then with its header alone, which names its versions: it sends no beacons, and would be taken
-    /// for dead. Data nodes do not answer.
+    /// answers now and then with its header alone, which names its versions: it sends no beacons in turn, and would be
+    /// taken for dead. Data nodes do not answer.
     pub(super) fn on_not_understood(&mut self, header: &Header, out: &mut Vec<Action>) {
         if self.me.node.is_data() || !self.is_for_us(header) {
             return;
