@@ -20,6 +20,9 @@ const FRESH_SEEDS: &str = "1200";
 /// First of the new seeds. From here on every kind of fault is drawn, and every seventh run is a series of takeovers.
 const FRESH_FROM: u64 = 20_000_000_000_000;
 
+/// How many of the new seeds are run again, twice each: both runs must have the same events.
+const TWICE_SEEDS: &str = "50";
+
 /// Number of runs under load, always the same ones.
 const LOAD_SEEDS: &str = "20";
 
@@ -184,6 +187,12 @@ fn proofs() -> Vec<beside::Step> {
             "sim fresh",
             words(&format!(
                 "zoo --healthy sim --seeds {FRESH_SEEDS} --base {base}"
+            )),
+        ),
+        (
+            "sim twice",
+            words(&format!(
+                "zoo --healthy sim --seeds {TWICE_SEEDS} --base {base} --twice"
             )),
         ),
         (
