@@ -1,14 +1,18 @@
 //! The NBD session and client against arbitrary bytes.
 //!
 //! Beyond "does not panic": bytes are only left over during a pause, nothing follows a close, every session
-//! ends once its client is gone, and the result does not depend on how the bytes were split.
+//! ends once its client is gone, and the result does not depend on how the bytes were split. A session
+//! keeps its limits, and says nothing but refusals before the TLS that it wants (`haggling.rs`).
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
+mod haggling;
+
 use nbd_frontend::proto::reply::ReplyStyle;
+use nbd_frontend::session::limits::{REQUEST_BYTES_MAX, REQUEST_COUNT_MAX};
 use nbd_frontend::{
     Access, BlockStatus, BufferPool, Client, ClientCommand, CloseReason, Completion, Export,
-    ExportList, Outbox, Output, Refusal, Request, RequestKind, Session, StatusExtent,
+    ExportList, Outbox, Output, Phase, Refusal, Request, RequestKind, Session, StatusExtent,
 };
 
 const SIZE: u64 = 1 << 20;
@@ -16,7 +20,12 @@ const SIZE: u64 = 1 << 20;
 /// Bytes of buffers handed out at most, so that a forged length costs no memory.
 const POOL_BYTES: usize = 4 << 20;
 
-/// Fuzzes the handshake: one byte of choices, then the client's stream from its first byte.
+/// Bytes of the longest stream that can be repeated, and how often it is: more than a handshake may have options.
+const REPEATED_LEN_MAX: usize = 32;
+const REPEATS: usize = 1100;
+
+/// Fuzzes the handshake: one byte of choices, then the client's stream from its first byte. With the highest choices
+/// the options of a short stream are repeated.
 pub fn handshake(data: &[u8]) {
     let Some((choice, stream)) = data.split_first() else {
         return;
@@ -27,7 +36,13 @@ pub fn handshake(data: &[u8]) {
         1 => Mode::Refused,
         _ => Mode::AwaitingTls,
     };
-    compare(mode, stream, usize::from(choice >> 2));
+    let cut = usize::from(choice >> 2);
+    if cut == 63 && stream.len() <= REPEATED_LEN_MAX {
+        let flags_len = if mode == Mode::Secured { 0 } else { 4 };
+        let (flags, options) = stream.split_at(stream.len().min(flags_len));
+        return compare(mode, &[flags, &options.repeat(REPEATS)].concat(), cut);
+    }
+    compare(mode, stream, cut);
 }
 
 /// Fuzzes the transmission phase: one byte of choices, then the stream after GO.
@@ -140,6 +155,8 @@ struct Seen {
     sent: Vec<u8>,
     submitted: Vec<RequestKind<Vec<u8>>>,
     tls_starts: usize,
+    /// The handshake was still going on when the stream ended.
+    haggles_at_end: bool,
     closed: Option<CloseReason>,
 }
 
@@ -147,6 +164,7 @@ fn compare(mode: Mode, stream: &[u8], cut: usize) {
     let whole = run(mode, stream, usize::MAX, false);
     let cut_up = run(mode, stream, cut.max(1), true);
     assert!(whole == cut_up, "cut into {cut} bytes");
+    haggling::check(mode, stream, &whole);
 }
 
 fn run(mode: Mode, stream: &[u8], cut: usize, direct: bool) -> Seen {
@@ -199,6 +217,7 @@ impl Server {
             sent: Vec::new(),
             submitted: Vec::new(),
             tls_starts: 0,
+            haggles_at_end: false,
             closed: None,
         };
         let pool = Pool { left: POOL_BYTES };
@@ -267,6 +286,7 @@ impl Server {
     }
 
     fn finish(mut self) -> Seen {
+        self.seen.haggles_at_end = self.session.phase() == Phase::Handshake;
         self.session.handle_eof(&mut self.out);
         self.collect();
         while !self.pending.is_empty() {
@@ -297,11 +317,16 @@ impl Server {
                 Output::Submit(request) => {
                     check_range(&request.kind);
                     self.pending.push(request);
+                    check_limits(&self.pending);
                 }
                 Output::StartTls => self.seen.tls_starts += 1,
                 Output::Close(reason) => self.seen.closed = Some(reason),
             }
         }
+        assert!(
+            self.session.phase() != Phase::Handshake || self.pool.left == POOL_BYTES,
+            "a client without an export has a buffer"
+        );
         self.session.note_sent(self.session.unsent_bytes());
     }
 }
@@ -323,6 +348,16 @@ fn some_status(offset: u64, len: u64) -> BlockStatus {
         allocation: vec![extent(offset % 5, 3), extent(len / 2, 0), extent(7, 3)],
         dirty: vec![extent(len & offset, 1), extent(u64::MAX, 0)],
     }
+}
+
+fn check_limits(pending: &[Request<Vec<u8>>]) {
+    let bytes = pending.iter().map(|request| match &request.kind {
+        RequestKind::Read { len, .. } => u64::from(*len),
+        RequestKind::Write { data, .. } => data.len() as u64,
+        _ => 0,
+    });
+    assert!(pending.len() <= REQUEST_COUNT_MAX, "too many requests");
+    assert!(bytes.sum::<u64>() <= REQUEST_BYTES_MAX, "too many bytes");
 }
 
 fn check_range(kind: &RequestKind<Vec<u8>>) {
@@ -467,6 +502,30 @@ mod tests {
             data.truncate(random.below(data.len() + 1));
             target(&data);
         }
+    }
+
+    /// Hides from the checks that `count` reads of `len` bytes belong to two sessions.
+    fn read_in_two_sessions(count: usize, len: u32) {
+        let go = [3u32.to_be_bytes().to_vec(), option(7, &[0; 6])].concat();
+        let stream = [go, request(0, 0, 0, len).repeat(count / 2)].concat();
+        let pending = [(); 2].map(|()| {
+            let mut server = Server::new(Mode::Open);
+            server.receive(&stream, false);
+            server.pending
+        });
+        check_limits(&pending.into_iter().flatten().collect::<Vec<_>>());
+    }
+
+    #[test]
+    #[should_panic(expected = "too many requests")]
+    fn too_many_requests_would_be_noticed() {
+        read_in_two_sessions(130, 512);
+    }
+
+    #[test]
+    #[should_panic(expected = "too many bytes")]
+    fn too_many_bytes_would_be_noticed() {
+        read_in_two_sessions(98, 1 << 20);
     }
 
     #[test]
