@@ -2,9 +2,12 @@
 //!
 //! The input is a list of patches for a small, valid area. A patch can correct the checksum of its page, so
 //! that values behind the checksum are reached. Beyond "does not panic": every listed extent is marked, and
-//! an area that could be opened can be opened again after an attach, with at least the same marks.
+//! an area that could be opened can be opened again after an attach, with at least the same marks. What
+//! opens, and what is refused, agrees with the checksums (`verdict.rs`).
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
+
+mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -28,10 +31,13 @@ const CRC_AT: usize = 12;
 const PATCH_LEN: usize = 12;
 /// The pages of the base that a patch can change, by their numbers in the patch.
 const PATCHED: [u64; 8] = [0, 127, 1, 2, 3, 8, 128, 129];
+/// The choices of a patch that empties its page instead.
+const EMPTY: u8 = 0xfe;
 
 type Page = [u8; PAGE_LEN];
+type Area = BTreeMap<u64, Page>;
 
-static BASE: LazyLock<BTreeMap<u64, Page>> = LazyLock::new(base);
+static BASE: LazyLock<Area> = LazyLock::new(base);
 
 /// Fuzzes opening: patches of twelve bytes.
 pub fn open(data: &[u8]) {
@@ -39,7 +45,9 @@ pub fn open(data: &[u8]) {
     for patch in data.chunks_exact(PATCH_LEN) {
         apply(&mut area, patch);
     }
-    let Ok(mut opened) = load(&area) else {
+    let result = load(&area);
+    verdict::check(&area, result.as_ref());
+    let Ok(mut opened) = result else {
         return;
     };
     check(&opened);
@@ -90,7 +98,7 @@ fn attach_pages(opened: &mut Recovered) -> Vec<MetaPage> {
     pages
 }
 
-fn load(area: &BTreeMap<u64, Page>) -> Result<Recovered, replicator::meta::MetaError> {
+fn load(area: &Area) -> Result<Recovered, replicator::meta::MetaError> {
     let mut loader = Loader::new(ByteLen(AREA));
     while let Some(range) = loader.next_read() {
         assert!(range.end().0 <= AREA, "a read beyond the area");
@@ -103,27 +111,36 @@ fn load(area: &BTreeMap<u64, Page>) -> Result<Recovered, replicator::meta::MetaE
     loader.finish()
 }
 
-fn write(area: &mut BTreeMap<u64, Page>, page: &MetaPage) {
+fn write(area: &mut Area, page: &MetaPage) {
     let bytes = page.bytes[..].try_into().expect("pages are 4 KiB");
     area.insert(page.offset.0, bytes);
 }
 
-fn apply(area: &mut BTreeMap<u64, Page>, patch: &[u8]) {
+fn apply(area: &mut Area, patch: &[u8]) {
     let page_nr = PATCHED[usize::from(patch[0]) % PATCHED.len()];
     let page = area
         .entry(page_nr * PAGE_LEN as u64)
         .or_insert([0; PAGE_LEN]);
+    if patch[3] == EMPTY {
+        return page.fill(0);
+    }
     let at = usize::from(u16::from_le_bytes([patch[1], patch[2]])) % (PAGE_LEN - 8);
     page[at..at + 8].copy_from_slice(&patch[4..12]);
     if patch[3] & 1 != 0 {
-        page[CRC_AT..CRC_AT + 4].fill(0);
-        let crc = crc32c::crc32c(page);
-        page[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
+        let crc = checksum(page);
+        page[CRC_AT..CRC_AT + 4].copy_from_slice(&crc);
     }
 }
 
+/// The checksum that a page should have.
+fn checksum(page: &Page) -> [u8; 4] {
+    let mut page = *page;
+    page[CRC_AT..CRC_AT + 4].fill(0);
+    crc32c::crc32c(&page).to_le_bytes()
+}
+
 /// An open replica with three transactions and a written bitmap page.
-fn base() -> BTreeMap<u64, Page> {
+fn base() -> Area {
     let superblock = Superblock {
         last_view: ViewNumber(1),
         open: true,
