@@ -4,29 +4,35 @@
 //! valid messages. Before them the peer may send a proper greeting. Whatever it sends: nothing panics, this side's
 //! metadata can still be opened, no guest is answered twice, and while this side serves, only the writes of its own
 //! guests reach its disk. A Secondary serves no guest, and writes only what a Primary has sent (`secondary.rs`).
+//! Nothing is answered before this side's disk has done its part (`answers.rs`), and a crash of a Primary loses no
+//! mark for a write that the peer has not vouched for. The input chooses the protocol, and when the disks answer.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
+mod answers;
+mod disks;
 mod secondary;
 mod steps;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use replicator::engine::{
-    Action, AdminRequest, AttachRequest, DiskCommand, DiskReply, Engine, EngineConfig, GuestKind,
-    GuestRequest, Input, KnownReplicas, MetaRequest,
+    Action, AdminRequest, AttachRequest, DiskCommand, Engine, EngineConfig, GuestKind,
+    GuestRequest, Input, KnownReplicas,
 };
-use replicator::meta::{Loader, NewReplica, PAGE_LEN, ReplicaState, Superblock, format};
+use replicator::meta::{NewReplica, PAGE_LEN, ReplicaState, Superblock, format};
 use replicator::protocol::{Decoded, Hello, Message, ReplicaClaim, WriteId, decode};
 use replicator::types::{
     Activation, AheadTerms, Ballot, BlockCount, BlockIndex, BlockRange, ByteLen, ByteOffset,
     CommittedView, DataGeneration, InSync, Instant, NodeId, Payload, Places, QuorumEvidence,
-    ReplicaId, ReplicationProtocol, RequestId, ResourceId, ResyncRate, SessionId, View, ViewCause,
-    ViewNumber, VolumeId, VolumeRow, VoterId, VoterSet,
+    ReplicaId, ReplicationProtocol, ReplicationState, RequestId, ResourceId, ResyncRate, SessionId,
+    View, ViewCause, ViewNumber, VolumeId, VolumeRow, VoterId, VoterSet,
 };
 
 use crate::peer::make_checksums_right;
+use answers::Answers;
+use disks::Disks;
 pub use steps::messages;
 
 const RESOURCE: ResourceId = ResourceId(1);
@@ -42,24 +48,21 @@ const LINEAGE: DataGeneration = DataGeneration(5);
 /// Most inputs and completions of one run: a peer that keeps an engine busy for ever is a bug.
 const STEPS_MAX: usize = 100_000;
 
-/// Fuzzes an engine: one byte of choices, then what the peer sends.
+/// Fuzzes an engine: one byte of choices, then what the peer sends. The session that a frame names says how many
+/// operations of slow disks end before it arrives.
 pub fn session(data: &[u8]) {
     let Some((choice, bytes)) = data.split_first() else {
         return;
     };
     let mut stream = bytes.to_vec();
     make_checksums_right(&mut stream);
-    let serves = choice & 1 != 0;
-    let mut host = Host::new(serves, choice & 2 != 0);
-    host.step(Input::LinkUp { session: SESSION });
-    if choice & 4 == 0 {
-        host.hear(Message::Hello(Box::new(greeting(serves, choice & 2 != 0))));
-    }
-    if serves {
+    let mut host = Host::met(*choice);
+    if host.serves {
         host.ask();
     }
     let mut rest = stream.as_slice();
     while let Ok(Decoded::Frame { frame, len }) = decode(rest) {
+        host.end_operations(frame.session.0 % 8);
         host.hear(frame.message);
         rest = &rest[len..];
     }
@@ -67,8 +70,19 @@ pub fn session(data: &[u8]) {
     host.check();
 }
 
+/// Bits of the choices: this side is the Primary; it has marks; the peer does not greet by itself.
+const SERVES: u8 = 1;
+const MARKED: u8 = 2;
+const UNGREETED: u8 = 4;
+/// The protocol of both sides. Without either it is C, and with both.
+const UNDER_B: u8 = 8;
+const UNDER_A: u8 = 16;
+/// The disks answer only when the input says so; they answer the newest operation first.
+const SLOW: u8 = 32;
+const NEWEST_FIRST: u8 = 64;
+
 /// The greeting of a proper peer.
-fn greeting(we_serve: bool, marked: bool) -> Hello {
+fn greeting(we_serve: bool, marked: bool, protocol: ReplicationProtocol) -> Hello {
     Hello {
         node: NodeId::B,
         resource: RESOURCE,
@@ -91,13 +105,13 @@ fn greeting(we_serve: bool, marked: bool) -> Hello {
         seal: ViewNumber::NONE,
         boot_id: 7,
         incarnation: 7,
-        protocol: ReplicationProtocol::C,
+        protocol,
         defers_resync: false,
         unmaps: Places::ALL,
     }
 }
 
-fn view(primary: NodeId) -> View {
+pub(crate) fn view(primary: NodeId) -> View {
     View {
         number: VIEW,
         primary,
@@ -113,14 +127,19 @@ fn view(primary: NodeId) -> View {
     }
 }
 
-/// An engine with its disks, which answer at once.
+/// An engine with its disks.
 struct Host {
     engine: Engine,
     now: Instant,
     session: SessionId,
     serves: bool,
-    meta: BTreeMap<u64, [u8; PAGE_LEN]>,
-    meta_len: ByteLen,
+    protocol: ReplicationProtocol,
+    disks: Disks,
+    /// The bits [`SLOW`] and [`NEWEST_FIRST`].
+    pace: u8,
+    /// The replicas have been connected and equal since before the first guest came.
+    always_equal: bool,
+    answers: Answers,
     waiting: VecDeque<Input>,
     steps: usize,
     /// How many requests guests have made.
@@ -134,7 +153,26 @@ struct Host {
 }
 
 impl Host {
-    fn new(serves: bool, marked: bool) -> Self {
+    /// A host with these choices, whose peer has connected.
+    fn met(choice: u8) -> Self {
+        let (serves, marked) = (choice & SERVES != 0, choice & MARKED != 0);
+        let protocol = match choice & (UNDER_A | UNDER_B) {
+            UNDER_A => ReplicationProtocol::A,
+            UNDER_B => ReplicationProtocol::B,
+            _ => ReplicationProtocol::C,
+        };
+        let mut host = Self::new(serves, marked, protocol);
+        host.step(Input::LinkUp { session: SESSION });
+        if choice & UNGREETED == 0 {
+            let hello = greeting(serves, marked, protocol);
+            host.receive(Message::Hello(Box::new(hello)));
+        }
+        host.pace = choice & (SLOW | NEWEST_FIRST);
+        host.always_equal = serves && host.is_established();
+        host
+    }
+
+    fn new(serves: bool, marked: bool, protocol: ReplicationProtocol) -> Self {
         let superblock = Superblock {
             state: ReplicaState::InSync { since: VIEW },
             data_generation: Some(LINEAGE),
@@ -161,7 +199,7 @@ impl Host {
             incarnation: 1,
             timeout: Duration::from_secs(2),
             disk_timeout: Some(Duration::from_secs(5)),
-            protocol: ReplicationProtocol::C,
+            protocol,
             ahead: AheadTerms::default(),
             error_without_quorum: false,
             checksum_first: marked,
@@ -173,8 +211,11 @@ impl Host {
             now: Instant::ZERO.plus(Duration::from_secs(1)),
             session: SESSION,
             serves,
-            meta: BTreeMap::new(),
-            meta_len: plan.zero.len(),
+            protocol,
+            disks: Disks::new(&plan),
+            pace: 0,
+            always_equal: false,
+            answers: Answers::default(),
             waiting: VecDeque::new(),
             steps: 0,
             requests: 0,
@@ -183,9 +224,6 @@ impl Host {
             asked: Vec::new(),
             received: secondary::Sent::default(),
         };
-        for page in plan.pages {
-            host.write_page(page.offset, &page.bytes);
-        }
         host.attach();
         host
     }
@@ -198,7 +236,7 @@ impl Host {
             reverting: false,
             filled: false,
             device_len: BlockCount(BLOCKS).bytes(),
-            meta_len: self.meta_len,
+            meta_len: self.disks.meta_len,
             boot_id: 1,
             marked_failed: false,
             known: KnownReplicas::of(NodeId::A, Some(ReplicaId(1)), Some(&view)),
@@ -242,6 +280,7 @@ impl Host {
         for kind in kinds {
             self.requests += 1;
             let request = RequestId(self.requests);
+            self.answers.note_request(request, &kind);
             self.step(Input::Guest(GuestRequest { request, kind }));
         }
     }
@@ -264,8 +303,20 @@ impl Host {
         });
     }
 
-    /// Lets time pass without any message.
+    /// Ends up to `count` operations of slow disks.
+    fn end_operations(&mut self, count: u64) {
+        for _ in 0..count {
+            match self.disks.end_one(self.pace & NEWEST_FIRST != 0) {
+                Some(input) => self.step(input),
+                None => return,
+            }
+        }
+    }
+
+    /// Lets the disks catch up, and time pass without any message.
     fn wait(&mut self) {
+        self.pace &= !SLOW;
+        self.end_operations(1);
         for _ in 0..20 {
             self.pass();
         }
@@ -281,30 +332,46 @@ impl Host {
 
     fn step(&mut self, input: Input) {
         match &input {
-            Input::LinkUp { .. } => self.received.begin_session(),
-            Input::Received { message, .. } => self.received.note(message),
+            Input::LinkUp { .. } => {
+                self.received.begin_session();
+                self.answers.begin_session();
+            }
+            Input::Received { message, .. } => {
+                self.received.note(message);
+                self.answers.note_heard(message, self.protocol);
+            }
             _ => {}
         }
         self.waiting.push_back(input);
-        while let Some(input) = self.waiting.pop_front() {
+        while let Some(input) = self.next_input() {
             self.steps += 1;
             assert!(self.steps < STEPS_MAX, "it goes in circles");
             let mut out = Vec::new();
             self.engine.handle(self.now, input, &mut out);
+            self.always_equal = self.always_equal && self.is_established();
             out.into_iter().for_each(|action| self.carry_out(action));
         }
+    }
+
+    fn next_input(&mut self) -> Option<Input> {
+        let input = self.waiting.pop_front();
+        if input.is_some() || self.pace & SLOW != 0 {
+            return input;
+        }
+        self.disks.end_one(self.pace & NEWEST_FIRST != 0)
+    }
+
+    fn is_established(&self) -> bool {
+        self.engine.snapshot().replication == ReplicationState::Established
     }
 
     fn carry_out(&mut self, action: Action) {
         match action {
             Action::Disk { op, command } => {
-                let result = Ok(self.disk(command));
-                self.waiting.push_back(Input::DiskDone { op, result });
+                self.disks.begin(op, &command);
+                self.check_write(&command);
             }
-            Action::Meta { op, request } => {
-                let result = Ok(self.metadata(request));
-                self.waiting.push_back(Input::MetaDone { op, result });
-            }
+            Action::Meta { op, request } => self.disks.begin_meta(op, request),
             Action::Mark { op, .. } => {
                 self.waiting
                     .push_back(Input::MarkDone { op, result: Ok(()) });
@@ -318,6 +385,11 @@ impl Host {
                     self.answered.insert(request.0),
                     "{request:?} is answered twice"
                 );
+                if let Ok(reply) = result {
+                    let protocol = self.always_equal.then_some(self.protocol);
+                    let disk = self.disks.progress;
+                    self.answers.check_reply(request, &reply, disk, protocol);
+                }
             }
             Action::Send { message, .. } => self.note_sent(&message),
             Action::CloseLink { .. } | Action::DropClients | Action::Event(_) => {}
@@ -325,6 +397,7 @@ impl Host {
     }
 
     fn note_sent(&mut self, message: &Message) {
+        self.answers.check_sent(message, self.disks.progress);
         let asked = match message {
             Message::Data { write, range, .. } => {
                 self.sent.push(*write);
@@ -342,69 +415,34 @@ impl Host {
         self.asked.push(asked);
     }
 
-    fn disk(&self, command: DiskCommand) -> DiskReply {
-        let wrote = |range: BlockRange, payload: Option<&Payload>| {
-            assert!(range.end().0 <= BLOCKS, "{range:?} is beyond the device");
-            let own = range.end().0 <= WRITTEN;
-            assert!(
-                !self.serves || own,
-                "the peer made the Primary write {range:?}"
-            );
-            if !self.serves {
-                self.received.assert_has(range, payload);
-            }
-            DiskReply::Done
+    fn check_write(&mut self, command: &DiskCommand) {
+        let (range, payload) = match command {
+            DiskCommand::Write { range, payload } => (*range, Some(payload)),
+            DiskCommand::Zeroes { range, .. } => (*range, None),
+            DiskCommand::Read(_) | DiskCommand::Flush => return,
         };
-        match command {
-            DiskCommand::Read(range) => {
-                assert!(range.end().0 <= BLOCKS, "{range:?} is beyond the device");
-                let len = usize::try_from(range.len().0).expect("small");
-                DiskReply::Data(vec![0; len].into())
-            }
-            DiskCommand::Flush => DiskReply::Done,
-            DiskCommand::Write { range, payload } => {
-                let is_own = payload.iter().all(|byte| *byte == WRITTEN_BYTE);
-                assert!(
-                    !self.serves || is_own,
-                    "the peer's bytes reached the Primary's disk"
-                );
-                wrote(range, Some(&payload))
-            }
-            DiskCommand::Zeroes { range, .. } => wrote(range, None),
+        if !self.serves {
+            return self.received.assert_has(range, payload);
         }
-    }
-
-    fn metadata(&mut self, request: MetaRequest) -> DiskReply {
-        match request {
-            MetaRequest::Read { offset, len } => DiskReply::Data(self.read(offset, len).into()),
-            MetaRequest::Write(pages) => {
-                for page in pages {
-                    self.write_page(page.offset, &page.bytes);
-                }
-                DiskReply::Done
-            }
-        }
-    }
-
-    fn write_page(&mut self, offset: ByteOffset, bytes: &[u8]) {
-        let bytes = bytes.try_into().expect("pages are 4 KiB");
-        self.meta.insert(offset.0, bytes);
-    }
-
-    fn read(&self, offset: ByteOffset, len: ByteLen) -> Vec<u8> {
-        let offsets = (offset.0..offset.0 + len.0).step_by(PAGE_LEN);
-        let page = |offset| self.meta.get(&offset).copied().unwrap_or([0; PAGE_LEN]);
-        offsets.flat_map(page).collect()
+        assert!(
+            range.end().0 <= WRITTEN,
+            "the peer made the Primary write {range:?}"
+        );
+        assert!(
+            payload.is_some_and(|bytes| bytes.iter().all(|byte| *byte == WRITTEN_BYTE)),
+            "the peer's bytes reached the Primary's disk"
+        );
+        self.disks.assert_marked(range);
     }
 
     /// The metadata can be opened after a restart, whatever the peer has sent.
-    fn check(&self) {
-        let mut loader = Loader::new(self.meta_len);
-        while let Some(range) = loader.next_read() {
-            loader.feed(&self.read(range.offset(), range.len()));
-        }
-        let opened = loader.finish().expect("metadata that can be opened");
+    fn check(&mut self) {
+        let opened = self.disks.open();
         assert_eq!(opened.superblock.current().replica, ReplicaId(1));
+        if self.serves && self.disks.progress.written > 0 && !self.answers.peer_has_vouched {
+            let written = BlockRange::new(BlockIndex(0), BlockCount(WRITTEN));
+            self.disks.assert_marked(written);
+        }
     }
 }
 
@@ -412,19 +450,16 @@ impl Host {
 #[cfg(test)]
 mod pair_tests {
     use replicator::protocol::{DataKind, WriteTerms};
-    use replicator::types::ReplicationState;
+    use replicator::types::OpId;
 
     use super::*;
 
     /// The target must fuzz a pair that works, not two replicas that refuse each other.
     #[test]
     fn a_peer_that_does_its_part_has_the_guests_answered() {
-        let mut host = Host::new(true, false);
-        host.step(Input::LinkUp { session: SESSION });
-        host.hear(Message::Hello(Box::new(greeting(true, false))));
+        let mut host = Host::met(SERVES);
         host.ask();
-        let state = host.engine.snapshot().replication;
-        assert_eq!(state, ReplicationState::Established);
+        assert!(host.always_equal);
         assert!(host.answered.is_empty(), "{:?}", host.answered);
         host.hear(Message::WriteAck {
             write: WriteId(0),
@@ -433,15 +468,63 @@ mod pair_tests {
         assert!(host.answered.contains(&1), "{:?}", host.answered);
     }
 
-    /// A Secondary that has met its Primary.
-    fn secondary() -> Host {
-        let mut host = Host::new(false, false);
-        host.step(Input::LinkUp { session: SESSION });
-        host.hear(Message::Hello(Box::new(greeting(false, false))));
-        host
+    /// Under A and B the engine must really answer early, or the input would choose in vain.
+    #[test]
+    fn each_protocol_waits_for_what_it_promises() {
+        let acknowledge = |write| Message::WriteAck {
+            write: WriteId(write),
+            took: Duration::ZERO,
+        };
+        let mut host = Host::met(SERVES | UNDER_B);
+        host.ask();
+        assert!(host.answered.is_empty(), "{:?}", host.answered);
+        host.hear(Message::ReceiveAck { write: WriteId(0) });
+        assert!(host.answered.contains(&1), "{:?}", host.answered);
+        // The first write of a session waits as under C.
+        let mut host = Host::met(SERVES | UNDER_A);
+        host.ask();
+        host.hear(acknowledge(0));
+        host.ask();
+        assert!(host.answered.contains(&4), "{:?}", host.answered);
+        let mut host = Host::met(SERVES | SLOW);
+        host.ask();
+        host.end_operations(1);
+        host.hear(acknowledge(0));
+        assert!(!host.answered.contains(&1), "{:?}", host.answered);
+        host.end_operations(7);
+        assert!(host.answered.contains(&1), "{:?}", host.answered);
     }
 
-    fn write_of_peer() -> Message {
+    fn write_of_guest(host: &mut Host) {
+        let command = DiskCommand::Write {
+            range: BlockRange::new(BlockIndex(0), BlockCount(WRITTEN)),
+            payload: vec![WRITTEN_BYTE; WRITTEN_LEN].into(),
+        };
+        let op = OpId(u64::MAX);
+        host.carry_out(Action::Disk { op, command });
+    }
+
+    #[test]
+    #[should_panic(expected = "a crash would lose marks")]
+    fn a_write_ahead_of_the_activity_log_would_be_noticed() {
+        write_of_guest(&mut Host::met(SERVES));
+    }
+
+    #[test]
+    #[should_panic(expected = "race on the disk")]
+    fn two_writes_to_one_block_at_a_time_would_be_noticed() {
+        let mut host = Host::met(SERVES | SLOW);
+        host.ask();
+        host.end_operations(1);
+        write_of_guest(&mut host);
+    }
+
+    /// A Secondary that has met its Primary.
+    fn secondary() -> Host {
+        Host::met(0)
+    }
+
+    pub(super) fn write_of_peer() -> Message {
         Message::Data {
             write: WriteId(1),
             range: BlockRange::new(BlockIndex(8), BlockCount(1)),

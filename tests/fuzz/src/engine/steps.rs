@@ -30,24 +30,20 @@ const DIGEST_LEN: u64 = 16;
 
 type Step = [u8; STEP_LEN];
 
-/// Fuzzes an engine: one byte of choices, then steps of eight bytes.
+/// Fuzzes an engine: one byte of choices, then steps of eight bytes. What is left of a step's first byte beside its
+/// kind says how many operations of slow disks end before it.
 pub fn messages(data: &[u8]) {
     let Some((choice, steps)) = data.split_first() else {
         return;
     };
-    let (serves, marked) = (choice & 1 != 0, choice & 2 != 0);
-    let mut host = Host::new(serves, marked);
-    let session = host.session;
-    host.step(Input::LinkUp { session });
-    if choice & 4 == 0 {
-        host.receive(Message::Hello(Box::new(greeting(serves, marked))));
-    }
+    let mut host = Host::met(*choice);
     host.ask();
     let (steps, _) = steps.as_chunks::<STEP_LEN>();
     for step in steps {
+        host.end_operations((step[0] / (ASK + 1)).into());
         match step[0] % (ASK + 1) {
             0 => host.pass(),
-            HELLO => host.receive(hello(serves, step)),
+            HELLO => host.receive(hello(&host, step)),
             RECONNECT => {
                 host.step(Input::LinkDown {
                     session: host.session,
@@ -56,7 +52,7 @@ pub fn messages(data: &[u8]) {
                 host.step(Input::LinkUp {
                     session: host.session,
                 });
-                host.receive(hello(serves, step));
+                host.receive(hello(&host, step));
             }
             ASK => host.ask(),
             kind => {
@@ -71,9 +67,9 @@ pub fn messages(data: &[u8]) {
 }
 
 /// The greeting of a proper peer, with some of its claims changed. A step of zeroes changes none.
-fn hello(we_serve: bool, step: &Step) -> Message {
+fn hello(host: &Host, step: &Step) -> Message {
     let [_, changes, claims, view, size, dirty, base, marked] = *step;
-    let mut hello = greeting(we_serve, marked & 1 != 0);
+    let mut hello = greeting(host.serves, marked & 1 != 0, host.protocol);
     let changes = |bit: u8| changes >> bit & 1 != 0;
     if changes(0) {
         hello.view = ViewNumber(view.into());
@@ -88,7 +84,10 @@ fn hello(we_serve: bool, step: &Step) -> Message {
         hello.in_sync = InSync { a: true, b: false };
     }
     if changes(4) {
-        hello.protocol = ReplicationProtocol::A;
+        hello.protocol = match host.protocol {
+            ReplicationProtocol::A => ReplicationProtocol::C,
+            _ => ReplicationProtocol::A,
+        };
     }
     if changes(5) {
         hello.boot_id += 1;
@@ -172,6 +171,7 @@ fn message(asked: &[(u64, BlockRange)], kind: u8, step: &Step) -> Option<Message
 
 #[cfg(test)]
 mod tests {
+    use super::super::{SERVES, UNGREETED};
     use super::*;
 
     const WRITE_ACK: u8 = 7;
@@ -186,10 +186,8 @@ mod tests {
 
     #[test]
     fn a_step_can_answer_what_the_engine_has_asked_for() {
-        let mut host = Host::new(true, false);
-        let session = host.session;
-        host.step(Input::LinkUp { session });
-        host.receive(hello(true, &[0; STEP_LEN]));
+        let mut host = Host::met(SERVES | UNGREETED);
+        host.receive(hello(&host, &[0; STEP_LEN]));
         host.ask();
         assert!(host.answered.is_empty(), "{:?}", host.answered);
         let mut asked = host.asked.iter().map(|(id, _)| *id);
