@@ -1,14 +1,20 @@
 //! Datagrams of voters: one that was understood can be encoded again, and no sequence of them breaks a node.
 //!
 //! Real datagrams have a seal that only members of the cluster can make. So this tests what a faulty member
-//! could do.
+//! could do. Whatever that is: a voter keeps its promises, and answers only what its disk holds (`votes.rs`); a
+//! datagram for another cluster or node has no effect.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
+#[cfg(test)]
+mod tests;
+mod votes;
+
+use std::collections::VecDeque;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use replicator::types::{Instant, NodeId, ResourceId, VoterId};
+use replicator::types::{Instant, NodeId, OpId, ResourceId, VoterId};
 use twinblk::controller::header::HEADER_LEN;
 use twinblk::controller::{
     Action, Configured, Controller, ControllerSettings, DATAGRAM_LEN_MAX, Datagram, Input, Order,
@@ -17,6 +23,13 @@ use twinblk::controller::{
 use twinblk::identity::SECRET_LEN;
 use twinblk::identity::sealing::DatagramKeys;
 
+use votes::Votes;
+
+const RESOURCE: ResourceId = ResourceId(1);
+const START: Instant = Instant(1_000_000_000);
+/// Bits beside the length of a datagram: until the next one the disk ends no write; the writes that it ends fail.
+const SLOW: u16 = 1 << 15;
+const FAILING: u16 = 1 << 14;
 const CLUSTER: u64 = 0x2020_2020_2020_2020;
 /// Offset of a datagram's checksum.
 const CRC_AT: usize = HEADER_LEN - 4;
@@ -29,42 +42,57 @@ static KEYS: LazyLock<[DatagramKeys; 2]> = LazyLock::new(|| {
     [NodeId::A, NodeId::B].map(|node| DatagramKeys::new(&secret, 1, node))
 });
 
-/// Fuzzes a node: one byte of choices, then datagrams, each after its length in two bytes.
+/// Fuzzes a node: one byte of choices, then datagrams, each after two bytes with its length and the state of the disk.
 pub fn datagrams(data: &[u8]) {
-    let Some((choice, mut rest)) = data.split_first() else {
-        return;
+    if let Some(choice) = data.first() {
+        let node = NodeId::ALL[usize::from(choice % 3)];
+        compare(|| controller(node, START), node, data);
+    }
+}
+
+/// Runs a controller and, if some datagrams were not for it, another one that does not get those.
+fn compare(make: impl Fn() -> Controller, node: NodeId, data: &[u8]) {
+    let all = run(make(), node, data, Strays::Heard);
+    if all.has_strays {
+        let own = run(make(), node, data, Strays::Lost);
+        let [state, own_state] = [&all, &own].map(|it| it.controller.voters(it.now));
+        assert!(
+            all.actions == own.actions && state == own_state,
+            "a datagram for others has an effect"
+        );
+    }
+}
+
+/// What happens to datagrams that are not from another node of this cluster to this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Strays {
+    Heard,
+    Lost,
+}
+
+fn run(controller: Controller, node: NodeId, data: &[u8], strays: Strays) -> Voter {
+    let mut voter = Voter {
+        controller,
+        node,
+        now: START,
+        writing: VecDeque::new(),
+        votes: Votes::default(),
+        actions: Vec::new(),
+        has_strays: false,
     };
-    let node = NodeId::ALL[usize::from(choice % 3)];
-    let mut now = Instant::ZERO.plus(Duration::from_secs(1));
-    let mut controller = controller(node, now);
-    let settle = |controller: &mut Controller, now: Instant, input: Input| {
-        let mut inputs = vec![input];
-        while let Some(input) = inputs.pop() {
-            let mut out = Vec::new();
-            controller.handle(now, input, &mut out);
-            for action in out {
-                match action {
-                    Action::Persist { op, .. } => inputs.push(Input::Persisted { op, ok: true }),
-                    Action::Send { datagram, .. } => {
-                        let bytes = datagram.encode();
-                        assert_eq!(Datagram::decode(&bytes), Ok(datagram));
-                    }
-                    _ => {}
-                }
-            }
-        }
-    };
-    if choice & 4 != 0 && node.is_data() {
+    if data[0] & 4 != 0 && node.is_data() {
         let order = Input::Order {
             order: OrderId(1),
-            resource: ResourceId(1),
+            resource: RESOURCE,
             what: Order::Primary,
-            deadline: now.plus(Duration::from_secs(60)),
+            deadline: START.plus(Duration::from_secs(60)),
         };
-        settle(&mut controller, now, order);
+        voter.settle(order, 0);
     }
-    while let Some((len, after)) = rest.split_first_chunk::<2>() {
-        let len = usize::from(u16::from_be_bytes(*len)) % (DATAGRAM_LEN_MAX + 8);
+    let mut rest = &data[1..];
+    while let Some((head, after)) = rest.split_first_chunk::<2>() {
+        let head = u16::from_be_bytes(*head);
+        let len = usize::from(head & !(SLOW | FAILING)) % (DATAGRAM_LEN_MAX + 8);
         let (bytes, after) = after.split_at(len.min(after.len()));
         rest = after;
         let mut bytes = bytes.to_vec();
@@ -78,9 +106,72 @@ pub fn datagrams(data: &[u8]) {
             Ok(&datagram),
             "what was understood is said again"
         );
-        now = now.plus(Duration::from_millis(40));
-        settle(&mut controller, now, Input::Received { path: 0, datagram });
-        settle(&mut controller, now, Input::Tick);
+        let header = datagram.header;
+        let is_stray = header.cluster != CLUSTER || header.to != node || header.from == node;
+        voter.has_strays |= is_stray;
+        voter.votes.note_heard(&datagram);
+        let input = if is_stray && strays == Strays::Lost {
+            // The end of a write that never began: only the time is new.
+            let op = OpId(u64::MAX);
+            Input::Persisted { op, ok: true }
+        } else {
+            Input::Received { path: 0, datagram }
+        };
+        voter.now = voter.now.plus(Duration::from_millis(40));
+        voter.settle(input, head);
+        voter.settle(Input::Tick, head);
+    }
+    // A write that failed is tried again.
+    voter.now = voter.now.plus(Duration::from_secs(1));
+    voter.settle(Input::Tick, 0);
+    voter
+}
+
+/// A controller with its disk.
+struct Voter {
+    controller: Controller,
+    node: NodeId,
+    now: Instant,
+    writing: VecDeque<(OpId, ResourceId, VoterRecord)>,
+    votes: Votes,
+    /// Everything that it did.
+    actions: Vec<Action>,
+    has_strays: bool,
+}
+
+impl Voter {
+    /// Handles an input, and the ends of writes as far as the bits of `disk` allow.
+    fn settle(&mut self, input: Input, disk: u16) {
+        self.handle(input);
+        while disk & SLOW == 0
+            && let Some((op, resource, record)) = self.writing.pop_front()
+        {
+            let ok = disk & FAILING == 0;
+            if ok {
+                self.votes.note_durable(resource, &record);
+            }
+            self.handle(Input::Persisted { op, ok });
+        }
+    }
+
+    fn handle(&mut self, input: Input) {
+        let mut out = Vec::new();
+        self.controller.handle(self.now, input, &mut out);
+        self.votes.check(self.node, &out);
+        for action in &out {
+            match action {
+                Action::Persist {
+                    op,
+                    resource,
+                    record,
+                } => self.writing.push_back((*op, *resource, *record)),
+                Action::Send { datagram, .. } => {
+                    assert_eq!(Datagram::decode(&datagram.encode()).as_ref(), Ok(datagram));
+                }
+                _ => {}
+            }
+        }
+        self.actions.extend(out);
     }
 }
 
@@ -121,7 +212,11 @@ fn make_checksum_right(bytes: &mut [u8]) {
 }
 
 fn controller(node: NodeId, now: Instant) -> Controller {
-    let settings = ControllerSettings {
+    Controller::new(settings(node), now).expect("the profile is consistent")
+}
+
+fn settings(node: NodeId) -> ControllerSettings {
+    ControllerSettings {
         node,
         cluster: CLUSTER,
         voter: VoterId(u128::from(node.raw()) + 1),
@@ -133,12 +228,11 @@ fn controller(node: NodeId, now: Instant) -> Controller {
         starting_until: Instant::ZERO,
         seed: 1,
         configured: match node.is_data() {
-            true => vec![Configured::usual(ResourceId(1))],
+            true => vec![Configured::usual(RESOURCE)],
             false => Vec::new(),
         },
         stored: Vec::new(),
-    };
-    Controller::new(settings, now).expect("the profile is consistent")
+    }
 }
 
 /// What a node of a founded pair sends in its first second, in the form of this target's input.
