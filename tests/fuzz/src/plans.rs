@@ -17,8 +17,8 @@ pub fn plan(data: &[u8]) {
     let Some((seed, changes)) = data.split_first_chunk::<2>() else {
         return;
     };
-    // These seeds have the stories of all smaller ones, too.
-    let mut plan = Plan::of_seed(sim::plan::BUSY_FROM + u64::from(u16::from_le_bytes(*seed)));
+    // These seeds have every kind of fault and client.
+    let mut plan = Plan::of_seed(sim::plan::COMPLETE_FROM + u64::from(u16::from_le_bytes(*seed)));
     plan.ops.truncate(OPS_MAX);
     let end = plan.options.safety;
     let mut changes = changes.iter().copied();
