@@ -80,15 +80,18 @@ impl Engine {
 
     /// Admits held requests, as far as the gate allows.
     pub(super) fn pump_held(&mut self, out: &mut Outbox) {
-        while !self.queues.held.is_empty() && self.may_admit().is_ok() {
-            let Some(guest) = self.queues.held.pop_front() else {
-                return;
-            };
-            self.admit(guest, out);
+        while !self.queues.held.is_empty() {
+            match self.may_admit() {
+                Ok(()) => {}
+                // They may have been held for another reason until now.
+                Err(Closed::Busy) => return self.note_gate(true),
+                Err(Closed::NotPrimary | Closed::Held(_)) => return,
+            }
+            if let Some(guest) = self.queues.held.pop_front() {
+                self.admit(guest, out);
+            }
         }
-        if self.queues.held.is_empty() {
-            self.note_gate(false);
-        }
+        self.note_gate(false);
     }
 
     fn admit(&mut self, guest: GuestRequest, out: &mut Outbox) {

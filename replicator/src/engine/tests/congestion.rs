@@ -506,3 +506,25 @@ fn guests_that_write_one_after_the_other_do_not_go_at_the_pace_of_the_peer() {
     }
     panic!("the peer holds them up");
 }
+
+/// The same with writes that waited for something else first, so that none arrives while too much is on its way.
+#[test]
+fn a_resync_target_that_does_nothing_is_left_behind_by_writes_that_were_suspended() {
+    let mut pair = Pair::in_sync();
+    pair.disconnect();
+    pair.remove_peer(A);
+    pair.written(A, 1, 1);
+    pair.connect();
+    pair.admin(A, AdminRequest::SuspendIo);
+    pair.run();
+    pair.hold_disk(B, true);
+    let writes: Vec<u64> = (0..2000).map(|nr| pair.write(A, nr, 9)).collect();
+    pair.admin(A, AdminRequest::ResumeIo);
+    pair.run();
+    let last = *writes.last().unwrap();
+    assert_eq!(pair.answer(last), None, "memory is bounded");
+    pair.live(Duration::from_secs(3));
+    for write in writes {
+        assert_eq!(pair.answer(write), OK);
+    }
+}
