@@ -220,6 +220,41 @@ const CHECK_FILES: &str = r#"set -e; at="$0.mnt"; mount -o loop "$0" "$at"
 for nr in $(seq "$1"); do seq $nr 2000 | cmp - "$at/$nr"; done
 umount "$at"; shift; "$@" "$0""#;
 
+/// Like [`WRITE_FILES`], with rows of a database: prints the number of each one that is committed.
+const WRITE_ROWS: &str = r#"set -e; at="$0.mnt"; mkdir -p "$at"; mount -o loop "$0" "$at"; nr=$1
+sqlite3 "$at/db" "PRAGMA journal_mode=WAL; CREATE TABLE IF NOT EXISTS rows (id INTEGER PRIMARY KEY, what)" >&2
+while nr=$((nr + 1)); do
+    echo "INSERT OR REPLACE INTO rows VALUES ($nr, randomblob(3000)); SELECT $nr;"
+done | sqlite3 -bail -cmd "PRAGMA synchronous=FULL" "$at/db""#;
+
+/// Like [`CHECK_FILES`], with the rows and the database's own check.
+const CHECK_ROWS: &str = r#"set -ex; at="$0.mnt"; mount -o loop "$0" "$at"
+test "$(sqlite3 "$at/db" "PRAGMA integrity_check; SELECT count(*) FROM rows WHERE id <= $1" | xargs)" = "ok $1"
+umount "$at"; shift; "$@" "$0""#;
+
+/// What a guest keeps on the volume.
+#[derive(Clone, Copy)]
+struct Tier {
+    /// Its name in `docs/evidence.txt`.
+    name: &'static str,
+    /// The command that makes the filesystem.
+    make: &'static [&'static str],
+    /// The command that checks it.
+    fsck: &'static [&'static str],
+    /// The script that writes numbered items, and prints the number of each one that is durable.
+    write: &'static str,
+    /// The script that looks for them.
+    check: &'static str,
+}
+
+const EXT4: Tier = Tier {
+    name: "ext4",
+    make: &["mkfs.ext4", "-q"],
+    fsck: &["fsck.ext4", "-fn"],
+    write: WRITE_FILES,
+    check: CHECK_FILES,
+};
+
 /// The volume as the disk of a guest that has a filesystem on it.
 fn guest_disk(lab: &Lab, node: usize) -> NbdFile {
     mount(lab.dir.join("guest.img"), &lab.cluster.nbd_uri(node))
@@ -235,10 +270,10 @@ fn guest(disk: &NbdFile, script: &str, last: u64) -> Command {
     command
 }
 
-/// Writes files after number `last` until these hosts lose power, and returns the number of the last durable one.
-fn write_files_until_cut(lab: &mut Lab, disk: NbdFile, last: u64, nodes: &[usize]) -> u64 {
+/// Writes items after number `last` until these hosts lose power, and returns the number of the last durable one.
+fn write_until_cut(lab: &mut Lab, disk: NbdFile, script: &str, last: u64, nodes: &[usize]) -> u64 {
     let errors = File::create(lab.dir.join("guest.log")).unwrap();
-    let mut child = guest(&disk, WRITE_FILES, last)
+    let mut child = guest(&disk, script, last)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(errors)
@@ -246,7 +281,7 @@ fn write_files_until_cut(lab: &mut Lab, disk: NbdFile, last: u64, nodes: &[usize
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut numbers = lines.map(|line| line.unwrap().parse::<u64>().unwrap());
-    assert_eq!(numbers.nth(49), Some(last + 50), "files are written");
+    assert_eq!(numbers.nth(49), Some(last + 50), "items are written");
     lab.cut_power(nodes, 50);
     // The guest dies with its host.
     drop(disk);
@@ -255,42 +290,60 @@ fn write_files_until_cut(lab: &mut Lab, disk: NbdFile, last: u64, nodes: &[usize
     last
 }
 
-/// The Primary's host loses power, and later both do. Each time every file that was synced is there, and `check` finds
-/// no fault in the filesystem.
-fn files_survive_power_cuts(make: &[&str], check: &[&str]) {
-    if !(can_run() && have(&["losetup", make[0], check[0]])) {
+/// The Primary's host loses power, and later both do. Each time every item that was durable is there, and the
+/// filesystem has no fault.
+fn survives_power_cuts(tier: Tier) {
+    if !(can_run() && have(&["losetup", tier.make[0], tier.fsck[0]])) {
         return;
     }
-    let check_files = |lab: &Lab, node: usize, last: u64| {
+    let check = |lab: &Lab, node: usize, last: u64| {
         let disk = guest_disk(lab, node);
-        run(guest(&disk, CHECK_FILES, last).args(check)).ok();
+        run(guest(&disk, tier.check, last).args(tier.fsck)).ok();
     };
     let mut lab = Lab::serving();
     let disk = guest_disk(&lab, A);
-    run(Command::new(make[0]).args(&make[1..]).arg(&disk.path)).ok();
-    let last = write_files_until_cut(&mut lab, disk, 0, &[A]);
+    let (make, options) = (tier.make[0], &tier.make[1..]);
+    run(Command::new(make).args(options).arg(&disk.path)).ok();
+    let last = write_until_cut(&mut lab, disk, tier.write, 0, &[A]);
     lab.cluster.wait_primary(B);
-    check_files(&lab, B, last);
+    check(&lab, B, last);
     lab.power_on(A);
     lab.cluster.wait_both_up_to_date(B);
     let disk = guest_disk(&lab, B);
-    let last = write_files_until_cut(&mut lab, disk, last, &[A, B]);
+    let last = write_until_cut(&mut lab, disk, tier.write, last, &[A, B]);
     lab.power_on(A);
     lab.power_on(B);
     let primary = lab.cluster.wait_any_primary();
-    check_files(&lab, primary, last);
+    check(&lab, primary, last);
+    // `cargo xtask evidence tiers` reads this.
+    println!("tier {} count=1 power_cuts=2 kept={last}", tier.name);
 }
 
 #[test]
 fn every_synced_file_of_ext4_survives_power_cuts() {
-    files_survive_power_cuts(&["mkfs.ext4", "-q"], &["fsck.ext4", "-fn"]);
+    survives_power_cuts(EXT4);
 }
 
 #[test]
 fn every_synced_file_of_xfs_survives_power_cuts() {
-    // Without the last words both refuse such a small volume.
-    files_survive_power_cuts(
-        &["mkfs.xfs", "-q", "--unsupported"],
-        &["xfs_repair", "-n", "-f", "-o", "force_geometry"],
-    );
+    survives_power_cuts(Tier {
+        name: "xfs",
+        // Without the last words both refuse such a small volume.
+        make: &["mkfs.xfs", "-q", "--unsupported"],
+        fsck: &["xfs_repair", "-n", "-f", "-o", "force_geometry"],
+        ..EXT4
+    });
+}
+
+#[test]
+fn every_committed_row_of_sqlite_survives_power_cuts() {
+    if !have(&["sqlite3"]) {
+        return;
+    }
+    survives_power_cuts(Tier {
+        name: "sqlite",
+        write: WRITE_ROWS,
+        check: CHECK_ROWS,
+        ..EXT4
+    });
 }
