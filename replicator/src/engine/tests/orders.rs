@@ -11,8 +11,8 @@
 //! a write before it is still under way (`barrier-overtakes-writes` in `tests/zoo`). That write is lost if the flush
 //! ends first and the host then loses its power.
 //!
-//! Each test run tries one event beside a guest; `cargo xtask evidence meet` tries whole ways back, too. A story with
-//! too many states is not tried to its end: `ended` in the printed line counts the others.
+//! Each test run tries one event beside a guest; `cargo xtask evidence meet` tries whole ways back, too. Stories with
+//! one write are tried to their end. Longer ones have too many states: `ended` in the printed line counts the others.
 
 mod world;
 
@@ -68,6 +68,8 @@ struct Story {
     lines: [&'static [Step]; 2],
 }
 
+const ONE_WRITE: &[Step] = &[Write(0)];
+const ONE_FLUSH: &[Step] = &[Write(0), Flush];
 const GUESTS: [&[Step]; 2] = [&[Write(0), Flush, Write(0)], &[Write(0), Write(1), Flush]];
 
 /// The peer has left the view, and lacks a block.
@@ -177,29 +179,44 @@ fn report(story: Story, reached: &[(usize, Choice)], mut from: usize, last: Choi
     eprintln!("{}", world.words_for(last));
 }
 
-fn search(guests: &[&'static [Step]], events: &[Events], states_max: usize) {
+/// Tries the stories of each guest beside its events, and prints a line that begins with `name`. Returns whether every
+/// order of all of them was tried.
+fn search(name: &str, stories: &[(&'static [Step], &[Events])], states_max: usize) -> bool {
     let mut tried = Tried::default();
-    let stories = guests.len() * events.len();
-    for &guest in guests {
+    let mut count = 0;
+    for &(guest, events) in stories {
         for &[before, beside] in events {
             let lines = [guest, beside];
             try_orders(Story { before, lines }, states_max, &mut tried);
+            count += 1;
         }
-        let is_all = u8::from(tried.ended == stories);
-        println!(
-            "orders stories={stories} ended={} states={} steps={} exhausted={is_all}",
-            tried.ended, tried.states, tried.steps
-        );
     }
+    let is_all = tried.ended == count;
+    println!(
+        "{name} stories={count} ended={} states={} steps={} exhausted={}",
+        tried.ended,
+        tried.states,
+        tried.steps,
+        u8::from(is_all)
+    );
+    is_all
 }
 
 #[test]
 fn in_no_order_does_one_fault_cost_an_acknowledged_write() {
-    search(&[&[Write(0), Flush]], EVENTS, 1_500);
+    assert!(search("one-write", &[(ONE_WRITE, EVENTS)], 1_500));
+    search("one-flush", &[(ONE_FLUSH, EVENTS)], 1_500);
 }
 
 #[test]
-#[ignore = "the same, further: takes minutes, and `cargo xtask evidence meet` runs it"]
-fn and_neither_does_a_way_back() {
-    search(&GUESTS, WAYS_BACK, 50_000);
+#[ignore = "the same to the end: takes minutes, and `cargo xtask evidence meet` runs it"]
+fn and_neither_does_any_order_of_a_way_back() {
+    let stories = [(ONE_FLUSH, EVENTS), (ONE_WRITE, WAYS_BACK)];
+    assert!(search("every-order", &stories, 500_000));
+}
+
+#[test]
+#[ignore = "the same with more requests: takes minutes, and `cargo xtask evidence meet` runs it"]
+fn and_neither_do_the_shortest_orders_of_more_requests() {
+    search("orders", &GUESTS.map(|guest| (guest, WAYS_BACK)), 50_000);
 }
