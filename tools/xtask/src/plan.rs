@@ -147,7 +147,7 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
 /// Cargo with [`EVERYTHING`]. In CI clippy checks while it compiles: it is a compiler with more lints. On its own it
 /// would read all dependencies again first, a tenth of the work of a whole run. Elsewhere that was mostly done before,
 /// and a build by clippy would make the next `cargo build` begin from the start.
-fn everything(verb: &str) -> std::process::Command {
+pub(crate) fn everything(verb: &str) -> std::process::Command {
     let command = run::cargo(&format!("{verb} {EVERYTHING}"));
     match is_ci() {
         true => compiled_by_clippy(command),

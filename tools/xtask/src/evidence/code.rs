@@ -9,6 +9,8 @@ use crate::run;
 
 /// The code that is simulated, and the simulator.
 const SIMULATED: &[&str] = &[
+    "replicator/src/choices.rs",
+    "replicator/src/marks.rs",
     "replicator/src/types",
     "replicator/src/protocol",
     "replicator/src/meta",
@@ -27,18 +29,25 @@ const MEETING: &[&str] = &[
     "replicator/src/protocol",
     "replicator/src/meta",
     "replicator/src/engine",
+    "replicator/tests/crash_images.rs",
 ];
 
-/// The searches of `meet`, with the oracles that judge. They count, though they are tests.
-const SEARCHES: &[&str] = &["/engine/tests/meetings", "/engine/tests/orders"];
+/// What judges in each kind. It counts, though it is among what is [`LEFT_OUT`].
+const JUDGES: &[(&str, &str)] = &[
+    ("meet", "replicator/src/engine/tests/meetings"),
+    ("meet", "replicator/src/engine/tests/orders"),
+    ("meet", "replicator/tests/crash_images.rs"),
+    ("chaos", "tests/sim/src/bin/sim/"),
+];
 
 /// The code of the real programs, of the demo that runs them, and of the checker that judges what its client saw.
 const PROGRAMS: &[&str] = &[
     "src",
     "replicator/src",
     "nbd-frontend/src",
-    "tools/src/demo",
+    "tools/src",
     "tests/sim/src/checkers",
+    "tests/sim/src/bin/sim",
 ];
 
 /// The code that reads untrusted bytes, and the fuzz targets.
@@ -71,14 +80,17 @@ const LEFT_OUT: &[&str] = &[
 ];
 
 fn paths(kind: &str) -> Vec<&'static str> {
-    match kind {
+    let mut paths = match kind {
         "sim" | "twice" | "load" => SIMULATED.to_vec(),
         "zoo" => [SIMULATED, &["tests/zoo"]].concat(),
         "explore" => EXPLORED.to_vec(),
         "meet" => MEETING.to_vec(),
         "fuzz" => FUZZED.to_vec(),
+        "tiers" => [PROGRAMS, &["tests/process/power.rs"]].concat(),
         _ => PROGRAMS.to_vec(),
-    }
+    };
+    paths.push("Cargo.lock");
+    paths
 }
 
 /// The commit that a part is run with.
@@ -106,10 +118,14 @@ pub(super) fn id(kind: &str, commit: &str) -> Option<String> {
     let files = git(&list)?;
     // The explorer is built with the programs, but none of them runs it.
     let is_run = |line: &str| kind == "explore" || !line.contains("\tsrc/explorer/");
-    let searches = |line: &str| kind == "meet" && SEARCHES.iter().any(|it| line.contains(it));
+    let judges = |line: &str| {
+        JUDGES
+            .iter()
+            .any(|(of, path)| *of == kind && line.contains(path))
+    };
     let files = files
         .lines()
-        .filter(|line| counts(line) && is_run(line) || searches(line));
+        .filter(|line| counts(line) && is_run(line) || judges(line));
     let (rust, others): (Vec<&str>, Vec<&str>) = files.partition(|line| line.ends_with(".rs"));
     // All sources at once, one behind the other.
     let mut show = vec!["show"];

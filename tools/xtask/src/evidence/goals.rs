@@ -77,8 +77,12 @@ pub(super) fn goals(parts: &Parts, planted: u64) -> Vec<Goal> {
                 0,
             ),
             ("simulated takeovers", sum("sim", "takeovers"), 400_000),
-            ("rare branches taken, of those with a name", taken, marks),
         ],
+    );
+    add(
+        "sim",
+        format!("{} --marks", command("sim")),
+        &[("rare branches taken, of those with a name", taken, marks)],
     );
     add(
         "twice",

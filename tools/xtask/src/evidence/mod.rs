@@ -39,9 +39,15 @@ const HISTORIES: &str = "histories";
 /// Name of the part of `meet` in which messages and disk operations may end in any order.
 const ORDERS: &str = "orders";
 
+/// Name of the part of `meet` that is like [`ORDERS`], with stories so short that all their orders are tried.
+const EVERY_ORDER: &str = "every-order";
+
+/// Name of the part of `meet` that opens what a crash can leave of the metadata.
+const IMAGES: &str = "images";
+
 /// The kinds of evidence.
 const KINDS: &[&str] = &[
-    "sim", "twice", "load", "explore", "meet", "zoo", "fuzz", "chaos",
+    "sim", "twice", "load", "explore", "meet", "zoo", "fuzz", "chaos", "tiers",
 ];
 
 struct Arguments {
@@ -93,6 +99,7 @@ pub(crate) fn evidence(arguments: &[String]) -> Outcome {
             "meet" => begun.meet(&mut parts)?,
             "zoo" => begun.zoo(&mut parts)?,
             "chaos" => begun.chaos(&mut parts)?,
+            "tiers" => begun.tiers(&mut parts)?,
             _ => begun.fuzz(&mut parts)?,
         };
     }
@@ -131,7 +138,8 @@ impl Begun<'_> {
         self.add(parts, "explore", &mut command)
     }
 
-    /// Checks all ways in which two replicas can meet within some steps, and all orders of what happens between them.
+    /// Checks all ways in which two replicas can meet within some steps, all orders of what happens between them,
+    /// and all that a crash can leave of their metadata.
     fn meet(&self, parts: &mut Parts) -> Outcome {
         let mut command =
             run::cargo("test --locked --profile sim -p replicator --lib -- --ignored --nocapture");
@@ -140,14 +148,58 @@ impl Begun<'_> {
             println!("FAILED: {}", run::shown(&command));
             return Ok(false);
         };
-        for search in ["meetings", HISTORIES, ORDERS] {
+        for search in ["meetings", HISTORIES, EVERY_ORDER, ORDERS] {
             let is_its = |line: &&str| line.split(' ').next() == Some(search);
             let line = told.lines().rfind(is_its);
             let line = line.ok_or("it does not say how far it came")?;
             println!("{line}");
             self.add_line(parts, "meet", line)?;
         }
+        self.crash_images(parts)
+    }
+
+    fn crash_images(&self, parts: &mut Parts) -> Outcome {
+        let mut command = run::cargo(
+            "test --locked --profile sim -p replicator --test crash_images -- --show-output",
+        );
+        let Some(told) = run::output(&mut command) else {
+            println!("FAILED: {}", run::shown(&command));
+            return Ok(false);
+        };
+        let count = |line: &str| line.split_once(" crash images")?.0.parse::<u64>().ok();
+        let images: u64 = told.lines().filter_map(count).sum();
+        let line = format!("{IMAGES} count={images} exhausted=1");
+        println!("{line}");
+        self.add_line(parts, "meet", &line)?;
         Ok(true)
+    }
+
+    /// Runs the tests with filesystems and a database on hosts that lose power: once, and again while there is time.
+    fn tiers(&self, parts: &mut Parts) -> Outcome {
+        let end = now() + self.time()?;
+        loop {
+            let mut command = plan::everything("test");
+            command.args(["--", "--show-output", "_survives_power_cuts"]);
+            // A test that cannot run must not count as one that passed.
+            command.env("CI", "true");
+            let Some(told) = run::output(&mut command) else {
+                println!("FAILED: {}", run::shown(&command));
+                self.add_line(parts, "tiers", "failed violations=1")?;
+                return Ok(false);
+            };
+            for line in told.lines().filter_map(|it| it.strip_prefix("tier ")) {
+                println!("{line}");
+                self.add_line(parts, "tiers", line)?;
+            }
+            if now() >= end {
+                return Ok(true);
+            }
+        }
+    }
+
+    fn time(&self) -> Result<Duration, String> {
+        let minutes: u64 = self.minutes.parse().map_err(|_| "minutes are a number")?;
+        Ok(Duration::from_secs(minutes * 60))
     }
 
     fn zoo(&self, parts: &mut Parts) -> Outcome {
@@ -179,14 +231,14 @@ impl Begun<'_> {
 
     /// Runs two fuzz targets at a time, first those that had least of their share of the time.
     fn fuzz(&self, parts: &mut Parts) -> Outcome {
-        let minutes: u64 = self.minutes.parse().map_err(|_| "minutes are a number")?;
+        let time = self.time()?;
         let targets = fuzz::Targets::build()?;
         let sums = parts.sums(&self.code, "fuzz");
         let so_far = sums
             .into_iter()
             .map(|it| (it.name, it.figures[fuzz::SECONDS]))
             .collect();
-        let end = now() + Duration::from_secs(minutes * 60);
+        let end = now() + time;
         targets.run_until(end, so_far, |line| self.add_line(parts, "fuzz", line))
     }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::parts::{Part, Parts};
-use super::{HISTORIES, MARKS, ORDERS, code, found, fuzz, goals};
+use super::{EVERY_ORDER, HISTORIES, IMAGES, MARKS, ORDERS, code, found, fuzz, goals};
 
 const PAGE: &str = "docs/evidence.md";
 const CHART: &str = "docs/evidence.svg";
@@ -101,6 +101,10 @@ fn tables(parts: &Parts) -> String {
     for sum in parts.newest("chaos") {
         text.push_str(&chaos(&sum));
     }
+    let tiers = dated(parts, "tiers");
+    if !tiers.is_empty() {
+        text.push_str(&tiers_table(&tiers));
+    }
     let fuzzed = parts.newest("fuzz");
     if !fuzzed.is_empty() {
         text.push_str(&fuzzed_table(&fuzzed));
@@ -135,17 +139,9 @@ fn met(sum: &Part) -> String {
             sum.commit
         );
     }
-    if sum.name == ORDERS {
+    if let Some(text) = ordered(sum).or_else(|| crashed(sum)) {
         return format!(
-            "Order matters, too. In {} short stories (about a cut link, a dead process or host, a takeover, or a copy that \
-             is added again) each message, disk operation, request and fault was tried as the next one. That makes {} steps \
-             between {} states of two real engines; {} stories came to their last order, the others to a limit. No copy that \
-             counts lacked an acknowledged write, and the pair always recovered (commit {}, \
-             `cargo xtask evidence meet --parts /dev/null`).\n\n",
-            figure("stories"),
-            figure("steps"),
-            figure("states"),
-            figure("ended"),
+            "{text} (commit {}, `cargo xtask evidence meet --parts /dev/null`).\n\n",
             sum.commit
         );
     }
@@ -160,6 +156,53 @@ fn met(sum: &Part) -> String {
         figure("kinds"),
         sum.commit
     )
+}
+
+/// What a search of orders has tried, if `sum` is one.
+fn ordered(sum: &Part) -> Option<String> {
+    let figure = |key: &str| number(sum.figures.get(key).copied().unwrap_or_default());
+    let [stories, ended, steps, states] = ["stories", "ended", "steps", "states"].map(figure);
+    match sum.name.as_str() {
+        EVERY_ORDER => Some(format!(
+            "Order matters, too. In {stories} short stories with one write (about a cut link, a dead process or host, a \
+             takeover, or a copy that is added again) each message, disk operation, request and fault was tried as the next \
+             one, in {ended} of them to the last order. That makes {steps} steps between {states} states of two real engines; \
+             the views are given. No copy that counts lacked an acknowledged write, and the pair always recovered"
+        )),
+        ORDERS => Some(format!(
+            "**Not exhausted**: with two writes and a flush, {ended} of {stories} stories came to their last order. Of the \
+             others the shortest orders were tried, with the same result. That makes {steps} steps between {states} states"
+        )),
+        _ => None,
+    }
+}
+
+/// How many crash images were opened, if `sum` says that.
+fn crashed(sum: &Part) -> Option<String> {
+    let count = number(*sum.figures.get("count").filter(|_| sum.name == IMAGES)?);
+    Some(format!(
+        "The power was cut in every transaction of the metadata, with every subset of the sectors that it changes and each \
+         sector torn in three ways. Subsets are sampled only where more than twelve sectors change: when the area is made \
+         or grows. With a second cut while some of these are attached, that makes {count} images. Each opened as the old or \
+         the new state, with a mark on every block that may differ"
+    ))
+}
+
+fn tiers_table(tiers: &[Part]) -> String {
+    let mut text = format!(
+        "## Filesystems and a database\n\nA guest writes through nbdfuse and a loop device. The Primary's host loses power \
+         and what its disk had not flushed; later both hosts do. Each time the guest looks for all files that it had synced, \
+         or all rows that SQLite (on ext4) had committed, and checks its filesystem. Commit {}, \
+         `cargo xtask evidence tiers --parts /dev/null`\n\n\
+         | | power cuts | files or rows that had to be there | failed |\n|---|---:|---:|---:|\n",
+        tiers[0].commit
+    );
+    for tier in tiers {
+        let figure = |key: &str| number(tier.figures.get(key).copied().unwrap_or_default());
+        let [cuts, kept, failed] = ["power_cuts", "kept", "violations"].map(figure);
+        text.push_str(&format!("| {} | {cuts} | {kept} | {failed} |\n", tier.name));
+    }
+    text + "\n"
 }
 
 fn simulated(heading: &str, sum: &Part) -> String {
@@ -383,15 +426,18 @@ fn explored_table(searches: &[Part]) -> String {
 fn fuzzed_table(targets: &[Part]) -> String {
     let mut text = format!(
         "## Fuzzed\n\nBytes from the network, from disks and from guests. Commit {}, \
-         `{}`; inputs differ from run to run.\n\n| target | executions | crashes |\n|---|---:|---:|\n",
+         `{}`; inputs differ from run to run. Small decoders make most of the executions; a target with an engine \
+         or a whole simulated run makes few in the same time.\n\n\
+         | target | seconds | executions | crashes |\n|---|---:|---:|---:|\n",
         targets[0].commit,
         fuzz::again(targets)
     );
     for target in targets {
         let figure = |key: &str| number(target.figures.get(key).copied().unwrap_or_default());
         text.push_str(&format!(
-            "| `{}` | {} | {} |\n",
+            "| `{}` | {} | {} | {} |\n",
             target.name,
+            figure(fuzz::SECONDS),
             figure("count"),
             figure("violations")
         ));
@@ -456,7 +502,9 @@ mod tests {
             })
         };
         assert!(paragraph(HISTORIES).contains("in 4 steps from three beginnings"));
-        assert!(paragraph(ORDERS).contains("That makes 4 steps between"));
+        assert!(paragraph(EVERY_ORDER).contains("That makes 4 steps between"));
+        assert!(paragraph(ORDERS).starts_with("**Not exhausted**"));
+        assert!(paragraph("images count=7000").contains("that makes 7,000 images"));
         assert!(paragraph("meetings").contains("5,000 pairs are all"));
     }
 
