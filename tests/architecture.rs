@@ -72,8 +72,12 @@ struct Arrow {
 
 const ARROWS: &[Arrow] = &[
     arrow("replicator/src/types/", "crate", &["types"]),
-    arrow("replicator/src/protocol/", "crate", &["protocol", "types"]),
-    arrow("replicator/src/meta/", "crate", &["meta", "types"]),
+    arrow(
+        "replicator/src/protocol/",
+        "crate",
+        &["protocol", "types", "rare"],
+    ),
+    arrow("replicator/src/meta/", "crate", &["meta", "types", "rare"]),
     arrow(
         "replicator/src/engine/",
         "crate",

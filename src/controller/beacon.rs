@@ -111,6 +111,7 @@ impl Peer {
         self.speaks = is_certain.then_some(header.speaks);
         let freshness = match self.note_header(header, answers) {
             Freshness::Old if is_news => {
+                replicator::rare!("a node answers from an older copy of itself");
                 let first = self.from_copy.replace(now).is_none();
                 Freshness::OldCopy { first }
             }
@@ -145,6 +146,7 @@ impl Peer {
             known.voter == header.voter && header.incarnation <= known.incarnation
         });
         if older_life {
+            replicator::rare!("a datagram comes from an earlier life");
             return Freshness::Old;
         }
         // Otherwise an attacker could replay datagrams of a replaced voter store and make this node forget what it

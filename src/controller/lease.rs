@@ -188,6 +188,7 @@ impl Grant {
     /// Answers a beacon of the peer, which is active in `view` and asks to go on (R5).
     pub fn note_beacon(&mut self, now: Instant, view: ViewNumber, timing: &Timing) -> GrantAnswer {
         if view <= self.seal {
+            replicator::rare!("a beacon comes for a sealed view (R22)");
             return GrantAnswer::Refused { seal: self.seal };
         }
         self.until = self.until.max(now.plus(timing.grant));

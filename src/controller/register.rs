@@ -82,6 +82,10 @@ impl Acceptor {
         let is_news =
             (self.accepted).is_none_or(|(own, view)| rank(own, &view) < rank(ballot, chosen));
         if is_news {
+            replicator::rare!(
+                "a voter catches up below its promise",
+                if ballot < self.promised
+            );
             self.promised = self.promised.max(ballot);
             self.accepted = Some((ballot, *chosen));
         }

@@ -94,6 +94,10 @@ impl Engine {
         if result.is_ok() && counts && self.may_reply() {
             self.end_part(request, Ok(None), out);
         } else if self.requests.get(request).is_some() {
+            crate::rare!(
+                "a flush of this disk alone is no longer enough (R19)",
+                if result.is_ok() && !counts
+            );
             self.next_round.guests.push(request);
             self.pump_round(out);
         }
@@ -276,6 +280,7 @@ impl Engine {
             && round.local == Leg::Pending
             && !round.local_started
         {
+            crate::rare!("a disk fails before its round has flushed");
             round.local = Leg::Failed(error);
         }
     }

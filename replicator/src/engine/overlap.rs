@@ -167,6 +167,7 @@ impl<Owner: Copy> Overlap<Owner> {
             return;
         };
         self.used.remove(gone.range);
+        crate::rare!("a lock is given up before it is held", if gone.ahead > 0);
         self.waiting -= usize::from(gone.ahead > 0);
         if self.waiting == 0 {
             return;
@@ -203,6 +204,7 @@ impl Engine {
     pub(super) fn release_lock(&mut self, ticket: Ticket, out: &mut Outbox) {
         self.overlap.release(ticket, &mut self.granted);
         if core::mem::replace(&mut self.granting, true) {
+            crate::rare!("an operation ends as soon as it gets its lock");
             return;
         }
         while let Some(owner) = self.next_granted() {

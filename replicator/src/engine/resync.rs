@@ -115,6 +115,7 @@ impl Engine {
         self.forget_marks_beyond(self.volume_blocks());
         if stranger {
             // The peer has to leave the view, so that guests need not wait for it. It is added again once it is whole.
+            crate::rare!("a peer that the view counts on is not whole");
             out.push(Action::Event(Event::PeerUnprepared));
         }
         let own = self.session.as_ref().and_then(Session::own_replica);
@@ -305,6 +306,7 @@ impl Engine {
         if self.peer_kept_everything() {
             // Guests wait for a resync that cannot end, and the peer has every acknowledged write: this disk
             // counts as failed.
+            crate::rare!("a source cannot read what its peer still has");
             self.fail_local_disk(error, out);
             return;
         }
@@ -446,6 +448,10 @@ impl Engine {
         }
         self.unsettle();
         let gone = self.source_reads.remove_where(|read| !read.started);
+        crate::rare!(
+            "a session ends while a resync waits for a lock",
+            if !gone.is_empty()
+        );
         self.release_locks(gone.into_iter().map(|read| read.ticket), out);
         self.abandon_target(out);
     }

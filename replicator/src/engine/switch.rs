@@ -99,6 +99,7 @@ impl Engine {
         if let Some(session) = &mut self.session
             && matches!(session.switch, Switch::Settling(_))
         {
+            crate::rare!("the protocol changes again during a change");
             session.switch = Switch::None;
         }
     }

@@ -393,6 +393,7 @@ impl Engine {
         let key = Key::from_u64(id.0);
         // A verify that was stopped meanwhile had requested it.
         let Some(compare) = self.verify.compares.get_mut(key) else {
+            crate::rare!("digests come for a verify that was stopped");
             return;
         };
         if compare.range != range || compare.theirs.is_some() {

@@ -227,6 +227,7 @@ impl Engine {
             && !write.unreadable
         {
             // This disk can read the block after all: there is nothing to repair.
+            crate::rare!("a block to be repaired can be read after all");
             let ticket = write.ticket;
             self.writes.remove(key);
             self.end_repair(reason, RepairOutcome::NotNeeded, out);
@@ -254,6 +255,7 @@ impl Engine {
         if write.repair.is_none() && !may_show_data {
             // The peer may have the block and be away for a moment, so the write waits. Its lock is released: the
             // resync may be waiting for it.
+            crate::rare!("a write waits for an edge that only the peer has");
             write.edge = [None, None];
             let ticket = write.ticket;
             self.queues.blocked_edges.push(key);
@@ -371,6 +373,7 @@ impl Engine {
         if submitted.local == Leg::Unneeded && submitted.peer == Leg::Unneeded {
             // The local disk failed after the write was admitted, and the peer is away: the write waits until the
             // peer returns (`resend_forwarded`).
+            crate::rare!("a write finds neither a disk nor a peer");
             self.settle_write(key, out);
         }
     }
@@ -418,6 +421,10 @@ impl Engine {
         let Some(submitted) = &mut write.submitted else {
             return;
         };
+        crate::rare!(
+            "a durable write ends on a failed replica",
+            if result.is_ok() && write.fua && !usable
+        );
         submitted.local = match result {
             // The replica has failed meanwhile, so a successful flush proves nothing (promise 6).
             Ok(()) if write.fua && !usable => Leg::Failed(DiskError::Gone),
@@ -433,6 +440,10 @@ impl Engine {
     /// filesystem or a bad sector. A peer being resynced may have the write: its session ends, and with it an Add
     /// that is being prepared, so that the marks show again what differs.
     fn note_refused_write(&mut self, key: Key, out: &mut Outbox) {
+        crate::rare!(
+            "the only replica refuses a write beside its peer",
+            if self.session.is_some()
+        );
         self.counters.io_errors += 1;
         if let Some(range) = self.writes.get(key).map(|write| write.range) {
             self.mark_dirty(range);
@@ -718,6 +729,7 @@ impl Engine {
                 continue;
             };
             if submitted.peer != Leg::Pending {
+                crate::rare!("a diskless Primary sends a write again");
                 submitted.peer = Leg::Pending;
                 submitted.at = self.now;
                 self.owed_acks += 1;

@@ -82,6 +82,7 @@ pub fn choose_with_care(
     if [first, second].contains(&&unreadable_page()) {
         // The unreadable copy may say that the replica was opened since, in any boot, or that its disk has lost writes
         // in this one.
+        crate::rare!("a copy of the superblock cannot be read");
         superblock.open = true;
         superblock.forget_boot();
     }
@@ -402,6 +403,7 @@ impl Opening {
             chosen => chosen?,
         };
         if lost_cache == Some(superblock.replica) {
+            crate::rare!("only the voter store knows of a lost cache (R23)");
             note_lost_cache(&mut superblock);
         }
         let layout = superblock.layout().ok_or(MetaError::Damaged)?;
@@ -437,6 +439,7 @@ impl Opening {
                 self.recovered.replayed = listed;
             }
             Err(error) => {
+                crate::rare!("the activity log has lost a transaction");
                 tracing::warn!(%error, "every block counts as out of sync");
                 let pages = (0..u64::from(self.layout.ring_pages()))
                     .map(|place| MetaPage::new(self.layout.activity_log_page(place), &ZERO_PAGE));
@@ -450,6 +453,7 @@ impl Opening {
         let unwritten = superblock.unwritten_bits_set;
         let loaded = bitmap::decode(bytes, page, superblock.replica, unwritten);
         if loaded == bitmap::Loaded::Damaged {
+            crate::rare!("a page of the bitmap is damaged");
             self.recovered.damaged_bitmap_pages += 1;
         }
         self.recovered.bitmap.load_page(page, loaded);

@@ -277,6 +277,7 @@ impl Message {
     pub fn from_parts(header: &Header, payload: Payload) -> Result<Self, FrameError> {
         let (kind, fields) = (header.kind(), &header.fields);
         if !header.matches(&payload) {
+            crate::rare!("the payload of a frame is damaged");
             return Err(FrameError::PayloadChecksum { kind });
         }
         let bad = |field: &'static str| FrameError::Value { kind, field };

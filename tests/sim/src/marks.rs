@@ -1,4 +1,4 @@
-//! Coverage marks: the rare branches and unusual ways of engine and controller that have a name, and those that no run
+//! Coverage marks: the rare branches and unusual ways of the simulated code that have a name, and those that no run
 //! took.
 
 use std::collections::BTreeSet;
@@ -6,7 +6,12 @@ use std::path::Path;
 use std::{fs, io};
 
 /// Directories with marks, relative to the top of the tree.
-const PLACES: [&str; 2] = ["replicator/src/engine", "src/controller"];
+const PLACES: [&str; 4] = [
+    "replicator/src/engine",
+    "replicator/src/meta",
+    "replicator/src/protocol",
+    "src/controller",
+];
 
 /// Every mark in the sources of the tree at `root`.
 ///
