@@ -26,7 +26,7 @@ const TWICE_SEEDS: &str = "50";
 /// Number of runs under load, always the same ones.
 const LOAD_SEEDS: &str = "20";
 
-/// How many planted bugs each test run looks for: others whenever the catalogue changes.
+/// How many planted bugs each test run looks for: others with each commit.
 const ZOO_SAMPLE: &str = "10";
 
 /// All programs and tests, for `cargo build` and for `cargo test`. If these were told of different targets, cargo would

@@ -15,7 +15,7 @@ const SEEDS: u64 = 5_000;
 
 #[derive(Default)]
 struct Arguments {
-    /// Hunt only this many bugs; which ones depends on the catalogue.
+    /// Hunt only this many bugs; which ones depends on the committed tree.
     sample: Option<usize>,
     seeds: Option<u64>,
     /// Stop after this time; the next run continues.
@@ -82,7 +82,7 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
         return run::passes(planted(&tree, program).args(words));
     }
     if let Some(count) = arguments.sample {
-        arguments.names = sample(&bugs, count);
+        arguments.names = sample(&bugs, count, run::tree_number());
     }
     let mut command = planted(&tree, "zoo");
     if arguments.sample.is_some() {
@@ -132,11 +132,30 @@ fn planted(tree: &Path, program: &str) -> std::process::Command {
     command
 }
 
-/// Names of `count` bugs, evenly spread. The first one depends on the catalogue.
-fn sample(bugs: &[catalogue::Bug], count: usize) -> Vec<String> {
-    let letters = bugs.iter().map(|bug| bug.does.len() + bug.edits.len());
-    let first = letters.sum::<usize>() % bugs.len().max(1);
+/// Names of `count` bugs, evenly spread. The first one depends on `number`. The seeds of a hunt do not: so a bug that is
+/// in one sample and not found is not found by the whole zoo either.
+fn sample(bugs: &[catalogue::Bug], count: usize, number: u64) -> Vec<String> {
+    let first = usize::try_from(number % bugs.len().max(1) as u64).expect("below a length");
     let every = (bugs.len() / count.max(1)).max(1);
     let picked = (0..count.min(bugs.len())).map(|nr| &bugs[(first + nr * every) % bugs.len()]);
     picked.map(|bug| bug.name.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn a_sample_has_different_bugs_and_each_bug_is_in_some() {
+        let bugs = catalogue::read(&run::root()).unwrap();
+        let mut all = BTreeSet::new();
+        for number in 0..bugs.len() as u64 {
+            let names = BTreeSet::from_iter(sample(&bugs, 10, number));
+            assert_eq!(names.len(), 10);
+            all.extend(names);
+        }
+        assert_eq!(all.len(), bugs.len());
+    }
 }
