@@ -64,7 +64,7 @@ enum Stage {
     ClientFlags,
     OptionHeader,
     OptionData(OptionHeader),
-    /// An option whose data is too long to be kept.
+    /// An option whose data is too long to be kept; before TLS, all data is.
     LongOption {
         option: u32,
         missing: usize,
@@ -227,10 +227,12 @@ impl Negotiation {
             return Err(Verdict::Close(CloseReason::OptionInPlainNewstyle));
         }
         let len = header.payload_len;
-        if len <= OPTION_LEN_MAX {
+        if len > OPTION_LEN_MAX {
+            self.skipped = self.skipped.saturating_add(len);
+        } else if len == 0 || self.security != Security::TlsWanted {
+            // No answer before TLS depends on the data, so a stranger gets no memory for it.
             return Ok(Stage::OptionData(header));
         }
-        self.skipped = self.skipped.saturating_add(len);
         match usize::try_from(len) {
             Ok(missing) if self.skipped <= OPTION_SKIP_MAX => Ok(Stage::LongOption {
                 option: header.option,
@@ -253,6 +255,9 @@ impl Negotiation {
             option: number,
             wire,
         };
+        if self.security == Security::TlsWanted {
+            return before_tls(number, true, &mut answer);
+        }
         match number {
             option::ABORT => {
                 answer.ack();
@@ -261,9 +266,6 @@ impl Negotiation {
             option::EXPORT_NAME => return Some(Verdict::Close(CloseReason::UnknownExport)),
             option::STARTTLS if self.security != Security::Clear => {
                 answer.error(option_reply::ERR_INVALID, "option takes no data");
-            }
-            _ if self.security == Security::TlsWanted => {
-                answer.error(option_reply::ERR_TLS_REQD, "this server wants TLS first");
             }
             _ if self.is_over => answer.shutdown(),
             option::SET_META_CONTEXT | option::LIST_META_CONTEXT => {
@@ -304,7 +306,7 @@ impl Negotiation {
             wire,
         };
         if self.security == Security::TlsWanted {
-            return before_tls(number, data, &mut answer);
+            return before_tls(number, !data.is_empty(), &mut answer);
         }
         match number {
             option::EXPORT_NAME if self.is_over => Some(Verdict::Close(CloseReason::Refused)),
@@ -562,11 +564,11 @@ fn find<'a>(offer: &'a ExportList, name: &str) -> Option<(ExportIndex, &'a Expor
 /// Answers an option while nothing is allowed without TLS.
 fn before_tls<B, R>(
     number: u32,
-    data: &[u8],
+    has_data: bool,
     answer: &mut Answer<'_, '_, B, R>,
 ) -> Option<Verdict> {
     match number {
-        option::STARTTLS if data.is_empty() => {
+        option::STARTTLS if !has_data => {
             answer.ack();
             Some(Verdict::StartTls)
         }
