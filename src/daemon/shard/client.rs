@@ -376,9 +376,11 @@ impl Client {
         !(is_any && self.receive.is_some_and(finds_nothing))
     }
 
-    /// `receives`: everything received was taken, and the next receive is in flight.
-    pub(super) fn note_receiving(&mut self, receives: bool) {
-        self.unread = !receives || self.was_full;
+    /// `receives`: everything received was taken, and the next receive is in flight. Returns whether the client had
+    /// nothing unread before, and may have now.
+    pub(super) fn note_receiving(&mut self, receives: bool) -> bool {
+        let before = std::mem::replace(&mut self.unread, !receives || self.was_full);
+        self.unread && !before
     }
 
     /// Whether it has no request in flight, and no answer to a read that it has yet to take.

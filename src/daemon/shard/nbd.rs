@@ -379,7 +379,11 @@ impl Shard {
         let starved = client.session.pause() == Some(Pause::Pool);
         client.denied = self.guest_buffers.denied().filter(|_| starved);
         let receive = all_taken && client.session.can_receive();
-        client.note_receiving(receive);
+        if client.note_receiving(receive)
+            && let Some(resource) = client.resource.and_then(|it| self.resources.get_mut(it))
+        {
+            resource.clients.note_unread(key);
+        }
         if before == Phase::Handshake {
             self.tell_refusal(key);
         }

@@ -31,6 +31,8 @@ pub(super) struct Standings {
     /// Clients in their handshake, the oldest first.
     greeting: BTreeSet<(u64, Key)>,
     attached: BTreeSet<Key>,
+    /// All attached clients that may have sent more than was received, and others until that is noticed.
+    unread: BTreeSet<Key>,
     /// The attached clients, as last published.
     list: Arc<[NbdClient]>,
     /// Changes since that list was made.
@@ -51,7 +53,10 @@ impl Standings {
     ) {
         match before {
             Some(Standing::Greeting) => _ = self.greeting.remove(&(born, client)),
-            Some(Standing::Attached) => _ = self.attached.remove(&client),
+            Some(Standing::Attached) => {
+                self.attached.remove(&client);
+                self.unread.remove(&client);
+            }
             Some(Standing::Leaving) | None => {}
         }
         match now {
@@ -61,6 +66,7 @@ impl Standings {
                 let returns = std::mem::replace(&mut self.had_any, true) && is_first;
                 self.returns += u64::from(returns);
                 self.attached.insert(client);
+                self.unread.insert(client);
             }
             Some(Standing::Leaving) | None => {}
         }
@@ -82,6 +88,20 @@ impl Standings {
     /// Clients that are attached.
     pub(super) fn attached(&self) -> impl ExactSizeIterator<Item = Key> {
         self.attached.iter().copied()
+    }
+
+    /// Notes that a client may have sent more than was received.
+    pub(super) fn note_unread(&mut self, client: Key) {
+        if self.attached.contains(&client) {
+            self.unread.insert(client);
+        }
+    }
+
+    /// The attached clients that may have sent more than was received. Those that are not `kept` are left out until
+    /// [`Self::note_unread`], so that a newcomer does not pay for thousands of idle ones.
+    pub(super) fn unread(&mut self, kept: impl Fn(Key) -> bool) -> impl Iterator<Item = Key> {
+        self.unread.retain(|key| kept(*key));
+        self.unread.iter().copied()
     }
 
     /// How often a client attached after the last one had gone.

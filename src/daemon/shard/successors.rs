@@ -244,11 +244,14 @@ impl Shard {
     }
 
     /// The other clients that may have left, but for those with nothing unread, of which nothing can come late.
-    fn who_may_have_left(&self, resource: Key, newcomer: Key) -> Vec<Leaver> {
+    fn who_may_have_left(&mut self, resource: Key, newcomer: Key) -> Vec<Leaver> {
         let turn = self.queue.turns();
-        let own = self.resources.get(resource);
-        let attached = own.into_iter().flat_map(|it| it.clients.attached());
-        let others = attached.filter(|key| *key != newcomer);
+        // By TCP it depends on the turn, so those are looked at each time.
+        let may_have = |it: &Client| it.is_by_tcp() || it.has_unread(turn);
+        let kept = |key| self.clients.get(key).is_some_and(may_have);
+        let own = self.resources.get_mut(resource);
+        let unread = own.into_iter().flat_map(|it| it.clients.unread(kept));
+        let others = unread.filter(|key| *key != newcomer);
         let others = others.filter_map(|key| Some((key, self.clients.get(key)?)));
         others
             .filter(|(_, it)| it.has_unread(turn))
