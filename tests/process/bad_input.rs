@@ -7,10 +7,11 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use crate::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
 use crate::ports::occupy;
-use crate::tools::{Ran, am_root, twinadm, wait_for};
+use crate::tools::{Ran, am_root, hold_for, twinadm, wait_for};
 
 /// Starts a daemon that cannot start; returns its message and exit code.
 fn refused_start(cluster: &Cluster, node: usize) -> Ran {
@@ -143,8 +144,31 @@ fn disks_and_metadata_that_do_not_belong_together_are_not_attached() {
 
 #[test]
 fn garbage_on_every_socket_disturbs_nobody() {
-    let cluster = Cluster::serving(&Setup::default());
+    send_garbage("required");
+}
+
+#[test]
+fn garbage_on_every_socket_disturbs_nobody_without_tls() {
+    send_garbage("off");
+}
+
+/// The view of each data node, and how often it has connected to its peer again.
+fn views_and_reconnects(cluster: &Cluster) -> [[u64; 2]; 2] {
+    [A, B].map(|node| {
+        let status = cluster.look(node).unwrap();
+        [&status["view"], &status["peers"][0]["reconnects"]].map(|it| it.as_u64().unwrap())
+    })
+}
+
+fn send_garbage(tls: &'static str) {
+    let cluster = Cluster::serving(&Setup {
+        tls,
+        // No view may change because the machine is busy.
+        timing: "relaxed",
+        ..Setup::default()
+    });
     let mut nbd = cluster.attach(A);
+    let before = views_and_reconnects(&cluster);
     let mut garbage = vec![0_u8; 8192];
     let mut state = 9_u32;
     for round in 0_u32..40 {
@@ -175,6 +199,10 @@ fn garbage_on_every_socket_disturbs_nobody() {
     }
     cluster.wait_both_up_to_date(A);
     assert_eq!(nbd.read(0, 4096).unwrap(), [7; 4096]);
+    // The daemons may not have read all of it yet.
+    hold_for(Duration::from_millis(300), || {
+        assert_eq!(views_and_reconnects(&cluster), before);
+    });
 }
 
 #[test]

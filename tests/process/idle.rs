@@ -202,6 +202,11 @@ pub(crate) fn resident(pid: u32) -> u64 {
     memory(pid, "VmRSS:")
 }
 
+/// The most that [`resident`] has been.
+pub(crate) fn resident_max(pid: u32) -> u64 {
+    memory(pid, "VmHWM:")
+}
+
 /// The part of [`resident`] that each process has for itself: the program is in memory once for all that run it.
 pub(crate) fn unshared(pid: u32) -> u64 {
     memory(pid, "RssAnon:")

@@ -7,18 +7,20 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use nbd_frontend::{ClientCommand, HANDSHAKE_TIMEOUT};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::cluster::{A, Cluster, PATIENCE, RES, Setup, Tcp};
-use crate::idle::resident;
+use crate::idle::{resident, resident_max, unshared};
 use crate::nbd::Nbd;
-use crate::tools::{have, hold_for, now, program, wait_for};
+use crate::nbd_tcp::{Site, option, reply};
+use crate::tools::{have, hold_for, now, program, skip, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const MIB: u64 = 1 << 20;
 
 /// Number of idle connections. The variable sets more for a campaign, up to the process's limit of
 /// descriptors.
-const IDLE: usize = 2_000;
+const IDLE: usize = 10_000;
 const IDLE_VARIABLE: &str = "TWINBLK_TEST_NBD_IDLE";
 
 /// Memory that all guests may hold together, including a last request of each client that never reads
@@ -26,13 +28,16 @@ const IDLE_VARIABLE: &str = "TWINBLK_TEST_NBD_IDLE";
 /// reasons.
 const GUESTS: u64 = (256 + 128) * MIB;
 const SLACK: u64 = 48 * MIB;
+/// Memory for a client that has not chosen an export.
+const HANDSHAKE: u64 = 64 << 10;
 
 /// How often a comparison is repeated. Its times are taken within seconds, so other processes spoil some comparisons,
 /// but hardly all.
 const ROUNDS: usize = 10;
 
-/// The idle connections are made in this many batches.
-const BATCHES: usize = 40;
+/// The idle connections are made in batches of this many. A batch is short, so that in most of them the daemon does not
+/// publish its list of clients.
+const BATCH: usize = 25;
 
 fn attach(cluster: &Cluster) -> Nbd {
     Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap()
@@ -61,6 +66,42 @@ fn no_descriptor_is_left(cluster: &Cluster, before: usize) {
     wait_for("the connections are closed", PATIENCE, || {
         (descriptors(cluster) <= before).then_some(())
     });
+}
+
+/// Whether this process and the daemon may each have that many connections. If not, the calling test must return.
+fn may_connect(count: usize) -> bool {
+    // With some for everything else. The daemon raises its own limit in the same way.
+    let needed = count as u64 + 500;
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
+    hard >= needed || skip(&format!("needs {needed} descriptors (ulimit -Hn)"))
+}
+
+/// The daemon's memory before an abuse.
+struct Memory {
+    pid: u32,
+    resident: u64,
+    resident_max: u64,
+}
+
+impl Memory {
+    fn of(cluster: &Cluster) -> Self {
+        let pid = cluster.pid(A);
+        Self {
+            pid,
+            resident: resident(pid),
+            resident_max: resident_max(pid),
+        }
+    }
+
+    /// Checks that it has not grown by more than `cap` bytes, now or in between.
+    #[track_caller]
+    fn stayed_within(&self, cap: u64) {
+        let now = resident(self.pid).saturating_sub(self.resident);
+        let grown = now.max(resident_max(self.pid).saturating_sub(self.resident_max));
+        println!("grown by {} KiB of {}", grown / 1024, cap / 1024);
+        assert!(grown <= cap, "grown by {} MiB", grown / MIB);
+    }
 }
 
 /// The second slowest of 100 writes, with `disturb` called right before each.
@@ -100,39 +141,39 @@ fn cost_nothing<T>(mut compare: impl FnMut() -> (T, Vec<[Duration; 2]>)) -> T {
 /// and while there are many. The cheapest batch counts, since the daemon has other work now and then.
 fn attach_many(cluster: &Cluster, count: usize) -> (Vec<Nbd>, [Duration; 2]) {
     let (mut clients, mut costs) = (Vec::new(), Vec::new());
-    for _ in 0..BATCHES {
+    for _ in 0..count / BATCH {
         let begun = shard_time(cluster);
-        clients.extend((0..count / BATCHES).map(|_| attach(cluster)));
+        clients.extend((0..BATCH).map(|_| attach(cluster)));
         costs.push(shard_time(cluster) - begun);
     }
     let cheapest = |batches: &[Duration]| batches.iter().min().copied().unwrap();
-    let (few, many) = (&costs[..BATCHES / 4], &costs[BATCHES / 4 * 3..]);
+    let quarter = costs.len() / 4;
+    let (few, many) = (&costs[..quarter], &costs[quarter * 3..]);
     (clients, [cheapest(few), cheapest(many)])
 }
 
 #[test]
 fn thousands_of_idle_connections_cost_little_and_nobody_else() {
     let count = std::env::var(IDLE_VARIABLE).map_or(IDLE, |count| count.parse().unwrap());
+    if !may_connect(count) {
+        return;
+    }
     let cluster = Cluster::serving(&Setup {
         nbd: "max-connections = 16384\n",
         ..Setup::default()
     });
     let mut other = attach(&cluster);
-    let (memory, before) = (resident(cluster.pid(A)), descriptors(&cluster));
+    let (memory, before) = (Memory::of(&cluster), descriptors(&cluster));
     let idle = cost_nothing(|| {
         no_descriptor_is_left(&cluster, before);
         let alone = p99(&mut other, || ());
         let (idle, batches) = attach_many(&cluster, count);
-        (idle, vec![batches, [alone, p99(&mut other, || ())]])
+        // Measuring again is much cheaper than connecting again.
+        let beside = (0..3).map(|_| p99(&mut other, || ())).min().unwrap();
+        (idle, vec![batches, [alone, beside]])
     });
-    let grown = resident(cluster.pid(A)).saturating_sub(memory);
-    println!("{} KiB each", grown / 1024 / count as u64);
     // 16 KiB each, for a receive buffer of 4 KiB, the session and its socket.
-    assert!(
-        grown <= count as u64 * 16 * 1024 + SLACK,
-        "{} MiB",
-        grown / MIB
-    );
+    memory.stayed_within(count as u64 * 16 * 1024 + SLACK);
     drop(idle);
     no_descriptor_is_left(&cluster, before);
     other.write(0, &[1; 512]).unwrap();
@@ -146,21 +187,28 @@ fn a_write_that_ends_at_any_byte_is_whole_or_nothing() {
     let cluster = Cluster::serving(&Setup::default());
     let mut other = attach(&cluster);
     other.write(0, &[0x11; LEN]).unwrap();
-    let before = descriptors(&cluster);
-    let vanish = |cut| {
+    let (before, memory) = (descriptors(&cluster), Memory::of(&cluster));
+    let vanish_in = |data: &[u8], cut| {
         let mut client = attach(&cluster);
-        let (offset, data, fua) = (0, &[0xee; LEN][..], false);
+        let (offset, fua) = (0, false);
         client
             .submit(ClientCommand::Write { offset, data, fua })
             .unwrap();
         client.send_part(cut).unwrap();
     };
+    let vanish = |cut| vanish_in(&[0xee; LEN], cut);
     for cut in 0..HEADER + LEN {
         vanish(cut);
         if cut % 64 == 0 {
             assert_eq!(other.read(0, 512).unwrap(), [0x11; LEN], "cut at {cut}");
         }
     }
+    // Long ones have buffers of their own, which together are far more than the daemon may grow by.
+    let long = vec![0xee; 1 << 20];
+    for missing in 1..=128 {
+        vanish_in(&long, HEADER + long.len() - missing);
+    }
+    assert_eq!(other.read(0, 512).unwrap(), [0x11; LEN]);
     // The same between the writes of another client, in steps that reach every part of a write.
     let mut cuts = (0..HEADER + LEN).step_by(7).cycle();
     cost_nothing(|| {
@@ -170,6 +218,7 @@ fn a_write_that_ends_at_any_byte_is_whole_or_nothing() {
         ((), vec![[alone, beside]])
     });
     no_descriptor_is_left(&cluster, before);
+    memory.stayed_within(SLACK);
     assert_eq!(other.read(0, 512).unwrap(), [0x11; LEN]);
 }
 
@@ -182,7 +231,9 @@ fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
         ..Setup::default()
     });
     let mut other = attach(&cluster);
-    let (before, memory) = (descriptors(&cluster), resident(cluster.pid(A)));
+    // Zeroes might take no memory.
+    other.write(0, &vec![0x11; 2 << 20]).unwrap();
+    let (before, memory) = (descriptors(&cluster), Memory::of(&cluster));
     let mut round = 0;
     let mut vanish = || {
         round += 1;
@@ -191,7 +242,7 @@ fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
             _ => Nbd::attach_tcp(cluster.nbd_address(A), RES, LIMIT).unwrap(),
         };
         for nr in 0..16 {
-            let (offset, len) = (nr * MIB, 128 << 10);
+            let (offset, len) = (nr * (128 << 10), 128 << 10);
             client.submit(ClientCommand::Read { offset, len }).unwrap();
         }
         client.send().unwrap();
@@ -206,8 +257,8 @@ fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
         ((), vec![[alone, p99(&mut other, &mut vanish)]])
     });
     no_descriptor_is_left(&cluster, before);
-    let grown = resident(cluster.pid(A)).saturating_sub(memory);
-    assert!(grown <= GUESTS + SLACK, "{} MiB", grown / MIB);
+    // They come one after the other, and ask for 200 MiB in each round.
+    memory.stayed_within(2 * SLACK);
 }
 
 /// Clients that request as much as they may and never read hold no more than the memory for guests, and other
@@ -216,7 +267,7 @@ fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
 fn clients_that_never_read_hold_up_themselves_alone() {
     let cluster = Cluster::serving(&Setup::default());
     let mut other = attach(&cluster);
-    let (before, memory) = (descriptors(&cluster), resident(cluster.pid(A)));
+    let (before, memory) = (descriptors(&cluster), Memory::of(&cluster));
     let come = || {
         let mut client = attach(&cluster);
         for nr in 0..48 {
@@ -232,14 +283,14 @@ fn clients_that_never_read_hold_up_themselves_alone() {
         let greedy: Vec<Nbd> = (0..64).map(|_| come()).collect();
         (greedy, vec![[alone, p99(&mut other, || ())]])
     });
-    let grown = resident(cluster.pid(A)).saturating_sub(memory);
-    assert!(grown <= GUESTS + SLACK, "{} MiB", grown / MIB);
     // A client that reads at last still gets all its answers.
     for mut client in greedy.into_iter().take(4) {
         for _ in 0..48 {
             assert_eq!(client.answer().unwrap().result.unwrap().len(), 1 << 20);
         }
     }
+    no_descriptor_is_left(&cluster, before);
+    memory.stayed_within(GUESTS + SLACK);
 }
 
 /// Silent connections keep no client from attaching, even if there are many.
@@ -308,7 +359,7 @@ fn handshakes_that_drip_delay_no_others() {
     const BYTES_A_WRITE: usize = 16;
     let cluster = Cluster::serving(&Setup::default());
     let mut other = attach(&cluster);
-    let before = descriptors(&cluster);
+    let (before, memory) = (descriptors(&cluster), Memory::of(&cluster));
     cost_nothing(|| {
         no_descriptor_is_left(&cluster, before);
         let alone = p99(&mut other, || ());
@@ -333,13 +384,61 @@ fn handshakes_that_drip_delay_no_others() {
         ((), vec![[alone, beside]])
     });
     no_descriptor_is_left(&cluster, before);
+    memory.stayed_within(SLOW as u64 * HANDSHAKE);
+}
+
+/// Clients that have chosen no export cost little (CVE-2019-14850): those that ask what real clients ask, and strangers
+/// without a certificate, however long their options are.
+#[test]
+fn a_client_costs_less_than_64_kib_until_it_has_chosen() {
+    // The daemon keeps 256 by Unix socket, and as many by TCP.
+    const EACH: usize = 120;
+    const LONGEST: usize = nbd_frontend::session::limits::OPTION_LEN_MAX as usize;
+    let site = Site::serving("");
+    let (cluster, pid) = (&site.cluster, site.cluster.pid(A));
+    // All are kept to the end, so that none gets the memory of another.
+    let mut kept: Vec<Box<dyn Read>> = Vec::new();
+    let mut measure = |who: &str, come: &dyn Fn() -> Box<dyn Read>| {
+        let before = unshared(pid);
+        kept.extend((0..EACH).map(|_| come()));
+        let each = unshared(pid).saturating_sub(before) / EACH as u64;
+        println!("{who}: {each} bytes each");
+        assert!(each < HANDSHAKE, "{who}: {each} bytes each");
+    };
+    measure("asks about the export", &|| {
+        let stream = UnixStream::connect(cluster.nbd_socket(A)).unwrap();
+        stream.set_read_timeout(Some(LIMIT)).unwrap();
+        let mut stream = begin_handshake(stream, 4);
+        // LIST, STRUCTURED_REPLY, and INFO about the default export.
+        for (number, data) in [(3, &[][..]), (8, &[]), (6, &[0; 6])] {
+            stream.write_all(&option(number, data)).unwrap();
+            while reply(&mut stream) != 1 {}
+        }
+        Box::new(stream)
+    });
+    // STARTTLS, and a GO that is refused for want of it.
+    for (who, option) in [
+        ("begins TLS", option(5, &[])),
+        ("sends a long option", option(7, &vec![1; LONGEST])),
+    ] {
+        measure(who, &|| {
+            let mut stream = site.haggling();
+            stream.write_all(&option).unwrap();
+            reply(&mut stream);
+            Box::new(stream)
+        });
+    }
 }
 
 /// In QEMU such a stop was a crash (CVE-2024-7409).
 #[test]
 fn a_stop_waits_for_no_unfinished_handshake() {
-    // The daemon keeps 256 by Unix socket, and as many by TCP.
-    const EACH: usize = 250;
+    // By Unix socket, and as many by TCP. The daemon drops the oldest for new ones.
+    const EACH: usize = 500;
+    const KEPT: usize = 256;
+    if !may_connect(2 * EACH) {
+        return;
+    }
     let mut cluster = Cluster::serving(&Setup {
         tcp: Tcp::Clear,
         ..Setup::default()
@@ -357,7 +456,10 @@ fn a_stop_waits_for_no_unfinished_handshake() {
         })
         .collect();
     // A few that belonged to something else may be closed by now.
-    assert!(descriptors(&cluster) >= before + 2 * EACH - 10);
+    assert!(descriptors(&cluster) >= before + 2 * KEPT - 10);
+    wait_for("the oldest are dropped", HANDSHAKE_TIMEOUT / 2, || {
+        (descriptors(&cluster) <= before + 2 * KEPT).then_some(())
+    });
     cluster.terminate(A, HANDSHAKE_TIMEOUT / 2);
     drop((strangers, guest));
     cluster.start(A);

@@ -11,7 +11,7 @@ use crate::tools::{built, program};
 #[test]
 fn a_replicated_export_keeps_every_sentence() {
     let mut cluster = Cluster::serving(&Setup::default());
-    judge(&cluster.nbd_uri(A), 400);
+    judge_writable(&cluster.nbd_uri(A));
     expect_equal_replicas(&mut cluster);
 }
 
@@ -21,7 +21,7 @@ fn a_replicated_export_keeps_every_sentence_by_tcp() {
         tcp: Tcp::Clear,
         ..Setup::default()
     });
-    judge(&format!("nbd://{}/{RES}", cluster.nbd_address(A)), 400);
+    judge_writable(&format!("nbd://{}/{RES}", cluster.nbd_address(A)));
     expect_equal_replicas(&mut cluster);
 }
 
@@ -29,7 +29,7 @@ fn a_replicated_export_keeps_every_sentence_by_tcp() {
 fn a_replicated_export_keeps_every_sentence_within_tls() {
     let mut site = Site::serving("");
     let client = site.client("judge");
-    judge(&site.uri(A, RES, &client), 400);
+    judge_writable(&site.uri(A, RES, &client));
     expect_equal_replicas(&mut site.cluster);
 }
 
@@ -48,8 +48,21 @@ fn a_read_only_export_keeps_every_sentence() {
     expect_equal_replicas(&mut cluster);
 }
 
-/// Checks that more than `count_min` cases apply, and that none fails.
-fn judge(uri: &str, count_min: usize) {
+/// Other servers may refuse writes above 32 MiB, and then these cases are skipped. This one accepts up to 64 MiB.
+fn judge_writable(uri: &str) {
+    let rows = judge(uri, 400);
+    for case in [
+        "write-just-above-32-mib",
+        "write-of-64-mib",
+        "write-refused-64-mib-are-consumed",
+    ] {
+        let row = rows.lines().find(|row| row.contains(case));
+        assert!(row.is_some_and(|it| it.starts_with("pass")), "{row:?}");
+    }
+}
+
+/// Checks that more than `count_min` cases apply, and that none fails. Returns the table.
+fn judge(uri: &str, count_min: usize) -> String {
     let judge: PathBuf = built("nbd-conformance");
     let judge = judge.to_str().unwrap();
     let said = program(judge, &["--strict", "--uri", uri]);
@@ -69,6 +82,7 @@ fn judge(uri: &str, count_min: usize) {
         .filter(|l| l.starts_with("pass"))
         .count();
     assert!(passed > count_min, "only {passed} cases apply");
+    said.stdout
 }
 
 fn expect_equal_replicas(cluster: &mut Cluster) {

@@ -73,7 +73,7 @@ impl Site {
     }
 
     /// A connection whose greeting was read and whose flags were sent.
-    fn haggling(&self) -> TcpStream {
+    pub(crate) fn haggling(&self) -> TcpStream {
         let mut stream = self.connect();
         let mut greeting = [0; 18];
         stream.read_exact(&mut greeting).unwrap();
@@ -114,14 +114,14 @@ fn write_client(authority: &Authority, dir: &Path, name: &str) {
     authority.write(dir, "client", &issued);
 }
 
-fn option(number: u32, data: &[u8]) -> Vec<u8> {
+pub(crate) fn option(number: u32, data: &[u8]) -> Vec<u8> {
     let len = u32::try_from(data.len()).unwrap();
     let head = [number.to_be_bytes(), len.to_be_bytes()].concat();
     [b"IHAVEOPT", &head[..], data].concat()
 }
 
 /// The kind of the next option reply.
-fn reply(stream: &mut TcpStream) -> u32 {
+pub(crate) fn reply(stream: &mut impl Read) -> u32 {
     let mut head = [0; 20];
     stream.read_exact(&mut head).unwrap();
     let word = |at: usize| u32::from_be_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);

@@ -201,7 +201,7 @@ fn parse_reply(bytes: &[u8]) -> Result<Option<(Reply<'_>, usize)>, ClientError> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::handshake::{greeting, option_error};
+    use crate::proto::handshake::{self, greeting, info_export, option_error};
 
     /// The server refuses extended headers and structured replies, each for another reason, and then the export.
     #[test]
@@ -241,5 +241,26 @@ mod tests {
         }
         let reply = option_error(option::GO, option_reply::ERR_POLICY, "not now");
         assert_eq!(asked(reply.as_ref()), (number(option::ABORT), true));
+    }
+
+    /// Callers of libnbd took a size of 2^63 or more for a negative one (CVE-2023-5215).
+    #[test]
+    fn a_size_that_would_be_negative_is_refused() {
+        let attach = |size: u64| {
+            let mut client = Handshake::new("r0", ReplyStyle::Simple);
+            let mut step = |bytes: &[u8]| client.step(bytes, &mut Vec::new());
+            let reply = |kind, payload: &[u8]| handshake::option_reply(option::GO, kind, payload);
+            step(greeting().as_ref())?;
+            step(reply(option_reply::INFO, &info_export(size, 1)).as_ref())?;
+            let (_, export) = step(reply(option_reply::ACK, &[]).as_ref())?;
+            Ok(export.map(|it| it.size))
+        };
+        for size in [0, 1 << 32, (1 << 63) - 1] {
+            assert_eq!(attach(size), Ok(Some(size)));
+        }
+        for size in [1 << 63, u64::MAX] {
+            let refusal = ClientError::Protocol("malformed INFO_EXPORT");
+            assert_eq!(attach(size), Err(refusal), "{size}");
+        }
     }
 }

@@ -13,4 +13,5 @@ mod pair;
 mod reserving;
 mod rig;
 mod secured;
+mod tap;
 mod volumes;

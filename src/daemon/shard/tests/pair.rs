@@ -44,8 +44,18 @@ impl Pair {
     /// Like [`Self::start_with`]; `prepare` is called for each node before its files are made.
     pub(super) fn prepared(
         backend: MakeBackend,
+        security: [Option<Arc<Security>>; 2],
+        prepare: impl Fn(&mut Node),
+    ) -> Self {
+        Self::routed(backend, security, prepare, |addresses| addresses)
+    }
+
+    /// Like [`Self::prepared`]; `route` gets A's addresses, and returns those that B dials.
+    pub(super) fn routed(
+        backend: MakeBackend,
         [security_a, security_b]: [Option<Arc<Security>>; 2],
         prepare: impl Fn(&mut Node),
+        route: impl FnOnce([SocketAddr; 2]) -> [SocketAddr; 2],
     ) -> Self {
         let dir = Arc::new(TestDir::new("shard"));
         let listeners = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
@@ -57,7 +67,8 @@ impl Pair {
             .unwrap();
         let network = (listeners.into(), Vec::new(), security_a);
         let mut a = Node::start_secured(&dir, NodeId::A, network, backend);
-        let network = (Vec::new(), vec![closed, address, second], security_b);
+        let [first, second] = route([address, second]);
+        let network = (Vec::new(), vec![closed, first, second], security_b);
         let mut b = Node::start_secured(&dir, NodeId::B, network, backend);
         for node in [&mut a, &mut b] {
             prepare(node);

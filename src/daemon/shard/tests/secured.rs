@@ -15,6 +15,7 @@ use rustls::Connection;
 use super::clients::pattern;
 use super::pair::Pair;
 use super::rig::{PATIENCE, backends};
+use super::tap::{Tap, play};
 use crate::config::Tls;
 use crate::daemon::security::{Security, tests::keys_of};
 use crate::daemon::wire::Wire;
@@ -112,4 +113,55 @@ fn a_link_within_tls_is_the_peers_and_nobody_elses() {
     assert!(rest.len() < 64, "{rest:?}");
     // None of these connections keeps the peer out.
     pair.add_b();
+}
+
+/// Story: an attacker between the hosts records a session in which a block is written. After the guest has written the
+/// block again, he sends the recording: to the node that listens, into the running session, and to the node that dials.
+#[test]
+fn a_recorded_session_that_is_sent_again_changes_nothing() {
+    const LEN: usize = 8192;
+    let authority = Authority::new("lab", 5).unwrap();
+    let keys = [NodeId::A, NodeId::B].map(|node| Some(keys_of(&authority, 5, node, Tls::Required)));
+    let mut tap = None;
+    let route = |[a, _]: [_; 2]| [tap.insert(Tap::before(a)).address; 2];
+    let mut pair = Pair::routed(backends()[0], keys, |_| {}, route);
+    let tap = tap.unwrap();
+    pair.add_b();
+    let mut guest = pair.a.client();
+    let (old, new) = (pattern(LEN, 1), pattern(LEN, 2));
+    let calls = tap.calls();
+    let call = calls.last().unwrap();
+    let before_the_write = call.to_caller.recorded().len();
+    guest.write(0, &old);
+    guest.flush();
+    let (of_a, of_b) = (call.to_caller.recorded(), call.to_listener.recorded());
+    let the_write = &of_a[before_the_write..];
+    assert!(the_write.len() > LEN, "the write was recorded");
+    guest.write(0, &new);
+    guest.flush();
+    let image = pair.a.image();
+    let is_unchanged = |pair: &Pair| pair.a.image() == image && pair.b.image() == image;
+    assert!(image[..LEN] == new && is_unchanged(&pair));
+
+    // On a connection of his own. The real one would be replaced if A took him for B.
+    play(TcpStream::connect(pair.address).unwrap(), &of_b);
+    guest.flush();
+    assert!(is_unchanged(&pair), "after a replay to A");
+    assert_eq!(tap.calls().len(), calls.len(), "the session went on");
+    assert!(
+        !of_a.windows(64).any(|bytes| *bytes == old[..64]),
+        "the data can be read"
+    );
+
+    // Within the session, which ends as it would if he cut it. B dials again, and gets all that A once sent.
+    tap.answer_with(Some(of_a.clone()));
+    call.to_caller.send(the_write);
+    tap.wait_played();
+    pair.b.settle();
+    assert!(is_unchanged(&pair), "after a replay to B");
+
+    tap.answer_with(None);
+    guest.write(0, &pattern(LEN, 3));
+    guest.flush();
+    assert!(pair.b.image()[..LEN] == pattern(LEN, 3), "both go on");
 }

@@ -2,8 +2,8 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
-use crate::attached::pattern;
-use crate::case::{Case, Verdict, must, same, should, skip};
+use crate::attached::{Attached, pattern};
+use crate::case::{Case, Verdict, ensure, must, same, should, skip};
 use crate::target::Context;
 use crate::wire::{Request, Style, cmd, err, flag, has};
 
@@ -14,6 +14,7 @@ const COMMAND_FLAGS: &str = "Command flags";
 const MESSAGE: &str = "Request message";
 const FLAGS: &str = "Transmission flags";
 
+const WRITTEN: &str = "MUST write the data to disk, and then send the reply message";
 const BEYOND: &str = "SHOULD return NBD_ENOSPC for a write beyond the size of the device";
 const BAD_FLAG: &str = "SHOULD return NBD_EINVAL for a flag not documented as applicable";
 
@@ -68,6 +69,24 @@ pub(super) const CASES: &[Case] = &[
         },
     )
     .in_each_style(),
+    must("write-just-above-32-mib", REQUESTS, WRITTEN, |c| {
+        long(c, 511, (32 << 20) + 1)
+    }),
+    must("write-of-64-mib", REQUESTS, WRITTEN, |c| {
+        long(c, 0, 64 << 20)
+    }),
+    must(
+        "write-refused-64-mib-are-consumed",
+        MESSAGE,
+        "C: length bytes of data",
+        |c| {
+            let mut attached = c.attach_writable(0)?;
+            let (offset, payload) = (attached.facts.size, vec![0x25; 64 << 20]);
+            let error = write_long(c, &mut attached, offset, &payload)?;
+            ensure(error != err::NONE, || "written beyond the end".to_owned())?;
+            attached.expect_alive()
+        },
+    ),
     should(
         "write-of-nothing-goes-on",
         REQUESTS,
@@ -215,6 +234,35 @@ pub(super) const CASES: &[Case] = &[
     )
     .in_each_style(),
 ];
+
+/// A server need not accept more than 32 MiB. If it does, all of it must be there.
+fn long(c: &Context<'_>, offset: u64, len: usize) -> Verdict {
+    let mut attached = c.attach_writable(0)?;
+    if attached.facts.size < offset + len as u64 {
+        return skip("the export is not that large");
+    }
+    // The period is a prime, so that a part in the wrong place shows.
+    let mut data = pattern(14, 65_537).repeat(len / 65_537 + 1);
+    data.truncate(len);
+    if write_long(c, &mut attached, offset, &data)? != err::NONE {
+        attached.expect_alive()?;
+        return skip("the server refuses that much");
+    }
+    for (at, part) in (offset..).step_by(1 << 20).zip(data.chunks(1 << 20)) {
+        let found = attached.get(at, part.len() as u64)?;
+        ensure(found == part, || format!("other data in the MiB at {at}"))?;
+    }
+    Ok(())
+}
+
+/// The error of a write that is so long that the server may disconnect instead.
+fn write_long(c: &Context<'_>, attached: &mut Attached, offset: u64, data: &[u8]) -> Verdict<u32> {
+    attached.write(0, offset, data).or_else(|failure| {
+        attached.conn.read_to_close().map_err(|_| failure)?;
+        c.expect_serving()?;
+        skip("the server disconnects for that much")
+    })
+}
 
 fn beyond(c: &Context<'_>, offset: fn(u64) -> u64) -> Verdict {
     let mut attached = c.attach_writable(0)?;
