@@ -11,8 +11,18 @@
 //! p COUNT                   power failed, and no disk that counted kept its cache; COUNT writes were acknowledged
 //! ```
 //!
-//! From this chaos makes a history that the simulator's checker can judge alone (`sim --journal FILE`). It has no `p`,
-//! and says in the end:
+//! The writer of chaos says more (`writer/watch.rs`):
+//!
+//! ```text
+//! c CONNECTION              the answers from here on came on this connection
+//! o CONNECTION              a probe was sent on an old connection: a read whose data do not matter
+//! z NODE                    it was answered
+//! b                         the writer begins to read back what was not flushed, and writes nothing meanwhile
+//! s                         it has all answers, on one connection, from a node that must hold a prefix
+//! ```
+//!
+//! From this chaos makes a history that the simulator's checker can judge alone (`sim --journal FILE`). It has a `p`
+//! only if a view said that writes may be missing, and says in the end:
 //!
 //! ```text
 //! l COUNT                   takeovers were allowed to lose COUNT acknowledged writes that were not flushed
@@ -50,6 +60,16 @@ pub(super) enum Entry {
     Asked { block: u64 },
     /// Power failed, and no replica that counted kept its disk's cache. Until then so many writes were acknowledged.
     CachesLost { acknowledged: u64 },
+    /// The answers from here on came on this connection.
+    On { connection: u64 },
+    /// A probe was sent.
+    Probed { connection: u64 },
+    /// It was answered.
+    ProbeAnswered { node: usize },
+    /// The writer begins to read back what was not flushed.
+    SurveyBegun,
+    /// It has all answers, from a node that must hold a prefix.
+    Surveyed,
     /// Takeovers were allowed to lose this many acknowledged writes in all that were not flushed.
     MayLose { count: u64 },
     /// What a disk holds after the run; `seen` as for a read.
@@ -79,6 +99,11 @@ impl fmt::Display for Entry {
             Self::Flushed { acknowledged, node } => write!(f, "f {acknowledged} {node}"),
             Self::Asked { block } => write!(f, "q {block}"),
             Self::CachesLost { acknowledged } => write!(f, "p {acknowledged}"),
+            Self::On { connection } => write!(f, "c {connection}"),
+            Self::Probed { connection } => write!(f, "o {connection}"),
+            Self::ProbeAnswered { node } => write!(f, "z {node}"),
+            Self::SurveyBegun => f.write_str("b"),
+            Self::Surveyed => f.write_str("s"),
             Self::MayLose { count } => write!(f, "l {count}"),
             Self::Held { block, seen, node } => write!(f, "d {block} {} {node}", word_of(*seen)),
         }
@@ -100,26 +125,20 @@ impl Entry {
             | Self::Failed { .. }
             | Self::Asked { .. }
             | Self::CachesLost { .. }
+            | Self::On { .. }
+            | Self::Probed { .. }
+            | Self::ProbeAnswered { .. }
+            | Self::SurveyBegun
+            | Self::Surveyed
             | Self::MayLose { .. }
             | Self::Held { .. } => None,
         }
     }
 
-    /// The same answer by another node; what is no answer stays as it is.
-    pub(super) fn answered_instead_by(mut self, other: usize) -> Self {
-        if let Self::Acknowledged { node, .. }
-        | Self::Read { node, .. }
-        | Self::Flushed { node, .. } = &mut self
-        {
-            *node = other;
-        }
-        self
-    }
-
     /// Parses a line; `None` if it is not an entry.
     fn parse(line: &str) -> Option<Self> {
-        let (kind, rest) = line.split_once(' ')?;
-        let words: Vec<&str> = rest.split(' ').collect();
+        let mut words = line.split(' ');
+        let (kind, words): (_, Vec<&str>) = (words.next()?, words.collect());
         let number = |index: usize| words.get(index)?.parse::<u64>().ok();
         let node = |index: usize| words.get(index)?.parse::<usize>().ok();
         let seen = |index: usize| match words.get(index) {
@@ -154,6 +173,15 @@ impl Entry {
             ("p", 1) => Self::CachesLost {
                 acknowledged: number(0)?,
             },
+            ("c", 1) => Self::On {
+                connection: number(0)?,
+            },
+            ("o", 1) => Self::Probed {
+                connection: number(0)?,
+            },
+            ("z", 1) => Self::ProbeAnswered { node: node(0)? },
+            ("b", 0) => Self::SurveyBegun,
+            ("s", 0) => Self::Surveyed,
             ("l", 1) => Self::MayLose { count: number(0)? },
             ("d", 3) => Self::Held {
                 block: number(0)?,
@@ -243,6 +271,11 @@ mod tests {
             },
             Entry::Asked { block: 9 },
             Entry::CachesLost { acknowledged: 7 },
+            Entry::On { connection: 3 },
+            Entry::Probed { connection: 3 },
+            Entry::ProbeAnswered { node: 1 },
+            Entry::SurveyBegun,
+            Entry::Surveyed,
             Entry::MayLose { count: 272 },
             Entry::Held {
                 block: 9,
@@ -264,6 +297,7 @@ mod tests {
         for line in [
             "",
             "w",
+            "e",
             "w 1",
             "w 1 2 3 4",
             "a x 1",

@@ -122,6 +122,8 @@ impl Story<'_> {
             journal: self.cluster.journal(),
             after: 0,
             flushes: false,
+            probes: false,
+            surveys: false,
         })?;
         self.reporter.say(
             "kvm-a serves the volume; a client writes to it and records every acknowledgement",

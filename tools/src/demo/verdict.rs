@@ -187,6 +187,11 @@ impl History {
                 Entry::Failed { .. } => history.errors += 1,
                 Entry::Asked { .. }
                 | Entry::CachesLost { .. }
+                | Entry::On { .. }
+                | Entry::Probed { .. }
+                | Entry::ProbeAnswered { .. }
+                | Entry::SurveyBegun
+                | Entry::Surveyed
                 | Entry::MayLose { .. }
                 | Entry::Held { .. } => {}
                 Entry::Read {

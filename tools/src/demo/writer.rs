@@ -6,6 +6,7 @@
 //! acknowledgement that comes late is a promise, too.
 
 pub(super) mod connection;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -20,6 +21,7 @@ use super::pattern::{self, Stamp};
 use super::random::Random;
 use crate::clock::now;
 use connection::{Answer, Connection, Ended, Order};
+use watch::Watch;
 
 /// Most requests in flight.
 pub(super) const DEPTH: usize = 16;
@@ -65,6 +67,10 @@ pub(super) struct Plan {
     pub(super) after: u64,
     /// Flushes now and then, and not only at the end.
     pub(super) flushes: bool,
+    /// Asks a node that it has left once more, when the other one has answered.
+    pub(super) probes: bool,
+    /// Reads back what was not flushed before it writes to another node.
+    pub(super) surveys: bool,
 }
 
 /// What the writer saw so far.
@@ -86,6 +92,12 @@ pub(super) struct Progress {
     pub(super) owed_since: Option<Instant>,
     /// Longest time that a request has waited since [`Writer::note_healed`], for its answer or the end of its connection.
     pub(super) longest_wait: Duration,
+    /// Probes sent.
+    pub(super) probes: u64,
+    /// How often it has read back something from a node that must hold a prefix.
+    pub(super) surveys: u64,
+    /// The nodes that need not hold one.
+    disordered: BTreeSet<usize>,
     healed: Option<Instant>,
     finish: bool,
 }
@@ -127,6 +139,11 @@ impl Writer {
     /// started before [`Progress::are_caches_lost`] is over: then what they had answered is in the journal before it.
     pub(super) fn note_caches_lost(&self) {
         lock(&self.progress).are_caches_lost = true;
+    }
+
+    /// This node may come to have a write without an earlier one. No prefix is demanded of it from now on.
+    pub(super) fn note_disorder(&self, node: usize) {
+        lock(&self.progress).disordered.insert(node);
     }
 
     /// Fails if the writer ended by itself.
@@ -184,6 +201,7 @@ struct Work {
     busy: BTreeSet<u64>,
     /// How many writes had been acknowledged when the last flush was sent that was answered.
     flushed: Option<u64>,
+    watch: Watch,
 }
 
 impl Work {
@@ -205,6 +223,7 @@ impl Work {
             readable: Vec::new(),
             busy: BTreeSet::new(),
             flushed: None,
+            watch: Watch::default(),
         }
     }
 
@@ -247,7 +266,7 @@ impl Work {
         if self.current.is_none() && at >= self.next_try {
             self.connect(at);
         }
-        if may_send {
+        if may_send && !self.survey(at)? {
             self.send_due(at)?;
         }
         let wait = self
@@ -260,6 +279,9 @@ impl Work {
         let are_caches_lost = lock(&self.progress).are_caches_lost;
         // Everything that a dead node has sent is there to be received.
         self.receive()?;
+        if may_send {
+            self.probe(now())?;
+        }
         if are_caches_lost {
             let acknowledged = lock(&self.progress).acknowledged;
             note(&mut self.journal, &Entry::CachesLost { acknowledged })?;
@@ -284,7 +306,7 @@ impl Work {
         let node = self.next_node;
         self.next_try = at + RETRY_AFTER;
         match Connection::open(node, &self.plan.sockets[node], &self.plan.export, at) {
-            Ok(connection) => self.current = Some(connection),
+            Ok(connection) => self.current = Some(self.watch.admit(connection)),
             Err(_) => self.try_other(node),
         }
     }
@@ -328,12 +350,7 @@ impl Work {
                 .random
                 .below(u64::try_from(self.readable.len()).unwrap_or(u64::MAX));
             let block = self.readable[usize::try_from(index).unwrap_or(0)];
-            if self.busy.insert(block) {
-                let floor = self.acknowledged.get(&block).copied().unwrap_or(0);
-                note(&mut self.journal, &Entry::Asked { block })?;
-                drop(connection.send(Order::Read { block, floor }, at));
-            }
-            return Ok(());
+            return self.send_read(block, at);
         }
         if !self.busy.insert(block) {
             return Ok(());
@@ -355,6 +372,18 @@ impl Work {
         )?;
         // A send that fails shows when the connection is read; the write stays unanswered.
         drop(connection.send(Order::Write { stamp }, at));
+        Ok(())
+    }
+
+    /// Reads a block, unless a request for it is unanswered.
+    fn send_read(&mut self, block: u64, at: Instant) -> Result<(), DemoError> {
+        if let Some(connection) = &mut self.current
+            && self.busy.insert(block)
+        {
+            let floor = self.acknowledged.get(&block).copied().unwrap_or(0);
+            note(&mut self.journal, &Entry::Asked { block })?;
+            drop(connection.send(Order::Read { block, floor }, at));
+        }
         Ok(())
     }
 
@@ -392,6 +421,7 @@ impl Work {
         let mut answers = Vec::new();
         let ended = matches!(connection.receive(now(), &mut answers), Err(Ended));
         for answer in answers {
+            self.watch_answer(connection, &answer)?;
             self.on_answer(connection.node(), answer)?;
         }
         Ok(ended)
@@ -435,6 +465,9 @@ impl Work {
                 lock(&self.progress).errors += 1;
                 Entry::Failed { sequence: 0, words }
             }
+            (Order::Probe { .. }, Ok(_)) => Entry::ProbeAnswered { node },
+            // Who refuses does not serve.
+            (Order::Probe { .. }, Err(_)) => return Ok(()),
             (Order::Flush { acknowledged }, Ok(_)) => {
                 self.flushed = Some(acknowledged);
                 Entry::Flushed { acknowledged, node }

@@ -17,8 +17,7 @@ use super::super::pattern::{self, BLOCK_LEN};
 /// Writes the history for the checker into a file beside the journal, and returns its path: the journal, and what each
 /// disk holds in the blocks that were written. `loss_max` is that of [`super::super::verdict::judge_lossy`].
 ///
-/// The checker excuses what was not flushed whenever another node answers than before, if anything may be lost at all.
-/// So it is told of another node exactly where something may be.
+/// The checker excuses what was not flushed wherever caches were lost. So it hears of that only if a view has said it.
 pub(super) fn history(
     run: u64,
     journal: &Path,
@@ -33,19 +32,15 @@ pub(super) fn history(
     let blocks: BTreeSet<u64> = blocks.collect();
     let path = journal.with_file_name("history");
     let mut history = Journal::open(&path)?;
-    let takeovers_lose = loss_max.is_some_and(|max| max > 0);
-    let (mut losses, mut last_node) = (0, None);
+    let mut are_caches_lost = false;
     for entry in entries {
-        if let Some(node) = entry.answered_by() {
-            let is_other = last_node.replace(node).is_some_and(|last| last != node);
-            losses += usize::from(is_other && takeovers_lose);
-        }
-        match entry {
-            Entry::CachesLost { .. } => losses += usize::from(loss_max.is_some()),
-            entry => history.note(&entry.answered_instead_by(losses))?,
+        let is_loss = matches!(entry, Entry::CachesLost { .. });
+        are_caches_lost |= is_loss;
+        if !is_loss || loss_max.is_some() {
+            history.note(&entry)?;
         }
     }
-    if let Some(count) = loss_max.filter(|_| takeovers_lose || losses > 0) {
+    if let Some(count) = loss_max.filter(|max| *max > 0 || are_caches_lost) {
         history.note(&Entry::MayLose { count })?;
     }
     let mut bytes = [0; BLOCK_LEN];
@@ -108,12 +103,12 @@ mod tests {
 
     /// Node 1 takes over, then every cache is lost, and node 1 serves again.
     #[test]
-    fn the_checker_hears_of_another_node_where_something_may_be_lost() {
+    fn the_checker_hears_of_lost_caches_only_if_a_view_has_told_of_a_loss() {
         let journal = "a 1 0\nf 1 1\np 1\na 2 1\n";
         for (name, loss_max, told) in [
-            ("nothing", None, "a 1 0\nf 1 0\na 2 0\n"),
-            ("caches", Some(0), "a 1 0\nf 1 0\na 2 1\nl 0\n"),
-            ("both", Some(9), "a 1 0\nf 1 1\na 2 2\nl 9\n"),
+            ("nothing", None, "a 1 0\nf 1 1\na 2 1\n"),
+            ("caches", Some(0), "a 1 0\nf 1 1\np 1\na 2 1\nl 0\n"),
+            ("both", Some(9), "a 1 0\nf 1 1\np 1\na 2 1\nl 9\n"),
         ] {
             let dir = TestDir::new(&format!("chaos-history-{name}"));
             let path = dir.join("journal");

@@ -44,6 +44,8 @@ impl Figures {
         self.add("missing_c_caches", under_c(verdict.only_cached));
         self.add("missing_below_c", missing - under_c(missing));
         self.add("failovers", outcome.failovers as u64);
+        self.add("surveys", outcome.surveys);
+        self.add("probes", outcome.probes);
         self.add("resyncs_hit", outcome.in_resyncs.len() as u64);
         self.add("mark_kills", outcome.deaths_at_marks);
         self.add("mark_stops", outcome.stops_at_marks);

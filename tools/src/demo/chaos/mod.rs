@@ -44,6 +44,9 @@ use figures::Figures;
 use plan::Plan;
 use trial::{Bench, Outcome};
 
+/// How long to wait for a resync that a fault should hit: there may be nothing to resync.
+const RESYNC_WITHIN: Duration = Duration::from_millis(1500);
+
 /// Flags of `cargo xtask chaos`.
 #[derive(Parser, Clone, Debug)]
 #[command(
@@ -110,6 +113,7 @@ fn try_run(args: &ChaosArgs) -> Result<bool, DemoError> {
             keep: args.keep,
             own_hosts: no_hosts.is_none(),
             timing: "fast",
+            resync_within: RESYNC_WITHIN,
             interrupt: &interrupt,
         },
         end: args

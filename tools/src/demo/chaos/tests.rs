@@ -56,6 +56,8 @@ fn passes(seed: u64, plan: &Plan, timing: &'static str) -> Option<Outcome> {
         keep: false,
         own_hosts: true,
         timing,
+        // One is sure to come, but late on a busy machine.
+        resync_within: 10 * LENGTH,
         interrupt: &Interrupt::never(),
     };
     let (outcome, dir) = trial::run(seed, plan, bench)
@@ -120,6 +122,51 @@ fn a_power_cut_of_both_under_protocol_a_loses_nothing_that_was_flushed() {
     // Time for some flushes.
     plan.faults[0].when = When::After(LENGTH);
     passes(3, &plan, "fast");
+}
+
+/// Runs a trial until it has met what it aims at, which it may miss on a busy machine. Its last fault gets longer each
+/// time.
+fn passes_and_meets(seed: u64, mut plan: Plan, is_met: impl Fn(&Outcome) -> bool) {
+    for _ in 0..TRIES_MAX {
+        if passes(seed, &plan, "fast").is_none_or(|outcome| is_met(&outcome)) {
+            return;
+        }
+        plan.faults.last_mut().unwrap().length += LENGTH;
+    }
+    panic!("no trial met what it aims at");
+}
+
+#[test]
+fn a_primary_that_was_stopped_answers_nothing_after_the_takeover() {
+    passes_and_meets(5, plan(vec![What::Stop(Serving)]), |it| it.probes > 0);
+}
+
+#[test]
+fn a_killed_primary_under_protocol_b_loses_nothing() {
+    let mut plan = plan(vec![What::Kill(vec![Serving])]);
+    plan.protocol = ReplicationProtocol::B;
+    passes_and_meets(6, plan, |it| it.surveys > 0 && it.verdict.given_up == 0);
+}
+
+/// It goes on acknowledging writes that nobody else gets.
+#[test]
+fn a_primary_that_is_cut_off_under_protocol_a_leaves_a_prefix() {
+    let links = [Peer, Arbitrator].map(|it| [(Serving, it), (it, Serving)]);
+    let mut plan = plan(vec![What::Links(LinkFault::Cut, links.concat())]);
+    plan.protocol = ReplicationProtocol::A;
+    passes_and_meets(7, plan, |it| it.surveys > 0);
+}
+
+#[test]
+fn a_resync_whose_target_is_killed_goes_on_and_loses_nothing() {
+    let mut plan = plan(vec![What::Kill(vec![Peer])]);
+    plan.resync_rate = Some(8);
+    plan.in_resync = vec![Fault {
+        when: When::Resynced(1),
+        length: Duration::from_millis(20),
+        what: What::Kill(vec![Peer]),
+    }];
+    passes_and_meets(8, plan, |it| !it.in_resyncs.is_empty());
 }
 
 /// With a faster timing a busy machine could make the bad disk the one that serves.

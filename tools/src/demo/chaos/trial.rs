@@ -30,8 +30,6 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 /// How long writes go on after the last fault.
 const LOAD_AFTER: Duration = Duration::from_millis(300);
-/// How long to wait for a resync that a fault should hit: there may be nothing to resync.
-const RESYNC_WITHIN: Duration = Duration::from_millis(1500);
 /// How often the progress of a resync is checked: one of a few MiB takes little longer.
 const LOOK_EVERY: Duration = Duration::from_millis(3);
 
@@ -48,6 +46,8 @@ pub(super) struct Bench<'a> {
     pub(super) own_hosts: bool,
     /// `[quorum] timing`.
     pub(super) timing: &'static str,
+    /// How long to wait for a resync that a fault should hit.
+    pub(super) resync_within: Duration,
     pub(super) interrupt: &'a Interrupt,
 }
 
@@ -58,6 +58,10 @@ pub(super) struct Outcome {
     history: Option<String>,
     /// How often another node than before acknowledged writes.
     pub(super) failovers: usize,
+    /// How often a node that had taken over was read back, and had to hold a prefix.
+    pub(super) surveys: u64,
+    /// How often a node was asked again after the other one had answered.
+    pub(super) probes: u64,
     /// The faults that waited for a resync, and hit one before it was done.
     pub(super) in_resyncs: Vec<What<Who>>,
     /// Nodes that killed themselves at a rare branch.
@@ -122,10 +126,11 @@ fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String
         cluster,
         checker: bench.checker,
         interrupt: bench.interrupt,
+        resync_within: bench.resync_within,
         blocks: setup.disk_len() / BLOCK_LEN as u64,
         // Not the numbers that the plan was drawn from.
         random: Random::new(!seed),
-        below_c: plan.protocol != ReplicationProtocol::C,
+        protocol: plan.protocol,
         lacking: Lacking::default(),
         down: [0; NODES],
         stopped: [0; NODES],
@@ -155,12 +160,12 @@ struct Trial<'a> {
     cluster: Cluster,
     checker: Option<&'a Path>,
     interrupt: &'a Interrupt,
+    resync_within: Duration,
     /// Blocks of the volume.
     blocks: u64,
     /// Decides what power cuts leave.
     random: Random,
-    /// The protocol is A or B.
-    below_c: bool,
+    protocol: ReplicationProtocol,
     lacking: Lacking,
     down: [u32; NODES],
     stopped: [u32; NODES],
@@ -198,6 +203,8 @@ impl Trial<'_> {
             journal: self.cluster.journal(),
             after: 0,
             flushes: true,
+            probes: true,
+            surveys: self.protocol != ReplicationProtocol::C,
         })?;
         self.wait("a write is acknowledged", |_| {
             Ok(writer.progress().last.map(drop))
@@ -239,6 +246,8 @@ impl Trial<'_> {
             verdict,
             history,
             failovers: progress.stretches.len().saturating_sub(1),
+            surveys: progress.surveys,
+            probes: progress.probes,
             in_resyncs: self.in_resyncs.clone(),
             deaths_at_marks: self.cluster.deaths_at_marks,
             stops_at_marks: self.cluster.stops_at_marks,
@@ -301,7 +310,7 @@ impl Trial<'_> {
         let When::Resynced(percent) = fault.when else {
             return Ok(());
         };
-        let deadline = now() + RESYNC_WITHIN;
+        let deadline = now() + self.resync_within;
         while now() < deadline {
             self.look_after(writer)?;
             let serving = serving(writer);
@@ -364,6 +373,12 @@ impl Trial<'_> {
         }
         if begins {
             self.cluster.kill_all(nodes);
+            if self.protocol == ReplicationProtocol::B {
+                // It is made equal block by block while the view counts on it.
+                for node in nodes {
+                    writer.note_disorder(*node);
+                }
+            }
             let was_kept = self.lacking.is_all_kept([true; 2]);
             self.note_deaths(nodes, writer);
             // The Primary has lost its power before, and now the Secondary what it had received.
@@ -386,7 +401,7 @@ impl Trial<'_> {
     /// a Primary acknowledged is at least in the cache of its own disk.
     fn note_deaths(&mut self, nodes: &[usize], writer: &Writer) {
         let serving = serving(writer);
-        let below_c = self.below_c;
+        let below_c = self.protocol != ReplicationProtocol::C;
         for node in nodes.iter().filter(|node| below_c && **node != serving) {
             self.lacking.note_loss(*node, now());
         }
@@ -397,6 +412,7 @@ impl Trial<'_> {
     fn lose_caches(&mut self, nodes: &[usize], writer: &mut Writer) -> Result<(), DemoError> {
         self.cluster.lose_caches(nodes, &mut self.random);
         for node in nodes {
+            writer.note_disorder(*node);
             self.lacking.note_loss(*node, now());
         }
         if self.lacking.is_all_kept(self.cluster.in_sync()) {
@@ -407,6 +423,9 @@ impl Trial<'_> {
 
     /// Has the journal say that no replica has kept everything.
     fn note_all_lost(&mut self, writer: &mut Writer) -> Result<(), DemoError> {
+        // Either replica may become a copy of one with holes.
+        writer.note_disorder(A);
+        writer.note_disorder(B);
         writer.note_caches_lost();
         self.wait("the writer has noted the power cut", |_| {
             writer.check()?;

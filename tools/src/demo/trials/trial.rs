@@ -210,6 +210,8 @@ impl Trials<'_> {
             journal: self.cluster.journal(),
             after,
             flushes: false,
+            probes: false,
+            surveys: false,
         })
     }
 

@@ -27,6 +27,10 @@ pub(in crate::demo) enum Order {
         block: u64,
         floor: u64,
     },
+    /// A read that only asks whether the node still answers.
+    Probe {
+        block: u64,
+    },
     /// `acknowledged`: how many writes were acknowledged when the flush was sent.
     Flush {
         acknowledged: u64,
@@ -44,6 +48,8 @@ pub(in crate::demo) struct Answer {
 pub(in crate::demo) struct Ended;
 
 pub(in crate::demo) struct Connection {
+    /// Its name in the journal.
+    pub(super) nr: u64,
     node: usize,
     stream: UnixStream,
     client: Client,
@@ -65,6 +71,7 @@ impl Connection {
         stream.set_nonblocking(true)?;
         let client = Client::new(export, ReplyStyle::Simple);
         Ok(Self {
+            nr: 0,
             node,
             stream,
             client,
@@ -116,10 +123,12 @@ impl Connection {
                     fua: false,
                 })
             }
-            Order::Read { block, .. } => self.client.submit(ClientCommand::Read {
-                offset: offset(block),
-                len,
-            }),
+            Order::Read { block, .. } | Order::Probe { block } => {
+                self.client.submit(ClientCommand::Read {
+                    offset: offset(block),
+                    len,
+                })
+            }
             Order::Flush { .. } => self.client.submit(ClientCommand::Flush),
         };
         self.orders.insert(cookie.map_err(|_| Ended)?, (order, at));

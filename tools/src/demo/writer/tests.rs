@@ -73,7 +73,11 @@ impl Bench {
     }
 
     fn writer(&self) -> Writer {
-        Writer::start(Plan {
+        Writer::start(self.plan()).unwrap()
+    }
+
+    fn plan(&self) -> Plan {
+        Plan {
             run: 5,
             seed: 6,
             sockets: vec![self.socket(0), self.socket(1)],
@@ -82,8 +86,9 @@ impl Bench {
             journal: self.dir.join("journal"),
             after: 0,
             flushes: true,
-        })
-        .unwrap()
+            probes: true,
+            surveys: true,
+        }
     }
 
     fn judge(&self) -> verdict::Verdict {
@@ -299,4 +304,62 @@ fn lost_caches_are_journaled_behind_all_answers_that_came_before() {
         .count() as u64;
     assert!(acknowledged >= 50);
     assert_eq!(entries[at], Entry::CachesLost { acknowledged });
+}
+
+/// Node 1 takes over from a node 0 that keeps its connection; returns the journal.
+fn taken_over(name: &str, is_disordered: bool) -> Vec<Entry> {
+    let bench = Bench::new(name);
+    // Without flushes there is surely something to read back.
+    let plan = Plan {
+        flushes: false,
+        ..bench.plan()
+    };
+    let mut writer = Writer::start(plan).unwrap();
+    wait_until(&mut writer, |progress| progress.acknowledged >= 50);
+    if is_disordered {
+        writer.note_disorder(1);
+    }
+    bench.set(0, SILENT);
+    bench.set(1, SERVE);
+    wait_until(&mut writer, |it| it.last.is_some_and(|(_, node)| node == 1));
+    writer.finish().unwrap();
+    journal::read(&bench.dir.join("journal")).unwrap()
+}
+
+#[test]
+fn after_a_takeover_the_old_node_is_probed_and_the_new_one_read_before_it_is_written() {
+    let entries = taken_over("watched", false);
+    let place = |wanted: &Entry| entries.iter().position(|it| it == wanted).unwrap();
+    let (begun, done) = (place(&Entry::SurveyBegun), place(&Entry::Surveyed));
+    let (mut sent, mut open, mut read) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+    for (nr, entry) in entries[..done].iter().enumerate() {
+        match entry {
+            Entry::Sent {
+                sequence, block, ..
+            } => {
+                assert!(nr < begun, "nothing is written meanwhile");
+                sent.insert(*sequence, *block);
+                open.insert(*block);
+            }
+            Entry::Asked { block } => drop(open.insert(*block)),
+            Entry::Acknowledged { sequence, .. } => drop(open.remove(&sent[sequence])),
+            Entry::Read { block, node, .. } => {
+                open.remove(block);
+                read.extend((*node == 1).then_some(*block));
+            }
+            _ => {}
+        }
+    }
+    let answered = sent.into_values().filter(|block| !open.contains(block));
+    assert_eq!(read, answered.collect());
+    let first = entries.iter().position(|it| it.answered_by() == Some(1));
+    let probe = entries
+        .iter()
+        .position(|it| matches!(it, Entry::Probed { .. }));
+    assert!(first.unwrap() < probe.unwrap());
+}
+
+#[test]
+fn the_journal_demands_no_prefix_of_a_node_that_has_lost_its_order() {
+    assert!(!taken_over("disordered", true).contains(&Entry::Surveyed));
 }

@@ -5,6 +5,10 @@
 //!
 //! The checker knows none of the writer's own rules, by which the demo counts losses. But it is more lenient after a
 //! takeover that was allowed to lose writes: it neither counts them, nor demands those that were under way.
+//! Two more things are judged beside it: that a survivor holds a prefix, and that one node answers at a time.
+
+mod survey;
+mod tenures;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +16,9 @@ use sim::checkers::Violation;
 use sim::checkers::history::{Covers, Effect, History};
 use sim::clock::SimTime;
 use sim::stamp::{Value, WriteNr};
+
+use survey::Survey;
+use tenures::Tenures;
 
 /// Blocks of the largest volume that a journal can be about: several times the demo's, and a few MB of lists here.
 const BLOCKS_MAX: u64 = 1 << 18;
@@ -36,6 +43,11 @@ fn replay(text: &str) -> Result<String, String> {
     let mut replay = Replay {
         history: History::new(BLOCKS_MAX),
         may_lose: text.lines().any(|line| line.starts_with("l ")),
+        takeovers_lose: text
+            .lines()
+            .any(|line| line.starts_with("l ") && line != "l 0"),
+        survey: None,
+        tenures: Tenures::default(),
         writes: BTreeMap::new(),
         asked: BTreeMap::new(),
         acknowledged: vec![SimTime(0)],
@@ -63,10 +75,15 @@ fn replay(text: &str) -> Result<String, String> {
 /// A journal up to some line. A block is a cell of the checker.
 struct Replay {
     history: History,
-    /// Takeovers were allowed to lose what was not flushed.
+    /// A view said that what was not flushed may be lost.
     may_lose: bool,
-    /// The checker's number for each write of the journal.
-    writes: BTreeMap<u64, WriteNr>,
+    /// Also by a takeover, and not only with all caches.
+    takeovers_lose: bool,
+    /// What is being read back.
+    survey: Option<Survey>,
+    tenures: Tenures,
+    /// The checker's number for each write of the journal, and when it was sent.
+    writes: BTreeMap<u64, (WriteNr, SimTime)>,
     /// When the unanswered read of a block was sent.
     asked: BTreeMap<u64, SimTime>,
     /// When the first, second, … acknowledgement arrived; before them the begin of the journal.
@@ -83,8 +100,9 @@ impl Replay {
         let words: Vec<&str> = line.split(' ').collect();
         match words.as_slice() {
             ["w", sequence, at, _node] => {
+                self.survey = None;
                 let write = self.history.invoke(now, Effect::Data, block(at)?, 1);
-                match self.writes.insert(number(sequence)?, write) {
+                match self.writes.insert(number(sequence)?, (write, now)) {
                     Some(_) => Err("an earlier write has this number".to_owned()),
                     None => Ok(()),
                 }
@@ -92,13 +110,14 @@ impl Replay {
             ["a", sequence, node] => {
                 self.note_answer(now, node)?;
                 let write = self.writes.get(&number(sequence)?);
-                let write = *write.ok_or("nobody sent this write")?;
+                let (write, sent) = *write.ok_or("nobody sent this write")?;
+                self.tenures.note_answer(number(node)?, sent, now)?;
                 self.acknowledged.push(now);
                 self.history.acknowledge(now, write, None).map_err(in_words)
             }
             // The write may have happened or not. That guests see no errors is not for this checker to judge.
             ["e", sequence, ..] => {
-                if let Some(write) = self.writes.get(&number(sequence)?) {
+                if let Some((write, _)) = self.writes.get(&number(sequence)?) {
                     self.history.forget(*write);
                 }
                 Ok(())
@@ -111,6 +130,10 @@ impl Replay {
                 self.note_answer(now, node)?;
                 let (at, value) = (block(at)?, self.value(seen)?);
                 let asked = self.asked.remove(&at).ok_or("nobody sent this read")?;
+                self.tenures.note_answer(number(node)?, asked, now)?;
+                if let Some(survey) = &mut self.survey {
+                    survey.note_read(at, value, asked);
+                }
                 self.reads += 1;
                 self.history
                     .observe(at, value, asked, now)
@@ -125,6 +148,18 @@ impl Replay {
                 self.history.flush(since, Covers::All);
                 Ok(())
             }
+            ["p", _count] => self.lose(now),
+            ["c", connection] => number(connection).map(|it| self.tenures.note_connection(it)),
+            ["o", connection] => number(connection).map(|it| self.tenures.note_probe(it, now)),
+            ["z", node] => self.tenures.note_probe_answer(number(node)?, now),
+            ["b"] => {
+                self.survey = Some(Survey::begin(&self.history, now));
+                Ok(())
+            }
+            ["s"] => {
+                let survey = self.survey.take().ok_or("nothing is being read back")?;
+                survey.judge().map_err(in_words)
+            }
             ["d", at, seen, _node] => self.on_disk(now, block(at)?, self.value(seen)?),
             ["l", _count] => Ok(()),
             _ => Err("this is no line of a journal".to_owned()),
@@ -135,7 +170,7 @@ impl Replay {
     fn note_answer(&mut self, now: SimTime, node: &str) -> Result<(), String> {
         let node = number(node)?;
         match self.answered_by.replace(node) {
-            Some(last) if last != node => self.lose(now),
+            Some(last) if last != node && self.takeovers_lose => self.lose(now),
             _ => Ok(()),
         }
     }
@@ -173,7 +208,7 @@ impl Replay {
             return Ok(Value::Garbage);
         }
         let sequence = number(seen)?;
-        let write = self.writes.get(&sequence).copied();
+        let write = self.writes.get(&sequence).map(|it| it.0);
         Ok(match sequence {
             0 => Value::Zero,
             _ => write.map_or(Value::Garbage, Value::Written),
@@ -259,6 +294,8 @@ d 9 0 1
             "a 3 0",
             "f 2 0",
             "r 7 1 1 0",
+            "s",
+            "z 0",
         ] {
             assert!(replay(&format!("{GOOD}{line}\n")).is_err(), "{line}");
         }
@@ -275,5 +312,8 @@ d 9 0 1
         assert!(judged("", "l 9\n").is_ok());
         assert!(judged("", "").is_err());
         assert!(judged("f 2 0\n", "l 9\n").is_err());
+        // Only with all caches.
+        assert!(judged("", "l 0\n").is_err());
+        assert!(judged("p 2\n", "l 0\n").is_ok());
     }
 }
