@@ -53,7 +53,12 @@ fn every_fault_and_every_invariant_has_its_row() {
 
 #[test]
 fn the_tests_that_are_named_exist() {
-    let pages = ["failure-model", "fault-coverage", "security"];
+    let pages = [
+        "failure-model",
+        "fault-coverage",
+        "security",
+        "drbd-features",
+    ];
     let pages = pages.map(|name| read(&format!("docs/{name}.md"))).concat();
     let tests = pages.lines().flat_map(links);
     for (name, path) in tests.filter(|(_, path)| path.ends_with(".rs")) {

@@ -105,7 +105,7 @@ pub enum Verb {
     /// the volume has either the old size or the new one, and you can run the command again. NBD clients see
     /// the new size when they reconnect; docs/metadata.md explains this for guests.
     Resize(Resize),
-    /// Add a volume to a resource while it is in use
+    /// Add a volume to a resource while it is in use, or remove its last one
     #[command(subcommand)]
     Volume(VolumeVerb),
     /// Suspend writes to the resources and make everything written so far durable on both disks, so that you

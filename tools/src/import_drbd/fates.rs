@@ -50,14 +50,13 @@ const FATES: &[(&str, &[&str], Fate)] = &[
     ),
     (
         "net",
-        &[
-            "timeout",
-            "ping-*",
-            "connect-int",
-            "ko-count",
-            "socket-check-timeout",
-        ],
-        Dropped("[quorum] timing sets all deadlines at once"),
+        &["ping-*", "socket-check-timeout"],
+        Dropped("[quorum] timing sets all deadlines of heartbeats at once"),
+    ),
+    (
+        "net",
+        &["timeout", "connect-int", "ko-count"],
+        Dropped("[net] timeout has a default, and the other deadlines of a link are fixed"),
     ),
     (
         "net",
@@ -138,9 +137,13 @@ const FATES: &[(&str, &[&str], Fate)] = &[
             "disk-drain",
             "md-flushes",
             "no-*",
-            "al-updates",
         ],
         Dropped("a flush always reaches the disk; a cache with a battery makes it cheap"),
+    ),
+    (
+        "disk",
+        &["al-updates"],
+        Dropped("the activity log is always written; a larger `al-extents` makes that rare"),
     ),
     (
         "disk",
