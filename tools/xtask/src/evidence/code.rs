@@ -62,6 +62,7 @@ const FUZZED: &[&str] = &[
     "src/controller",
     "src/identity",
     "src/voter_store",
+    "tools/src/cli",
     "tools/src/drbd",
     "tools/src/import_drbd",
     "tools/src/show",
