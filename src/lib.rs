@@ -3,6 +3,7 @@
 
 #[cfg(feature = "identity")]
 pub mod bad_sectors;
+pub mod bridge;
 pub mod config;
 pub mod controller;
 #[cfg(feature = "daemon")]

@@ -34,6 +34,7 @@ const PURE: &[&str] = &[
     "src/controller/",
     "src/explorer/",
     "src/guests/",
+    "src/bridge.rs",
     "src/seam.rs",
     "nbd-frontend/src/",
 ];
@@ -99,6 +100,8 @@ const ARROWS: &[Arrow] = &[
     arrow("src/explorer/", "replicator", &["types"]),
     arrow("src/guests/", "crate", &["guests", "controller"]),
     arrow("src/guests/", "replicator", &["types"]),
+    arrow("src/bridge.rs", "crate", &[]),
+    arrow("src/bridge.rs", "replicator", &["engine", "types"]),
     arrow("src/seam.rs", "crate", &["controller"]),
     arrow("src/seam.rs", "replicator", &["engine", "types"]),
     arrow("src/identity/", "crate", &["identity"]),
@@ -130,7 +133,7 @@ const ARROWS: &[Arrow] = &[
     arrow(
         "tests/sim/src/",
         "twinblk",
-        &["config", "controller", "explorer", "seam"],
+        &["bridge", "config", "controller", "explorer", "seam"],
     ),
 ];
 
@@ -231,7 +234,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     ),
     (
         "tests/sim/Cargo.toml",
-        &["twinblk", "replicator", "serde", "toml"],
+        &["twinblk", "replicator", "nbd-frontend", "serde", "toml"],
         &["proptest"],
     ),
     (

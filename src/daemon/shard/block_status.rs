@@ -30,7 +30,7 @@ use replicator::types::{BLOCK_LEN, ByteLen, ByteRange, Instant, Payload, Request
 
 use super::token::Owner;
 use super::{Shard, Timer};
-use crate::daemon::bridge::{self, StatusQuestion};
+use crate::bridge::{self, StatusQuestion};
 
 /// Most searches for holes at once, of all resources. Each occupies one of the backend's eight threads for blocking
 /// file operations, for as long as its disk hangs; the other threads are left for reads and writes. Further

@@ -31,7 +31,7 @@ use super::tcp::site_of;
 use super::tls::Tls;
 use super::token::Owner;
 use super::{Shard, Timer};
-use crate::daemon::bridge::{self, Order};
+use crate::bridge::{self, Order};
 use crate::daemon::shard_api::{NbdClient, ShardHandle};
 use crate::daemon::socket_group;
 
@@ -545,7 +545,7 @@ impl Shard {
         if self.peek(id, resource, place, &request.kind) {
             return;
         }
-        let kind = match bridge::order(request.kind, start) {
+        let kind = match bridge::order(request.kind, start, AlignedBuf::freeze) {
             Order::Engine(kind) => kind,
             Order::FastZeroes { kind, may_unmap } => {
                 let resource = self.resources.get(resource);

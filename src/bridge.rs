@@ -1,32 +1,47 @@
-//! Translates between NBD and the engine. Nothing else knows both, and the only table of error codes is here.
+//! Translates between NBD and the engine. Nothing else knows both, and the only table of error codes is here. The
+//! daemon and the simulator both use it.
 
 use nbd_frontend::{Completion, Contexts, NbdError, RequestKind};
 use replicator::engine::{GuestError, GuestKind, GuestReply};
-use replicator::io::AlignedBuf;
 use replicator::types::{ByteLen, ByteOffset, ByteRange, DiskError, Payload};
 
 /// What to do for an NBD request.
 #[derive(Debug)]
-pub(super) enum Order {
+pub enum Order {
     /// Pass this to the engine.
     Engine(GuestKind),
     /// Pass this to the engine if it is faster than writing as many bytes; otherwise refuse it.
-    FastZeroes { kind: GuestKind, may_unmap: bool },
+    FastZeroes {
+        /// The zeroes.
+        kind: GuestKind,
+        /// The range may become a hole.
+        may_unmap: bool,
+    },
     /// Answer with what is known about the blocks.
     Status(StatusQuestion),
 }
 
 /// A block status request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct StatusQuestion {
-    pub(super) range: ByteRange,
-    pub(super) contexts: Contexts,
+pub struct StatusQuestion {
+    /// The bytes that are asked about, in the resource's row.
+    pub range: ByteRange,
+    /// What is asked about them.
+    pub contexts: Contexts,
     /// Answer with only the first extent of each context.
-    pub(super) one: bool,
+    pub one: bool,
 }
 
-/// Translates an NBD request to a volume that starts at `start` in the resource's row.
-pub(super) fn order(kind: RequestKind<AlignedBuf>, start: ByteOffset) -> Order {
+/// Translates an NBD request to a volume that starts at `start` in the resource's row. `freeze` makes the payload
+/// of a write from its buffer.
+///
+/// # Panics
+/// If the range of a block status overflows: a session submits none that does.
+pub fn order<B>(
+    kind: RequestKind<B>,
+    start: ByteOffset,
+    freeze: impl FnOnce(B) -> Payload,
+) -> Order {
     let in_row = |offset: u64| ByteOffset(start.0.saturating_add(offset));
     let kind = match kind {
         RequestKind::Read { offset, len } => GuestKind::Read {
@@ -35,7 +50,7 @@ pub(super) fn order(kind: RequestKind<AlignedBuf>, start: ByteOffset) -> Order {
         },
         RequestKind::Write { offset, data, fua } => GuestKind::Write {
             offset: in_row(offset),
-            payload: data.freeze(),
+            payload: freeze(data),
             fua,
         },
         RequestKind::Flush => GuestKind::Flush,
@@ -82,7 +97,8 @@ pub(super) fn order(kind: RequestKind<AlignedBuf>, start: ByteOffset) -> Order {
 }
 
 /// Translates the engine's answer to an NBD request.
-pub(super) fn completion(result: Result<GuestReply, GuestError>) -> Completion<Payload> {
+#[must_use]
+pub fn completion(result: Result<GuestReply, GuestError>) -> Completion<Payload> {
     match result {
         Ok(GuestReply::Done) => Completion::Done,
         Ok(GuestReply::Data(payload)) => Completion::Data(payload),
@@ -124,7 +140,7 @@ mod tests {
     #[test]
     fn a_request_means_the_blocks_of_its_own_volume() {
         let start = ByteOffset(1 << 20);
-        let in_row = |kind| match order(kind, start) {
+        let in_row = |kind| match order(kind, start, Payload::from) {
             Order::Engine(
                 GuestKind::Read { offset, .. }
                 | GuestKind::Write { offset, .. }
@@ -135,7 +151,7 @@ mod tests {
             other => panic!("{other:?} has no place"),
         };
         let (offset, fua) = (5, false);
-        let data = replicator::io::BufferPool::new().take(1);
+        let data = vec![0_u8];
         let contexts = Contexts::default();
         let one = false;
         for kind in [
@@ -167,14 +183,14 @@ mod tests {
     #[test]
     fn zeroes_may_be_unmapped_unless_the_client_forbids_holes() {
         let kind = |no_hole, fast| {
-            let zeroes = RequestKind::WriteZeroes {
+            let zeroes = RequestKind::<Vec<u8>>::WriteZeroes {
                 offset: 1,
                 len: 2,
                 no_hole,
                 fast,
                 fua: true,
             };
-            order(zeroes, ByteOffset(0))
+            order(zeroes, ByteOffset(0), Payload::from)
         };
         for no_hole in [false, true] {
             let expected = GuestKind::Zeroes {
