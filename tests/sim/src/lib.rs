@@ -16,6 +16,7 @@ pub mod replay;
 pub mod rng;
 pub mod run;
 pub mod shrink;
+pub mod socket;
 pub mod stamp;
 pub mod store;
 pub mod trace;

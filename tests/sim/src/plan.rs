@@ -16,6 +16,7 @@ mod load;
 mod long_flush;
 mod moments;
 mod narrow;
+mod nbd;
 mod operators;
 mod settings;
 mod single;
@@ -53,6 +54,7 @@ use long_flush::draw_long_flush;
 use moments::{chase, gather};
 pub use narrow::{EXCHANGES_FROM, LATE_DISKS_FROM};
 use narrow::{draw_late_disk, draw_narrow, draw_rare, draw_safety, draw_unrecorded, is_patient};
+pub use nbd::Rudeness;
 pub use operators::{CONTROL_FROM, MOVES_FROM, PLACEMENT_FROM};
 use operators::{draw_control, draw_hold_down, draw_moves, draw_prefer, draw_takeovers};
 use settings::{draw_errors, draw_orders, draw_snapshots};
@@ -162,6 +164,9 @@ pub struct Options {
     pub errors: bool,
     /// A snapshot is taken before a resync writes to a whole replica.
     pub snapshots: bool,
+    /// Guests speak NBD, with a session in front of the engine.
+    #[serde(default)]
+    pub nbd: bool,
     /// Fault kinds switched on.
     pub kinds: Vec<FaultKind>,
 }
@@ -291,6 +296,7 @@ impl Plan {
             draw_lost_write(seed, &options, &mut ops, &mut faults);
         }
         faults = draw_strikes(seed, faults);
+        nbd::draw_rude(seed, &options, &mut faults);
         draw_load(seed, &mut options, &mut ops, &faults);
         Self {
             seed,
@@ -371,6 +377,7 @@ fn draw_options(seed: u64) -> Options {
         flushes_lose: seed >= MIXED_FROM,
         errors: draw_errors(seed),
         snapshots: draw_snapshots(seed),
+        nbd: nbd::draw_nbd(seed),
     }
 }
 

@@ -3,7 +3,7 @@
 use replicator::types::{NodeId, ReplicationProtocol};
 use serde::{Deserialize, Serialize};
 
-use super::{Blow, Cue, HastyOrder};
+use super::{Blow, Cue, HastyOrder, Rudeness};
 use crate::clock::{MILLIS, SimTime};
 use crate::net::Wire;
 
@@ -356,6 +356,8 @@ pub enum FaultWhat {
     },
     /// The node's file names a further volume; at the end it is removed again, if it still waits.
     NameVolume(NodeId),
+    /// A further NBD client of the Primary misbehaves, and hangs up at the end. It excuses nothing.
+    Rude(Rudeness),
     /// `suspend-io`, and `resume-io` at the end.
     SuspendIo(NodeId),
     /// `move` to the peer, if this node is Primary.

@@ -1,9 +1,9 @@
 //! Guests: each keeps a few requests in flight, reconnects when dropped, and changes the node when
-//! nobody answers.
+//! nobody answers. In some runs they speak NBD (`nbd`); in the others they give their requests to the engine.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use replicator::engine::{GuestKind, GuestRequest, Input};
+use replicator::engine::{Engine, GuestKind, GuestRequest, Input};
 use replicator::types::{ByteLen, ByteOffset, NodeId, RequestId, Role};
 
 use crate::checkers::history::Effect;
@@ -13,6 +13,7 @@ use crate::plan::{DAMAGE_FROM, LASTING_FROM, Op, OpKind, is_under_load};
 use crate::rng::Stream;
 use crate::stamp::{self, CELL_LEN, CELLS_PER_BLOCK, WriteNr};
 
+use super::nbd::Owner;
 use super::node::Arrival;
 use super::{Event, World};
 
@@ -46,6 +47,19 @@ pub(super) struct Asked {
     pub(super) op: Op,
     pub(super) invoked: SimTime,
     pub(super) write: Option<WriteNr>,
+}
+
+impl Asked {
+    /// A read of a client that is none of the plan's guests.
+    pub(super) fn of_stranger(op: Op, invoked: SimTime) -> Self {
+        Self {
+            client: usize::MAX,
+            serial: 0,
+            op,
+            invoked,
+            write: None,
+        }
+    }
 }
 
 impl Client {
@@ -96,7 +110,17 @@ impl World {
             if self.is_beyond(connected.node, &op) {
                 continue;
             }
-            self.ask(nr, connected, op);
+            if !self.plan.options.nbd {
+                self.ask(nr, connected, op, None);
+                continue;
+            }
+            let (client, serial) = (nr, connected.serial);
+            let owner = Owner::Guest { client, serial };
+            let Some((socket, op)) = self.socket_for(connected.node, owner, op) else {
+                self.clients[nr].waiting.push_front(op);
+                break;
+            };
+            self.ask(nr, connected, op, Some(socket));
         }
         if !self.clients[nr].is_idle() {
             let pause = self.draw(
@@ -159,10 +183,14 @@ impl World {
 
     /// The first block whose data no fault changes behind the nodes' backs.
     fn undamaged_block(&self) -> u64 {
-        let faults = &self.plan.faults;
         (0..)
-            .find(|block| !faults.iter().any(|fault| fault.what.damages(*block)))
+            .find(|block| !self.is_damaged(*block))
             .expect("a plan has fewer faults than there are numbers")
+    }
+
+    /// Whether some fault changes the data of this block behind the nodes' backs.
+    pub(super) fn is_damaged(&self, block: u64) -> bool {
+        self.plan.faults.iter().any(|it| it.what.damages(block))
     }
 
     fn try_connect(&mut self, nr: usize) {
@@ -173,11 +201,17 @@ impl World {
         } else {
             NodeId::B
         };
+        let owner = Owner::Guest {
+            client: nr,
+            serial: client.connections + 1,
+        };
         let target = &self.nodes[node.index()];
-        let accepts = target.paused == 0
-            && target
-                .engine()
-                .is_some_and(|engine| engine.role() == Role::Primary);
+        let accepts = if self.plan.options.nbd {
+            self.attach_to(node, owner, 0).is_some()
+        } else {
+            let role = target.engine().map(Engine::role);
+            target.paused == 0 && role == Some(Role::Primary)
+        };
         if !accepts {
             return;
         }
@@ -193,8 +227,10 @@ impl World {
     /// The client gives its connection up; what it asked stays with the engine.
     fn disconnect(&mut self, nr: usize) {
         let client = &mut self.clients[nr];
-        client.connection = None;
         client.inflight.clear();
+        if let Some(Connected { serial, .. }) = client.connection.take() {
+            self.hang_up(Owner::Guest { client: nr, serial });
+        }
     }
 
     fn is_beyond(&mut self, node: NodeId, op: &Op) -> bool {
@@ -206,7 +242,7 @@ impl World {
         op.first_cell + op.cells > size * CELLS_PER_BLOCK && op.kind != OpKind::Flush
     }
 
-    fn ask(&mut self, nr: usize, connected: Connected, op: Op) {
+    fn ask(&mut self, nr: usize, connected: Connected, op: Op, socket: Option<u64>) {
         let now = self.now;
         let request = self.next_request();
         let effect = match op.kind {
@@ -229,8 +265,12 @@ impl World {
         };
         side.asked.insert(request, asked);
         self.clients[nr].inflight.insert(request);
-        let delay = self.draw(Whose::Client(nr), Stream::Client, [2 * MICROS, 60 * MICROS]);
-        self.send_to(node, delay, Arrival::Guest { request, asked });
+        if let Some(socket) = socket {
+            self.send_request(socket, request, &asked);
+        } else {
+            let delay = self.draw(Whose::Client(nr), Stream::Client, [2 * MICROS, 60 * MICROS]);
+            self.send_to(node, delay, Arrival::Guest { request, asked });
+        }
         self.strike_in_request();
     }
 
@@ -246,7 +286,9 @@ impl World {
 
     pub(super) fn answer_client(&mut self, node: NodeId, request: RequestId, asked: &Asked) {
         let now = self.now;
-        let client = &mut self.clients[asked.client];
+        let Some(client) = self.clients.get_mut(asked.client) else {
+            return;
+        };
         let current = client
             .connection
             .is_some_and(|connected| connected.node == node && connected.serial == asked.serial);
@@ -273,14 +315,30 @@ impl World {
         }
     }
 
+    /// Like QEMU, a client whose connection was dropped sends again what had no answer. A write gets a new stamp, since
+    /// the history needs unique values. The one write that a disk is to lose stays the only one of its block.
+    fn send_again(&mut self, request: RequestId, asked: &Asked) {
+        if !self.is_damaged(asked.op.first_cell / CELLS_PER_BLOCK)
+            && let Some(client) = self.clients.get_mut(asked.client)
+            && client.inflight.contains(&request)
+        {
+            client.waiting.push_front(asked.op);
+        }
+    }
+
     /// Requests of this node that have no answer yet never get one.
     pub(super) fn forget_requests(&mut self, node: NodeId) {
         let Some(side) = self.node(node).engine_side() else {
             return;
         };
-        for asked in core::mem::take(&mut side.asked).into_values() {
-            if let Some(write) = asked.write {
-                self.history.forget(write);
+        let unanswered = core::mem::take(&mut side.asked);
+        for write in unanswered.values().filter_map(|asked| asked.write) {
+            self.history.forget(write);
+        }
+        self.nbd.close_all_of(node);
+        if self.plan.options.nbd {
+            for (request, asked) in unanswered.iter().rev() {
+                self.send_again(*request, asked);
             }
         }
         for nr in 0..self.clients.len() {

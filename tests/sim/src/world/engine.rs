@@ -212,6 +212,9 @@ impl World {
         };
         self.trace
             .note(self.now, request.0 << 8 | u64::from(result.is_ok()));
+        let Some(result) = self.answer_by_nbd(request, &asked, result) else {
+            return;
+        };
         match result {
             Ok(reply) => {
                 let Some(view) = activated else {

@@ -33,6 +33,9 @@ impl World {
         if let FaultWhat::OnCue { .. } = fault.what {
             return self.awaiting.push(nr);
         }
+        if let FaultWhat::Rude(how) = fault.what {
+            return self.be_rude(how, fault.length);
+        }
         // Lasting faults begin only when all voters have a vote: without one more, nothing could be decided except by
         // force. Before the first view they do not begin either, since it may be decided without a node that is down.
         let has_all_voters = |view: &View| !view.voters.0.contains(&None);
@@ -66,7 +69,7 @@ impl World {
             FaultWhat::Backup(node) => self.keep_disks(node),
             FaultWhat::StoreFull(node) => self.node(node).broken.store_full += 1,
             FaultWhat::Hurry(node) => self.admin(node, AdminRequest::Hurry(true)),
-            FaultWhat::Strike { .. } | FaultWhat::OnCue { .. } => {}
+            FaultWhat::Strike { .. } | FaultWhat::OnCue { .. } | FaultWhat::Rude(_) => {}
             FaultWhat::Detach(node) | FaultWhat::Swap { node, .. } => {
                 self.admin(node, AdminRequest::Detach);
             }
@@ -323,6 +326,7 @@ impl World {
             | FaultWhat::GiveUpDisk(_)
             | FaultWhat::Grow { .. }
             | FaultWhat::Backup(_)
+            | FaultWhat::Rude(_)
             | FaultWhat::OnCue { .. }
             | FaultWhat::Strike { .. } => {}
             FaultWhat::NameVolume(node) => self.unname_volume(node),

@@ -13,6 +13,7 @@
 //! | `disks` | disk operations |
 //! | `links` | sessions between the data nodes |
 //! | `clients` | guests |
+//! | `nbd`, `rude` | NBD sessions between guests and engine; clients that misbehave |
 //! | `faults` | the plan's faults, and the heal |
 //! | `moves` | operators who move the resource by two orders |
 //! | `haste` | operators who give an order up and give it again; `down` and `up` in one process |
@@ -43,9 +44,11 @@ mod lag;
 mod links;
 mod losses;
 mod moves;
+mod nbd;
 pub mod node;
 mod orders;
 mod placement;
+mod rude;
 mod strikes;
 mod ticks;
 mod verify;
@@ -193,6 +196,7 @@ pub struct World {
     connections: BTreeMap<SessionId, Connection<Encoded>>,
     sessions: u64,
     clients: Vec<Client>,
+    nbd: nbd::Sockets,
     requests: u64,
     healed: bool,
     /// Number of answered writes when a guest of the settled pair asked for one more.
@@ -249,6 +253,7 @@ impl World {
             connections: BTreeMap::new(),
             sessions: 0,
             clients,
+            nbd: nbd::Sockets::default(),
             requests: 0,
             healed: false,
             last_write: None,

@@ -43,6 +43,10 @@ pub(super) enum Arrival {
     Engine(EngineInput),
     /// A guest's request.
     Guest { request: RequestId, asked: Asked },
+    /// The bytes of an NBD client, up to this place in its stream.
+    NbdBytes { socket: u64, upto: usize },
+    /// An NBD client has hung up.
+    NbdEnd { socket: u64 },
     /// A connection is up.
     LinkUp(SessionId),
     /// A frame arrived.
@@ -66,6 +70,8 @@ impl Arrival {
             Self::Controller(_) => 2,
             Self::Engine(_) => 3,
             Self::Guest { request, .. } => 4 | request.0 << 16,
+            Self::NbdBytes { upto, .. } => 0x20 | (*upto as u64) << 16,
+            Self::NbdEnd { socket } => 0x21 | socket << 16,
             Self::LinkUp(session) => 5 | session.0 << 16,
             Self::Frame { frame, .. } => 6 | (frames::len(frame) as u64) << 16,
             Self::LinkDown { .. } => 7,
@@ -359,6 +365,8 @@ impl World {
             Arrival::Controller(input) => self.step_controller(node, *input),
             Arrival::Engine(input) => self.step_engine(node, input),
             Arrival::Guest { request, asked } => self.on_guest(node, request, asked),
+            Arrival::NbdBytes { socket, upto } => self.on_nbd_bytes(socket, upto),
+            Arrival::NbdEnd { socket } => self.on_nbd_end(socket),
             Arrival::LinkUp(session) => self.on_link_up(node, session),
             Arrival::Frame { session, frame } => self.on_frame(node, session, frame),
             Arrival::LinkDown { session } => self.on_link_down(node, session),

@@ -37,9 +37,9 @@ pub(super) struct Strikes {
 
 impl Strikes {
     pub(super) fn of(plan: &Plan) -> Self {
-        let mut faults = plan.faults.iter();
+        let mut faults = plan.faults.iter().map(|it| &it.what);
         Self {
-            is_alone: faults.all(|it| matches!(it.what, FaultWhat::Strike { .. })),
+            is_alone: faults.all(|it| matches!(it, FaultWhat::Strike { .. } | FaultWhat::Rude(_))),
             ..Self::default()
         }
     }

@@ -15,6 +15,8 @@ const SIMULATED: &[&str] = &[
     "replicator/src/protocol",
     "replicator/src/meta",
     "replicator/src/engine",
+    "nbd-frontend/src",
+    "src/bridge.rs",
     "src/controller",
     "src/seam.rs",
     "tests/sim/src",
