@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use sim::plan::{HASTE_FROM, Plan};
+use sim::plan::{COMPLETE_FROM, HASTE_FROM, Plan};
 use sim::planted;
 use sim::replay::{How, replay};
 use sim::run::{Stopwatch, campaign, run_seed};
@@ -105,7 +105,11 @@ fn main() -> ExitCode {
                 false => ExitCode::FAILURE,
             };
         }
-        let line = match hunt(&arguments, known_seed(&arguments.known, name)) {
+        let line = match hunt(
+            &arguments,
+            first_seed(name),
+            known_seed(&arguments.known, name),
+        ) {
             Some(catch) => {
                 found += 1;
                 catch
@@ -144,8 +148,17 @@ fn known_seed(page: &str, name: &str) -> Option<u64> {
     seed.split(':').next()?.parse().ok()
 }
 
+/// Where the hunt for a bug begins. Smaller seeds than `COMPLETE_FROM` have no NBD sessions.
+fn first_seed(name: &str) -> u64 {
+    if name.starts_with("nbd-") {
+        COMPLETE_FROM
+    } else {
+        FIRST
+    }
+}
+
 /// The first seed that shows the bug, and what was seen.
-fn hunt(arguments: &Arguments, known: Option<u64>) -> Option<String> {
+fn hunt(arguments: &Arguments, first: u64, known: Option<u64>) -> Option<String> {
     let over = AtomicBool::new(false);
     if let Some(seed) = known
         && let Some(violation) = run_seed(seed, false).violation
@@ -155,7 +168,7 @@ fn hunt(arguments: &Arguments, known: Option<u64>) -> Option<String> {
             violation.promise, violation.detail
         ));
     }
-    let next = |nr| (nr < arguments.seeds && !over.load(Ordering::Relaxed)).then_some(FIRST + nr);
+    let next = |nr| (nr < arguments.seeds && !over.load(Ordering::Relaxed)).then_some(first + nr);
     let summary = campaign(
         THREADS,
         |seed| run_seed(seed, false),
@@ -170,7 +183,7 @@ fn hunt(arguments: &Arguments, known: Option<u64>) -> Option<String> {
     };
     Some(format!(
         "{}\t{seed}\t{}\t{}\t{}\t{}",
-        seed - FIRST + 1,
+        seed - first + 1,
         violation.promise,
         small.faults.len(),
         small.ops.len(),

@@ -1,7 +1,7 @@
 //! Makes a copy of the tree that contains every planted bug, each behind its own switch.
 //!
-//! All of them are built at once, or each would cost a build. A small module in the copy's `replicator` says
-//! which bug is active, and the copy's simulator knows their names.
+//! All of them are built at once, or each would cost a build. A small module in the copy's `replicator`, and
+//! another in its `nbd-frontend`, says which bug is active, and the copy's simulator knows their names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,7 +9,10 @@ use std::path::{Path, PathBuf};
 
 use super::catalogue::{self, Bug, Edit};
 
-/// Appended to the copy's `replicator/src/lib.rs`.
+/// The crates that get a switch: they know no other one.
+const SWITCHED: [&str; 2] = ["replicator/", "nbd-frontend/"];
+
+/// Appended to the `lib.rs` of each of them in the copy.
 const SWITCH: &str = "
 pub mod planted {
     use core::sync::atomic::{AtomicUsize, Ordering};
@@ -27,6 +30,8 @@ const SIMULATED: &[&str] = &[
     "replicator/src/protocol",
     "replicator/src/meta",
     "replicator/src/engine",
+    "nbd-frontend/src",
+    "src/bridge.rs",
     "src/controller",
     "src/seam.rs",
     "tests/sim/src",
@@ -48,10 +53,10 @@ struct Place<'a> {
 /// simulated code has changed.
 pub(crate) fn plant(root: &Path, copy: &Path, bugs: &[Bug]) -> Result<bool, String> {
     let mut changed = planted_sources(root, bugs)?;
-    let library = changed.entry("replicator/src/lib.rs".into());
-    library
-        .or_insert(text_of(root, "replicator/src/lib.rs")?)
-        .push_str(SWITCH);
+    for library in SWITCHED.map(|dir| format!("{dir}src/lib.rs")) {
+        let text = text_of(root, &library)?;
+        changed.entry(library).or_insert(text).push_str(SWITCH);
+    }
     changed.insert("tests/sim/src/planted.rs".into(), names(bugs));
     let manifest = text_of(root, "Cargo.toml")?;
     let quiet = "[workspace.lints.rust]\nwarnings = \"allow\"";
@@ -133,7 +138,7 @@ fn switched(places: &[Place<'_>], right: &str) -> String {
     let (open, close) = if is_statement { ('{', '}') } else { ('(', ')') };
     let mut text = String::from(open);
     for Place { nr, edit, .. } in places {
-        let home = if edit.file.starts_with("replicator/") {
+        let home = if SWITCHED.iter().any(|dir| edit.file.starts_with(dir)) {
             "crate"
         } else {
             "replicator"
@@ -153,7 +158,8 @@ fn names(bugs: &[Bug]) -> String {
     format!(
         "/// All of them.\npub const NAMES: &[&str] = &[{}];\n\
          /// From now on this program has this bug and no other.\n\
-         pub fn plant(bug: Option<usize>) {{ replicator::planted::set(bug.map_or(0, |nr| nr + 1)); }}\n",
+         pub fn plant(bug: Option<usize>) {{\n\
+         let nr = bug.map_or(0, |nr| nr + 1); replicator::planted::set(nr); nbd_frontend::planted::set(nr); }}\n",
         names.join(", ")
     )
 }
