@@ -1,4 +1,4 @@
-//! Runs in which guests speak NBD, and rude clients beside them (F52).
+//! Runs in which guests speak NBD, and rude clients beside them.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! NBD clients that misbehave beside the guests (F52).
+//! NBD clients that misbehave beside the guests.
 //!
 //! Such a client does not count as a fault, so guests keep every deadline and every promise. Whatever its session
 //! submits is a violation (`nbd`), except the reads of the one that reads no replies.
