@@ -8,6 +8,14 @@ use super::resource::{Outlet, seen_window};
 use super::{ARBITRATOR_BEACON, Action, Controller};
 
 impl Controller {
+    /// This new controller as that of a program with other versions of datagrams, for the simulator.
+    #[cfg(feature = "other-versions")]
+    #[must_use]
+    pub fn speaking(mut self, versions: super::Versions) -> Self {
+        self.speaks = versions;
+        self
+    }
+
     /// Hands over the actions of an input, with all messages packed into datagrams.
     pub(super) fn flush(&mut self, outlet: Outlet, out: &mut Vec<Action>) {
         for action in &outlet.actions {

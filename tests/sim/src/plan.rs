@@ -14,6 +14,7 @@ mod haste;
 mod lasting;
 mod load;
 mod long_flush;
+mod mischief;
 mod moments;
 mod narrow;
 mod nbd;
@@ -51,6 +52,8 @@ use lasting::draw_lasting;
 use load::draw_load;
 pub use load::{COMPLETE_FROM, LOAD_FROM, is_under_load};
 use long_flush::draw_long_flush;
+pub use mischief::{Flaw, Mischief, Program};
+use mischief::{draw_datagrams, draw_mischief};
 use moments::{chase, gather};
 pub use narrow::{EXCHANGES_FROM, LATE_DISKS_FROM};
 use narrow::{draw_late_disk, draw_narrow, draw_rare, draw_safety, draw_unrecorded, is_patient};
@@ -276,6 +279,7 @@ impl Plan {
         aim(seed, &mut faults, &options);
         chase(seed, &mut faults, &options);
         if !alone {
+            faults.extend(draw_mischief(seed, &options));
             faults.extend(draw_narrow(seed, &options));
             faults.extend(draw_rare(seed, &options));
             faults.extend(draw_late_disk(seed, &options));
@@ -297,6 +301,9 @@ impl Plan {
         }
         faults = draw_strikes(seed, faults);
         nbd::draw_rude(seed, &options, &mut faults);
+        if !alone {
+            draw_datagrams(seed, &options, &mut faults);
+        }
         draw_load(seed, &mut options, &mut ops, &faults);
         Self {
             seed,

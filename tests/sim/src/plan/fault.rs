@@ -3,7 +3,7 @@
 use replicator::types::{NodeId, ReplicationProtocol};
 use serde::{Deserialize, Serialize};
 
-use super::{Blow, Cue, HastyOrder, Rudeness};
+use super::{Blow, Cue, HastyOrder, Mischief, Rudeness};
 use crate::clock::{MILLIS, SimTime};
 use crate::net::Wire;
 
@@ -115,7 +115,13 @@ impl FaultWhat {
         matches!(
             self,
             Self::Backup(_) | Self::Rot { .. } | Self::LoseWrite { .. } | Self::NameVolume(_)
-        )
+        ) || self.is_harmless_mischief()
+    }
+
+    /// Whether it is something on the wire that must not delay anything.
+    #[must_use]
+    pub fn is_harmless_mischief(&self) -> bool {
+        matches!(self, Self::Wire(it) if it.is_harmless())
     }
 
     /// Whether it changes the data of this block behind the nodes' backs.
@@ -259,6 +265,8 @@ pub enum FaultWhat {
     },
     /// One bit of the next frame from this node is flipped on its way.
     FlipBit(NodeId),
+    /// Bad frames, garbled or replayed datagrams, other versions.
+    Wire(Mischief),
     /// Data operations fail.
     DiskError {
         /// The node.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use toml::Spanned;
 use toml::ser::ValueSerializer;
 
-use super::{Fault, FaultWhat, Op, Options, Plan};
+use super::{Fault, FaultWhat, Mischief, Op, Options, Plan};
 use crate::stamp::CELLS_PER_BLOCK;
 
 /// What each file begins with.
@@ -138,6 +138,7 @@ fn has_right_nodes(what: &FaultWhat) -> bool {
             | FaultWhat::Power(_)
             | FaultWhat::Pause(_)
             | FaultWhat::Cut(_)
+            | FaultWhat::Wire(Mischief::Garble(_) | Mischief::Replay(_) | Mischief::Install { .. })
             | FaultWhat::StoreStall { .. }
             | FaultWhat::StoreFull(_)
             | FaultWhat::Forget(_)

@@ -47,6 +47,7 @@ fn breaks_something(what: &FaultWhat) -> bool {
             | FaultWhat::Reset
             | FaultWhat::Narrow { .. }
             | FaultWhat::FlipBit(_)
+            | FaultWhat::Wire(_)
             | FaultWhat::DiskError { .. }
             | FaultWhat::MetaError { .. }
             | FaultWhat::DiskStall { .. }

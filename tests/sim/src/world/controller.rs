@@ -63,16 +63,6 @@ impl World {
         Controller::new(settings, target.clock.read(self.now)).expect("the profiles are consistent")
     }
 
-    pub(super) fn on_datagram(&mut self, node: NodeId, path: u8, bytes: &[u8]) {
-        match Datagram::decode(bytes) {
-            Ok(datagram) => self.step_controller(node, Input::Received { path, datagram }),
-            Err(error) => self.fail(crate::checkers::Violation::new(
-                "codec",
-                format!("{node:?} cannot decode a datagram: {error}"),
-            )),
-        }
-    }
-
     pub(super) fn step_controller(&mut self, node: NodeId, input: Input) {
         let local = self.local_now(node);
         if self.trace.is_text() && !is_dull(&input) {
@@ -129,7 +119,7 @@ impl World {
         if self.node(from).muted + self.node(to).muted > 0 {
             return;
         }
-        let bytes = datagram.encode();
+        let bytes = self.datagrams.write(to, datagram);
         let (life, late) = (self.node(to).life, self.node(to).heard_late);
         for path in Path::ALL {
             let wire = Wire { from, to, path };

@@ -80,6 +80,7 @@ impl World {
             FaultWhat::Mute(node) => self.node(node).muted += 1,
             FaultWhat::Late { to, extra } => self.node(to).heard_late += extra,
             FaultWhat::Slow { extra } => self.slow += extra,
+            FaultWhat::Wire(mischief) => self.mischief_begins(nr, mischief),
             FaultWhat::Reset => self.reset_links(),
             FaultWhat::Narrow { per_byte } => self.links.per_byte += per_byte,
             FaultWhat::FlipBit(node) => self.links.flips.push((nr, node)),
@@ -284,6 +285,7 @@ impl World {
             FaultWhat::Late { to, extra } => self.node(to).heard_late -= extra,
             FaultWhat::Slow { extra } => self.slow -= extra,
             FaultWhat::Narrow { per_byte } => self.links.per_byte -= per_byte,
+            FaultWhat::Wire(mischief) => self.mischief_ends(nr, mischief),
             FaultWhat::FlipBit(_) => self.links.flips.retain(|(other, _)| *other != nr),
             FaultWhat::DiskError {
                 node,
@@ -470,6 +472,7 @@ impl World {
         let unsettled = self.unsettled();
         if unsettled.is_none() && self.serves_at_end() && self.is_verified_at_end() {
             self.watch_end();
+            self.watch_doomed_sessions();
             self.done = true;
             return;
         }

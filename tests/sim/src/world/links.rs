@@ -96,7 +96,7 @@ impl World {
         self.send_to(NodeId::B, waited + there + back, Arrival::LinkUp(session));
     }
 
-    fn is_open(&self, node: NodeId, session: SessionId) -> bool {
+    pub(super) fn is_open(&self, node: NodeId, session: SessionId) -> bool {
         self.connections
             .get(&session)
             .is_some_and(|connection| connection.socket(connection.end_of(node)) == Socket::Open)
@@ -257,7 +257,9 @@ impl World {
                 return;
             }
         };
-        self.step_engine(node, Input::Received { session, message });
+        if self.lets_pass(node, session, &message) {
+            self.step_engine(node, Input::Received { session, message });
+        }
     }
 
     pub(super) fn on_link_down(&mut self, node: NodeId, session: SessionId) {

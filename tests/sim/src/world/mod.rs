@@ -12,6 +12,7 @@
 //! | `controller` | a controller's inputs and actions, the voter store |
 //! | `disks` | disk operations |
 //! | `links` | sessions between the data nodes |
+//! | `bad_frames`, `datagrams` | frames and datagrams that no node of this version sends |
 //! | `clients` | guests |
 //! | `nbd`, `rude` | NBD sessions between guests and engine; clients that misbehave |
 //! | `faults` | the plan's faults, and the heal |
@@ -30,9 +31,11 @@
 
 mod agenda;
 mod backups;
+mod bad_frames;
 mod clients;
 mod controller;
 mod cues;
+mod datagrams;
 mod deadlines;
 mod disks;
 mod engine;
@@ -100,6 +103,8 @@ enum Event {
     Wire { session: SessionId, from: End },
     /// The dialler tries to connect.
     Dial { life: u32 },
+    /// Recorded datagrams are sent to a node again.
+    Replay { nr: usize, to: NodeId },
     /// A client looks for something to do.
     Client(usize),
     /// A fault begins.
@@ -190,6 +195,8 @@ pub struct World {
     /// Extra delay of everything that travels.
     slow: u64,
     links: links::Links,
+    bad_frames: bad_frames::BadFrames,
+    datagrams: datagrams::Datagrams,
     /// What the data nodes know of preferred places.
     places: [placement::Places; 3],
     promotion: Option<moves::Promotion>,
@@ -248,6 +255,8 @@ impl World {
             nodes,
             slow: 0,
             links: links::Links::default(),
+            bad_frames: bad_frames::BadFrames::of(&plan),
+            datagrams: datagrams::Datagrams::of(&plan),
             places: Default::default(),
             promotion: None,
             connections: BTreeMap::new(),
@@ -364,6 +373,7 @@ impl World {
             Event::StoreEnds { node, .. } => (0x102, node.raw()),
             Event::Wire { session, .. } => (0x103 | session.0 << 16, 0),
             Event::Dial { .. } => (0x104, 0),
+            Event::Replay { to, .. } => (0x120, to.raw()),
             Event::Client(client) => (0x105 | (*client as u64) << 16, 0),
             Event::FaultBegins(nr) => (0x106 | (*nr as u64) << 16, 0),
             Event::FaultEnds(nr) => (0x107 | (*nr as u64) << 16, 0),
@@ -386,6 +396,7 @@ impl World {
             Event::StoreEnds { node, life } => self.store_ends(node, life),
             Event::Wire { session, from } => self.wire(session, from),
             Event::Dial { life } => self.dial(life),
+            Event::Replay { nr, to } => self.replay(nr, to),
             Event::Client(client) => self.client_turn(client),
             Event::FaultBegins(nr) => self.fault_begins(nr),
             Event::FaultEnds(nr) => self.fault_ends(nr),

@@ -430,7 +430,9 @@ impl World {
         let life = target.life;
         let record = target.store.durable().get(&StoreKey::Record).copied();
         target.store_free_at = SimTime(0);
+        self.datagrams.note_start(node);
         let controller = self.new_controller(node, record);
+        let controller = controller.speaking(self.datagrams.speaks(node));
         let engine = node
             .is_data()
             .then(|| EngineSide::new(self.new_engine(node)));

@@ -37,7 +37,8 @@ pub(super) struct Strikes {
 
 impl Strikes {
     pub(super) fn of(plan: &Plan) -> Self {
-        let mut faults = plan.faults.iter().map(|it| &it.what);
+        let faults = plan.faults.iter().map(|it| &it.what);
+        let mut faults = faults.filter(|it| !it.is_harmless_mischief());
         Self {
             is_alone: faults.all(|it| matches!(it, FaultWhat::Strike { .. } | FaultWhat::Rude(_))),
             ..Self::default()
