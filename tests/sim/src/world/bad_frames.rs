@@ -40,7 +40,7 @@ pub(super) struct BadFrames {
     pub(super) waiting: Vec<(usize, NodeId, Flaw)>,
     /// What each data node has received.
     heard: [Heard; 2],
-    /// Sessions that a node must end once its record about them is durable.
+    /// Sessions that a Secondary must end once its record about them is durable.
     doomed: Vec<(NodeId, SessionId)>,
 }
 
@@ -155,6 +155,9 @@ impl World {
                 let engine = self.nodes[node.index()].engine();
                 let is_primary = engine.is_some_and(|it| it.role() == Role::Primary);
                 let message = self.untimely(&mut rng, !is_primary);
+                if is_primary {
+                    return self.expect_end(node, session, message);
+                }
                 self.bad_frames.doomed.push((node, session));
                 return self.step_engine(node, Input::Received { session, message });
             }

@@ -2,8 +2,11 @@
 //!
 //! Versions that do not exist yet are written like the present one, under their own number.
 
+use std::collections::BTreeSet;
+
 use replicator::types::{NodeId, VoterId};
 use twinblk::controller::header::HEADER_LEN;
+use twinblk::controller::message::Part;
 use twinblk::controller::{DATAGRAM_LEN_MAX, Datagram, Header, Input, Versions};
 
 use crate::checkers::Violation;
@@ -37,6 +40,28 @@ pub(super) struct Datagrams {
     running: [Program; 3],
     /// The one for its next start.
     installed: [Program; 3],
+    /// What each process has got from each node, if something is replayed to it.
+    got: [[Got; 3]; 3],
+    /// Whether a beacon was answered since this was last cleared.
+    has_answered: bool,
+}
+
+#[derive(Debug, Default)]
+struct Got {
+    stores: BTreeSet<u128>,
+    /// Incarnation and sequence number of each datagram.
+    numbers: BTreeSet<(u32, u64)>,
+}
+
+impl Got {
+    /// Notes a datagram. Returns whether the process can know that it is old: it has got it before, or one of a later
+    /// life. Of two voter stores it can only guess which is the present one.
+    fn is_old(&mut self, header: &Header) -> bool {
+        self.stores.insert(header.voter.0);
+        let newest = self.numbers.last().map(|(incarnation, _)| *incarnation);
+        let is_first = self.numbers.insert((header.incarnation, header.seq));
+        self.stores.len() == 1 && (!is_first || newest > Some(header.incarnation))
+    }
 }
 
 impl Datagrams {
@@ -52,6 +77,7 @@ impl Datagrams {
 
     /// A node starts. Operators skip no release: it keeps its program if another node could not talk to the new one.
     pub(super) fn note_start(&mut self, node: NodeId) {
+        self.got[node.index()] = Default::default();
         let next = self.installed[node.index()];
         let is_far = |other: Program| {
             let pair = [next, other];
@@ -76,6 +102,8 @@ impl Datagrams {
 
     /// The bytes of a datagram that is sent.
     pub(super) fn write(&mut self, to: NodeId, datagram: &Datagram) -> Vec<u8> {
+        let is_answer = |part: &Part| matches!(part, Part::BeaconAck { .. });
+        self.has_answered |= datagram.parts.iter().any(is_answer);
         let version = datagram.header.version;
         let bytes = if Versions::OURS.contains(version) {
             datagram.encode()
@@ -150,12 +178,21 @@ impl World {
                 return self.fail(Violation::new("codec", detail));
             }
         };
-        if let Input::Received { datagram, .. } = &input
-            && self.datagrams.garbled[node.index()] > 0
-        {
+        let Input::Received { datagram, .. } = &input else {
+            return self.step_controller(node, input);
+        };
+        if self.datagrams.garbled[node.index()] > 0 {
             self.garble(node, path, datagram.clone());
         }
+        let header = datagram.header;
+        let is_old = self.datagrams.recorded[node.index()].is_some()
+            && self.datagrams.got[node.index()][header.from.index()].is_old(&header);
+        self.datagrams.has_answered = false;
         self.step_controller(node, input);
+        if is_old && self.datagrams.has_answered {
+            let detail = format!("{node:?} answers {header:?}");
+            self.fail(Violation::new("a replayed datagram is dropped", detail));
+        }
     }
 
     /// The node gets a copy of a datagram that it must drop.
