@@ -53,6 +53,8 @@ struct Identity {
     boot_id: u128,
     incarnation: u32,
     window: SeqWindow,
+    /// Sequence number of the first datagram that was heard to answer a beacon of this process.
+    answers_from: Option<u64>,
 }
 
 /// Whether a datagram is news, judged by its header.
@@ -118,6 +120,9 @@ impl Peer {
             void @ (Freshness::Old | Freshness::Retired) => void,
             counts => {
                 self.from_copy = None;
+                if let Some(known) = self.identity.as_mut().filter(|_| answers.is_some()) {
+                    known.answers_from.get_or_insert(header.seq);
+                }
                 counts
             }
         };
@@ -168,12 +173,20 @@ impl Peer {
             boot_id: header.boot_id,
             incarnation: header.incarnation,
             window,
+            answers_from: None,
         });
         if first {
             Freshness::New
         } else {
             Freshness::NewLife
         }
+    }
+
+    /// Whether a datagram that counts was certainly sent after this process began. Any other may be a recording that
+    /// only an earlier process has heard.
+    pub(super) fn is_recent(&self, header: &Header) -> bool {
+        let first = self.identity.and_then(|known| known.answers_from);
+        first.is_some_and(|first| header.seq >= first)
     }
 
     /// Remembers that `next` has replaced `voter`.
@@ -378,6 +391,22 @@ mod tests {
             assert_eq!(versions(&peer, 40), expected);
         }
         assert_eq!(versions(&peer, 230), [4, 3], "it is silent");
+    }
+
+    /// Story: the host has restarted, and gets datagrams that its peer sent long before.
+    #[test]
+    fn only_what_follows_an_answer_is_known_to_be_recent() {
+        let mut peer = Peer::new(at(0));
+        for (seq, answers, is_recent) in [
+            (3, None, false),
+            (20, Some(at(1)), true),
+            (4, None, false),
+            (21, None, true),
+        ] {
+            let header = header(1, seq);
+            peer.note_datagram(at(2), 0, &header, answers);
+            assert_eq!(peer.is_recent(&header), is_recent, "{seq}");
+        }
     }
 
     #[test]

@@ -556,6 +556,7 @@ impl Controller {
     ) {
         let from = header.from;
         let is_successor = from.is_data() && self.me.node.is_data();
+        let is_recent = self.peers[from.index()].is_recent(header);
         let (mut granted, mut refused) = (Vec::new(), Vec::new());
         for entry in entries {
             let (id, view) = (entry.resource, entry.view);
@@ -565,7 +566,7 @@ impl Controller {
                 if !is_successor {
                     return;
                 }
-                match resource.on_beacon(cx, from, entry) {
+                match resource.on_beacon(cx, from, entry, is_recent) {
                     Some(GrantAnswer::Granted) => granted.push((id, view)),
                     Some(GrantAnswer::Refused { seal }) => refused.push((id, seal)),
                     None => {}

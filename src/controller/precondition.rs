@@ -45,6 +45,8 @@ pub(super) struct Situation<'a> {
     pub(super) forced: bool,
     /// The peer's last beacon entry, and when it came; `None` if the peer is silent.
     pub(super) claim: Option<(Instant, BeaconEntry)>,
+    /// That entry is no recording from before the start of this process.
+    pub(super) claim_is_recent: bool,
     /// When this node stops waiting for a peer that may have kept more writes (R16).
     pub(super) kept_wait_end: Instant,
     /// The peer was last heard without its disk, which may have kept more writes. If it is silent now, somebody may be
@@ -460,7 +462,7 @@ impl Situation<'_> {
         let awaited = (self.now < self.kept_wait_end).then_some(Keeper::Awaited);
         // The peer's replica may hold what is missing here: only a forced promotion does without it.
         let diskless = self.peer_may_have_kept.then_some(Keeper::Diskless);
-        match self.claim {
+        match self.claim_to_rely_on() {
             None => diskless.or(awaited),
             Some((_, claim)) if !claim.attached => diskless.or(awaited),
             Some((_, claim)) if !claim.eligible => None,
@@ -471,10 +473,17 @@ impl Situation<'_> {
         }
     }
 
+    /// The peer's entry, unless it says that the peer lacks something and may be a recording: the peer may have caught
+    /// up since.
+    fn claim_to_rely_on(&self) -> Option<(Instant, BeaconEntry)> {
+        self.claim
+            .filter(|(_, claim)| self.claim_is_recent || (claim.eligible && claim.kept))
+    }
+
     /// Whether the peer has a whole replica that certainly lacks less than this one, which may be old, or may soon
     /// report one. If both lost their caches, the peer's still has all that was flushed.
     fn peer_may_be_newer(&self, replica: &ReplicaFacts) -> bool {
-        match self.claim {
+        match self.claim_to_rely_on() {
             Some((_, claim)) if claim.attached => {
                 claim.eligible && (claim.kept || replica.lost_volatile)
             }

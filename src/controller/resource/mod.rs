@@ -221,6 +221,8 @@ pub(super) struct Resource {
 
     // What the peer reported.
     claim: Option<(Instant, BeaconEntry)>,
+    /// That entry is certainly not from before the start of this process.
+    claim_is_recent: bool,
     first_claim_at: Option<Instant>,
     /// When the peer last said that it has a whole replica that kept everything.
     peer_kept_at: Option<Instant>,
@@ -308,6 +310,7 @@ impl Resource {
             leave: None,
             growth: None,
             claim: None,
+            claim_is_recent: false,
             first_claim_at: None,
             peer_kept_at: None,
             peer_disk_away: None,
@@ -461,7 +464,9 @@ impl Resource {
         cx: &mut Context<'_>,
         from: NodeId,
         entry: BeaconEntry,
+        is_recent: bool,
     ) -> Option<GrantAnswer> {
+        self.claim_is_recent = is_recent;
         self.claim = Some((cx.now, entry));
         self.first_claim_at.get_or_insert(cx.now);
         self.peer_fenced = None;

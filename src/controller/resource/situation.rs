@@ -55,6 +55,7 @@ impl Resource {
             claim: self
                 .claim
                 .filter(|(at, _)| cx.now < at.plus(cx.me.timing.suspicion)),
+            claim_is_recent: self.claim_is_recent,
             kept_wait_end: self.kept_wait_end(cx.me),
             peer_may_have_kept: self.peer_may_have_kept(cx.me),
             peer_holds_data: self.peer_holds_data,
