@@ -138,12 +138,7 @@ fn has_right_nodes(what: &FaultWhat) -> bool {
             | FaultWhat::Power(_)
             | FaultWhat::Pause(_)
             | FaultWhat::Cut(_)
-            | FaultWhat::Wire(
-                Mischief::Garble(_)
-                    | Mischief::Replay(_)
-                    | Mischief::ReplayAll(_)
-                    | Mischief::Install { .. }
-            )
+            | FaultWhat::Wire(Mischief::Garble(_) | Mischief::Replay(_) | Mischief::Install { .. })
             | FaultWhat::StoreStall { .. }
             | FaultWhat::StoreFull(_)
             | FaultWhat::Forget(_)

@@ -25,11 +25,8 @@ pub enum Mischief {
     },
     /// Before each datagram this node gets a copy that is cut short, damaged, or from another cluster.
     Garble(NodeId),
-    /// This node gets datagrams again and again that were sent to it since its process started.
+    /// This node gets datagrams again and again that were sent to it at any time of the run.
     Replay(NodeId),
-    /// The same with those of the whole run. Only drawn for the arbitrator: a host believes what an old beacon says of
-    /// its peer's replica (`docs/security.md`).
-    ReplayAll(NodeId),
     /// The node has this program from its next start on, if both others have a version in common with it then.
     Install {
         /// The node.
@@ -207,11 +204,7 @@ fn replays(rng: &mut Rng, within: u64, drawn: &[Fault]) -> Vec<Fault> {
     let mut faults = Vec::new();
     for _ in 0..rng.between(1, 4) {
         let (at, length) = (rng.pick(&moments), rng.between(SECS / 2, 6 * SECS));
-        let replay = match rng.pick(&NodeId::ALL) {
-            host if host.is_data() => Mischief::Replay(host),
-            arbitrator => Mischief::ReplayAll(arbitrator),
-        };
-        faults.push(replay.during(SimTime(at), length));
+        faults.push(Mischief::Replay(rng.pick(&NodeId::ALL)).during(SimTime(at), length));
     }
     faults
 }

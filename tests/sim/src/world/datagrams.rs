@@ -34,8 +34,6 @@ const STRANGER: VoterId = VoterId(0x5712_a26e);
 pub(super) struct Datagrams {
     /// Everything that was sent to each node, also if it was lost; `None`: the plan replays nothing to it.
     recorded: [Option<Vec<Vec<u8>>>; 3],
-    /// How much of that was sent before its process started.
-    before_start: [usize; 3],
     /// Number of faults that garble datagrams to each node.
     garbled: [u32; 3],
     /// The program with which each node was started last.
@@ -70,7 +68,7 @@ impl Datagrams {
     pub(super) fn of(plan: &Plan) -> Self {
         let mut datagrams = Self::default();
         for fault in &plan.faults {
-            if let FaultWhat::Wire(Mischief::Replay(to) | Mischief::ReplayAll(to)) = fault.what {
+            if let FaultWhat::Wire(Mischief::Replay(to)) = fault.what {
                 datagrams.recorded[to.index()] = Some(Vec::new());
             }
         }
@@ -80,7 +78,6 @@ impl Datagrams {
     /// A node starts. Operators skip no release: it keeps its program if another node could not talk to the new one.
     pub(super) fn note_start(&mut self, node: NodeId) {
         self.got[node.index()] = Default::default();
-        self.before_start[node.index()] = self.recorded[node.index()].as_ref().map_or(0, Vec::len);
         let next = self.installed[node.index()];
         let is_far = |other: Program| {
             let pair = [next, other];
@@ -127,9 +124,7 @@ impl World {
         match mischief {
             Mischief::Frame { to, flaw } => self.bad_frames.waiting.push((nr, to, flaw)),
             Mischief::Garble(to) => self.datagrams.garbled[to.index()] += 1,
-            Mischief::Replay(to) | Mischief::ReplayAll(to) => {
-                self.schedule(MILLIS, Event::Replay { nr, to })
-            }
+            Mischief::Replay(to) => self.schedule(MILLIS, Event::Replay { nr, to }),
             Mischief::Install { node, program } => self.datagrams.installed[node.index()] = program,
         }
     }
@@ -138,7 +133,7 @@ impl World {
         match mischief {
             Mischief::Frame { .. } => self.bad_frames.waiting.retain(|(other, ..)| *other != nr),
             Mischief::Garble(to) => self.datagrams.garbled[to.index()] -= 1,
-            Mischief::Replay(_) | Mischief::ReplayAll(_) | Mischief::Install { .. } => {}
+            Mischief::Replay(_) | Mischief::Install { .. } => {}
         }
     }
 
@@ -150,11 +145,7 @@ impl World {
         let mut rng = self.rng(Whose::Node(to), Stream::Datagram);
         let recorded = self.datagrams.recorded[to.index()].as_deref();
         let recorded = recorded.unwrap_or_default();
-        let oldest = match self.plan.faults[nr].what {
-            FaultWhat::Wire(Mischief::ReplayAll(_)) => 0,
-            _ => self.datagrams.before_start[to.index()],
-        };
-        let first = within(&mut rng, oldest, recorded.len());
+        let first = within(&mut rng, 0, recorded.len());
         let count = usize::try_from(rng.log_between(1, REPLAYED_MAX)).expect("few");
         let piece: Vec<_> = recorded[first..].iter().take(count).cloned().collect();
         self.trace.say(self.now, || {
