@@ -466,19 +466,9 @@ impl Resource {
         entry: BeaconEntry,
         is_recent: bool,
     ) -> Option<GrantAnswer> {
-        self.claim_is_recent = is_recent;
-        self.claim = Some((cx.now, entry));
-        self.first_claim_at.get_or_insert(cx.now);
-        self.peer_fenced = None;
-        if entry.attached && entry.eligible && entry.kept {
-            self.peer_kept_at = Some(cx.now);
-        }
-        self.peer_disk_away = PeerDiskAway::of(&entry);
-        if entry.attached || !entry.up {
-            self.peer_holds_data = entry.attached && !entry.blank;
-        }
-        if entry.handed_over {
-            self.peer_left = self.peer_left.max(Some(entry.view));
+        // What may be a recording does not replace what is certainly none.
+        if is_recent || !self.claim_is_recent || self.claim.is_none() {
+            self.note_claim(cx.now, entry, is_recent);
         }
         if !entry.active {
             return None;
@@ -497,6 +487,24 @@ impl Resource {
             now,
             &timing,
         ))
+    }
+
+    /// Notes what the peer's beacon says. `is_recent`: it was certainly sent after this process began.
+    fn note_claim(&mut self, now: Instant, entry: BeaconEntry, is_recent: bool) {
+        self.claim_is_recent = is_recent;
+        self.claim = Some((now, entry));
+        self.first_claim_at.get_or_insert(now);
+        self.peer_fenced = None;
+        if entry.attached && entry.eligible && entry.kept {
+            self.peer_kept_at = Some(now);
+        }
+        self.peer_disk_away = PeerDiskAway::of(&entry);
+        if entry.attached || !entry.up {
+            self.peer_holds_data = entry.attached && !entry.blank;
+        }
+        if entry.handed_over {
+            self.peer_left = self.peer_left.max(Some(entry.view));
+        }
     }
 
     /// The peer granted the beacon sent at `sent`: it does not take over for a while.
