@@ -184,11 +184,14 @@ impl Blocker {
                      the newest data"
                 ),
                 vec![
-                    format!("on {peer}: twinadm primary {resource}; everything is then copied from there"),
                     format!(
-                        "if this disk has the newest data (it is the old disk, or a complete copy of it), on {node}: \
-                         twinadm down {resource}, twinadm repair-md {resource} --yes, twinadm up {resource}, twinadm \
-                         primary {resource} --force"
+                        "if the disk on {peer} is unchanged, on {peer}: twinadm primary {resource}; everything is then \
+                         copied from there"
+                    ),
+                    format!(
+                        "if this disk has the newest data (it is the old disk, or a complete copy of it), or both were \
+                         restored and you want to keep this one, on {node}: twinadm down {resource}, twinadm repair-md \
+                         {resource} --yes, twinadm up {resource}, twinadm primary {resource} --force"
                     ),
                 ],
             ),
