@@ -10,6 +10,7 @@ pub mod bitmap;
 pub mod inspect;
 pub mod layout;
 pub mod page;
+mod put_back;
 pub mod recovery;
 pub mod superblock;
 
@@ -18,6 +19,7 @@ pub use bitmap::{BITS_PER_PAGE, Bitmap, BitmapChunk, BitmapPageNr, ChunkError};
 pub use inspect::{Inspection, Inspector};
 pub use layout::Layout;
 pub use page::{MetaPage, PAGE_LEN};
+pub use put_back::go_on_with_older_data;
 pub use recovery::{FormatPlan, Loader, MetaError, Recovered, format, probe};
 pub use superblock::{Features, NewReplica, ReplicaState, Superblock, SuperblockWriter};
 

@@ -12,6 +12,7 @@ use replicator::meta::inspect::{CopyContent, LogContent};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{
     Inspection, Loader, MetaError, MetaPage, PAGE_LEN, Recovered, ReplicaState, Superblock,
+    go_on_with_older_data,
 };
 use replicator::types::DeviceIdentity;
 use twinblk::config::Config;
@@ -109,26 +110,6 @@ pub(super) fn count_on(superblock: &mut Superblock) {
     superblock.sequence = superblock.sequence.max(clock::unix_millis());
 }
 
-/// Lets a replica go on that was put back to older data. Its marks were true of newer data, so every block counts as
-/// out of sync; and acknowledged writes may be missing. Unless it is the only copy, it is promoted only by force.
-fn go_on(superblock: &mut Superblock, is_only_copy: bool) {
-    superblock.put_back = false;
-    if !is_only_copy {
-        // A replica that was half copied or had failed at that time still is.
-        if matches!(superblock.state, ReplicaState::InSync { .. }) {
-            superblock.state = ReplicaState::Outdated;
-        }
-        superblock.in_sync_from = None;
-        // Without a base, every block counts as different from any other replica's. A full resync records the same
-        // before its first block.
-        superblock.bitmap_base = None;
-    }
-    superblock.full_sync_needed = true;
-    superblock.bits_coarse = true;
-    // Left open without a boot id: unflushed writes count as lost.
-    (superblock.open, superblock.boot_id) = (true, 0);
-}
-
 /// Whether the beginning of the area was zeroed. Only somebody who knows the disks can then say whether the metadata
 /// describe them.
 fn is_begin_zeroed(seen: &Inspection) -> bool {
@@ -168,7 +149,7 @@ fn take_disks(superblock: &mut Superblock, is_only_copy: bool) {
         // it not to rely on that.
         superblock.bits_coarse = true;
     } else if superblock.state != ReplicaState::Blank {
-        go_on(superblock, is_only_copy);
+        go_on_with_older_data(superblock, is_only_copy);
     }
 }
 
@@ -248,7 +229,7 @@ pub(super) fn repair(
             take_disks(superblock, is_only_copy);
         }
         if superblock.put_back {
-            go_on(superblock, is_only_copy);
+            go_on_with_older_data(superblock, is_only_copy);
         }
     });
     write(file, &page)?;
@@ -331,7 +312,7 @@ mod tests {
         ] {
             let mut superblock = superblock(state);
             superblock.put_back = true;
-            go_on(&mut superblock, is_only_copy);
+            go_on_with_older_data(&mut superblock, is_only_copy);
             assert_eq!(superblock.state, expected);
             assert_eq!(superblock.bitmap_base.is_some(), is_only_copy);
             assert!(superblock.full_sync_needed && !superblock.put_back);

@@ -1,0 +1,23 @@
+//! What `repair-md --yes` records about a replica that was restored from a backup (ADR 0046).
+
+use super::{ReplicaState, Superblock};
+
+/// Lets a replica go on that was put back to older data. Its marks were true of newer data, so every block counts as
+/// out of sync; and acknowledged writes may be missing. Unless it is the only copy, it is promoted only by force.
+pub fn go_on_with_older_data(superblock: &mut Superblock, is_only_copy: bool) {
+    superblock.put_back = false;
+    if !is_only_copy {
+        // A replica that was half copied or had failed at that time still is.
+        if matches!(superblock.state, ReplicaState::InSync { .. }) {
+            superblock.state = ReplicaState::Outdated;
+        }
+        superblock.in_sync_from = None;
+        // Without a base, every block counts as different from any other replica's. A full resync records the same
+        // before its first block.
+        superblock.bitmap_base = None;
+    }
+    superblock.full_sync_needed = true;
+    superblock.bits_coarse = true;
+    // Left open without a boot id: unflushed writes count as lost.
+    (superblock.open, superblock.boot_id) = (true, 0);
+}
