@@ -21,6 +21,7 @@ mod nbd;
 mod operators;
 mod settings;
 mod single;
+mod stories;
 mod strikes;
 mod switches;
 mod swizzle;
@@ -62,6 +63,7 @@ pub use operators::{CONTROL_FROM, MOVES_FROM, PLACEMENT_FROM};
 use operators::{draw_control, draw_hold_down, draw_moves, draw_prefer, draw_takeovers};
 use settings::{draw_errors, draw_orders, draw_snapshots};
 use single::{draw_single, lengthen};
+pub use stories::Restored;
 pub use strikes::{Blow, STRIKES_FROM};
 use strikes::{draw_strikes, fewest_ops, shape};
 pub use switches::{FLUSHES_FROM, SWITCHES_FROM};
@@ -235,6 +237,7 @@ impl Plan {
     pub fn of_seed(seed: u64) -> Self {
         let mut options = shape(seed, draw_options(seed));
         lengthen(seed, &mut options);
+        stories::make_room(seed, &mut options);
         let mut rng = Rng::keyed(seed, Stream::Options, 1);
         let op_count = rng.log_between(OPS_MAX / 8, OPS_MAX).max(fewest_ops(seed));
         let fault_count = if options.kinds.is_empty() {
@@ -304,6 +307,7 @@ impl Plan {
         if !alone {
             draw_datagrams(seed, &options, &mut faults);
         }
+        stories::draw_story(seed, &options, &mut ops, &mut faults);
         draw_load(seed, &mut options, &mut ops, &faults);
         Self {
             seed,

@@ -30,6 +30,15 @@ impl<K: Ord + Clone, V: Clone> Store<K, V> {
         &self.durable
     }
 
+    /// What a backup of it holds.
+    #[must_use]
+    pub fn backup(&self) -> Self {
+        Self {
+            durable: self.durable.clone(),
+            pending: VecDeque::new(),
+        }
+    }
+
     /// A write is handed to the store's thread.
     pub fn begin(&mut self, key: K, record: V) {
         self.pending.push_back((key, record));

@@ -3,7 +3,7 @@
 use replicator::types::{NodeId, ReplicationProtocol};
 use serde::{Deserialize, Serialize};
 
-use super::{Blow, Cue, HastyOrder, Mischief, Rudeness};
+use super::{Blow, Cue, HastyOrder, Mischief, Restored, Rudeness};
 use crate::clock::{MILLIS, SimTime};
 use crate::net::Wire;
 
@@ -76,6 +76,10 @@ pub enum DiskOp {
     Flush,
     /// All.
     Any,
+    /// All, since the device is gone (ENODEV).
+    Gone,
+    /// Writes and zeroes, since the device has become read-only (EROFS).
+    ReadOnly,
 }
 
 /// If messages take longer by no more than this, each Primary keeps its lease: a tenth of the shortest time in which a
@@ -114,7 +118,11 @@ impl FaultWhat {
     pub fn is_harmless(&self) -> bool {
         matches!(
             self,
-            Self::Backup(_) | Self::Rot { .. } | Self::LoseWrite { .. } | Self::NameVolume(_)
+            Self::Backup(_)
+                | Self::BackupArbitrator
+                | Self::Rot { .. }
+                | Self::LoseWrite { .. }
+                | Self::NameVolume(_)
         ) || self.is_harmless_mischief()
     }
 
@@ -229,6 +237,12 @@ pub enum FaultWhat {
     /// The process dies, and is started again at the end with its disks restored from the backup. If no other node
     /// has the newer writes, the newer disks are put back.
     PutBack(NodeId),
+    /// A backup of the arbitrator's state directory is made.
+    BackupArbitrator,
+    /// Something is restored from its backup while its process is down.
+    Restore(Restored),
+    /// `volume del` of the last volume; at the end it is deleted from the files, if it has left.
+    RemoveVolume(NodeId),
     /// `detach`, and `attach` at the end.
     Detach(NodeId),
     /// `detach` of a disk that works, if this node is Primary. An operator attaches it again later.

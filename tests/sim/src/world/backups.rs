@@ -19,8 +19,8 @@ use super::node::Node;
 /// What all disks of a node hold at one moment, and its metadata.
 #[derive(Clone, Debug)]
 pub(super) struct Image {
-    data: Device,
-    meta: Device,
+    pub(super) data: Device,
+    pub(super) meta: Device,
 }
 
 impl Image {
@@ -100,6 +100,7 @@ impl World {
 
     /// A replica was attached. If its disks are not in doubt, the node must remember the age of its metadata.
     pub(super) fn note_attached(&mut self, node: NodeId) {
+        self.watch_restored_attach(node);
         let loaded = self.load_metadata(node);
         let known = loaded.as_ref().as_ref().ok();
         let written = known.map(|it| it.superblock.written());
@@ -132,21 +133,25 @@ impl World {
         });
     }
 
-    /// Restores the disks from the backup, if they are still the same disks and nothing is under way on them. A
-    /// backup from after the last start looks like the disk of a host that crashed, and no node can notice it:
-    /// `docs/replacing.md` forbids that, and it does not happen here.
-    pub(super) fn revert(&mut self, node: NodeId) {
+    /// The node's backup, if its process is down, the disks are still the same and nothing is under way on them.
+    pub(super) fn fitting_backup(&self, node: NodeId) -> Option<Image> {
         let target = &self.nodes[node.index()];
         let disks = &target.exchanged;
         let can_be = target.process.is_none() && target.is_quiet() && !disks.is_foreign;
-        let Some(backup) = disks.backup.clone().filter(|_| can_be) else {
+        let backup = disks.backup.as_ref().filter(|_| can_be)?;
+        let fits = backup.numbers == disks.numbers && backup.size == self.newest_size();
+        fits.then(|| backup.image.clone())
+    }
+
+    /// Restores the disks from the backup, if it fits. A backup from after the last start looks like the disk of a host
+    /// that crashed, and no node can notice it: `docs/replacing.md` forbids that, and it does not happen here.
+    pub(super) fn revert(&mut self, node: NodeId) {
+        let Some(image) = self.fitting_backup(node) else {
             return;
         };
-        if backup.numbers != disks.numbers || backup.size != self.newest_size() {
-            return;
-        }
-        if !self.is_outdated(node, &backup.image) {
-            let age = self.age_of(&backup.image);
+        let disks = &self.nodes[node.index()].exchanged;
+        if !self.is_outdated(node, &image) {
+            let age = self.age_of(&image);
             if age.is_some_and(|age| age < disks.remembered) {
                 let detail = format!(
                     "{node:?} had metadata written {} times, and takes those of a backup, {age:?}, for newer ones",
@@ -156,7 +161,11 @@ impl World {
             }
             return;
         }
-        let newest = self.node(node).take_image(backup.image);
+        self.revert_to(node, image);
+    }
+
+    pub(super) fn revert_to(&mut self, node: NodeId, image: Image) {
+        let newest = self.node(node).take_image(image);
         let disks = &mut self.node(node).exchanged;
         (disks.drawer, disks.is_foreign) = (Some(Taken::Newest(newest)), true);
         self.trace

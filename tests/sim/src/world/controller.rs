@@ -251,6 +251,7 @@ impl World {
         }
         if self.healed {
             self.put_files_right();
+            self.choose_a_backup();
             self.readmit_voters();
         }
         match self.writer.newest().copied() {

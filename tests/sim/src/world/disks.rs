@@ -360,8 +360,14 @@ impl World {
 
     fn carry_out(&mut self, node: NodeId, job: &Job) -> Result<DiskReply, DiskError> {
         let command = &job.command;
-        if written(command).is_some() && self.is_full(node, job.place) {
+        if written(command).is_some() && self.is_broken(node, job.place, DiskOp::Space) {
             return Err(DiskError::NoSpace);
+        }
+        if self.is_broken(node, job.place, DiskOp::Gone) {
+            return Err(DiskError::Gone);
+        }
+        if written(command).is_some() && self.is_broken(node, job.place, DiskOp::ReadOnly) {
+            return Err(DiskError::ReadOnly);
         }
         if self.disk_fails(node, command, job.place) {
             let mut rng = self.rng(Whose::Node(node), Stream::Disk);
@@ -435,9 +441,9 @@ impl World {
         }
     }
 
-    fn is_full(&self, node: NodeId, place: usize) -> bool {
+    fn is_broken(&self, node: NodeId, place: usize, how: DiskOp) -> bool {
         let mut errors = self.nodes[node.index()].broken.data.iter();
-        errors.any(|(op, _, on)| *op == DiskOp::Space && hits(*on, place))
+        errors.any(|(op, _, on)| *op == how && hits(*on, place))
     }
 
     fn disk_errs(&mut self, node: NodeId, command: &DiskCommand, place: usize) -> bool {

@@ -185,6 +185,9 @@ impl World {
 
     /// Puts an old disk back if it is needed, as operators do who read `status`.
     pub(super) fn put_disks_back(&mut self) {
+        if self.are_both_restored() {
+            return;
+        }
         for node in [NodeId::A, NodeId::B] {
             let disks = &self.nodes[node.index()].exchanged;
             let view = self.writer.newest();
@@ -289,6 +292,7 @@ impl World {
 
     /// The node serves, or reports that its replica is up to date: the new disk must have been copied in full.
     pub(super) fn watch_exchanged(&mut self, node: NodeId, what: &str) {
+        self.watch_restored_claim(node, what);
         if !self.nodes[node.index()].exchanged.is_foreign {
             return;
         }

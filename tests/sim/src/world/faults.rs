@@ -67,6 +67,9 @@ impl World {
                 self.kill(node);
             }
             FaultWhat::Backup(node) => self.keep_disks(node),
+            FaultWhat::BackupArbitrator => self.keep_arbitrator(),
+            FaultWhat::Restore(what) => self.restore(what),
+            FaultWhat::RemoveVolume(node) => self.remove_volume(node),
             FaultWhat::StoreFull(node) => self.node(node).broken.store_full += 1,
             FaultWhat::Hurry(node) => self.admin(node, AdminRequest::Hurry(true)),
             FaultWhat::Strike { .. } | FaultWhat::OnCue { .. } | FaultWhat::Rude(_) => {}
@@ -329,9 +332,12 @@ impl World {
             | FaultWhat::Grow { .. }
             | FaultWhat::Backup(_)
             | FaultWhat::Rude(_)
+            | FaultWhat::BackupArbitrator
+            | FaultWhat::Restore(_)
             | FaultWhat::OnCue { .. }
             | FaultWhat::Strike { .. } => {}
             FaultWhat::NameVolume(node) => self.unname_volume(node),
+            FaultWhat::RemoveVolume(_) => self.unname_removed(),
             FaultWhat::SuspendIo(node) => self.admin(node, AdminRequest::ResumeIo),
             FaultWhat::Move { to, .. } => self.end_move(to),
             FaultWhat::Hasty { node, order, .. } => self.end_haste(node, order),

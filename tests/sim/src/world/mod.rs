@@ -21,6 +21,8 @@
 //! | `orders` | whether orders are done as operators are told |
 //! | `exchange` | disks that are exchanged, and people who put the old ones back |
 //! | `backups` | disks that are put back to a backup |
+//! | `restores` | backups of both replicas, of half of one, or of the arbitrator |
+//! | `removal` | `volume del` |
 //! | `strikes` | faults that hit the Primary at a chosen moment |
 //! | `cues` | faults that begin when engine or controller do a certain thing |
 //! | `deadlines` | how long guests may wait while one thing is wrong |
@@ -51,6 +53,8 @@ mod nbd;
 pub mod node;
 mod orders;
 mod placement;
+mod removal;
+mod restores;
 mod rude;
 mod strikes;
 mod ticks;
@@ -222,6 +226,9 @@ pub struct World {
     were_ahead: usize,
     writer: OneWriter,
     verified: verify::Verified,
+    restores: restores::Restores,
+    /// First block of the volume that was ordered to leave.
+    removed_from: Option<u64>,
     strikes: strikes::Strikes,
     deadlines: deadlines::Deadlines,
     whole: whole::WholeCopies,
@@ -275,6 +282,8 @@ impl World {
             were_ahead: 0,
             writer: OneWriter::default(),
             verified: verify::Verified::default(),
+            restores: restores::Restores::default(),
+            removed_from: None,
             strikes: strikes::Strikes::of(&plan),
             deadlines: deadlines::Deadlines::default(),
             whole: whole::WholeCopies::default(),

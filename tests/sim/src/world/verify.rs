@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use replicator::engine::{AdminRequest, VerifyEnd, VerifyOrder, VerifyReport};
+use replicator::engine::{AdminRequest, Engine, VerifyEnd, VerifyOrder, VerifyReport};
 use replicator::types::{NodeId, Payload, Role};
 
 use crate::checkers::{Violation, dirty};
@@ -38,7 +38,11 @@ enum Last {
 impl World {
     pub(super) fn rot(&mut self, node: NodeId, block: u64) {
         let page = Payload::from(vec![0xbd; PAGE_LEN]);
-        self.node(node).data.write(block, Some(page), true);
+        self.change_silently(node, block, Some(page));
+    }
+
+    pub(super) fn change_silently(&mut self, node: NodeId, block: u64, content: Content) {
+        self.node(node).data.write(block, content, true);
         self.verified.rotten.insert(block);
     }
 
@@ -93,7 +97,12 @@ impl World {
             return;
         };
         let done = matches!(report.end, Some((_, VerifyEnd::Done)));
-        let found = *expected == told && report.differing_blocks == expected.len() as u64;
+        // A report has room for only so many places.
+        let is_cut = expected.len() > Engine::VERIFY_RANGES_MAX
+            && told.len() >= Engine::VERIFY_RANGES_MAX
+            && told.iter().all(|block| expected.contains(block));
+        let found =
+            (*expected == told || is_cut) && report.differing_blocks == expected.len() as u64;
         let mended = report.repaired_blocks == report.differing_blocks;
         if done && !(found && mended) {
             let detail = format!("{expected:?} differ, and {node:?} finds {report:?}");

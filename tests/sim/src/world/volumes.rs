@@ -15,7 +15,9 @@ impl World {
     pub(super) fn device_len(&self, node: NodeId) -> ByteLen {
         let row = &self.nodes[node.index()].row;
         let joins_at = self.joins_at().filter(|_| row == &self.plan.options.row);
-        let blocks = joins_at.unwrap_or(u64::MAX).min(self.device_blocks().0);
+        let is_shorter = row.count() < self.plan.options.row.count();
+        let ends_at = joins_at.or(self.removed_from.filter(|_| is_shorter));
+        let blocks = ends_at.unwrap_or(u64::MAX).min(self.device_blocks().0);
         BlockCount(blocks).bytes()
     }
 
@@ -64,7 +66,7 @@ impl World {
     }
 
     /// `adjust`: the daemon takes the volumes of its file, or refuses them, and the file is changed back.
-    fn take_row(&mut self, node: NodeId, row: VolumeRow) {
+    pub(super) fn take_row(&mut self, node: NodeId, row: VolumeRow) {
         let stands_still = self.nodes[node.index()].paused > 0 && self.plan.seed >= LASTING_FROM;
         if self.nodes[node.index()].row == row || stands_still {
             return;

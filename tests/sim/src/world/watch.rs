@@ -365,6 +365,7 @@ impl World {
         self.check(checked);
         if self.writer.newest().map(|view| view.number) != before {
             self.end_doomed();
+            self.note_removal();
             self.excuse_if_all_lost();
             if let Some(view) = self.writer.newest().copied() {
                 self.watch_takeover(&view);
@@ -653,6 +654,8 @@ impl World {
     /// Healed and settled: both replicas are equal and hold everything.
     pub(super) fn watch_end(&mut self) {
         self.watch_marks("at the end");
+        self.watch_owed(NodeId::A);
+        self.watch_owed(NodeId::B);
         let inside = |page: u64| self.is_inside(page);
         let checked = state::check_identical(&self.nodes[0].data, &self.nodes[1].data, inside)
             .and_then(|()| self.check_image(NodeId::A))
@@ -668,6 +671,7 @@ impl World {
 
     /// A guest sees the size of the volume: no later one is smaller.
     pub(super) fn watch_size(&mut self, node: NodeId, size: u64) {
+        self.watch_removed(node, size);
         if size < self.largest {
             let detail = format!(
                 "{node:?} shows {size} blocks, and {} were shown",
