@@ -4,12 +4,17 @@ use super::page::number;
 use super::parts::{Part, Parts};
 use super::{MARKS, code, fuzz};
 
+/// The one goal that is a number to stay within.
+const SHRUNK: &str = "items in their shrunk plans, median";
+
 /// One goal.
 pub(super) struct Goal {
     what: &'static str,
     reached: u64,
     /// The number to reach; 0 means that none may be found.
     wanted: u64,
+    /// `wanted` is a number to stay within.
+    is_limit: bool,
     /// The newest run; `None` if nothing of this kind was run yet.
     run: Option<Run>,
     command: String,
@@ -28,6 +33,7 @@ impl Goal {
         match self.wanted {
             _ if self.run.is_none() => false,
             0 => self.reached == 0,
+            wanted if self.is_limit => self.reached <= wanted,
             wanted => self.reached >= wanted,
         }
     }
@@ -52,7 +58,8 @@ pub(super) fn goals(parts: &Parts, planted: u64) -> Vec<Goal> {
                 what,
                 reached: *reached,
                 wanted: *wanted,
-                run: run.clone(),
+                is_limit: *what == SHRUNK,
+                run: run.clone().filter(|_| *what != SHRUNK || has_items(parts)),
                 command: command.clone(),
             });
         }
@@ -111,7 +118,10 @@ pub(super) fn goals(parts: &Parts, planted: u64) -> Vec<Goal> {
     add(
         "zoo",
         "cargo xtask zoo".to_owned(),
-        &[("planted mistakes found", sum("zoo", "found"), planted)],
+        &[
+            ("planted mistakes found", sum("zoo", "found"), planted),
+            (SHRUNK, sum("zoo", "items"), 12),
+        ],
     );
     add(
         "chaos",
@@ -145,6 +155,12 @@ pub(super) fn goals(parts: &Parts, planted: u64) -> Vec<Goal> {
     goals
 }
 
+/// Whether the newest hunt says how large its shrunk plans are.
+fn has_items(parts: &Parts) -> bool {
+    let hunts = parts.newest("zoo");
+    hunts.iter().any(|it| it.figures.contains_key("items"))
+}
+
 /// How many rare branches the simulator has taken, and how many have a name.
 fn marks(parts: &Parts) -> (u64, u64) {
     let sums = parts.newest("sim");
@@ -175,9 +191,10 @@ pub(super) fn table(goals: &[Goal]) -> String {
             None => "never run".to_owned(),
         };
         text.push_str(&format!(
-            "| {} | {} | {} | {met} | {commit} | `{}` |\n",
+            "| {} | {} | {}{} | {met} | {commit} | `{}` |\n",
             goal.what,
             number(goal.reached),
+            if goal.is_limit { "≤ " } else { "" },
             number(goal.wanted),
             goal.command
         ));
@@ -194,7 +211,8 @@ const NOT_YET: &str = "#8c4a2f";
 
 /// A chart with a bar for each goal that is a number to reach.
 pub(super) fn chart(goals: &[Goal]) -> String {
-    let bars: Vec<&Goal> = goals.iter().filter(|goal| goal.wanted > 0).collect();
+    let has_bar = |goal: &&Goal| goal.wanted > 0 && !goal.is_limit;
+    let bars: Vec<&Goal> = goals.iter().filter(has_bar).collect();
     let height = bars.len() * ROW + 10;
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" \
@@ -233,6 +251,7 @@ mod tests {
             what: "runs",
             reached,
             wanted,
+            is_limit: false,
             run: Some(Run {
                 commit: "c0de".to_owned(),
                 is_current: wanted != 8,
@@ -277,6 +296,17 @@ mod tests {
             "{text}"
         );
         assert!(text.contains("| runs | 2 | 8 | **not yet** | c0de, changed since |"));
+    }
+
+    #[test]
+    fn a_limit_is_met_by_less_and_has_no_bar() {
+        let limit = |reached| Goal {
+            is_limit: true,
+            ..goal(reached, 12)
+        };
+        assert!(limit(12).is_met() && !limit(13).is_met());
+        assert!(table(&[limit(3)]).contains("| runs | 3 | ≤ 12 | met |"));
+        assert!(!chart(&[limit(3)]).contains("runs"));
     }
 
     #[test]

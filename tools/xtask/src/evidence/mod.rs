@@ -203,8 +203,9 @@ impl Begun<'_> {
     }
 
     fn zoo(&self, parts: &mut Parts) -> Outcome {
-        let (found, all) = crate::zoo::hunt_all()?;
-        let line = format!("hunt found={found} count={all} exhausted=1");
+        let crate::zoo::Hunt { found, all, items } = crate::zoo::hunt_all()?;
+        let items = items.map_or_else(String::new, |items| format!(" items={items}"));
+        let line = format!("hunt found={found} count={all}{items} exhausted=1");
         self.add_line(parts, "zoo", &line)?;
         Ok(found == all)
     }

@@ -112,11 +112,21 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
     Ok(found == hunted)
 }
 
-/// Hunts all bugs like [`zoo`]; returns how many were found, and how many there are.
-pub(crate) fn hunt_all() -> Result<(usize, usize), String> {
+/// The result of a hunt for all bugs.
+pub(crate) struct Hunt {
+    pub(crate) found: usize,
+    pub(crate) all: usize,
+    /// The median number of items in the shrunk plans; `None` if no bug was found.
+    pub(crate) items: Option<u64>,
+}
+
+/// Hunts all bugs like [`zoo`].
+pub(crate) fn hunt_all() -> Result<Hunt, String> {
     zoo(&[])?;
     let report = run::target_dir().join("zoo").join("report.txt");
-    page::count(&report)
+    let (found, all) = page::count(&report)?;
+    let items = page::items_median(&report)?;
+    Ok(Hunt { found, all, items })
 }
 
 /// How many bugs the catalogue has.

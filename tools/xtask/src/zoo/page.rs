@@ -32,9 +32,16 @@ struct Catch {
     seeds: Option<u64>,
     seed: String,
     promise: String,
-    /// Number of faults and requests that remain when the plan is reduced as far as possible.
+    /// Number of faults and requests that remain when the plan is reduced as far as possible. Orders count as faults.
     faults: String,
     requests: String,
+}
+
+impl Catch {
+    /// Items of the reduced plan.
+    fn items(&self) -> Option<u64> {
+        Some(self.faults.parse::<u64>().ok()? + self.requests.parse::<u64>().ok()?)
+    }
 }
 
 pub(super) fn write(root: &Path, bugs: &[Bug], report: &Path, budget: u64) -> Result<(), String> {
@@ -78,6 +85,17 @@ pub(super) fn count(report: &Path) -> Result<(usize, usize), String> {
     let catches = read(report)?;
     let found = catches.iter().filter(|it| it.seeds.is_some()).count();
     Ok((found, catches.len()))
+}
+
+/// The median number of items in the reduced plans; `None` if no bug was found.
+pub(super) fn items_median(report: &Path) -> Result<Option<u64>, String> {
+    Ok(median_of_items(&read(report)?))
+}
+
+fn median_of_items(catches: &[Catch]) -> Option<u64> {
+    let mut items: Vec<u64> = catches.iter().filter_map(Catch::items).collect();
+    items.sort_unstable();
+    items.get(items.len() / 2).copied()
 }
 
 fn commit() -> String {
@@ -133,11 +151,13 @@ fn rendered(bugs: &[Bug], catches: &[Catch], budget: u64, commit: &str) -> Strin
     found.sort_unstable();
     let median = found.get(found.len() / 2).copied().unwrap_or_default();
     let most = found.last().copied().unwrap_or_default();
+    let items = median_of_items(catches).unwrap_or_default();
     let mut text = format!(
         "**{} of {} found.** Half of them within {median} seeds, the last one after {most}; the budget is {budget}. \
          Commit {commit}.\n\n\
-         | bug | what is wrong | class, and where the like was seen | seeds | the promise that broke | least to show it |\n\
-         |---|---|---|---:|---|---|\n",
+         Half of the shrunk plans have at most {items} items: faults, orders and requests. Orders count as faults.\n\n\
+         | bug | what is wrong | class, and where the like was seen | seeds | the promise that broke | items | least to show it |\n\
+         |---|---|---|---:|---|---:|---|\n",
         found.len(),
         catches.len(),
     );
@@ -150,10 +170,14 @@ fn rendered(bugs: &[Bug], catches: &[Catch], budget: u64, commit: &str) -> Strin
             seen => format!(" ({seen})"),
         };
         let told = match catch.seeds {
-            None => "**not found** | |".to_owned(),
+            None => "**not found** | | |".to_owned(),
             Some(seeds) => format!(
-                "{seeds} | {} | seed {}: {} faults, {} requests",
-                catch.promise, catch.seed, catch.faults, catch.requests
+                "{seeds} | {} | {} | seed {}: {} faults, {} requests",
+                catch.promise,
+                catch.items().unwrap_or_default(),
+                catch.seed,
+                catch.faults,
+                catch.requests
             ),
         };
         text.push_str(&format!(
@@ -207,9 +231,10 @@ mod tests {
         let text = rendered(&[bug("one"), bug("two")], &catches, 5000, "c0de");
         assert!(text.starts_with("**1 of 2 found.**"), "{text}");
         assert!(
-            text.contains("| 7 | one writer | seed 13: 2 faults, 3 requests |"),
+            text.contains("| 7 | one writer | 5 | seed 13: 2 faults, 3 requests |"),
             "{text}"
         );
         assert!(text.contains("**not found**"), "{text}");
+        assert!(text.contains("at most 5 items"), "{text}");
     }
 }
