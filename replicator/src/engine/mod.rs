@@ -45,6 +45,7 @@
 //! | throughout | `ops` | operations under way |
 //! | | `calm` | what makes the steady state cheap |
 //! | | `waits`, `snapshot` | how long guests wait; the state as users see it |
+//! | | `memory` | what is held in memory |
 //!
 //! Rejected alternatives: one state machine for each role (a node changes its role with operations in flight, R14, so
 //! both would need the same table of them); tasks with channels (their interleavings cannot be enumerated).
@@ -71,6 +72,7 @@ mod invalidate;
 mod leave;
 mod lineage;
 mod load;
+mod memory;
 mod missed;
 mod no_quorum;
 mod ops;
@@ -114,6 +116,7 @@ pub use assumed::Equality;
 pub use devices::OtherDevice;
 pub use grow::{GrowEnd, GrowReport, Room};
 pub use input::{AdminRequest, AttachRequest, DiskReply, GuestKind, GuestRequest, Input};
+pub use memory::Memory;
 pub use output::{
     Action, AttachError, CloseReason, Counters, DiskCommand, Event, GuestError, GuestReply,
     HeldReason, MarkRun, MetaPage, MetaRequest, Outbox, Progress, ReplicaFacts, ReplicaMark,

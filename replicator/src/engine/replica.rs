@@ -16,7 +16,7 @@ use super::output::{DiskCommand, Outbox};
 use super::overlap::{Access, Ticket};
 use super::session::Phase;
 use super::write::disk_command;
-use super::{CloseReason, Engine, LockOwner};
+use super::{CloseReason, Engine, LockOwner, Memory};
 use crate::protocol::{DataKind, Message, WriteId, WriteTerms};
 use crate::types::slab::Key;
 use crate::types::{
@@ -293,6 +293,19 @@ impl Engine {
     fn is_of_session(&self, work: &PeerWork) -> bool {
         let session = self.session.as_ref();
         session.is_some_and(|session| session.id == work.session)
+    }
+
+    /// Adds the payloads of the peer's writes.
+    pub(super) fn count_peer_work(&self, memory: &mut Memory) {
+        for (_, work) in self.peer_work.iter() {
+            if let PeerKind::Write { kind, .. } = &work.kind
+                && let DataKind::Write(payload) = kind
+            {
+                let len = payload.len() as u64;
+                memory.peer_bytes += len;
+                memory.peer_session_bytes += len * u64::from(self.is_of_session(work));
+            }
+        }
     }
 
     fn end_peer_write(&mut self, key: Key, result: Result<(), Failed>, out: &mut Outbox) {

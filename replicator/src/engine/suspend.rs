@@ -39,6 +39,13 @@ enum Stage {
     Settled,
 }
 
+impl Suspend {
+    /// The requests that wait here.
+    pub(super) fn held(&self) -> impl Iterator<Item = &GuestRequest> {
+        self.held.iter()
+    }
+}
+
 impl Engine {
     pub(super) fn begin_suspend(&mut self, out: &mut Outbox) {
         if self.active.is_some() && self.suspend.stage.is_none() {

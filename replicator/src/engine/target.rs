@@ -275,6 +275,15 @@ impl Engine {
         }
     }
 
+    /// Bytes that were received and are not written yet.
+    pub(super) fn target_bytes(&self) -> u64 {
+        let len = |write: &TargetWrite| match &write.kind {
+            DataKind::Write(payload) => payload.len() as u64,
+            DataKind::Zeroes { .. } => 0,
+        };
+        self.target_writes.iter().map(|(_, it)| len(it)).sum()
+    }
+
     pub(super) fn on_target_locked(&mut self, key: Key, out: &mut Outbox) {
         let Some(write) = self.target_writes.get_mut(key) else {
             return;

@@ -296,6 +296,15 @@ impl<M> Connection<M> {
         direction.queue.push_back((direction.last, segment));
     }
 
+    /// The frames that `from` has sent and that have not arrived.
+    pub fn queued(&self, from: End) -> impl Iterator<Item = &M> {
+        let queue = self.directions[from as usize].queue.iter();
+        queue.filter_map(|(_, segment)| match segment {
+            Segment::Frame(frame) => Some(frame),
+            Segment::End => None,
+        })
+    }
+
     /// Looks for what has arrived from `from`; `up` says whether the wire is whole.
     pub fn poll(&mut self, from: End, now: SimTime, up: bool) -> Polled<M> {
         let direction = &mut self.directions[from as usize];

@@ -1,8 +1,8 @@
 //! Writes that were answered while the peer still works on them.
 
 use super::{AnsweredEarly, Leg};
-use crate::engine::Engine;
 use crate::engine::output::Outbox;
+use crate::engine::{Engine, Memory};
 use crate::types::Instant;
 use crate::types::slab::Key;
 
@@ -43,6 +43,22 @@ impl Engine {
             self.trailing_bytes += write.content.payload_len();
             self.note_late(len);
             self.release_lock(ticket, out);
+        }
+    }
+
+    /// Adds the writes that have begun, by whom they are held for.
+    pub(in crate::engine) fn count_writes(&self, memory: &mut Memory) {
+        for (_, write) in self.writes.iter() {
+            let edges = write.edge.iter().flatten().map(|it| it.len() as u64);
+            let len = write.content.payload_len() + edges.sum::<u64>();
+            memory.writes += usize::from(write.repair.is_none());
+            memory.write_bytes += len;
+            match write.submitted.map(|it| it.answered_early) {
+                Some(AnsweredEarly::Ahead { .. }) => memory.ahead_bytes += len,
+                Some(AnsweredEarly::Trailing) => memory.trailing_bytes += len,
+                _ if self.requests.get(write.request).is_some() => memory.guest_bytes += len,
+                _ => {}
+            }
         }
     }
 

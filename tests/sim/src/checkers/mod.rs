@@ -10,10 +10,14 @@
 //! | [`whole`] | guests do not wait for the disk of the last copy without need |
 //! | [`quorum`] | no request fails for want of a quorum that is not lost |
 //! | [`lag`] | the Primary reports how far guests are ahead of the peer, and keeps to the limit |
+//! | [`memory`] | engines and send queues hold no more than their limits |
+//! | [`fence`] | no write of an old Primary reaches a replica that knows a newer view |
 
 pub mod dirty;
+pub mod fence;
 pub mod history;
 pub mod lag;
+pub mod memory;
 pub mod quorum;
 pub mod state;
 pub mod waiting;

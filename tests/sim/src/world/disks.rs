@@ -186,11 +186,14 @@ impl Node {
 impl World {
     pub(super) fn submit_disk(&mut self, node: NodeId, op: OpId, command: DiskCommand) {
         if let DiskCommand::Write { range, payload } = &command
-            && !self.ahead.is_empty()
+            && !(self.ahead.is_empty() && self.trailing.is_empty())
         {
             let first = range.start().0 * CELLS_PER_BLOCK;
-            self.watch_prefix(node, stamp::identify(first, &payload[..CELL_LEN]));
+            let value = stamp::identify(first, &payload[..CELL_LEN]);
+            self.watch_prefix(node, value);
+            self.watch_trailing(node, value);
         }
+        self.watch_write(node, &command);
         if command == DiskCommand::Flush {
             self.check_single_flush(node);
         }

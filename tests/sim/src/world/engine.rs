@@ -141,6 +141,7 @@ impl World {
         }
         side.bond.note(node, &input);
         side.last_copy.note_input(node, &input);
+        side.fence.note_input(&input);
         match &input {
             Input::Activate(activation) => side.activated = Some(activation.view().number),
             Input::StepDown => (side.activated, side.serving) = (None, false),
@@ -279,10 +280,18 @@ impl World {
                     side.reset_backoff();
                 }
                 self.disturbed = true;
+                self.trailing.clear();
                 self.note_lineage(node);
                 self.watch_marks("at a handshake");
             }
-            EngineEvent::Drained { ok: true, .. } => self.check_drained(node),
+            EngineEvent::Drained { seal, ok } => {
+                if let Some(side) = self.node(node).engine_side() {
+                    side.fence.note_drained(seal);
+                }
+                if ok {
+                    self.check_drained(node);
+                }
+            }
             EngineEvent::Serving => self.on_serving(node),
             // Needed for a handover: the order to step down may come after the new Primary's view is chosen.
             EngineEvent::NotServing | EngineEvent::Quiesced(_) => {

@@ -43,6 +43,7 @@ impl World {
             return;
         }
         self.figures.faults += 1;
+        self.atlas.note(&fault.what);
         self.trace
             .say(self.now, || format!("FAULT {nr} begins: {:?}", fault.what));
         self.expect_answers(nr);
@@ -474,7 +475,11 @@ impl World {
     /// The healed pair: settled, still on its way, or stuck.
     pub(super) fn look(&mut self) {
         self.reattach();
-        self.over_budget |= self.no_good_replica_left();
+        let in_sync = self.writer.newest().map(|view| view.in_sync);
+        if let Some(in_sync) = in_sync.filter(|_| self.no_good_replica_left()) {
+            let nodes = [NodeId::A, NodeId::B].into_iter();
+            self.exceed_budget(nodes.filter(|node| in_sync.contains(*node)));
+        }
         let unsettled = self.unsettled();
         if unsettled.is_none() && self.serves_at_end() && self.is_verified_at_end() {
             self.watch_end();
@@ -485,7 +490,9 @@ impl World {
         let limit = self.plan.options.safety.plus(self.settle_limit());
         if self.now > limit {
             self.done = true;
-            if !self.over_budget {
+            if self.over_budget {
+                self.watch_over_budget();
+            } else {
                 let seconds = self.settle_limit() / SECS;
                 let detail = format!("{seconds} s after the heal: {}", self.who_waits());
                 self.fail(Violation::new("liveness", detail));

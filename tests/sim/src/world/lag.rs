@@ -37,13 +37,7 @@ impl World {
         let known = self
             .ahead
             .partition_point(|it| history.precedes(*it, write));
-        let lacks = |it: &WriteNr| {
-            let mut cells = history.cells_of(*it).step_by(index(CELLS_PER_BLOCK));
-            cells.any(|cell| {
-                let held = cell_of(target.data.current(cell / CELLS_PER_BLOCK), cell);
-                history.is_older(cell, held, *it)
-            })
-        };
+        let lacks = |it: &WriteNr| self.lacks(node, *it);
         let Some(lacking) = self.ahead[..known].iter().copied().find(lacks) else {
             self.ahead.drain(..known);
             self.were_ahead = self.were_ahead.saturating_sub(known);
@@ -55,6 +49,16 @@ impl World {
             let detail = format!("{node:?} begins {write:?} without {lacking:?}");
             self.fail(Violation::new("survivor is a prefix", detail));
         }
+    }
+
+    /// Whether the node's disk still has what was there before this write.
+    pub(super) fn lacks(&self, node: NodeId, write: WriteNr) -> bool {
+        let data = &self.nodes[node.index()].data;
+        let mut cells = self.history.cells_of(write).step_by(index(CELLS_PER_BLOCK));
+        cells.any(|cell| {
+            let held = cell_of(data.current(cell / CELLS_PER_BLOCK), cell);
+            self.history.is_older(cell, held, write)
+        })
     }
 
     /// A look costs as much as there are writes ahead, so under load it waits until half of these are new.

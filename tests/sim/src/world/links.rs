@@ -109,6 +109,9 @@ impl World {
     }
 
     pub(super) fn send_frame(&mut self, node: NodeId, session: SessionId, message: &Message) {
+        if let Message::Hello(hello) = message {
+            self.watch_hello(node, hello);
+        }
         let delay = self.link_delay(node);
         let now = self.now;
         let engine = self.nodes[node.index()].engine();

@@ -29,9 +29,11 @@
 //! | `whole` | how long guests may wait while a node that could serve has everything |
 //! | `agenda`, `ticks` | the order of events; deadlines |
 //! | `volumes` | files that name a further volume, orders to grow |
-//! | `watch`, `lag`, `losses` | calls of the checkers |
+//! | `watch`, `lag`, `trailing`, `losses`, `memory`, `writes` | calls of the checkers |
+//! | `atlas` | which faults can cost a copy |
 
 mod agenda;
+mod atlas;
 mod backups;
 mod bad_frames;
 mod clients;
@@ -48,6 +50,7 @@ mod haste;
 mod lag;
 mod links;
 mod losses;
+mod memory;
 mod moves;
 mod nbd;
 pub mod node;
@@ -58,10 +61,12 @@ mod restores;
 mod rude;
 mod strikes;
 mod ticks;
+mod trailing;
 mod verify;
 mod volumes;
 mod watch;
 mod whole;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -219,11 +224,16 @@ pub struct World {
     watched_hang: Option<usize>,
     /// Too much broke at the same time: only safety is demanded.
     over_budget: bool,
+    atlas: atlas::Atlas,
     history: History,
     /// Acknowledged writes that the peer may lack (protocols A and B).
     ahead: Vec<WriteNr>,
     /// How many it lacked at the last look.
     were_ahead: usize,
+    /// Acknowledged writes that a whole peer outside the view may lack.
+    trailing: Vec<WriteNr>,
+    /// Bytes that the largest write of the plan takes in memory.
+    largest_write: u64,
     writer: OneWriter,
     verified: verify::Verified,
     restores: restores::Restores,
@@ -277,9 +287,12 @@ impl World {
             awaiting: Vec::new(),
             watched_hang: None,
             over_budget: false,
+            atlas: atlas::Atlas::default(),
             history: History::new(cells),
             ahead: Vec::new(),
             were_ahead: 0,
+            trailing: Vec::new(),
+            largest_write: memory::largest_write(&plan),
             writer: OneWriter::default(),
             verified: verify::Verified::default(),
             restores: restores::Restores::default(),
@@ -316,6 +329,7 @@ impl World {
                 self.fail(Violation::new("liveness", detail));
             }
             self.handle(event);
+            self.watch_memory();
         }
         self.figures.failovers = self.writer.failovers() as u64;
         self.figures.over_budget = u64::from(self.over_budget);

@@ -11,6 +11,7 @@ use replicator::types::{
 };
 use twinblk::controller::{Controller, Input as ControllerInput, Order, OrderId, VoterRecord};
 
+use crate::checkers::fence::Fence;
 use crate::checkers::quorum::Bond;
 use crate::checkers::whole::LastCopy;
 use crate::clock::{MILLIS, NodeClock, SECS, SimTime};
@@ -185,11 +186,14 @@ pub(super) struct EngineSide {
     pub(super) lease_seen: Instant,
     pub(super) bond: Bond,
     pub(super) last_copy: LastCopy,
+    pub(super) fence: Fence,
     /// The view it is activated in, as handed to it.
     pub(super) activated: Option<replicator::types::ViewNumber>,
     pub(super) serving: bool,
     /// Requests not answered.
     pub(super) asked: BTreeMap<RequestId, Asked>,
+    /// The most that there ever were.
+    pub(super) asked_most: usize,
     /// Sessions this process has open.
     pub(super) sessions: Vec<SessionId>,
     pub(super) dial_backoff: u64,
@@ -208,7 +212,7 @@ const DIAL_BACKOFF_MIN: u64 = 50 * MILLIS;
 const DIAL_BACKOFF_MAX: u64 = SECS;
 
 impl EngineSide {
-    fn new(engine: Engine) -> Self {
+    fn new(engine: Engine, fence: Fence) -> Self {
         Self {
             engine,
             tick: None,
@@ -216,9 +220,11 @@ impl EngineSide {
             lease_seen: Instant::ZERO,
             bond: Bond::default(),
             last_copy: LastCopy::default(),
+            fence,
             activated: None,
             serving: false,
             asked: BTreeMap::new(),
+            asked_most: 0,
             sessions: Vec::new(),
             dial_backoff: DIAL_BACKOFF_MIN,
             attach_wanted: false,
@@ -431,11 +437,12 @@ impl World {
         let record = target.store.durable().get(&StoreKey::Record).copied();
         target.store_free_at = SimTime(0);
         self.datagrams.note_start(node);
+        let fence = Fence::new(self.node(node).record().seal);
         let controller = self.new_controller(node, record);
         let controller = controller.speaking(self.datagrams.speaks(node));
         let engine = node
             .is_data()
-            .then(|| EngineSide::new(self.new_engine(node)));
+            .then(|| EngineSide::new(self.new_engine(node), fence));
         let now = self.now;
         self.node(node).process = Some(Process {
             controller,

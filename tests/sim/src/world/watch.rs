@@ -54,6 +54,9 @@ impl World {
             ..violation
         }));
         self.watch_lag(node, asked.write);
+        if let Some(write) = asked.write {
+            self.note_trailing(node, write);
+        }
     }
 
     fn check_answer(
@@ -339,11 +342,15 @@ impl World {
     }
 
     pub(super) fn check_image(&self, node: NodeId) -> Checked {
+        self.check_image_for(node, Must::Acknowledged)
+    }
+
+    pub(super) fn check_image_for(&self, node: NodeId, must: Must) -> Checked {
         let data = &self.nodes[node.index()].data;
         for cell in self.history.touched() {
             let content = data.current(cell / CELLS_PER_BLOCK);
             self.history
-                .check(cell, cell_of(content, cell), self.now, Must::Acknowledged)
+                .check(cell, cell_of(content, cell), self.now, must)
                 .map_err(|violation| on_replica(node, violation))?;
         }
         Ok(())
@@ -519,7 +526,7 @@ impl World {
             && target.record().replica != Some(target.replica)
         {
             // The voter store was full from the arrival of a new replica until a crash. It must be replaced again.
-            self.over_budget = true;
+            self.exceed_budget([node]);
         } else if !known && !self.lacks_a_volume(node, error) {
             let detail = format!("{node:?} cannot attach: {error:?}");
             self.fail(Violation::new("metadata is atomic", detail));
@@ -722,7 +729,7 @@ impl World {
 }
 
 /// Whether the next handshake of these two marks every block anyway.
-fn everything_is_marked(a: &Recovered, b: &Recovered) -> bool {
+pub(super) fn everything_is_marked(a: &Recovered, b: &Recovered) -> bool {
     let [a, b] = [a.superblock.current(), b.superblock.current()];
     let blank = |one: &Superblock| one.state == ReplicaState::Blank;
     let knows = |one: &Superblock, other: &Superblock| one.bitmap_base == Some(other.replica);

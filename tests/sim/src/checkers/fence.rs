@@ -1,0 +1,80 @@
+//! No write of an old Primary reaches a disk whose node knows a newer view.
+//!
+//! A session is of the view in which the Primary's hello says that it is active. That view is over for a replica
+//! - if its durable metadata, and its own hello in that session, name a newer one,
+//! - if the voter store had sealed it when the process began,
+//! - or once the engine has reported that it is drained for a seal. Until then it may write what it has received,
+//!   even if the seal is durable already: under protocols A and B guests rely on that (R13).
+
+use replicator::engine::Input;
+use replicator::protocol::Message;
+use replicator::types::ViewNumber;
+
+use super::{Checked, Violation};
+
+/// What one process knows, and whose writes it carries out.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Fence {
+    /// The voter store's seal when the process began.
+    sealed: ViewNumber,
+    /// The highest seal that the engine has drained for.
+    drained: ViewNumber,
+    /// The view in the metadata at the last own hello.
+    recorded: ViewNumber,
+    /// The view in the peer's last hello, if it is Primary.
+    greeted: Option<ViewNumber>,
+    /// `greeted` and `recorded` when the last data came; `None` once the node is to write for guests of its own.
+    source: Option<(ViewNumber, ViewNumber)>,
+}
+
+impl Fence {
+    /// For a process that begins with this seal in its voter store.
+    #[must_use]
+    pub fn new(sealed: ViewNumber) -> Self {
+        Self {
+            sealed,
+            ..Self::default()
+        }
+    }
+
+    /// The engine gets this input.
+    pub fn note_input(&mut self, input: &Input) {
+        match input {
+            Input::Activate(_) => self.source = None,
+            Input::Received { message, .. } => match message {
+                Message::Hello(hello) => self.greeted = hello.active,
+                Message::Data { .. } | Message::ResyncData { .. } => {
+                    self.source = self.greeted.map(|view| (view, self.recorded));
+                }
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+
+    /// The engine greets its peer, and its durable metadata name this view.
+    pub fn note_hello(&mut self, recorded: ViewNumber) {
+        self.recorded = recorded;
+    }
+
+    /// The engine says that nothing of this view is left to write.
+    pub fn note_drained(&mut self, seal: ViewNumber) {
+        self.drained = self.drained.max(seal);
+    }
+
+    /// The engine submits a write.
+    ///
+    /// # Errors
+    /// If the view of its session is over.
+    pub fn check_write(&self) -> Checked {
+        let Some((view, recorded)) = self.source else {
+            return Ok(());
+        };
+        let seal = self.sealed.max(self.drained);
+        if view > seal && view >= recorded {
+            return Ok(());
+        }
+        let detail = format!("a write of view {view}, after seal {seal} and view {recorded}");
+        Err(Violation::new("an old Primary writes nothing", detail))
+    }
+}
