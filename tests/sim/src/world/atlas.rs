@@ -58,6 +58,8 @@ fn ruined_by(what: &FaultWhat) -> Option<NodeId> {
         | F::Grow { .. } | F::NameVolume(_) | F::SuspendIo(_) | F::MoveAway(_) | F::Move { .. }
         | F::Disconnect(_) | F::Promote(_) | F::Hasty { .. } | F::Force(_) | F::Fenced(_)
         | F::Configure { .. } | F::Readmit { .. } | F::Automation { .. }
+        // NBD clients.
+        | F::Rude(_)
         // These become other faults before they begin.
         | F::Strike { .. } | F::OnCue { .. } => None,
     }

@@ -264,7 +264,6 @@ impl World {
             return;
         };
         side.asked.insert(request, asked);
-        side.asked_most = side.asked_most.max(side.asked.len());
         self.clients[nr].inflight.insert(request);
         if let Some(socket) = socket {
             self.send_request(socket, request, &asked);

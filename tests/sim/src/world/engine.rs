@@ -142,6 +142,7 @@ impl World {
         side.bond.note(node, &input);
         side.last_copy.note_input(node, &input);
         side.fence.note_input(&input);
+        side.asked_most = side.asked_most.max(side.asked.len());
         match &input {
             Input::Activate(activation) => side.activated = Some(activation.view().number),
             Input::StepDown => (side.activated, side.serving) = (None, false),
