@@ -60,6 +60,8 @@ fn ruined_by(what: &FaultWhat) -> Option<NodeId> {
         | F::Configure { .. } | F::Readmit { .. } | F::Automation { .. }
         // NBD clients.
         | F::Rude(_)
+        // Bad frames and datagrams, other versions.
+        | F::Wire(_)
         // These become other faults before they begin.
         | F::Strike { .. } | F::OnCue { .. } => None,
     }

@@ -2,19 +2,22 @@
 //!
 //! While blocks are marked it has half a copy, and nothing is promised. From then until the Add it has a whole, if old,
 //! copy that an operator may force to serve. So it begins no write without those that were answered, with no block
-//! marked, before that write was made.
+//! marked, before that write was made. Only writes within one block are remembered for this.
 
 use replicator::types::{BlockIndex, BlockRange, InSync, NodeId, Role};
 
 use crate::checkers::Violation;
-use crate::stamp::{Value, WriteNr};
+use crate::stamp::{CELLS_PER_BLOCK, Value, WriteNr};
 
 use super::World;
 
 impl World {
     /// A guest got an answer to a write.
     pub(super) fn note_trailing(&mut self, node: NodeId, write: WriteNr) {
-        if self.has_whole_peer_outside(node) {
+        // Of a request in several parts, some may have ended while blocks were still marked.
+        let cells = self.history.cells_of(write);
+        let is_one_part = cells.start / CELLS_PER_BLOCK == (cells.end - 1) / CELLS_PER_BLOCK;
+        if is_one_part && self.has_whole_peer_outside(node) {
             self.trailing.push(write);
         }
     }
