@@ -6,9 +6,8 @@
 //! - or once the engine has reported that it is drained for a seal. Until then it may write what it has received,
 //!   even if the seal is durable already: under protocols A and B guests rely on that (R13).
 
-use replicator::engine::Input;
 use replicator::protocol::Message;
-use replicator::types::ViewNumber;
+use replicator::types::{SessionId, ViewNumber};
 
 use super::{Checked, Violation};
 
@@ -21,8 +20,8 @@ pub struct Fence {
     drained: ViewNumber,
     /// The view in the metadata at the last own hello.
     recorded: ViewNumber,
-    /// The view in the peer's last hello, if it is Primary.
-    greeted: Option<ViewNumber>,
+    /// Session and view of the peer's last hello, if it is Primary.
+    greeted: Option<(SessionId, ViewNumber)>,
     /// `greeted` and `recorded` when the last data came; `None` once the node is to write for guests of its own.
     source: Option<(ViewNumber, ViewNumber)>,
 }
@@ -37,17 +36,20 @@ impl Fence {
         }
     }
 
-    /// The engine gets this input.
-    pub fn note_input(&mut self, input: &Input) {
-        match input {
-            Input::Activate(_) => self.source = None,
-            Input::Received { message, .. } => match message {
-                Message::Hello(hello) => self.greeted = hello.active,
-                Message::Data { .. } | Message::ResyncData { .. } => {
-                    self.source = self.greeted.map(|view| (view, self.recorded));
+    /// The node is to write for guests of its own.
+    pub fn note_activation(&mut self) {
+        self.source = None;
+    }
+
+    /// A message arrives as the peer has sent it. That made-up ones have no effect is checked where they are made.
+    pub fn note_message(&mut self, session: SessionId, message: &Message) {
+        match message {
+            Message::Hello(hello) => self.greeted = hello.active.map(|view| (session, view)),
+            Message::Data { .. } | Message::ResyncData { .. } => {
+                if let Some((_, view)) = self.greeted.filter(|(of, _)| *of == session) {
+                    self.source = Some((view, self.recorded));
                 }
-                _ => {}
-            },
+            }
             _ => {}
         }
     }

@@ -7,7 +7,7 @@ use replicator::types::NodeId;
 
 use crate::checkers::Violation;
 use crate::checkers::history::Must;
-use crate::plan::FaultWhat;
+use crate::plan::{FaultWhat, Restored};
 
 use super::World;
 
@@ -22,7 +22,14 @@ pub(super) struct Atlas {
 impl Atlas {
     /// A fault begins.
     pub(super) fn note(&mut self, what: &FaultWhat) {
-        if let Some(node) = ruined_by(what) {
+        let ruined = match what {
+            FaultWhat::Restore(Restored::Both { .. }) => [Some(NodeId::A), Some(NodeId::B)],
+            FaultWhat::Restore(Restored::Data(node) | Restored::Metadata(node)) => {
+                [Some(*node), None]
+            }
+            _ => [ruined_by(what), None],
+        };
+        for node in ruined.into_iter().flatten() {
             self.struck[node.index()] = true;
         }
     }
@@ -62,6 +69,9 @@ fn ruined_by(what: &FaultWhat) -> Option<NodeId> {
         | F::Rude(_)
         // Bad frames and datagrams, other versions.
         | F::Wire(_)
+        | F::BackupArbitrator | F::RemoveVolume(_)
+        // See `Atlas::note`.
+        | F::Restore(_)
         // These become other faults before they begin.
         | F::Strike { .. } | F::OnCue { .. } => None,
     }

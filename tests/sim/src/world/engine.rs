@@ -141,10 +141,12 @@ impl World {
         }
         side.bond.note(node, &input);
         side.last_copy.note_input(node, &input);
-        side.fence.note_input(&input);
         side.asked_most = side.asked_most.max(side.asked.len());
         match &input {
-            Input::Activate(activation) => side.activated = Some(activation.view().number),
+            Input::Activate(activation) => {
+                side.activated = Some(activation.view().number);
+                side.fence.note_activation();
+            }
             Input::StepDown => (side.activated, side.serving) = (None, false),
             Input::Admin(AdminRequest::Unquiesce(_)) => side.serving = side.activated.is_some(),
             // The view of an activation moves on with its own commits.

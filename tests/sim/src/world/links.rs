@@ -261,6 +261,9 @@ impl World {
             }
         };
         if self.lets_pass(node, session, &message) {
+            if let Some(side) = self.node(node).engine_side() {
+                side.fence.note_message(session, &message);
+            }
             self.step_engine(node, Input::Received { session, message });
         }
     }

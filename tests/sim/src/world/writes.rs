@@ -6,14 +6,14 @@
 //! is one for the peer or of a resync, it is also enough that
 //! - the peer's metadata cover the block,
 //! - the two bitmaps are not relative to each other, so that everything is copied anyway,
-//! - or one of the replicas has failed, or is another one: it gets everything, too.
+//! - or one of the replicas has failed, is another one, or was restored: its marks say nothing then.
 
 use replicator::engine::DiskCommand;
 use replicator::protocol::Hello;
 use replicator::types::{BlockIndex, BlockRange, NodeId, ViewNumber};
 
 use crate::checkers::Violation;
-use crate::plan::is_under_load;
+use crate::plan::{FaultWhat, is_under_load};
 
 use super::World;
 use super::watch::{everything_is_marked, on_replica};
@@ -95,6 +95,9 @@ impl World {
         let [Ok(a), Ok(b)] = loaded.each_ref().map(|it| it.as_ref()) else {
             return true;
         };
-        everything_is_marked(a, b) || nodes.into_iter().any(|node| self.is_lost(node))
+        let mut faults = self.plan.faults.iter();
+        let restores =
+            faults.any(|it| matches!(it.what, FaultWhat::Restore(_)) && it.at <= self.now);
+        restores || everything_is_marked(a, b) || nodes.into_iter().any(|node| self.is_lost(node))
     }
 }
