@@ -148,9 +148,9 @@ fn known_seed(page: &str, name: &str) -> Option<u64> {
     seed.split(':').next()?.parse().ok()
 }
 
-/// Where the hunt for a bug begins. Smaller seeds than `COMPLETE_FROM` have no NBD sessions.
+/// Where the hunt for a bug begins. Smaller seeds than `COMPLETE_FROM` have no NBD sessions, and one version.
 fn first_seed(name: &str) -> u64 {
-    if name.starts_with("nbd-") {
+    if name.starts_with("nbd-") || name.starts_with("versions-") {
         COMPLETE_FROM
     } else {
         FIRST

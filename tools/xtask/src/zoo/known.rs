@@ -41,10 +41,6 @@ const LIMITS: &[(&str, &str)] = &[
         "**In part:** no bug has two orders, or a resync and the end of its connection, wait for each other.",
     ),
     (
-        "K25",
-        "**In part:** the configurations differ; no bug is about versions.",
-    ),
-    (
         "F13",
         "**A stand-in:** `undo-resync` is a command of `twinadm`, which the simulator does not run. The bug is the like \
          mistake after a backup was restored. The command has its own test: \
