@@ -15,7 +15,8 @@ use super::resource::Outlet;
 use super::{Controller, push_beacons};
 
 /// Least time between two challenges to one node: a recording may be replayed at any rate. Less than the time between
-/// beacons to the arbitrator, so that one that comes a little early is answered, too.
+/// beacons to the arbitrator, so that one that comes a little early is answered, too. A fast replay can take
+/// every turn; that delays only two hosts that have retired each other.
 const CHALLENGE_PAUSE: Duration = Duration::from_millis(500);
 
 impl Controller {

@@ -372,7 +372,8 @@ impl Controller {
                 seen,
                 from_copy: !seen && peer.is_from_copy(now, window),
                 last_seen: self.last_seen(node).map(|at| now.since(at)),
-                rtt: peer.rtt(),
+                // The arbitrator knows one only from its last challenge.
+                rtt: peer.rtt().filter(|_| self.me.node.is_data()),
                 paths_up: peer.paths_up(now, window),
                 paths_silent: peer.paths_silent(window),
                 other_timing: (peer.relied_on)

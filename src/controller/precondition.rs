@@ -483,10 +483,11 @@ impl Situation<'_> {
     /// Whether the peer has a whole replica that certainly lacks less than this one, which may be old, or may soon
     /// report one. If both lost their caches, the peer's still has all that was flushed.
     fn peer_may_be_newer(&self, replica: &ReplicaFacts) -> bool {
-        match self.claim_to_rely_on() {
-            Some((_, claim)) if claim.attached => {
-                claim.eligible && (claim.kept || replica.lost_volatile)
-            }
+        let is_newer = |it: &BeaconEntry| it.eligible && (it.kept || replica.lost_volatile);
+        match self.claim.filter(|(_, claim)| claim.attached) {
+            Some((_, claim)) if is_newer(&claim) => true,
+            // Only an entry that is no recording ends the wait.
+            Some(_) if self.claim_is_recent => false,
             Some(_) | None => self.now < self.kept_wait_end,
         }
     }

@@ -466,7 +466,7 @@ impl Resource {
         entry: BeaconEntry,
         is_recent: bool,
     ) -> Option<GrantAnswer> {
-        // What may be a recording does not replace what is certainly none.
+        // What may be a recording does not replace what this life of the peer has certainly said.
         if is_recent || !self.claim_is_recent || self.claim.is_none() {
             self.note_claim(cx.now, entry, is_recent);
         }
@@ -498,9 +498,14 @@ impl Resource {
         if entry.attached && entry.eligible && entry.kept {
             self.peer_kept_at = Some(now);
         }
-        self.peer_disk_away = PeerDiskAway::of(&entry);
-        if entry.attached || !entry.up {
-            self.peer_holds_data = entry.attached && !entry.blank;
+        // What may be a recording can give a reason to wait for the peer's disk, but takes none away.
+        let away = PeerDiskAway::of(&entry);
+        if is_recent || self.peer_disk_away.is_none() || away == Some(PeerDiskAway::MayHaveKept) {
+            self.peer_disk_away = away;
+        }
+        let holds_data = entry.attached && !entry.blank;
+        if holds_data || (is_recent && (entry.attached || !entry.up)) {
+            self.peer_holds_data = holds_data;
         }
         if entry.handed_over {
             self.peer_left = self.peer_left.max(Some(entry.view));

@@ -97,6 +97,36 @@ fn a_missing_disk_that_may_have_kept_more_is_waited_for() {
     }
 }
 
+/// Story: B's disk is away and may have kept more. Then B is switched off, and somebody replays what it once said.
+#[test]
+fn a_recording_does_not_end_the_wait_for_a_missing_disk() {
+    for attached in [true, false] {
+        let mut world = World::pair(315);
+        world.open_disk(B);
+        world.cut_power(A);
+        world.kill(B);
+        only_one_disk_returns(&mut world, A);
+        world.run(ms(10_000));
+        world.kill(B);
+        let lacks_writes = message::BeaconEntry {
+            resource: RESOURCE,
+            view: world.view(A).number,
+            up: true,
+            active: false,
+            attached,
+            eligible: attached,
+            kept: false,
+            cache_lost: !attached,
+            blank: false,
+            handed_over: false,
+            size_blocks: 0,
+        };
+        world.replay_beacon(A, lacks_writes);
+        world.run(ms(20_000));
+        assert_eq!(world.who_serves(), None, "{}", world.story());
+    }
+}
+
 /// A Primary under protocol A has writes that were never sent, whether or not its disk lost its cache.
 #[test]
 fn the_missing_disk_of_a_primary_under_protocol_a_is_given_up_by_force_only() {

@@ -2,9 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use replicator::types::{Ballot, OpId, ReplicaId, ResourceId, View, VoterId};
+use replicator::types::{Ballot, Instant, NodeId, OpId, ReplicaId, ResourceId, View, VoterId};
 
-use super::super::{EngineReport, Input, ReplicaFacts, ReplicaMark, VoterRecord};
+use super::super::message::BeaconEntry;
+use super::super::{
+    Datagram, EngineReport, Header, Input, ReplicaFacts, ReplicaMark, Timing, Versions,
+    VoterRecord, push_beacons,
+};
 use super::{World, ms, used_replica};
 
 /// A copy of a node's state directory.
@@ -71,6 +75,26 @@ impl World {
     /// The node's process gets the signal to stop.
     pub(crate) fn begin_stop(&mut self, index: usize) {
         self.input(index, Input::Stopping);
+    }
+
+    /// A node gets a recording of its peer's beacon, from a voter store that it has never heard.
+    pub(crate) fn replay_beacon(&mut self, index: usize, entry: BeaconEntry) {
+        let to = NodeId::ALL[index];
+        let header = Header {
+            version: Versions::OURS.newest,
+            speaks: Versions::OURS,
+            cluster: 0xc1,
+            from: to.peer(),
+            to,
+            boot_id: 1,
+            voter: VoterId(0xdead),
+            incarnation: 1,
+            seq: 1,
+        };
+        let mut parts = Vec::new();
+        push_beacons(&mut parts, Instant::ZERO, &Timing::FAST, &[entry]);
+        let datagram = Datagram { header, parts };
+        self.input(index, Input::Received { path: 0, datagram });
     }
 
     pub(crate) fn pause(&mut self, index: usize, paused: bool) {
