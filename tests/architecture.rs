@@ -234,7 +234,14 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     ),
     (
         "tests/sim/Cargo.toml",
-        &["twinblk", "replicator", "nbd-frontend", "serde", "toml"],
+        &[
+            "twinblk",
+            "replicator",
+            "nbd-frontend",
+            "crc32c",
+            "serde",
+            "toml",
+        ],
         &["proptest"],
     ),
     (

@@ -73,8 +73,10 @@ fn may_connect(count: usize) -> bool {
     // With some for everything else. The daemon raises its own limit in the same way.
     let needed = count as u64 + 500;
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
-    hard >= needed || skip(&format!("needs {needed} descriptors (ulimit -Hn)"))
+    // Root may raise the hard limit, too.
+    let limit = hard.max(needed);
+    setrlimit(Resource::RLIMIT_NOFILE, limit, limit).is_ok()
+        || skip(&format!("needs {needed} descriptors (ulimit -Hn)"))
 }
 
 /// The daemon's memory before an abuse.
@@ -166,10 +168,11 @@ fn thousands_of_idle_connections_cost_little_and_nobody_else() {
     let (memory, before) = (Memory::of(&cluster), descriptors(&cluster));
     let idle = cost_nothing(|| {
         no_descriptor_is_left(&cluster, before);
-        let alone = p99(&mut other, || ());
-        let (idle, batches) = attach_many(&cluster, count);
         // Measuring again is much cheaper than connecting again.
-        let beside = (0..3).map(|_| p99(&mut other, || ())).min().unwrap();
+        let mut best = || (0..3).map(|_| p99(&mut other, || ())).min().unwrap();
+        let alone = best();
+        let (idle, batches) = attach_many(&cluster, count);
+        let beside = best();
         (idle, vec![batches, [alone, beside]])
     });
     // 16 KiB each, for a receive buffer of 4 KiB, the session and its socket.

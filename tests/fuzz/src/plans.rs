@@ -19,6 +19,10 @@ pub fn plan(data: &[u8]) {
     };
     // These seeds have every kind of fault and client.
     let mut plan = Plan::of_seed(sim::plan::COMPLETE_FROM + u64::from(u16::from_le_bytes(*seed)));
+    // A restore is within the model only at its place in its story: see `plan/stories.rs`.
+    if (plan.faults.iter()).any(|it| matches!(it.what, sim::plan::FaultWhat::Restore(_))) {
+        return;
+    }
     plan.ops.truncate(OPS_MAX);
     let end = plan.options.safety;
     let mut changes = changes.iter().copied();

@@ -12,7 +12,7 @@ use crate::stamp::CELLS_PER_BLOCK;
 
 /// From this seed on runs are ordinary ones again, and have every kind of fault and client that there is.
 pub const COMPLETE_FROM: u64 = 20_000_000_000_000;
-/// From this seed on they have all that, and are under load.
+/// From this seed on they are under load. They have the same faults, but no NBD sessions and none of `stories.rs`.
 pub const LOAD_FROM: u64 = 30_000_000_000_000;
 /// Runs under load from before [`COMPLETE_FROM`]. The corpus relies on them.
 const FIRST_LOADS: Range<u64> = 10_000_000_000_000..COMPLETE_FROM;

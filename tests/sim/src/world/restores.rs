@@ -38,6 +38,8 @@ pub(super) struct Restores {
     unnoticed: [bool; 2],
     /// A copy of the arbitrator's store, and how often it had started by then.
     arbitrator: Option<(Store<StoreKey, VoterRecord>, u32)>,
+    /// That copy was put back.
+    arbitrator_is_old: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,10 +131,12 @@ impl World {
         let is_known = DATA_NODES.into_iter().any(knows);
         let target = &mut self.nodes[NodeId::ARBITRATOR.index()];
         if is_known
+            && !self.restores.arbitrator_is_old
             && target.process.is_none()
             && let Some(copy) = self.restores.arbitrator.take()
         {
             (target.store, target.starts) = copy;
+            self.restores.arbitrator_is_old = true;
             self.trace
                 .say(self.now, || "the arbitrator is put back to a backup".into());
         }
@@ -287,6 +291,6 @@ mod tests {
     #[test]
     fn old_data_and_old_arbitrators_are_really_put_back() {
         assert!(ends(|it| matches!(it, Restored::Data(_))).any(|it| it.restores.owed.is_some()));
-        assert!(ends(|it| *it == Restored::Arbitrator).any(|it| it.restores.arbitrator.is_none()));
+        assert!(ends(|it| *it == Restored::Arbitrator).any(|it| it.restores.arbitrator_is_old));
     }
 }

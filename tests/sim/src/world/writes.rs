@@ -13,7 +13,7 @@ use replicator::protocol::Hello;
 use replicator::types::{BlockIndex, BlockRange, NodeId, ViewNumber};
 
 use crate::checkers::Violation;
-use crate::plan::{FaultWhat, is_under_load};
+use crate::plan::{FaultWhat, Restored, is_under_load};
 
 use super::World;
 use super::watch::{everything_is_marked, on_replica};
@@ -96,8 +96,8 @@ impl World {
             return true;
         };
         let mut faults = self.plan.faults.iter();
-        let restores =
-            faults.any(|it| matches!(it.what, FaultWhat::Restore(_)) && it.at <= self.now);
+        let of_disks = |it: &FaultWhat| matches!(it, FaultWhat::Restore(what) if *what != Restored::Arbitrator);
+        let restores = faults.any(|it| of_disks(&it.what) && it.at <= self.now);
         restores || everything_is_marked(a, b) || nodes.into_iter().any(|node| self.is_lost(node))
     }
 }

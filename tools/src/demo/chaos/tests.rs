@@ -145,7 +145,10 @@ fn a_primary_that_was_stopped_answers_nothing_after_the_takeover() {
 fn a_killed_primary_under_protocol_b_loses_nothing() {
     let mut plan = plan(vec![What::Kill(vec![Serving])]);
     plan.protocol = ReplicationProtocol::B;
-    passes_and_meets(6, plan, |it| it.surveys > 0 && it.verdict.given_up == 0);
+    passes_and_meets(6, plan, |it| {
+        assert_eq!(it.verdict.given_up, 0);
+        it.surveys > 0
+    });
 }
 
 /// It goes on acknowledging writes that nobody else gets.

@@ -168,6 +168,9 @@ impl Begun<'_> {
         };
         let count = |line: &str| line.split_once(" crash images")?.0.parse::<u64>().ok();
         let images: u64 = told.lines().filter_map(count).sum();
+        if images == 0 {
+            return Err("the tests do not say how many crash images they opened".to_owned());
+        }
         let line = format!("{IMAGES} count={images} exhausted=1");
         println!("{line}");
         self.add_line(parts, "meet", &line)?;
