@@ -6,7 +6,7 @@ use replicator::types::time::Duration;
 use replicator::types::{DiskState, NodeId};
 use twinblk::controller::Order;
 
-use crate::plan::{FaultWhat, HastyOrder};
+use crate::plan::{COMPLETE_FROM, FaultWhat, HastyOrder};
 
 use super::World;
 
@@ -57,8 +57,14 @@ impl World {
         if done != Order::Down {
             return;
         }
+        let tells_once = self.plan.seed >= COMPLETE_FROM;
         if let Some(side) = self.node(node).engine_side() {
+            let had_left = side.has_left;
             (side.has_left, side.attach_wanted) = (true, false);
+            // Told again, it could hear of it after the next attach, which in the daemon takes the same queue.
+            if had_left && tells_once {
+                return;
+            }
         }
         for request in [AdminRequest::Disconnect, AdminRequest::Detach] {
             self.tell_engine(node, Input::Admin(request));
