@@ -11,7 +11,7 @@ use super::Engine;
 use super::output::{AttachError, Outbox};
 use crate::meta::Superblock;
 use crate::protocol::Hello;
-use crate::types::{BlockCount, BlockRange, ResourceId, View, ViewNumber, VolumeRow};
+use crate::types::{BlockCount, BlockRange, DiskState, ResourceId, View, ViewNumber, VolumeRow};
 
 /// The volumes that the metadata were last written for; `None`: the metadata belong to another resource.
 pub(super) fn recorded_row(
@@ -63,16 +63,21 @@ impl Engine {
     }
 
     /// Whether the engine may be configured with these volumes from now on. Volumes may be added behind the end
-    /// of the view, and waiting ones removed, but not while the next view may be about to include them.
+    /// of the view, and waiting ones removed, but not while the next view may be about to include them. Nor
+    /// during an attach: that was asked for with what the voter store knew of the present row.
     #[must_use]
     pub fn may_take_row(&self, row: &VolumeRow) -> bool {
+        self.disk_state() != DiskState::Attaching && self.row_fits(row)
+    }
+
+    fn row_fits(&self, row: &VolumeRow) -> bool {
         self.next_view_reaches()
             .is_some_and(|blocks| row.up_to(blocks) == self.config.row.up_to(blocks))
     }
 
-    /// Takes over this row of volumes, if [`Self::may_take_row`] still allows it.
+    /// Takes over this row of volumes, if it still fits the view.
     pub(super) fn set_row(&mut self, row: VolumeRow, out: &mut Outbox) {
-        if self.may_take_row(&row) {
+        if self.row_fits(&row) {
             self.stall.watch_devices(row.count());
             self.config.row = row;
             self.forget_devices(out);
