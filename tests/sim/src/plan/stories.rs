@@ -1,7 +1,7 @@
 //! Stories that need a run of their own: nothing else may happen, or nobody could say what twinblk owes.
 //!
 //! Most are about backups that are restored where they should not be. In the others a volume is removed, a disk is gone
-//! or read-only, or a process stands still for minutes.
+//! or read-only, a process stands still for minutes, or a takeover fails after its seal.
 
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use super::moments::gather;
 use super::narrow::is_patient;
 use super::single::is_single;
 use super::strikes::is_series;
-use super::{COMPLETE_FROM, DiskOp, Fault, FaultWhat, Op, Options, Profile};
+use super::{COMPLETE_FROM, Cue, DiskOp, Fault, FaultWhat, Op, Options, Profile};
 use super::{all_wires, is_under_load};
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
 use crate::rng::{Rng, Stream};
@@ -51,6 +51,7 @@ enum Story {
     Removal,
     DeadDisk,
     LongPause,
+    Sealed,
 }
 
 fn story_of(seed: u64) -> Option<Story> {
@@ -66,6 +67,7 @@ fn story_of(seed: u64) -> Option<Story> {
         34..50 => Some(Story::Removal),
         50..56 => Some(Story::DeadDisk),
         56 => Some(Story::LongPause),
+        57..62 => Some(Story::Sealed),
         _ => None,
     }
 }
@@ -110,6 +112,7 @@ pub(super) fn draw_story(seed: u64, options: &Options, ops: &mut Vec<Op>, faults
         Story::Removal => teller.removal(node),
         Story::DeadDisk => teller.dead_disk(node),
         Story::LongPause => teller.long_pause(options),
+        Story::Sealed => teller.sealed_in_vain(),
     }
     faults.sort_by_key(|fault| fault.at);
     gather(seed, ops, faults, options);
@@ -244,6 +247,25 @@ impl Teller<'_> {
         let at = self.within(2000, 5000);
         let length = self.rng.log_between(100 * MILLIS, 2 * SAFETY);
         self.add(at, length, what);
+    }
+
+    /// The Primary is cut off. Its peer seals the view, and dies as it records its vote; so does the arbitrator, for
+    /// good. Only the Primary can then get past the seal (F18, R22).
+    fn sealed_in_vain(&mut self) {
+        let (primary, peer) = (NodeId::A, NodeId::B);
+        let (at, length) = (self.within(4000, 6000), self.within(1500, 3000));
+        let wires = all_wires(|from, to| from == primary || to == primary);
+        self.add(at, length, FaultWhat::Cut(wires));
+        let away = self.within(5, 3000);
+        for (dies, length) in [(NodeId::ARBITRATOR, Fault::FOR_EVER), (peer, away)] {
+            let what = FaultWhat::OnCue {
+                node: peer,
+                cue: Cue::Votes,
+                after: 0,
+                what: Box::new(FaultWhat::Kill(dies)),
+            };
+            self.add(at, length, what);
+        }
     }
 
     fn long_pause(&mut self, options: &Options) {

@@ -49,7 +49,7 @@ const LIMITS: &[(&str, &str)] = &[
     (
         "F18",
         "**A stand-in:** in this bug the node that sealed goes on refusing. That the sealed Primary does not step down \
-         is no bug of the zoo: the simulator did not find that in 3,000 seeds.",
+         is no bug of the zoo: it then removes its peer, which gets past the seal as well.",
     ),
     (
         "F20",
