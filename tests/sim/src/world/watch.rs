@@ -283,12 +283,16 @@ impl World {
     }
 
     /// Whether the Primary serves without this node, which died some time ago and may have kept what the Primary lost
-    /// with its power: the Primary has waited for it, and now serves like any disk after a power cut (R17).
+    /// with its power: the Primary has waited for it, and now serves like any disk after a power cut (R17). A node from
+    /// which nothing has arrived for as long is dead for all that the Primary can know.
     fn is_done_without(&self, node: NodeId, view: &View) -> bool {
         const WAITED_FOR: u64 = 5 * SECS;
         let target = &self.nodes[node.index()];
         let long_ago = target.down_since.plus(WAITED_FOR) <= self.now;
-        view.lossy && view.primary != node && target.process.is_none() && long_ago
+        let heard_at = self.datagrams.heard_at(view.primary, node);
+        let is_gone =
+            (target.process.is_none() && long_ago) || heard_at.plus(WAITED_FOR) <= self.now;
+        view.lossy && view.primary != node && is_gone
     }
 
     // --- Activations and views --------------------------------------------------------------
@@ -371,6 +375,7 @@ impl World {
         let checked = self.writer.note_accepted(node, accepted);
         self.check(checked);
         if self.writer.newest().map(|view| view.number) != before {
+            self.atlas.decided_at = self.now;
             self.end_doomed();
             self.note_removal();
             self.excuse_if_all_lost();
