@@ -1,7 +1,8 @@
 //! Stories that need a run of their own: nothing else may happen, or nobody could say what twinblk owes.
 //!
 //! Most are about backups that are restored where they should not be. In the others a volume is removed, a disk is gone
-//! or read-only, a process stands still for minutes, or a takeover fails after its seal.
+//! or read-only, a process stands still for minutes, a takeover fails after its seal, or a copy that has failed becomes
+//! the last one.
 
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use super::moments::gather;
 use super::narrow::is_patient;
 use super::single::is_single;
 use super::strikes::is_series;
-use super::{COMPLETE_FROM, Cue, DiskOp, Fault, FaultWhat, Op, Options, Profile};
+use super::{COMPLETE_FROM, Cue, DiskOp, Fault, FaultWhat, HastyOrder, Op, Options, Profile};
 use super::{all_wires, is_under_load};
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
 use crate::rng::{Rng, Stream};
@@ -52,6 +53,7 @@ enum Story {
     DeadDisk,
     LongPause,
     Sealed,
+    LastCopy,
 }
 
 fn story_of(seed: u64) -> Option<Story> {
@@ -68,6 +70,7 @@ fn story_of(seed: u64) -> Option<Story> {
         50..56 => Some(Story::DeadDisk),
         56 => Some(Story::LongPause),
         57..62 => Some(Story::Sealed),
+        62 => Some(Story::LastCopy),
         _ => None,
     }
 }
@@ -113,6 +116,7 @@ pub(super) fn draw_story(seed: u64, options: &Options, ops: &mut Vec<Op>, faults
         Story::DeadDisk => teller.dead_disk(node),
         Story::LongPause => teller.long_pause(options),
         Story::Sealed => teller.sealed_in_vain(),
+        Story::LastCopy => teller.failed_copy_is_last(ops),
     }
     faults.sort_by_key(|fault| fault.at);
     gather(seed, ops, faults, options);
@@ -120,6 +124,16 @@ pub(super) fn draw_story(seed: u64, options: &Options, ops: &mut Vec<Op>, faults
         ops.retain(|op| op.at.0 < (RESTORED_AT - 1500) * MILLIS);
     }
     ops.sort_by_key(|op| op.at);
+}
+
+/// A fault that begins `after` nanoseconds after `node` has voted for a view that it proposed.
+fn at_vote_of(node: NodeId, after: u64, what: FaultWhat) -> FaultWhat {
+    FaultWhat::OnCue {
+        node,
+        cue: Cue::Votes,
+        after,
+        what: Box::new(what),
+    }
 }
 
 struct Teller<'a> {
@@ -258,13 +272,35 @@ impl Teller<'_> {
         self.add(at, length, FaultWhat::Cut(wires));
         let away = self.within(5, 3000);
         for (dies, length) in [(NodeId::ARBITRATOR, Fault::FOR_EVER), (peer, away)] {
-            let what = FaultWhat::OnCue {
-                node: peer,
-                cue: Cue::Votes,
-                after: 0,
-                what: Box::new(FaultWhat::Kill(dies)),
-            };
-            self.add(at, length, what);
+            self.add(at, length, at_vote_of(peer, 0, FaultWhat::Kill(dies)));
+        }
+    }
+
+    /// The Primary's disk fails while the voters remove its peer. It is demoted before it hears that they have.
+    fn failed_copy_is_last(&mut self, ops: &mut [Op]) {
+        let node = NodeId::A;
+        let (at, away) = (self.within(4000, 6000), self.within(800, 4000));
+        self.add(at, away, FaultWhat::Pause(node.peer()));
+        let extra = self.within(1000, 1400);
+        let late = FaultWhat::Late { to: node, extra };
+        self.add(at, 1500 * MILLIS, at_vote_of(node, 0, late));
+        let fails = FaultWhat::DiskError {
+            node,
+            op: DiskOp::Any,
+            per_mille: 1000,
+            on: None,
+        };
+        self.add(at, 3 * SECS, at_vote_of(node, 0, fails));
+        let (order, within) = (HastyOrder::Secondary, 300 * MILLIS);
+        let demotion = FaultWhat::Hasty {
+            node,
+            order,
+            within,
+        };
+        self.add(at, within, at_vote_of(node, 150 * MILLIS, demotion));
+        // The peer is suspected after 200 ms. Only a request finds out that the disk has failed.
+        for op in ops.iter_mut().take(8) {
+            op.at = SimTime(at + self.within(230, 330));
         }
     }
 
