@@ -97,6 +97,42 @@ fn a_missing_disk_that_may_have_kept_more_is_waited_for() {
     }
 }
 
+/// What a host says whose replica has lost its cache.
+fn lacks_writes(world: &World, attached: bool) -> message::BeaconEntry {
+    message::BeaconEntry {
+        resource: RESOURCE,
+        view: world.view(A).number,
+        up: true,
+        active: false,
+        attached,
+        eligible: attached,
+        kept: false,
+        cache_lost: !attached,
+        blank: false,
+        handed_over: false,
+        size_blocks: 0,
+    }
+}
+
+/// Story: A has lost its power. B has kept every write, and stands still for a moment, in which somebody replays what
+/// it once said. Past bug: A served at once, without those writes.
+#[test]
+fn a_recording_does_not_end_the_wait_for_a_silent_peer() {
+    let mut world = World::pair(314);
+    world.pause(B, true);
+    world.cut_power(A);
+    world.start(A);
+    world.report_facts(A, lost_its_cache(A));
+    for _ in 0..30 {
+        world.replay_beacon(A, lacks_writes(&world, true));
+        world.run(ms(100));
+        assert!(!world.active(A), "{}", world.story());
+    }
+    world.pause(B, false);
+    world.run_until(ms(5_000), |world| world.serves(B));
+    assert!(!world.view(B).lossy);
+}
+
 /// Story: B's disk is away and may have kept more. Then B is switched off, and somebody replays what it once said.
 #[test]
 fn a_recording_does_not_end_the_wait_for_a_missing_disk() {
@@ -108,20 +144,7 @@ fn a_recording_does_not_end_the_wait_for_a_missing_disk() {
         only_one_disk_returns(&mut world, A);
         world.run(ms(10_000));
         world.kill(B);
-        let lacks_writes = message::BeaconEntry {
-            resource: RESOURCE,
-            view: world.view(A).number,
-            up: true,
-            active: false,
-            attached,
-            eligible: attached,
-            kept: false,
-            cache_lost: !attached,
-            blank: false,
-            handed_over: false,
-            size_blocks: 0,
-        };
-        world.replay_beacon(A, lacks_writes);
+        world.replay_beacon(A, lacks_writes(&world, attached));
         world.run(ms(20_000));
         assert_eq!(world.who_serves(), None, "{}", world.story());
     }

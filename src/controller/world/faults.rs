@@ -77,7 +77,7 @@ impl World {
         self.input(index, Input::Stopping);
     }
 
-    /// A node gets a recording of its peer's beacon, from a voter store that it has never heard.
+    /// A node gets a recording of its peer's beacon, from a former voter store. Each is a later one than the last.
     pub(crate) fn replay_beacon(&mut self, index: usize, entry: BeaconEntry) {
         let to = NodeId::ALL[index];
         let header = Header {
@@ -89,7 +89,7 @@ impl World {
             boot_id: 1,
             voter: VoterId(0xdead),
             incarnation: 1,
-            seq: 1,
+            seq: self.now_ms(),
         };
         let mut parts = Vec::new();
         push_beacons(&mut parts, Instant::ZERO, &Timing::FAST, &[entry]);
