@@ -95,6 +95,17 @@ impl Engine {
         add.is_some_and(|add| add.may_be_decided && prepared == Some(add.view))
     }
 
+    /// Whether a new session must wait for the end of an Add of the peer that an earlier session has prepared. Its hello
+    /// would say that the peer does not count, and the resync that follows would make half a copy of a replica that the
+    /// voters may just have named. If this disk failed then, no whole copy would be left (R4).
+    pub(super) fn awaits_add(&self) -> bool {
+        let add = self.active.as_ref().and_then(|active| active.add);
+        // Without this disk there is no resync.
+        let awaits = add.is_some_and(|add| add.may_be_decided) && self.local_usable();
+        crate::rare!("a new session waits for the end of an add (R4)", if awaits);
+        awaits
+    }
+
     /// The replica that an Add brings back: the peer's or, after a Leave, this Primary's own.
     fn added_replica(&self) -> Option<ReplicaId> {
         match self.own_in_sync() {

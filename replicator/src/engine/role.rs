@@ -240,18 +240,9 @@ impl Engine {
         if self.is_primary_alone_in_sync() && self.local == LocalDisk::Failed {
             self.record_only(view.number, out);
         }
-        // The Add was decided late, when the peer's record of it was already lost with its session, so the peer
-        // will never count itself as in sync. It has to leave and be added again. Until then it is a stranger:
-        // after a Leave of this Primary's disk nobody could ever serve from the peer.
         if added && self.leaving() && !self.peer_is_equal() {
             // This disk has failed since. In the next session the peer serves for it, or says that it lacks something.
             self.end_session(CloseReason::DiskChanged, out);
-        } else if let Some(session) = &mut self.session
-            && added
-            && session.prepared != Some(view.number)
-        {
-            session.stranger = true;
-            out.push(Action::Event(Event::PeerUnprepared));
         }
         let under_a = self.config.protocol == ReplicationProtocol::A;
         if !under_a && !counts {

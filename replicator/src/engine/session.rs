@@ -202,8 +202,8 @@ impl Engine {
         self.connect_wanted && self.draining.is_none()
     }
 
-    /// Sends this side's hello as soon as no earlier operation can reach the disk any more (R14) and the state of
-    /// the replica is settled.
+    /// Sends this side's hello as soon as no earlier operation can reach the disk any more (R14), the state of the
+    /// replica is settled, and it is known whether the view counts on the peer (R4).
     pub(super) fn pump_greeting(&mut self, out: &mut Outbox) {
         let waiting = self
             .session
@@ -213,6 +213,7 @@ impl Engine {
             || !self.is_drained()
             || !self.role_and_disk_are_settled()
             || self.waits_for_snapshot()
+            || self.awaits_add()
         {
             return;
         }

@@ -640,50 +640,76 @@ fn about_to_be_added() -> Pair {
     pair
 }
 
-#[test]
-fn no_leave_hands_over_to_a_peer_whose_add_was_decided_late() {
-    // Simulator seed 41765534209: the peer restarted after it had recorded the Add, and was a resync target again
-    // when the view named it. If a view named it alone, it could never be promoted.
+/// The same, and then B misses a write and comes back while the voters decide.
+fn back_while_being_added() -> (Pair, u64) {
     let mut pair = about_to_be_added();
-    pair.crash(B);
-    pair.restart(B);
-    pair.connect();
-    let late = pair.commit(A, |view| view.in_sync = InSync::BOTH);
-    pair.input(A, Input::Committed(Box::new(late)));
-    assert!(pair.saw(A, |event| *event == Event::PeerUnprepared));
-    pair.fail_disk(A);
-    let write = pair.write(A, 6, 6);
-    pair.run();
-    assert!(!pair.saw(A, |event| matches!(event, Event::LeavePrepared { .. })));
-    assert_eq!(pair.answer(write), None);
-}
-
-#[test]
-fn a_peer_that_was_added_late_is_told_of_also_after_the_disk_failed() {
-    // The view with both replicas was decided while there was no session.
-    let mut pair = about_to_be_added();
-    // B lacks a write, and is a resync target again when the link breaks.
     pair.hold_inbox(B, true);
-    pair.write(A, 3, 3);
+    let write = pair.write(A, 3, 3);
     pair.run();
     pair.crash(B);
     pair.hold_inbox(B, false);
     pair.restart(B);
-    pair.start_link();
-    while pair.snapshot(B).disk != DiskState::Inconsistent {
-        pair.step(1);
+    pair.connect();
+    (pair, write)
+}
+
+#[test]
+fn a_peer_that_may_have_been_added_is_not_made_half_a_copy() {
+    // Simulator seeds 41765534209 and 20000000081632: a new session made the peer a resync target just as the view
+    // named it. Then A's disk failed, and neither replica could be promoted.
+    let (mut pair, write) = back_while_being_added();
+    assert!(pair.facts(B).unwrap().eligible);
+    assert_eq!(pair.answer(write), None);
+    let late = pair.commit(A, |view| view.in_sync = InSync::BOTH);
+    pair.input(A, Input::Committed(Box::new(late)));
+    while pair.step_any(|_| 0) {
+        assert!(pair.facts(B).unwrap().eligible);
     }
-    pair.cut_link();
+    // It need not leave the view and be added once more.
+    assert!(!pair.saw(A, |event| *event == Event::PeerUnprepared));
+    assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
+    pair.assert_replicas_equal();
+}
+
+#[test]
+fn a_peer_that_was_not_added_after_all_is_resynced_in_the_session_that_waited() {
+    let (mut pair, write) = back_while_being_added();
+    pair.input(A, Input::ProposalAborted);
+    pair.run();
+    assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
+    pair.add_peer(A);
+    pair.assert_replicas_equal();
+}
+
+#[test]
+fn a_peer_that_was_added_late_serves_for_a_disk_that_fails_just_then() {
+    let (mut pair, write) = back_while_being_added();
     let late = pair.commit(A, |view| view.in_sync = InSync::BOTH);
     pair.state(A).meta_failing = true;
     pair.input(A, Input::Committed(Box::new(late)));
     pair.run();
     assert!(pair.facts(A).is_none(), "it could not record the view");
-    assert!(!pair.saw(A, |event| *event == Event::PeerUnprepared));
+    pair.connect();
+    pair.leave(A);
+    pair.run();
+    assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
+    assert_eq!(pair.read_back(A, 3), block(3));
+}
+
+#[test]
+fn no_leave_hands_over_to_a_peer_that_says_that_it_is_not_whole() {
+    let mut pair = Pair::in_sync();
+    pair.fail_disk(B);
+    pair.fail_disk(A);
+    let write = pair.write(A, 6, 6);
+    pair.run();
+    pair.heal_disk(B);
+    pair.attach(B);
     pair.connect();
     assert!(pair.saw(A, |event| *event == Event::PeerUnprepared));
     // Once the view names A alone, only A's replica counts, as soon as its disk works again.
     pair.remove_peer(A);
     pair.run();
     assert!(!pair.saw(A, |event| matches!(event, Event::LeavePrepared { .. })));
+    assert_ne!(pair.answer(write), Some(Ok(GuestReply::Done)));
 }

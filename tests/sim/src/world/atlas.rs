@@ -3,12 +3,10 @@
 //! The world calls a run over budget by what the nodes have recorded. If that were believed, an engine that writes off
 //! a good replica would be excused by its own mistake. So such a run must have had the faults for it.
 
-use replicator::meta::ReplicaState;
-use replicator::types::{NodeId, ViewCause};
+use replicator::types::NodeId;
 
 use crate::checkers::Violation;
 use crate::checkers::history::Must;
-use crate::clock::SimTime;
 use crate::plan::{FaultWhat, Restored};
 
 use super::World;
@@ -19,8 +17,6 @@ pub(super) struct Atlas {
     struck: [bool; 3],
     /// A copy that counted as lost, and so excused the run, although nothing had struck it.
     written_off: Option<NodeId>,
-    /// When the newest view was decided.
-    pub(super) decided_at: SimTime,
 }
 
 impl Atlas {
@@ -88,23 +84,6 @@ impl World {
         let atlas = &mut self.atlas;
         let spared = lost.into_iter().find(|node| !atlas.struck[node.index()]);
         atlas.written_off = atlas.written_off.or(spared);
-    }
-
-    /// The Primary, if its copy was the only whole one when it failed, although the view names both: an Add was decided
-    /// after its peer had begun another resync. While its process lives it must remove that peer, and so make its own
-    /// copy the last one. Once it has died, nobody knows that any more (`docs/failure-model.md`).
-    pub(super) fn failed_beside_half_a_copy(&self) -> Option<NodeId> {
-        let view = self
-            .writer
-            .newest()
-            .filter(|it| it.cause == ViewCause::Added)?;
-        let has_died = self.nodes[view.primary.index()].down_since > self.atlas.decided_at;
-        if !has_died || !self.is_marked_failed(view.primary) {
-            return None;
-        }
-        let loaded = self.load_metadata(view.primary.peer());
-        let peer = loaded.as_ref().as_ref().ok()?;
-        (peer.superblock.current().state == ReplicaState::SyncTarget).then_some(view.primary)
     }
 
     /// The pair has not settled, and is excused. Each copy that counts as lost must have been struck, and one that

@@ -480,9 +480,6 @@ impl World {
             let nodes = [NodeId::A, NodeId::B].into_iter();
             self.exceed_budget(nodes.filter(|node| in_sync.contains(*node)));
         }
-        if let Some(node) = self.failed_beside_half_a_copy() {
-            self.exceed_budget([node]);
-        }
         let unsettled = self.unsettled();
         if unsettled.is_none() && self.serves_at_end() && self.is_verified_at_end() {
             self.watch_end();

@@ -375,7 +375,6 @@ impl World {
         let checked = self.writer.note_accepted(node, accepted);
         self.check(checked);
         if self.writer.newest().map(|view| view.number) != before {
-            self.atlas.decided_at = self.now;
             self.end_doomed();
             self.note_removal();
             self.excuse_if_all_lost();
