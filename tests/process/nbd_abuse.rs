@@ -106,18 +106,30 @@ impl Memory {
     }
 }
 
+fn time_of_write(client: &mut Nbd, block: u64) -> Duration {
+    let begun = now();
+    client.write(block * 4096, &[0x11; 4096]).unwrap();
+    begun.elapsed()
+}
+
+fn second_slowest(mut times: Vec<Duration>) -> Duration {
+    times.sort();
+    times[times.len() - 2]
+}
+
 /// The second slowest of 100 writes, with `disturb` called right before each.
 fn p99(client: &mut Nbd, mut disturb: impl FnMut()) -> Duration {
-    let mut times: Vec<Duration> = (0..100)
-        .map(|nr| {
-            disturb();
-            let begun = now();
-            client.write(nr * 4096, &[0x11; 4096]).unwrap();
-            begun.elapsed()
-        })
-        .collect();
-    times.sort();
-    times[98]
+    let times = (0..100).map(|nr| {
+        disturb();
+        time_of_write(client, nr)
+    });
+    second_slowest(times.collect())
+}
+
+fn take_answers(client: &mut Nbd, count: u64) {
+    for _ in 0..count {
+        client.answer().unwrap().result.unwrap();
+    }
 }
 
 /// Repeats `compare` until others cost next to nothing, and returns those that it brought. Each of its pairs says how
@@ -226,9 +238,11 @@ fn a_write_that_ends_at_any_byte_is_whole_or_nothing() {
 }
 
 /// Clients vanish again and again while answers are on their way, by Unix socket and by TCP with a reset:
-/// nothing of them stays, and no other client waits for them.
+/// nothing of them stays, and another client waits for them no longer than for those that take their answers. (It does
+/// wait for their reads, by as much as the machine is slow.)
 #[test]
 fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
+    const READS: u64 = 16;
     let cluster = Cluster::serving(&Setup {
         tcp: Tcp::Clear,
         ..Setup::default()
@@ -237,30 +251,40 @@ fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
     // Zeroes might take no memory.
     other.write(0, &vec![0x11; 2 << 20]).unwrap();
     let (before, memory) = (descriptors(&cluster), Memory::of(&cluster));
-    let mut round = 0;
-    let mut vanish = || {
-        round += 1;
+    // Returns the client, and how many answers it has yet to take.
+    let come = |round: u64| {
         let mut client = match round % 4 {
             0 | 1 => attach(&cluster),
             _ => Nbd::attach_tcp(cluster.nbd_address(A), RES, LIMIT).unwrap(),
         };
-        for nr in 0..16 {
+        for nr in 0..READS {
             let (offset, len) = (nr * (128 << 10), 128 << 10);
             client.submit(ClientCommand::Read { offset, len }).unwrap();
         }
         client.send().unwrap();
-        if round % 2 == 0 {
-            // Some requests are answered before the client goes.
-            client.answer().unwrap().result.unwrap();
-        }
+        // Some requests are answered before the client goes.
+        let taken = round % 2;
+        take_answers(&mut client, taken);
+        (client, READS - taken)
     };
     cost_nothing(|| {
         no_descriptor_is_left(&cluster, before);
-        let alone = p99(&mut other, || ());
-        ((), vec![[alone, p99(&mut other, &mut vanish)]])
+        // In turns, so that whatever else the machine does meets both alike.
+        let (mut staying, mut vanishing) = (Vec::new(), Vec::new());
+        for round in 0..100 {
+            let (mut client, left) = come(round);
+            staying.push(time_of_write(&mut other, round));
+            take_answers(&mut client, left);
+            drop(client);
+            drop(come(round));
+            vanishing.push(time_of_write(&mut other, round));
+            // What it left behind must not slow the next write of the other kind.
+            no_descriptor_is_left(&cluster, before);
+        }
+        ((), vec![[staying, vanishing].map(second_slowest)])
     });
     no_descriptor_is_left(&cluster, before);
-    // They come one after the other, and ask for 200 MiB in each round.
+    // They come one after the other, and ask for 400 MiB in each round.
     memory.stayed_within(2 * SLACK);
 }
 
