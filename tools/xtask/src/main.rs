@@ -14,6 +14,7 @@ mod database;
 mod deb;
 mod deny;
 mod evidence;
+mod failures;
 mod kernel;
 mod lvm;
 mod machine;

@@ -122,7 +122,7 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
     report.check("packages made", || deb::deb(&["--debug".into()]));
     let proofs = beside::start(proofs());
     let skipped = skip_list();
-    report.tests("test", || {
+    report.tests("test", |failures| {
         // What was just built is written to disk first, or the syncs of the tests would wait for it.
         run::passes(&mut std::process::Command::new("sync"))?;
         let mut command = everything("test");
@@ -134,7 +134,7 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
         command.env("PROPTEST_RNG_SEED", proptest_seed());
         command.env("TWINBLK_TEST_GUEST_KERNEL", kernel::SMALL.dir());
         command.env("TWINBLK_TEST_PROGRAMS", run::target_dir().join("debug"));
-        run::counted(&mut command)
+        run::counted(&mut command, failures)
     });
     for ended in proofs {
         report.beside(ended);

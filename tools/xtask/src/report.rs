@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::beside::Ended;
 use crate::counts::Counts;
+use crate::failures::Failures;
 
 /// One finished step.
 struct Line {
@@ -19,6 +20,7 @@ struct Line {
 pub(crate) struct Report {
     started: Instant,
     lines: Vec<Line>,
+    failures: Failures,
 }
 
 impl Report {
@@ -26,6 +28,7 @@ impl Report {
         Self {
             started: now(),
             lines: Vec::new(),
+            failures: Failures::default(),
         }
     }
 
@@ -35,21 +38,21 @@ impl Report {
         name: &'static str,
         step: impl FnOnce() -> Result<bool, String>,
     ) {
-        self.tests(name, || {
+        self.tests(name, |_| {
             let ok = step()?;
             Ok((ok, Counts::of_check(ok)))
         });
     }
 
-    /// Runs a step that counts its own tests.
+    /// Runs a step that counts its own tests, and notes why they failed.
     pub(crate) fn tests(
         &mut self,
         name: &'static str,
-        step: impl FnOnce() -> Result<(bool, Counts), String>,
+        step: impl FnOnce(&mut Failures) -> Result<(bool, Counts), String>,
     ) {
         println!("\n== {name}");
         let begun = now();
-        let ended = step();
+        let ended = step(&mut self.failures);
         self.add(name, begun.elapsed(), None, ended);
     }
 
@@ -57,7 +60,10 @@ impl Report {
     pub(crate) fn beside(&mut self, ended: Ended) {
         println!("\n== {}\n{}", ended.name, ended.said.trim_end());
         let mut tests = Counts::default();
-        ended.said.lines().for_each(|line| tests.note_line(line));
+        for line in ended.said.lines() {
+            tests.note_line(line);
+            self.failures.note_line(line);
+        }
         let counted = ended.outcome.map(|ok| match tests == Counts::default() {
             true => (ok, Counts::of_check(ok)),
             false => (ok, tests),
@@ -111,6 +117,9 @@ impl Report {
         );
         for skipped in skipped_tests {
             println!("  skipped: {skipped}");
+        }
+        for line in self.failures.lines() {
+            println!("  {line}");
         }
         let mut sum = self
             .lines

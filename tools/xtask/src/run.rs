@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::counts::Counts;
+use crate::failures::Failures;
 
 /// The top of the work tree.
 pub(crate) fn root() -> PathBuf {
@@ -52,8 +53,11 @@ pub(crate) fn passes(command: &mut Command) -> Result<bool, String> {
     Ok(status.success())
 }
 
-/// Runs the command, and prints its stdout line by line while counting tests in it.
-pub(crate) fn counted(command: &mut Command) -> Result<(bool, Counts), String> {
+/// Runs the command, and prints its stdout line by line while counting tests in it and noting why they failed.
+pub(crate) fn counted(
+    command: &mut Command,
+    failures: &mut Failures,
+) -> Result<(bool, Counts), String> {
     let mut child = command
         .stdout(Stdio::piped())
         .spawn()
@@ -65,6 +69,7 @@ pub(crate) fn counted(command: &mut Command) -> Result<(bool, Counts), String> {
             let line = String::from_utf8_lossy(&line);
             println!("{line}");
             counts.note_line(&line);
+            failures.note_line(&line);
         }
     }
     let status = child
