@@ -4,7 +4,7 @@
 //! Invariant: a replica is recorded as failed only while the peer answers for every acknowledged write.
 
 use super::attach::MetaThen;
-use super::output::{CloseReason, Outbox};
+use super::output::{Action, CloseReason, Event, Outbox};
 use super::session::Phase;
 use super::{Engine, LocalDisk, ReplicaMark};
 use crate::meta::recovery::note_lost_cache;
@@ -143,5 +143,14 @@ impl Engine {
         session.phase = Phase::ForwardSource;
         session.agreed = ReplicationProtocol::C;
         self.send(Message::LeaveMarks { view: asked.1 }, out);
+    }
+
+    /// The peer has recorded the Leave. Only an answer to this side's question counts: otherwise a wrong peer could have
+    /// a working disk taken out of the view.
+    pub(super) fn on_leave_ready(&self, view: ViewNumber, out: &mut Outbox) {
+        let answered = self.session.as_ref().map(|session| (session.id, view));
+        if answered == self.leave_asked {
+            out.push(Action::Event(Event::LeavePrepared { view }));
+        }
     }
 }

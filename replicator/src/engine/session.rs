@@ -528,9 +528,7 @@ impl Engine {
                 self.on_read_reply(read, range, data.map_err(Into::into), out);
             }
             Message::AddReady { view } if source => self.on_add_ready(view, out),
-            Message::LeaveReady { view } if source => {
-                out.push(Action::Event(Event::LeavePrepared { view }));
-            }
+            Message::LeaveReady { view } if source => self.on_leave_ready(view, out),
             Message::BitmapChunk { first_block, bits } => {
                 self.on_bitmap_chunk(first_block, &bits, out);
             }

@@ -713,3 +713,13 @@ fn no_leave_hands_over_to_a_peer_that_says_that_it_is_not_whole() {
     assert!(!pair.saw(A, |event| matches!(event, Event::LeavePrepared { .. })));
     assert_ne!(pair.answer(write), Some(Ok(GuestReply::Done)));
 }
+
+#[test]
+fn a_peer_cannot_prepare_a_leave_that_was_not_asked_of_it() {
+    let mut pair = Pair::in_sync();
+    let view = pair.view.unwrap().number.next();
+    pair.inject(A, Message::LeaveReady { view });
+    pair.run();
+    assert!(!pair.saw(A, |event| matches!(event, Event::LeavePrepared { .. })));
+    pair.written(A, 1, 1);
+}
