@@ -54,6 +54,9 @@ impl Summary {
         sum.flushes += one.flushes;
         sum.failovers += one.failovers;
         sum.takeovers += one.takeovers;
+        sum.lossless += one.lossless;
+        sum.losing += one.losing;
+        sum.losing_c += one.losing_c;
         sum.unserved = sum.unserved.max(one.unserved);
         sum.deadlines += one.deadlines;
         sum.faults += one.faults;

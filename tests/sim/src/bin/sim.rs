@@ -220,7 +220,7 @@ fn figures_line(base: u64, core_seconds: f64, summary: &Summary) -> String {
     let figures = &summary.figures;
     format!(
         "seeds base={base} count={} violations={} events={} writes={} reads={} flushes={} faults={} failovers={} \
-         takeovers={} forced={} over_budget={} core_ms={:.0}\n",
+         takeovers={} lossless={} losing={} losing_c={} forced={} over_budget={} core_ms={:.0}\n",
         summary.seeds,
         summary.failures.len(),
         figures.events,
@@ -230,6 +230,9 @@ fn figures_line(base: u64, core_seconds: f64, summary: &Summary) -> String {
         figures.faults,
         figures.failovers,
         figures.takeovers,
+        figures.lossless,
+        figures.losing,
+        figures.losing_c,
         figures.forced,
         figures.over_budget,
         core_seconds * 1000.0,
@@ -248,7 +251,7 @@ fn report(summary: &Summary) -> bool {
     }
     println!(
         "sim: {} seeds, {} events, {} writes, {} reads, {} flushes, {} faults, {} failovers, \
-         {} of them takeovers ({} ms at most in a series), {} deadlines after a single fault, \
+         {} of them takeovers ({} lossless, {} losing, {} ms at most in a series), {} deadlines after a single fault, \
          {} forced, {} failbacks, {} grown, {} joined, {} mended, {} over budget",
         summary.seeds,
         figures.events,
@@ -258,6 +261,8 @@ fn report(summary: &Summary) -> bool {
         figures.faults,
         figures.failovers,
         figures.takeovers,
+        figures.lossless,
+        figures.losing,
         figures.unserved / MILLIS,
         figures.deadlines,
         figures.forced,

@@ -138,6 +138,8 @@ pub struct History {
     durable_alone: Option<(NodeId, usize)>,
     /// Something may be lost of which no guest has been told.
     has_untold: bool,
+    /// Not every acknowledged write is demanded any more.
+    has_excused: bool,
 }
 
 fn at(index: u64) -> usize {
@@ -404,6 +406,7 @@ impl History {
 
     /// An operator promoted a replica by force: what was written before may be there or not.
     pub fn force(&mut self) {
+        self.has_excused = true;
         self.entries_mut().for_each(Entry::disown);
         self.not_durable.clear();
         self.durable_alone = None;
@@ -411,7 +414,7 @@ impl History {
 
     /// A disk reported a write of these cells as done and does not have it: what was written may be there or not.
     pub fn disown(&mut self, cells: core::ops::Range<u64>) {
-        self.durable_alone = None;
+        (self.durable_alone, self.has_excused) = (None, true);
         for cell in cells {
             self.cells[at(cell)]
                 .entries

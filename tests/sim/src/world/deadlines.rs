@@ -20,7 +20,7 @@ use super::node::Node;
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     /// Its number; `None`: several things may be wrong.
-    only: Option<usize>,
+    pub(super) only: Option<usize>,
     /// When the last fault had its effect, until the deadline has passed.
     since: Option<SimTime>,
     guests: Waiting,

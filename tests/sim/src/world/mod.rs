@@ -24,6 +24,7 @@
 //! | `restores` | backups of both replicas, of half of one, or of the arbitrator |
 //! | `removal` | `volume del` |
 //! | `strikes` | faults that hit the Primary at a chosen moment |
+//! | `tally` | which takeovers have lost acknowledged writes |
 //! | `cues` | faults that begin when engine or controller do a certain thing |
 //! | `deadlines` | how long guests may wait while one thing is wrong |
 //! | `whole` | how long guests may wait while a node that could serve has everything |
@@ -60,6 +61,7 @@ mod removal;
 mod restores;
 mod rude;
 mod strikes;
+mod tally;
 mod ticks;
 mod trailing;
 mod verify;
@@ -155,6 +157,12 @@ pub struct Figures {
     pub failovers: u64,
     /// Those in which a node took over from one that was silent.
     pub takeovers: u64,
+    /// Takeovers whose Primary then served with every write that was acknowledged in the run.
+    pub lossless: u64,
+    /// Takeovers with which acknowledged writes were lost.
+    pub losing: u64,
+    /// Those under protocol C after a single failure; each is a violation.
+    pub losing_c: u64,
     /// Longest time after a strike of a series until a node served, in nanoseconds.
     pub unserved: u64,
     /// Faults that were the only one until the deadline of all guests had passed.
@@ -240,6 +248,7 @@ pub struct World {
     /// First block of the volume that was ordered to leave.
     removed_from: Option<u64>,
     strikes: strikes::Strikes,
+    tally: tally::Tally,
     deadlines: deadlines::Deadlines,
     whole: whole::WholeCopies,
     /// All in-sync replicas must be checked at the next answer.
@@ -298,6 +307,7 @@ impl World {
             restores: restores::Restores::default(),
             removed_from: None,
             strikes: strikes::Strikes::of(&plan),
+            tally: tally::Tally::default(),
             deadlines: deadlines::Deadlines::default(),
             whole: whole::WholeCopies::default(),
             disturbed: false,

@@ -154,6 +154,11 @@ impl World {
     pub(super) fn count_takeover(&mut self, view: &View) {
         let sealed = ViewNumber(view.number.0 - 1);
         let silent = self.strikes.silent == Some(sealed);
-        self.figures.takeovers += u64::from(view.cause == ViewCause::TookOver && silent);
+        if view.cause == ViewCause::TookOver && silent {
+            self.figures.takeovers += 1;
+            self.tally.successor = Some(view.primary);
+        } else if self.tally.successor != Some(view.primary) {
+            self.tally.successor = None;
+        }
     }
 }

@@ -320,6 +320,7 @@ impl World {
         }
         let checked = self.check_image(node);
         self.check(checked);
+        self.tally(node, &view);
         self.watch_loss(node, &view);
         (self.node(node).tainted, self.node(node).disordered) = (false, false);
     }

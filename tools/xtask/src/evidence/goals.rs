@@ -7,6 +7,9 @@ use super::{MARKS, code, fuzz};
 /// The one goal that is a number to stay within.
 const SHRUNK: &str = "items in their shrunk plans, median";
 
+/// Takeovers that lost writes do not count, even if the protocol allows it.
+const LOSSLESS: &str = "simulated takeovers that lost no write";
+
 /// One goal.
 pub(super) struct Goal {
     what: &'static str,
@@ -83,7 +86,7 @@ pub(super) fn goals(parts: &Parts, planted: u64) -> Vec<Goal> {
                 sum("sim", "violations"),
                 0,
             ),
-            ("simulated takeovers", sum("sim", "takeovers"), 400_000),
+            (LOSSLESS, sum("sim", "lossless"), 400_000),
         ],
     );
     add(
@@ -283,6 +286,18 @@ mod tests {
             .find(|it| it.what == "planted mistakes found")
             .unwrap();
         assert_eq!(zoo.wanted, 69);
+    }
+
+    #[test]
+    fn only_takeovers_that_lost_nothing_count() {
+        let path = std::env::temp_dir().join(format!("twinblk-goals-{}", std::process::id()));
+        let line = "c0de c0de sim seeds takeovers=400007 lossless=399999 losing=5\n";
+        std::fs::write(&path, line).unwrap();
+        let parts = Parts::open(&path, |_, _| None).unwrap();
+        std::fs::remove_file(path).unwrap();
+        let goals = goals(&parts, 1);
+        let goal = goals.iter().find(|it| it.what == LOSSLESS).unwrap();
+        assert_eq!((goal.reached, goal.is_met()), (399_999, false));
     }
 
     #[test]

@@ -224,6 +224,18 @@ fn simulated(heading: &str, sum: &Part) -> String {
             "takeovers",
             "takeovers from a Primary that had died, stood still or was cut off",
         ),
+        (
+            "lossless",
+            "of these, the new Primary served with every write that was acknowledged in the run",
+        ),
+        (
+            "losing",
+            "of these, acknowledged writes were lost, as protocols A and B or several failures allow",
+        ),
+        (
+            "losing_c",
+            "of these, **writes were lost under protocol C** after a single failure; must be 0",
+        ),
         ("failovers", "changes of the Primary in all"),
         ("forced", "promotions by force"),
         (
@@ -506,6 +518,21 @@ mod tests {
         assert!(paragraph(ORDERS).starts_with("**Not exhausted**"));
         assert!(paragraph("images count=7000").contains("that makes 7,000 images"));
         assert!(paragraph("meetings").contains("5,000 pairs are all"));
+    }
+
+    #[test]
+    fn takeovers_that_lost_writes_are_shown() {
+        let (name, figures) = named_figures("seeds lossless=9 losing=2 losing_c=0").unwrap();
+        let [code, commit, kind] = [(); 3].map(|()| String::new());
+        let sum = Part {
+            code,
+            commit,
+            kind,
+            name,
+            figures,
+        };
+        let page = simulated("", &sum);
+        assert!(page.contains("failures allow | 2 |") && page.contains("must be 0 | 0 |"));
     }
 
     #[test]

@@ -19,11 +19,18 @@ impl History {
                 continue;
             }
             let untold = self.zone(&entry, Must::Acknowledged).or(entry.untold);
+            self.has_excused = true;
             self.has_untold |= untold.is_some();
             let entry = &mut self.cells[at(cell)].entries[index];
             (entry.seen_by, entry.seen_from, entry.excused) = (None, None, true);
             entry.untold = untold;
         }
+    }
+
+    /// Whether any write was ever excused or disowned.
+    #[must_use]
+    pub fn has_excused(&self) -> bool {
+        self.has_excused
     }
 
     /// Guests are served, and were told that writes may be missing. Only what they see from now on must stay.

@@ -2,7 +2,7 @@
 
 use crate::stamp::{Value, WriteNr};
 
-use super::{Effect, Entry, History, Must, at};
+use super::{Effect, Entry, History, Must, Outcome, at};
 
 impl History {
     /// Whether `earlier` had ended when `later` was submitted.
@@ -15,17 +15,32 @@ impl History {
     /// Whether a cell that holds `value` surely lacks `write`, which is demanded, and everything newer.
     #[must_use]
     pub fn is_older(&self, cell: u64, value: Value, write: WriteNr) -> bool {
+        let own = || &self.cells[at(cell)].entries[self.place_of(cell, write)];
+        self.is_before(cell, value, write) && self.zone(own(), Must::Acknowledged).is_some()
+    }
+
+    /// The last acknowledged write of a cell, if `value` is neither that nor can be newer. No excuse counts.
+    #[must_use]
+    pub fn lacked(&self, cell: u64, value: Value) -> Option<WriteNr> {
+        let is_promised = |entry: &&Entry| {
+            let record = self.record(entry);
+            record.outcome == Outcome::Acknowledged && record.effect != Effect::Trim
+        };
+        let last = self.cells[at(cell)].entries.iter().rfind(is_promised)?;
+        (value == Value::Garbage || self.is_before(cell, value, last.write)).then_some(last.write)
+    }
+
+    /// Whether all that can have put `value` into the cell had ended when `write` was submitted.
+    fn is_before(&self, cell: u64, value: Value, write: WriteNr) -> bool {
         let entries = &self.cells[at(cell)].entries;
         let zeroes_since = |entry: &Entry| {
             self.record(entry).effect != Effect::Data && !self.precedes(entry.write, write)
         };
-        let is_older = match value {
+        match value {
             Value::Written(held) => self.precedes(held, write),
             Value::Zero => !entries.iter().rev().any(zeroes_since),
             Value::Garbage => false,
-        };
-        let own = || &entries[self.place_of(cell, write)];
-        is_older && self.zone(own(), Must::Acknowledged).is_some()
+        }
     }
 }
 
