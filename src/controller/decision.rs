@@ -3,6 +3,7 @@
 
 use replicator::types::{Activation, CommittedView, Instant, NodeId, View, ViewNumber};
 
+use super::input::ReplicaFacts;
 use super::lease::{Grant, GrantAnswer, Timing};
 use super::register::Read;
 use super::rules::Rules;
@@ -186,6 +187,65 @@ pub fn answer_beacon(
         Some(known) => GrantAnswer::Refused { seal: known.number },
         None => grant.note_beacon(now, view, timing),
     }
+}
+
+/// A node that does not serve, and whose preconditions allow it to.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate {
+    /// This node.
+    pub node: NodeId,
+    /// Its replica.
+    pub facts: ReplicaFacts,
+    /// The Primary may have acknowledged writes that only its own disk has (protocol A).
+    pub answers_ahead: bool,
+    /// An operator's order ends a hold.
+    pub ends_hold: bool,
+    /// The newest view of which the peer said that it will never serve in it again.
+    pub peer_left: Option<ViewNumber>,
+}
+
+impl Candidate {
+    /// The change that makes this node Primary after `view`, and whether acknowledged writes may be missing then (R17).
+    #[must_use]
+    pub fn promotion(&self, view: &View, rules: &Rules) -> Change {
+        let facts = &self.facts;
+        let replica = facts.replica;
+        let lossy = facts.lost_volatile && rules.lossy_after_loss;
+        if view.primary == self.node {
+            // A lossy takeover or a force may have activated nobody: the other node has finished it, or this one died.
+            // Then the replica is as it was before, and no guest has been told yet (R17).
+            let is_of_before = facts
+                .data_generation
+                .is_some_and(|it| it != view.data_generation);
+            let is_untold = view.lossy && facts.behind || view.forced && is_of_before;
+            return Change::Recover {
+                replica,
+                lossy: lossy || (is_untold && rules.lossy_until_served),
+                ends_hold: self.ends_hold,
+            };
+        }
+        if view.held {
+            return Change::Claim {
+                replica,
+                lossy,
+                behind: self.answers_ahead && rules.lossy_claim,
+            };
+        }
+        // Under protocol A the old Primary may have acknowledged writes that never arrived here, unless it handed
+        // over.
+        let left = has_left(self.peer_left, view.number, rules);
+        let behind = self.answers_ahead && !left && rules.lossy_takeover;
+        Change::Takeover {
+            replica,
+            lossy: lossy || behind,
+        }
+    }
+}
+
+/// Whether a peer that said it has left the view `said` has left `view` (R12). It may serve again in a later one.
+#[must_use]
+pub fn has_left(said: Option<ViewNumber>, view: ViewNumber, rules: &Rules) -> bool {
+    said.is_some_and(|said| said == view || !rules.evidence_of_view)
 }
 
 impl Change {

@@ -17,63 +17,63 @@ use super::output::{Blocker, Keeper};
 
 /// What the checks look at: facts about one resource on one node, at one moment.
 #[derive(Clone, Debug)]
-pub(super) struct Situation<'a> {
-    pub(super) now: Instant,
-    pub(super) node: NodeId,
-    pub(super) voter: VoterId,
+pub(crate) struct Situation<'a> {
+    pub(crate) now: Instant,
+    pub(crate) node: NodeId,
+    pub(crate) voter: VoterId,
     /// The resource is `up` here.
-    pub(super) up: bool,
+    pub(crate) up: bool,
     /// An order to stop serving is being carried out, or the process is about to end.
-    pub(super) leaving: bool,
+    pub(crate) leaving: bool,
     /// An operator orders `primary`, or it is asked what would happen then.
-    pub(super) ordered: bool,
+    pub(crate) ordered: bool,
     /// An operator ordered `up` on this node, the Primary of record.
-    pub(super) ends_hold: bool,
+    pub(crate) ends_hold: bool,
     /// The newest view that this node's voter has heard of.
-    pub(super) view: Option<&'a View>,
+    pub(crate) view: Option<&'a View>,
     /// `view` is `None` because a resource of that name was removed.
-    pub(super) ended: bool,
-    pub(super) replica: Option<&'a ReplicaFacts>,
+    pub(crate) ended: bool,
+    pub(crate) replica: Option<&'a ReplicaFacts>,
     /// The view leaves this replica out, but may soon count on it again.
-    pub(super) returns: bool,
+    pub(crate) returns: bool,
     /// The replica's disk failed since it was attached.
-    pub(super) disk_failed: bool,
+    pub(crate) disk_failed: bool,
     /// The replica could not drain (R13): it may lack acknowledged writes.
-    pub(super) vetoed: bool,
+    pub(crate) vetoed: bool,
     /// The promotion is forced: the operator gives up what this replica lacks. Then only those checks count that
     /// prevent two Primaries, or a Primary with nothing to serve.
-    pub(super) forced: bool,
+    pub(crate) forced: bool,
     /// The peer's last beacon entry, and when it came; `None` if the peer is silent.
-    pub(super) claim: Option<(Instant, BeaconEntry)>,
+    pub(crate) claim: Option<(Instant, BeaconEntry)>,
     /// That entry is no recording from before the start of this process.
-    pub(super) claim_is_recent: bool,
+    pub(crate) claim_is_recent: bool,
     /// When this node stops waiting for a peer that may have kept more writes (R16).
-    pub(super) kept_wait_end: Instant,
+    pub(crate) kept_wait_end: Instant,
     /// The peer was last heard without its disk, which may have kept more writes. If it is silent now, somebody may be
     /// repairing that.
-    pub(super) peer_may_have_kept: bool,
-    pub(super) peer_holds_data: bool,
+    pub(crate) peer_may_have_kept: bool,
+    pub(crate) peer_holds_data: bool,
     /// The peer may soon report which replica it has.
-    pub(super) awaits_peer: bool,
+    pub(crate) awaits_peer: bool,
     /// The newest view of which the peer said that it will never serve in it again.
-    pub(super) peer_left: Option<ViewNumber>,
+    pub(crate) peer_left: Option<ViewNumber>,
     /// The newest view at the time when an operator confirmed that the peer is dead.
-    pub(super) fenced: Option<ViewNumber>,
+    pub(crate) fenced: Option<ViewNumber>,
     /// When the grant given to the peer ends.
-    pub(super) grant_until: Instant,
+    pub(crate) grant_until: Instant,
     /// Whether the grant is waited for; `false` only in mutants of the explorer.
-    pub(super) grant_counts: bool,
-    pub(super) has_arbitrator: bool,
-    pub(super) failover: Failover,
-    pub(super) automation: Automation,
+    pub(crate) grant_counts: bool,
+    pub(crate) has_arbitrator: bool,
+    pub(crate) failover: Failover,
+    pub(crate) automation: Automation,
     /// Until when this node waits for the peer, which is preferred and may be starting, too.
-    pub(super) head_start_until: Instant,
+    pub(crate) head_start_until: Instant,
     /// How many voters are seen whose vote the view counts.
-    pub(super) votes_seen: usize,
+    pub(crate) votes_seen: usize,
     /// Another voter is heard, be it one-way.
-    pub(super) others_heard: bool,
+    pub(crate) others_heard: bool,
     /// When no other voter will have been heard for as long as an unplanned takeover waits.
-    pub(super) quiet_at: Instant,
+    pub(crate) quiet_at: Instant,
 }
 
 /// One thing that must hold before a node begins to serve.
@@ -173,7 +173,7 @@ impl Precondition {
     }
 
     /// Checks the precondition for the situation `s`.
-    pub(super) fn check(self, s: &Situation<'_>) -> Check {
+    pub(crate) fn check(self, s: &Situation<'_>) -> Check {
         match self {
             Self::Up => Check::met(s.up, Blocker::NotUp),
             Self::NotLeaving => Check::met(!s.leaving, Blocker::Leaving),
@@ -323,7 +323,7 @@ fn served_last(view: &View) -> ViewNumber {
 
 impl Situation<'_> {
     /// Whether nothing keeps the node from proposing to serve.
-    pub(super) fn allows(&self) -> bool {
+    pub(crate) fn allows(&self) -> bool {
         Precondition::ALL
             .into_iter()
             .all(|it| !it.decides() || it.check(self).blocker().is_none())

@@ -41,6 +41,30 @@ pub struct Rules {
     pub new_lineage: bool,
     /// R5: even a forced promotion waits until the peer's lease is certainly over.
     pub force_waits: bool,
+    /// R17: a takeover under protocol A is lossy, unless the Primary handed over.
+    pub lossy_takeover: bool,
+    /// R17: under protocol A, a claim is lossy if the Primary was held without an orderly end.
+    pub lossy_claim: bool,
+    /// R17: a replica that lost acknowledged writes in a restart serves only in a lossy view.
+    pub lossy_after_loss: bool,
+    /// R17: if nobody served in a lossy view, the next one is lossy, too.
+    pub lossy_until_served: bool,
+    /// R16: a replica that lost acknowledged writes is not promoted while its peer, which kept them, is heard.
+    pub wait_for_kept: bool,
+    /// R18: a Primary whose disk failed answers nothing until its replica has left the view.
+    pub leave_first: bool,
+    /// R18: a Primary whose disk failed never removes its peer.
+    pub keep_peer: bool,
+    /// R10: a replica that is recorded as failed is not promoted, whatever the view says.
+    pub own_record: bool,
+    /// R23: the failure of a replica is recorded in the voter store, too.
+    pub mark_twice: bool,
+    /// R20: a Primary hands over only when everything is on both disks.
+    pub quiesce: bool,
+    /// R12: a Primary says that it has left a view only after it has stepped down.
+    pub stop_first: bool,
+    /// R12: that a Primary has left one view says nothing about a later one.
+    pub evidence_of_view: bool,
 }
 
 impl Rules {
@@ -67,6 +91,18 @@ impl Rules {
         dismissed_first: true,
         new_lineage: true,
         force_waits: true,
+        lossy_takeover: true,
+        lossy_claim: true,
+        lossy_after_loss: true,
+        lossy_until_served: true,
+        wait_for_kept: true,
+        leave_first: true,
+        keep_peer: true,
+        own_record: true,
+        mark_twice: true,
+        quiesce: true,
+        stop_first: true,
+        evidence_of_view: true,
     };
 
     /// The rules for a promotion by force.

@@ -30,6 +30,12 @@ pub enum Violation {
     /// A write of an earlier session reached the disk of a Primary.
     #[error("a write of an old session landed on a Primary's disk")]
     LateWrite,
+    /// A write that this disk lacks was acknowledged although a view that counts on this disk may still be chosen.
+    #[error("a write is acknowledged while a disk that failed may still be in sync")]
+    AnsweredTooSoon,
+    /// Under protocol B or C, a lossy view lacks an acknowledged write after a single fault.
+    #[error("an acknowledged write is given up without need")]
+    NeedlessLoss,
 }
 
 impl Machine {
@@ -56,21 +62,30 @@ impl Machine {
         } else {
             state.acked
         };
-        if acked & !me.data != 0 {
+        // A Primary without a disk serves from its peer's (R18).
+        let holder = if me.failed { 1 - node } else { node };
+        if acked & !state.nodes[holder].data != 0 {
             return Some(Violation::LostWrite);
         }
         let view = self.table.get(me.active);
-        if !view.in_sync.contains(node_id(node)) {
+        if !view.in_sync.contains(node_id(holder)) {
             return Some(Violation::StaleServes);
         }
         let loose = !self.is_strict(state, node);
-        (loose && self.peer_may_be_in_sync(state, 1 - node, &view))
-            .then_some(Violation::LooseTooSoon)
+        (loose && self.may_be_in_sync(state, 1 - node, &view)).then_some(Violation::LooseTooSoon)
     }
 
-    /// Whether any two voters would now report to a proposer that `peer` is in sync, in the lineage of `own`. A view
+    /// Promise 5, when `node` acknowledges `write`.
+    pub(super) fn check_answer(&self, state: &State, node: usize, write: u8) -> Option<Violation> {
+        let me = &state.nodes[node];
+        let lacks = me.failed && me.data & write == 0;
+        (lacks && self.may_be_in_sync(state, node, &self.table.get(me.active)))
+            .then_some(Violation::AnsweredTooSoon)
+    }
+
+    /// Whether any two voters would now report to a proposer that `node` is in sync, in the lineage of `own`. A view
     /// of another lineage is about other data.
-    fn peer_may_be_in_sync(&self, state: &State, peer: usize, own: &View) -> bool {
+    fn may_be_in_sync(&self, state: &State, node: usize, own: &View) -> bool {
         let mut pairs = [(0, 1), (0, 2), (1, 2)].into_iter();
         pairs.any(|(first, second)| {
             let (one, other) = (&state.voters[first], &state.voters[second]);
@@ -84,7 +99,7 @@ impl Machine {
                 self.has_vote(state, first, &view)
                     && self.has_vote(state, second, &view)
                     && view.data_generation == own.data_generation
-                    && view.in_sync.contains(node_id(peer))
+                    && view.in_sync.contains(node_id(node))
             })
         })
     }

@@ -1,6 +1,8 @@
 //! Model of the engines, reduced to which writes are on which disk. What the real engine does is tested by the
 //! simulator; here the model only gives the promises of the register a meaning.
 
+use replicator::types::ReplicationProtocol;
+
 use super::Scope;
 use super::machine::{Action, Machine, Successor, end_session, lapse, node_id};
 use super::state::{State, ViewIndex};
@@ -19,10 +21,12 @@ impl Machine {
     /// Whether the node may answer guests (R2).
     pub(super) fn is_open(&self, state: &State, node: usize) -> bool {
         let me = &state.nodes[node];
-        !me.active.is_none() && (!self.is_strict(state, node) || me.lease)
+        !me.active.is_none()
+            && (!self.is_strict(state, node) || me.lease)
+            && (!me.failed || self.may_forward(state, node))
     }
 
-    fn number(&self, view: ViewIndex) -> u8 {
+    pub(super) fn number(&self, view: ViewIndex) -> u8 {
         let number = self.table.view(view).map_or(0, |view| view.number.0);
         u8::try_from(number).expect("view numbers of a scope are small")
     }
@@ -50,12 +54,16 @@ impl Machine {
         let diverged = me.forced != other.forced;
         // The handshake sees this even if the seal was lost with the voter store.
         let is_newer = view.number.0 < u64::from(other.last_view);
-        if !other.active.is_none() || sealed || is_newer || diverged || other.queue != 0 {
+        let is_busy = !other.active.is_none() || other.queue != 0;
+        if is_busy || sealed || is_newer || diverged || other.failed {
             return;
         }
         let mut next = *state;
         next.nodes[node].session = true;
-        if view.in_sync.contains(node_id(1 - node)) {
+        if me.failed {
+            next.nodes[node].peer_has = other.data;
+        } else if view.in_sync.contains(node_id(1 - node)) {
+            self.note_whole(&mut next.nodes[1 - node]);
             next.nodes[1 - node].data = me.data;
             next.nodes[node].peer_has = me.inflight;
         }
@@ -76,19 +84,31 @@ impl Machine {
             let mut next = *state;
             let write = 1 << state.writes;
             next.writes += 1;
-            next.nodes[node].data |= write;
-            next.nodes[node].inflight |= write;
+            if !state.nodes[node].failed {
+                next.nodes[node].data |= write;
+            }
+            if self.answers_ahead() {
+                // At once: that promises the most.
+                next.acked |= write;
+            } else {
+                next.nodes[node].inflight |= write;
+            }
             out.push((Action::Write { node }, next, None));
         }
     }
 
     fn replicate(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let (me, other) = (&state.nodes[node], &state.nodes[1 - node]);
-        for write in bits(me.inflight & !other.data & !other.queue) {
+        let ahead = self.answers_ahead() && self.is_strict(state, node);
+        let unsent = me.inflight | if ahead { me.data } else { 0 };
+        for write in bits(unsent & !other.data & !other.queue) {
             if me.session {
                 let mut next = *state;
                 next.nodes[1 - node].queue |= write;
                 next.nodes[1 - node].queue_view = self.number(me.active);
+                if self.scope.protocol == ReplicationProtocol::B {
+                    next.nodes[node].peer_has |= write;
+                }
                 out.push((Action::Replicate { node, write }, next, None));
             }
         }
@@ -125,7 +145,8 @@ impl Machine {
                     next.acked |= write;
                 }
                 next.nodes[node].inflight &= !write;
-                out.push((Action::Complete { node, write }, next, None));
+                let violation = self.check_answer(state, node, write);
+                out.push((Action::Complete { node, write }, next, violation));
             }
         }
     }
@@ -136,7 +157,7 @@ impl Machine {
             .table
             .view(me.active)
             .is_some_and(|view| !view.in_sync.contains(node_id(1 - node)));
-        if me.session && target && other.data != me.data && other.queue == 0 {
+        if me.session && target && !me.failed && other.data != me.data && other.queue == 0 {
             let mut next = *state;
             next.nodes[1 - node].data = me.data;
             next.nodes[node].peer_has |= me.inflight;
@@ -151,8 +172,10 @@ impl Machine {
             .table
             .view(me.active)
             .is_some_and(|view| !view.in_sync.contains(node_id(1 - node)));
-        if me.session && target && !me.add_ready && other.data == me.data && other.queue == 0 {
+        let equal = !me.failed && other.data == me.data && other.queue == 0;
+        if me.session && target && !me.add_ready && equal {
             let mut next = *state;
+            self.note_whole(&mut next.nodes[1 - node]);
             next.nodes[node].add_ready = true;
             next.nodes[node].strict_add |= self.rules.strict_add;
             out.push((Action::BeginAdd { node }, next, None));

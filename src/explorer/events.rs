@@ -1,11 +1,11 @@
 //! All steps that are no rounds: news of views, beacons, crashes, lost stores, orders.
 
-use replicator::types::ViewNumber;
+use replicator::types::{ReplicationProtocol, ViewNumber};
 
 use super::Scope;
 use super::check::Violation;
 use super::machine::{Action, Machine, NOW, Successor, TIMING, end_session, node_id};
-use super::state::{AbsentStore, NUMBERS_MAX, Node, State, Voter};
+use super::state::{AbsentStore, NUMBERS_MAX, Node, Record, State, Voter};
 use crate::controller::decision::{News, answer_beacon};
 use crate::controller::lease::{Grant, GrantAnswer};
 
@@ -68,7 +68,8 @@ impl Machine {
         for lands in [true, false] {
             let mut next = *state;
             let old = &state.nodes[node];
-            if lands && old.queue == 0 {
+            // Under protocols A and B, `lands` is an orderly end, and any other one counts as a loss (R16).
+            if lands && old.queue == 0 && !old.record.took {
                 continue;
             }
             next.crashes += u8::from(self.scope.crashes != Scope::ANY);
@@ -85,6 +86,10 @@ impl Machine {
                 },
                 forced: old.forced,
                 last_view: old.last_view,
+                record: Record {
+                    lost: old.record.lost || (old.record.took && !lands),
+                    ..old.record
+                },
                 ..Node::default()
             };
             if !self.rules.own_commit {
@@ -145,22 +150,76 @@ impl Machine {
         out.push((Action::Wipe { voter }, next, None));
     }
 
-    /// Demotes a node by hand (`secondary`), once every write is acknowledged and on both disks. The demotion may
-    /// also be given up again.
+    /// Demotes a node by hand (`secondary`), once every write is acknowledged and on both disks. Under protocol A it
+    /// matters that the order may also find a node that does not serve. The demotion may be given up again.
     pub(super) fn stop(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
-        let quiet = me.inflight == 0 && (!me.session || state.nodes[1 - node].queue == 0);
-        if usize::from(state.orders) < self.scope.orders && !me.active.is_none() && quiet {
+        let serves = !me.active.is_none();
+        let may_stop = match serves {
+            true => self.is_quiet(state, node),
+            false => self.answers_ahead() && !me.stopped && self.is_of_record(state, node),
+        };
+        if usize::from(state.orders) < self.scope.orders && may_stop {
             let mut next = *state;
             next.orders += 1;
-            self.step_down(&mut next, node);
+            if serves {
+                self.step_down(&mut next, node);
+            }
             next.nodes[node].stopped = true;
+            next.nodes[node].quiesced = serves && self.answers_ahead();
             out.push((Action::Stop { node }, next, None));
         }
         if me.stopped {
             let mut next = *state;
             next.nodes[node].stopped = false;
             out.push((Action::GiveStopUp { node }, next, None));
+        }
+    }
+
+    /// Whether `node` may take itself for the Primary of a view that is not held.
+    fn is_of_record(&self, state: &State, node: usize) -> bool {
+        let known = [
+            state.nodes[node].committed,
+            state.voters[node].accepted.view,
+        ];
+        let mut views = known.into_iter().filter_map(|view| self.table.view(view));
+        views.any(|view| view.primary == node_id(node) && !view.held)
+    }
+
+    /// Whether nothing is in flight, and a peer that counts has every acknowledged write on its disk (R20).
+    fn is_quiet(&self, state: &State, node: usize) -> bool {
+        let (me, other) = (&state.nodes[node], &state.nodes[1 - node]);
+        let may_lag = self.scope.protocol != ReplicationProtocol::C && self.is_strict(state, node);
+        let lags = may_lag && !(me.session && other.data == me.data);
+        me.inflight == 0 && (!me.session || other.queue == 0) && !lags
+    }
+
+    /// A Primary steps down for its peer and says so, as `controller/resource/hand_over.rs` does. It may want to serve
+    /// again at any time, as after a move that failed.
+    pub(super) fn hand_over(&self, state: &State, node: usize, out: &mut Vec<Successor>) {
+        let me = &state.nodes[node];
+        if usize::from(state.moves) >= self.scope.moves || !me.undecided.is_none() {
+            return;
+        }
+        let view = self.table.view(me.active);
+        let is_followed = view.is_some_and(|view| view.in_sync.contains(node_id(1 - node)));
+        if is_followed && (self.is_quiet(state, node) || !self.rules.quiesce) {
+            let mut next = *state;
+            next.moves += 1;
+            next.left[node] = self.number(me.active);
+            if self.rules.stop_first {
+                self.step_down(&mut next, node);
+            }
+            out.push((Action::HandOver { node }, next, None));
+        }
+    }
+
+    /// A beacon arrives in which the peer says that it has left a view. It may be old.
+    pub(super) fn hear_left(state: &State, node: usize, out: &mut Vec<Successor>) {
+        if state.nodes[node].peer_left < state.left[1 - node] {
+            let mut next = *state;
+            next.nodes[node].peer_left = state.left[1 - node];
+            out.push((Action::HearLeft { node }, next, None));
         }
     }
 }

@@ -5,8 +5,8 @@
 //! away are left out: see `reduce.rs`.
 
 use replicator::types::{
-    DataGeneration, InSync, Instant, NodeId, ReplicaId, View, ViewCause, ViewNumber, VoterId,
-    VoterSet,
+    DataGeneration, InSync, Instant, NodeId, ReplicaId, ReplicationProtocol, View, ViewCause,
+    ViewNumber, VoterId, VoterSet,
 };
 
 use super::check::Violation;
@@ -48,6 +48,10 @@ pub(super) enum Action {
     Resync { node: usize },
     BeginAdd { node: usize },
     CancelAdd { node: usize },
+    Fail { node: usize },
+    HandOver { node: usize },
+    HearLeft { node: usize },
+    Silence,
 }
 
 /// A step and the state after it, and the promise that the step itself broke, if any.
@@ -67,6 +71,7 @@ pub(super) const TIMING: Timing = Timing::FAST;
 impl Machine {
     pub(super) fn new(scope: Scope, rules: Rules) -> Self {
         assert!(scope.rounds < ROUNDS_MAX && scope.rounds + 2 < NUMBERS_MAX);
+        assert!(scope.is_modelled(), "{scope:?}");
         Self {
             rules,
             scope,
@@ -77,13 +82,18 @@ impl Machine {
     /// The initial state of the scope.
     pub(super) fn initial(&mut self) -> State {
         let mut state = self.founded();
-        if self.scope.start == Start::TookOver {
-            let mut successors = Vec::new();
-            for step in &TAKEOVER {
-                self.successors(&state, &mut successors);
-                let found = successors.iter().find(|(action, ..)| action == step);
-                state = found.expect("the scope has a round and a write").1;
-            }
+        let steps: &[Action] = match (self.scope.start, self.scope.protocol) {
+            (Start::Both | Start::Solo, _) => &[],
+            (Start::TookOver, _) => &TAKEOVER,
+            (Start::Answered, ReplicationProtocol::A) => &[WRITE],
+            (Start::Answered, ReplicationProtocol::B) => &[WRITE, SEND, ANSWER],
+            (Start::Answered, ReplicationProtocol::C) => &[WRITE, SEND, LAND, ANSWER],
+        };
+        let mut successors = Vec::new();
+        for step in steps {
+            self.successors(&state, &mut successors);
+            let found = successors.iter().find(|(action, ..)| action == step);
+            state = found.expect("the scope has a round and a write").1;
         }
         state
     }
@@ -124,7 +134,11 @@ impl Machine {
         state.nodes[0].session = true;
         state.nodes[0].lease = both;
         state.nodes[1].granted = both;
+        if both {
+            self.note_whole(&mut state.nodes[1]);
+        }
         state.chosen[1] = index;
+        state.excused = self.answers_ahead();
         state
     }
 
@@ -142,7 +156,11 @@ impl Machine {
             self.crash(state, node, out);
             self.stop(state, node, out);
             self.engine(state, node, out);
+            self.fail(state, node, out);
+            self.hand_over(state, node, out);
+            Self::hear_left(state, node, out);
         }
+        Self::silence(state, out);
         for slot in (0..ROUNDS_MAX).take_while(|slot| state.sent[*slot].ballot != Rank::NONE) {
             for voter in 0..3 {
                 self.accept(state, slot, voter, out);
@@ -268,7 +286,10 @@ impl Machine {
                 voter: NodeId::ALL[usize::from(identity.voter)],
                 id: identity.id(),
             },
-            Kind::Hold => Change::Hold { lossy: false },
+            Kind::Leave => Change::Leave { number },
+            Kind::Hold => Change::Hold {
+                lossy: self.answers_ahead() && !state.nodes[node].quiesced,
+            },
             Kind::Claim => Change::Claim {
                 replica: replica(node),
                 lossy: false,
@@ -278,9 +299,14 @@ impl Machine {
     }
 }
 
+const WRITE: Action = Action::Write { node: 0 };
+const SEND: Action = Action::Replicate { node: 0, write: 1 };
+const LAND: Action = Action::Land { node: 1, write: 1 };
+const ANSWER: Action = Action::Complete { node: 0, write: 1 };
+
 /// The steps from the founding to [`Start::TookOver`].
 const TAKEOVER: [Action; 9] = [
-    Action::Write { node: 0 },
+    WRITE,
     Action::Begin { node: 1 },
     Action::Prepare { node: 1, voter: 0 },
     Action::Decide {
@@ -294,7 +320,7 @@ const TAKEOVER: [Action; 9] = [
     Action::Commit { node: 1 },
 ];
 
-const LINEAGE: DataGeneration = DataGeneration(1);
+pub(super) const LINEAGE: DataGeneration = DataGeneration(1);
 pub(super) const FORCED_LINEAGE: DataGeneration = DataGeneration(2);
 
 /// A grant so short that one given at time zero is over at [`NOW`], and one given then is not.
@@ -307,7 +333,7 @@ pub(super) fn node_id(node: usize) -> NodeId {
     NodeId::ALL[node]
 }
 
-fn replica(node: usize) -> ReplicaId {
+pub(super) fn replica(node: usize) -> ReplicaId {
     [ReplicaId(1), ReplicaId(2)][node]
 }
 

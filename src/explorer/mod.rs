@@ -9,18 +9,26 @@
 //! Primary's disk. A promotion by force begins another lineage; then all this holds within each lineage, and two
 //! nodes may serve only separately, and never connect.
 //!
+//! Some scopes have protocol A or B, a Primary whose disk fails (`disks.rs`), or a handover. There the controller's
+//! preconditions decide who may be promoted, and whether the view is lossy (`promotion.rs`). An acknowledged write may
+//! be missing only from a lossy view on, and under protocols B and C only after two faults.
+//!
 //! A checker that finds nothing proves little about itself. So each safety rule can be taken away ([`Rules`]), and
 //! then a violation must be found ([`mutants`]).
 //!
-//! Not in the model are clock arithmetic (proven by a test in `lease.rs`), founding, Leave, a force without a
-//! majority (`controller/scenarios/force.rs`), and power loss of disk caches. The simulator tests these.
-//! When a Primary may give an Add up is repeated in `engines.rs`, since the controller decides that while it acts: a
-//! mistake in `controller/resource` itself would not show here.
+//! Not in the model are clock arithmetic (proven by a test in `lease.rs`), founding, a force without a majority
+//! (`controller/scenarios/force.rs`), flushes and power loss of disk caches, a change of the protocol, and a disk that
+//! fails on a Secondary or under protocols A and B. The simulator tests these.
+//! When an active Primary may give an Add up, leave, remove its peer or hand over is repeated here, since the
+//! controller decides that while it acts: a mistake in `controller/resource` itself would not show.
 
 mod check;
+mod disks;
 mod engines;
 mod events;
 mod machine;
+mod mutants;
+mod promotion;
 mod reduce;
 mod rounds;
 mod search;
@@ -28,8 +36,13 @@ mod state;
 mod visited;
 mod words;
 
+use ReplicationProtocol::{A, B};
+
 pub use check::Violation;
-pub use search::{Found, Report, mutants, run, run_with, walk};
+pub use mutants::mutants;
+pub use search::{Found, Report, run, run_with, walk};
+
+pub use replicator::types::ReplicationProtocol;
 
 pub use crate::controller::rules::Rules;
 
@@ -52,6 +65,12 @@ pub struct Scope {
     pub orders: usize,
     /// Promotions by force: 0 or 1, since a state distinguishes only two lineages.
     pub forces: usize,
+    /// Failures of the disk of a Primary whose peer is in sync. Only under protocol C.
+    pub failures: usize,
+    /// Times that a Primary hands over to its peer.
+    pub moves: usize,
+    /// When a write is acknowledged.
+    pub protocol: ReplicationProtocol,
 }
 
 /// Initial state of an exploration. First A serves in view 1, and every node knows it.
@@ -64,6 +83,9 @@ pub enum Start {
     /// Both were in sync. Then A's lease ended before a write was answered, and B took over, which A has not heard of
     /// yet. That write and that round count for the limits of the scope.
     TookOver,
+    /// Both are in sync, and A has acknowledged a write as early as the protocol allows. That write counts for the
+    /// limits of the scope.
+    Answered,
 }
 
 impl Scope {
@@ -72,8 +94,8 @@ impl Scope {
 
     /// Searched completely by `cargo xtask test`, in seconds: two rounds with any crashes and cuts, from both
     /// beginnings; three rounds, and what follows a takeover; voters that lose their stores, are replaced and come back;
-    /// a demotion by hand and a claim; a promotion by force.
-    pub const SMALL: [Self; 8] = [
+    /// a demotion by hand and a claim; a promotion by force; protocols A and B, a failed disk and a handover.
+    pub const SMALL: [Self; 13] = [
         Self::of(Start::Both, [3, 1, 0, 0, 0, 0]),
         Self::of(Start::Both, [2, 1, Self::ANY, Self::ANY, 0, 0]),
         Self::of(Start::Solo, [2, 1, Self::ANY, Self::ANY, 0, 0]),
@@ -82,12 +104,25 @@ impl Scope {
         Self::of(Start::Both, [2, 1, 0, 0, 0, 1]),
         Self::of(Start::Solo, [2, 1, 0, 0, 0, 0]).with_force(),
         Self::of(Start::Both, [2, 1, 0, 0, 0, 0]).with_force(),
+        Self::of(Start::Both, [1, 1, Self::ANY, Self::ANY, 0, 1])
+            .under(A)
+            .with_move(),
+        Self::of(Start::Both, [2, 1, 0, 0, 0, 0])
+            .under(A)
+            .with_move(),
+        Self::of(Start::Both, [1, 1, Self::ANY, Self::ANY, 0, 1])
+            .under(B)
+            .with_move(),
+        Self::of(Start::Both, [1, 1, Self::ANY, Self::ANY, 0, 1])
+            .with_failure()
+            .with_move(),
+        Self::of(Start::Both, [2, 1, 0, 0, 0, 0]).with_failure(),
     ];
 
     /// Searched completely by `cargo xtask explore`, in a few minutes. All that can happen in the small ones can happen
-    /// in these, with a round more. Four rounds with any crashes and cuts take a quarter of an hour and 10 GiB:
-    /// `cargo xtask explore --scope 4,1,any,any,0,0`.
-    pub const LARGE: [Self; 8] = [
+    /// in these, with a round more, but for some mixtures of a demotion and a handover. Four rounds with any crashes and
+    /// cuts take a quarter of an hour and 10 GiB: `cargo xtask explore --scope 4,1,any,any,0,0`.
+    pub const LARGE: [Self; 16] = [
         Self::of(Start::Both, [3, 1, Self::ANY, Self::ANY, 0, 0]),
         Self::of(Start::Both, [4, 1, 0, 0, 0, 0]),
         Self::of(Start::Solo, [3, 1, Self::ANY, Self::ANY, 0, 0]),
@@ -96,6 +131,20 @@ impl Scope {
         Self::of(Start::Both, [3, 1, 0, 0, 0, 1]),
         Self::of(Start::Solo, [3, 1, 0, 0, 0, 0]).with_force(),
         Self::of(Start::Both, [3, 1, 0, 0, 0, 0]).with_force(),
+        Self::of(Start::Both, [2, 1, Self::ANY, Self::ANY, 0, 0])
+            .under(A)
+            .with_move(),
+        Self::of(Start::Both, [2, 1, Self::ANY, Self::ANY, 0, 1]).under(A),
+        Self::of(Start::Solo, [2, 1, Self::ANY, Self::ANY, 0, 0]).under(A),
+        Self::of(Start::Answered, [3, 1, 0, 0, 0, 0])
+            .under(A)
+            .with_move(),
+        Self::of(Start::Both, [2, 1, Self::ANY, Self::ANY, 0, 0]).under(B),
+        Self::of(Start::Solo, [2, 1, Self::ANY, Self::ANY, 0, 0]).under(B),
+        Self::of(Start::Both, [2, 1, Self::ANY, Self::ANY, 0, 0])
+            .with_failure()
+            .with_move(),
+        Self::of(Start::Both, [3, 1, 0, 0, 0, 0]).with_failure(),
     ];
 
     /// Most rounds a state can hold.
@@ -118,6 +167,9 @@ impl Scope {
             wipes,
             orders,
             forces: 0,
+            failures: 0,
+            moves: 0,
+            protocol: ReplicationProtocol::C,
         }
     }
 
@@ -125,5 +177,41 @@ impl Scope {
     #[must_use]
     pub const fn with_force(self) -> Self {
         Self { forces: 1, ..self }
+    }
+
+    /// The same scope with one failure of a Primary's disk.
+    #[must_use]
+    pub const fn with_failure(self) -> Self {
+        Self {
+            failures: 1,
+            ..self
+        }
+    }
+
+    /// The same scope with one handover.
+    #[must_use]
+    pub const fn with_move(self) -> Self {
+        Self { moves: 1, ..self }
+    }
+
+    /// The same scope under another protocol.
+    #[must_use]
+    pub const fn under(self, protocol: ReplicationProtocol) -> Self {
+        Self { protocol, ..self }
+    }
+
+    /// Whether it matters what a node knows about its replica and its peer (`promotion.rs`). Otherwise a node may
+    /// want any promotion at any time, and only the register decides.
+    #[must_use]
+    pub fn has_facts(&self) -> bool {
+        self.protocol != ReplicationProtocol::C || self.failures > 0 || self.moves > 0
+    }
+
+    /// Whether the model covers this mixture: a failed disk only under protocol C, and neither a force nor a lost voter
+    /// store together with [`Self::has_facts`].
+    #[must_use]
+    pub fn is_modelled(&self) -> bool {
+        (self.failures == 0 || self.protocol == ReplicationProtocol::C)
+            && (!self.has_facts() || self.forces + self.wipes == 0)
     }
 }

@@ -11,6 +11,8 @@
 //! | refusals, timeouts, giving way | a round may be given up whenever the next one begins |
 //! | lost answers to an Accept or a beacon | the answer: the proposer need never commit, and the lease may end at once |
 //! | the end of a lease or a grant | it ends when a step needs that; no promise breaks because a gate is shut |
+//! | under protocol A, a write that is not acknowledged yet | one that is acknowledged at once |
+//! | under protocol A, the wait for a peer that kept more | its end: a lossy view may lack writes anyway |
 //!
 //! No test proves this table. But a reduction that hides much lets a removed rule go unnoticed.
 
@@ -75,6 +77,7 @@ fn forget_unused(node: &mut Node) {
         node.accepted_by_replaced = 0;
     }
     node.peer_has &= node.inflight;
+    node.quiesced &= node.stopped;
     if node.queue == 0 {
         node.queue_view = 0;
     }

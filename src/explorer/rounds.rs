@@ -3,12 +3,14 @@
 use replicator::types::{CommittedView, NodeId, View, ViewNumber, VoterSet};
 
 use super::check::Violation;
+use super::disks::note_only_copy;
 use super::machine::{
     Action, FORCED_LINEAGE, Machine, NOW, Successor, end_session, lapse, node_id, small, voter_id,
 };
 use super::reduce::highest_place;
 use super::state::{
-    Accepted, Kind, Node, PromiseNote, Rank, Sent, Stage, State, ViewIndex, Voter, VoterIdentity,
+    Accepted, Kind, Node, PromiseNote, Rank, Record, Sent, Stage, State, ViewIndex, Voter,
+    VoterIdentity,
 };
 use crate::controller::decision::{Outcome, Step};
 use crate::controller::register::VoteResult;
@@ -146,6 +148,9 @@ impl Machine {
         if me.add_sent != 0 && self.rules.end_undecided_add {
             return vec![Kind::EndAdd];
         }
+        if me.failed {
+            return self.wishes_without_disk(me, &active);
+        }
         let mut kinds = self.voter_changes(state, node, &active);
         if active.in_sync.contains(node_id(1 - node)) {
             kinds.push(Kind::Remove);
@@ -196,7 +201,7 @@ impl Machine {
             me.strict_add = false;
         }
         me.stage = Stage::None;
-        let Some(change) = self.change(state, node, kind) else {
+        let Some(change) = self.allowed_change(state, node, kind, current) else {
             return next;
         };
         let proposal = Proposal {
@@ -224,7 +229,7 @@ impl Machine {
             Kind::Force => self.rules.of_force(),
             _ => self.rules,
         };
-        if kind == Kind::Claim {
+        if kind == Kind::Claim || self.peer_has_left(&next.nodes[node], seal) {
             // A view is held only once its Primary serves no more.
             grant.seal_handed_over(seal, &rules);
         } else if !grant.seal_if_over(NOW, seal, &rules) {
@@ -369,7 +374,7 @@ impl Machine {
     ) -> Option<Violation> {
         let view = *committed.view();
         let index = self.table.index(&view);
-        let violation = self.choose(next, index);
+        let mut violation = self.choose(next, index);
         let own = self.change(next, node, kind);
         let accepted = self.table.view(next.voters[node].accepted.view);
         let newest = accepted.map_or(ViewNumber::NONE, |view| view.number);
@@ -385,7 +390,10 @@ impl Machine {
         }
         match outcome {
             Outcome::Activate(_) if me.stopped => {}
-            Outcome::Activate(_) => self.activate(next, node, index),
+            Outcome::Activate(_) => {
+                self.activate(next, node, index);
+                violation = violation.or(self.show_loss(next, node, &view));
+            }
             Outcome::Continue => {
                 me.active = index;
                 me.add_ready = false;
@@ -395,6 +403,7 @@ impl Machine {
                 if matches!(kind, Kind::Remove | Kind::EndAdd) {
                     end_session(me);
                 }
+                note_only_copy(me, &view);
             }
             Outcome::StepDown => self.step_down(next, node),
             Outcome::Learn => {
@@ -413,6 +422,7 @@ impl Machine {
         if self.scope.wipes > 0 {
             me.last_view = small(self.table.get(view).number.0);
         }
+        me.record = Record::default();
         me.forced = self.table.get(view).data_generation == FORCED_LINEAGE;
         me.lease = false;
         me.strict_add = false;

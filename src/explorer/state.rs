@@ -87,6 +87,7 @@ pub(super) enum Kind {
     Remove,
     EndAdd,
     Add,
+    Leave,
     Hold,
     Claim,
     /// A Recover that ends a hold, by order.
@@ -170,10 +171,37 @@ pub(super) struct Node {
     pub(super) queue_view: u8,
     /// Writes of this node's guests that are not acknowledged yet.
     pub(super) inflight: u8,
-    /// Of these, the ones that are on the other node's disk.
+    /// Of these, the ones that are on the other node's disk; under protocol B, that it has received.
     pub(super) peer_has: u8,
     /// Whether its data belong to the lineage that a forced promotion began.
     pub(super) forced: bool,
+
+    pub(super) record: Record,
+    /// Its disk has failed since this process began.
+    pub(super) failed: bool,
+    /// It is `stopped`, and everything was on both disks then.
+    pub(super) quiesced: bool,
+    /// Number of the newest view of which it has heard that the peer left it; 0 is none.
+    pub(super) peer_left: u8,
+}
+
+/// What a node has recorded about its replica. This survives a crash.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Record {
+    /// It was a Secondary under protocol A or B, and was not activated since.
+    pub(super) took: bool,
+    /// It may have lost acknowledged writes (R16).
+    pub(super) lost: bool,
+    /// Its disk failed (R23).
+    pub(super) failed: bool,
+}
+
+impl core::hash::Hash for Record {
+    /// As one byte: hashing takes much of the time of a search.
+    fn hash<H: core::hash::Hasher>(&self, hasher: &mut H) {
+        let Self { took, lost, failed } = *self;
+        hasher.write_u8(u8::from(took) | u8::from(lost) << 1 | u8::from(failed) << 2);
+    }
 }
 
 /// An Accept that was sent: it may arrive at any time, more than once, or never.
@@ -201,6 +229,12 @@ pub(super) struct State {
     pub(super) cuts: u8,
     pub(super) orders: u8,
     pub(super) forces: u8,
+    pub(super) failures: u8,
+    pub(super) moves: u8,
+    /// For each node, the number of the newest view of which it said that it left it. That may be heard at any time.
+    pub(super) left: [u8; 2],
+    /// A lossy view may lack acknowledged writes: always under protocol A, and otherwise once two faults have met.
+    pub(super) excused: bool,
     pub(super) writes: u8,
     /// Acknowledged writes, as bits.
     pub(super) acked: u8,

@@ -23,8 +23,9 @@ impl Machine {
             Action::Drained { node } => format!("{} has drained and sealed on disk", NAMES[node]),
             Action::Accept { slot, voter } => {
                 let view = self.table.get(before.sent[slot].view);
+                let lossy = if view.lossy { ", lossy" } else { "" };
                 format!(
-                    "{} accepts view {} ({:?})",
+                    "{} accepts view {} ({:?}{lossy})",
                     NAMES[voter], view.number, view.cause
                 )
             }
@@ -56,6 +57,10 @@ impl Machine {
             Action::Resync { node } => format!("{} resyncs its peer", NAMES[node]),
             Action::BeginAdd { node } => format!("{} begins an Add", NAMES[node]),
             Action::CancelAdd { node } => format!("{} gives its Add up", NAMES[node]),
+            Action::Fail { node } => format!("{}'s disk fails and loses its cache", NAMES[node]),
+            Action::HandOver { node } => format!("{} says that it hands over", NAMES[node]),
+            Action::HearLeft { node } => format!("{} hears of the handover", NAMES[node]),
+            Action::Silence => "a node waits in vain for its peer".to_owned(),
         };
         format!("{text}; {}", self.situation(after))
     }

@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use replicator::types::{InSync, ReplicationProtocol, View, VoterSet};
 
+use super::super::decision::Candidate;
 use super::super::input::{Order, ReplicaFacts};
 use super::super::message::BeaconEntry;
 use super::super::view::Change;
@@ -158,7 +159,6 @@ impl Resource {
 
     fn desire_inactive(&self, cx: &Context<'_>) -> Option<Change> {
         let record = self.record();
-        let me = cx.me.node;
         let newest = record.standing();
         if self.is_ending() {
             return Some(match self.order_what() {
@@ -183,38 +183,17 @@ impl Resource {
             return None;
         }
         let facts = self.replica?;
-        let (replica, lossy) = (facts.replica, facts.lost_volatile);
         let Some(view) = newest else {
             return Some(self.found(cx, &facts));
         };
-        if view.primary == me {
-            // A lossy takeover or a force may have activated nobody: the other node has finished it, or this one died.
-            // Then the replica is as it was before, and no guest has been told yet (R17).
-            let is_of_before = facts
-                .data_generation
-                .is_some_and(|it| it != view.data_generation);
-            let is_untold = view.lossy && facts.behind || view.forced && is_of_before;
-            return Some(Change::Recover {
-                replica,
-                lossy: lossy || is_untold,
-                ends_hold: ordered || self.ends_hold,
-            });
-        }
-        if view.held {
-            return Some(Change::Claim {
-                replica,
-                lossy,
-                behind: self.answers_ahead(),
-            });
-        }
-        // Under protocol A the old Primary may have acknowledged writes that never arrived here, unless it handed
-        // over.
-        let left = self.peer_left == Some(view.number);
-        let behind = self.answers_ahead() && !left;
-        Some(Change::Takeover {
-            replica,
-            lossy: lossy || behind,
-        })
+        let candidate = Candidate {
+            node: cx.me.node,
+            facts,
+            answers_ahead: self.answers_ahead(),
+            ends_hold: ordered || self.ends_hold,
+            peer_left: self.peer_left,
+        };
+        Some(candidate.promotion(view, &cx.me.rules))
     }
 
     /// Whether the Primary may acknowledge writes that only its own disk has: according to the configured protocol,

@@ -5,10 +5,11 @@ use replicator::types::{
     VoterId, VoterSet,
 };
 
-use super::super::decision::{Knowledge, Outcome, Step};
+use super::super::decision::{Knowledge, Outcome, Step, has_left};
 use super::super::message::Part;
 use super::super::output::{ControllerEvent, EngineCommand, Evidence, StepDownReason};
 use super::super::register::{Promise, Read, Round};
+use super::super::rules::Rules;
 use super::super::view::{Abort, Change, Proposal, ProposalKind};
 use super::{AddStage, Context, Me, Resource};
 
@@ -367,7 +368,7 @@ impl Resource {
             // The predecessor of the new view.
             _ => (ViewNumber(view.number.0 - 1), cx.me.rules),
         };
-        let evidence = self.evidence(seal, &change);
+        let evidence = self.evidence(seal, &change, &rules);
         if evidence != Evidence::Silence {
             replicator::rare!("a takeover needs no wait: fenced, or handed over");
             self.grant.seal_handed_over(seal, &cx.me.rules);
@@ -401,10 +402,10 @@ impl Resource {
     }
 
     /// What shows that the Primary of view `seal` serves no more, when `change` replaces it.
-    fn evidence(&self, seal: ViewNumber, change: &Change) -> Evidence {
+    fn evidence(&self, seal: ViewNumber, change: &Change, rules: &Rules) -> Evidence {
         let newest = self.record().newest().map(|view| view.number);
         // A view is held only once its Primary serves no more.
-        if self.peer_left == Some(seal) || matches!(change, Change::Claim { .. }) {
+        if has_left(self.peer_left, seal, rules) || matches!(change, Change::Claim { .. }) {
             Evidence::HandedOver
         } else if self.peer_fenced.is_some() && self.peer_fenced == newest {
             Evidence::Fenced

@@ -5,7 +5,7 @@
 //! explore [--report FILE]                    the large scopes, then all mutants; figures into a file
 //! explore --small                            the small scopes, then all mutants: what `cargo xtask test` runs
 //! explore --mutants [WORD]                   only these, or those with the word in their names
-//! explore --scope 3,1,any,0,0,0              rounds,writes,crashes,cuts,wipes,orders[,forces]
+//! explore --scope 3,1,any,0,0,0              rounds,writes,crashes,cuts,wipes,orders[,forces[,failed disks,handovers,A|B|C]]
 //! explore --walks 100000 [--seed S] [--scope ...]   random walks, 120 steps each
 //! ```
 //! The last line is the verdict; exit 1 if a promise was broken or a mutant was not noticed.
@@ -14,7 +14,9 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use twinblk::explorer::{Report, Rules, Scope, Start, mutants, run_with, walk};
+use twinblk::explorer::{
+    ReplicationProtocol, Report, Rules, Scope, Start, mutants, run_with, walk,
+};
 
 /// Most states searched for one mutant, which is a set of rules with one removed. Enough for all of them.
 const MUTANT_STATES_MAX: usize = 20_000_000;
@@ -73,45 +75,68 @@ fn ask(arguments: &[String]) -> Result<bool, String> {
     })
 }
 
-/// `3,1,0,0,0,0`, or `solo:` before it to begin with only A in sync, or `took-over:` to begin after a takeover; `,1`
-/// after it for one promotion by force.
+/// `3,1,0,0,0,0`. Before it, `solo:` begins with only A in sync, `took-over:` after a takeover, and `answered:` after
+/// a write. After it, `,1` is one promotion by force, and `,0,1,2,C` is no force, a failed disk, two handovers and
+/// protocol C.
 fn parse_scope(text: &str) -> Result<Scope, String> {
     let (start, text) = match text.split_once(':') {
         Some(("solo", rest)) => (Start::Solo, rest),
         Some(("took-over", rest)) => (Start::TookOver, rest),
-        Some((other, _)) => return Err(format!("{other}: is neither solo: nor took-over:")),
+        Some(("answered", rest)) => (Start::Answered, rest),
+        Some((other, _)) => return Err(format!("{other}: is not solo:, took-over: or answered:")),
         None => (Start::Both, text),
     };
-    let numbers: Result<Vec<usize>, _> = text.split(',').map(parse_limit).collect();
-    let mut numbers = numbers.map_err(|error| format!("{text}: {error}"))?;
-    let forces = if numbers.len() == 7 {
-        numbers.pop().unwrap_or(0)
-    } else {
-        0
+    let (text, protocol) = match text.rsplit_once(',') {
+        Some((rest, "A")) => (rest, ReplicationProtocol::A),
+        Some((rest, "B")) => (rest, ReplicationProtocol::B),
+        Some((rest, "C")) => (rest, ReplicationProtocol::C),
+        _ => (text, ReplicationProtocol::C),
     };
-    let bounds: [usize; 6] = numbers
-        .try_into()
-        .map_err(|_| "a scope has six numbers: rounds,writes,crashes,cuts,wipes,orders")?;
+    let numbers: Result<Vec<usize>, _> = text.split(',').map(parse_limit).collect();
+    let numbers = numbers.map_err(|error| format!("{text}: {error}"))?;
+    let Some((&bounds, more)) = numbers
+        .split_first_chunk::<6>()
+        .filter(|it| it.1.len() <= 3)
+    else {
+        return Err(
+            "a scope has six numbers: rounds,writes,crashes,cuts,wipes,orders; \
+                    then perhaps forces,failed disks,handovers and a protocol"
+                .to_owned(),
+        );
+    };
+    let [forces, failures, moves] = [0, 1, 2].map(|at| more.get(at).copied().unwrap_or(0));
     if bounds[0] > Scope::ROUNDS_MAX
         || bounds[1] > Scope::WRITES_MAX
         || bounds[2] > Scope::ANY
         || bounds[3] > Scope::ANY
-        || bounds[4].max(bounds[5]) >= Scope::ANY
+        || bounds[4].max(bounds[5]).max(failures).max(moves) >= Scope::ANY
         || forces > 1
     {
         return Err("that scope is larger than a state can hold".to_owned());
+    }
+    if start == Start::Answered && bounds[1] == 0 {
+        return Err("answered: needs a write".to_owned());
     }
     if start == Start::TookOver && (bounds[0] == 0 || bounds[1] == 0) {
         return Err(
             "the takeover is a round after a write: took-over: needs one of each".to_owned(),
         );
     }
-    let scope = Scope::of(start, bounds);
-    Ok(if forces == 1 {
-        scope.with_force()
-    } else {
-        scope
-    })
+    let scope = Scope {
+        forces,
+        failures,
+        moves,
+        protocol,
+        ..Scope::of(start, bounds)
+    };
+    if !scope.is_modelled() {
+        return Err(
+            "a disk fails only under protocol C; wipes and forces go only with protocol C, \
+                    no failed disk and no handover"
+                .to_owned(),
+        );
+    }
+    Ok(scope)
 }
 
 /// A number, or `any` for crashes and cuts without a limit.
@@ -123,7 +148,7 @@ fn parse_limit(text: &str) -> Result<usize, std::num::ParseIntError> {
 }
 
 fn exhausted(scope: Scope) -> bool {
-    clean(&format!("{scope:?}"), || {
+    clean(&scope_text(&scope), || {
         run_with(scope, Rules::ALL, usize::MAX)
     })
 }
@@ -166,7 +191,7 @@ type Search = (String, Box<dyn FnOnce() -> Report + Send>);
 fn complete(scopes: &[Scope]) -> Vec<Search> {
     let search = |scope: Scope| -> Search {
         let run = move || run_with(scope, Rules::ALL, usize::MAX);
-        (format!("{scope:?}"), Box::new(run))
+        (scope_text(&scope), Box::new(run))
     };
     scopes.iter().copied().map(search).collect()
 }
@@ -228,6 +253,7 @@ fn scope_text(scope: &Scope) -> String {
         Start::Both => "",
         Start::Solo => "solo:",
         Start::TookOver => "took-over:",
+        Start::Answered => "answered:",
     };
     let Scope {
         rounds,
@@ -243,7 +269,11 @@ fn scope_text(scope: &Scope) -> String {
         Scope::ANY => "any".to_owned(),
         number => number.to_string(),
     });
-    format!("{start}{rounds},{writes},{crashes},{cuts},{wipes},{orders},{forces}")
+    let more = match scope.has_facts() {
+        true => format!(",{},{},{:?}", scope.failures, scope.moves, scope.protocol),
+        false => String::new(),
+    };
+    format!("{start}{rounds},{writes},{crashes},{cuts},{wipes},{orders},{forces}{more}")
 }
 
 fn mutants_noticed(word: &str) -> bool {

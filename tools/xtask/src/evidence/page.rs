@@ -410,18 +410,31 @@ fn explored_table(searches: &[Part]) -> String {
     let (without_rules, worlds): (Vec<&Part>, Vec<&Part>) =
         searches.iter().partition(|it| it.name == WITHOUT_RULES);
     let figure = |search: &Part, key| number(search.figures.get(key).copied().unwrap_or_default());
-    for search in worlds {
-        let (start, bounds) = match search.name.strip_prefix("solo:") {
-            Some(bounds) => ("one copy in sync", bounds),
-            None => ("both in sync", search.name.as_str()),
+    let row = |search: &Part| {
+        let (start, bounds) = match search.name.split_once(':') {
+            Some(("solo", bounds)) => ("one copy in sync", bounds),
+            Some(("answered", bounds)) => ("an answered write", bounds),
+            _ => ("both in sync", search.name.as_str()),
         };
-        text.push_str(&format!(
+        format!(
             "| {start} | {} | {} | {} | {} |\n",
             bounds.replace(',', " | "),
             figure(search, "count"),
             figure(search, "steps"),
             figure(search, "violations")
-        ));
+        )
+    };
+    let (of_replicas, of_register): (Vec<&Part>, Vec<&Part>) = worlds
+        .into_iter()
+        .partition(|it| it.name.ends_with(['A', 'B', 'C']));
+    text.extend(of_register.into_iter().map(row));
+    if !of_replicas.is_empty() {
+        text.push_str(
+            "\nThe same with protocols A and B, a Primary whose disk fails, and a Primary that hands over:\n\n\
+             | begins with | rounds of votes | writes | crashes | cuts | lost voter stores | demotions | forces | failed disks | handovers | protocol | states | steps | promises broken |\n\
+             |---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---|---:|---:|---:|\n",
+        );
+        text.extend(of_replicas.into_iter().map(row));
     }
     for search in without_rules {
         text.push_str(&format!(
@@ -491,8 +504,12 @@ mod tests {
         };
         let page = explored_table(&[
             part("solo:2,1,0,1,0,0,0 count=1000 steps=2 violations=0"),
+            part("answered:3,1,0,0,0,0,0,0,1,A count=5 steps=6 violations=0"),
             part("rules-taken-away count=18 noticed=17"),
         ]);
+        assert!(page.contains(
+            "---:|\n| an answered write | 3 | 1 | 0 | 0 | 0 | 0 | 0 | 0 | 1 | A | 5 | 6 | 0 |\n"
+        ));
         assert!(
             page.contains("| one copy in sync | 2 | 1 | 0 | 1 | 0 | 0 | 0 | 1,000 | 2 | 0 |\n")
         );

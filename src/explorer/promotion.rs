@@ -1,0 +1,197 @@
+//! Which promotion a node proposes, by what it knows about its replica and its peer, and what a lossy view may lack.
+//!
+//! The model gives the facts. The preconditions and [`Candidate::promotion`] of the controller decide by them.
+//!
+//! Invariant: an acknowledged write is missing only from a lossy view on (R17). Under protocols B and C even that takes
+//! two faults.
+
+use replicator::types::{
+    Failover, Instant, ReplicationProtocol, ResourceId, View, ViewNumber, VoterSet,
+};
+
+use super::check::Violation;
+use super::machine::{Action, LINEAGE, Machine, NOW, Successor, node_id, replica, voter_id};
+use super::state::{Kind, Node, Record, State};
+use crate::controller::decision::{Candidate, has_left};
+use crate::controller::input::{Automation, ReplicaFacts};
+use crate::controller::message::BeaconEntry;
+use crate::controller::precondition::{Precondition, Situation};
+use crate::controller::view::Change;
+
+impl Machine {
+    /// Whether a Primary acknowledges writes that only its own disk has.
+    pub(super) fn answers_ahead(&self) -> bool {
+        self.scope.protocol == ReplicationProtocol::A
+    }
+
+    /// A Secondary was made equal, and records under which protocol it takes writes from now on.
+    pub(super) fn note_whole(&self, secondary: &mut Node) {
+        secondary.record = Record {
+            took: self.scope.protocol != ReplicationProtocol::C,
+            ..Record::default()
+        };
+    }
+
+    /// Whether `me` need not wait for its grant before it seals `view` (R12).
+    pub(super) fn peer_has_left(&self, me: &Node, view: ViewNumber) -> bool {
+        has_left(peer_left(me), view, &self.rules)
+    }
+
+    /// A node that lost writes hears nothing of its peer for longer than it waits. Until then it is always heard.
+    pub(super) fn silence(state: &State, out: &mut Vec<Successor>) {
+        let waits = |node: &Node| node.record.lost && node.record.took;
+        if !state.excused && state.nodes.iter().any(waits) {
+            let next = State {
+                excused: true,
+                ..*state
+            };
+            out.push((Action::Silence, next, None));
+        }
+    }
+
+    /// `node` was activated in `view`. If that is lossy, its guests are new, and count only on what its disk has.
+    pub(super) fn show_loss(
+        &self,
+        next: &mut State,
+        node: usize,
+        view: &View,
+    ) -> Option<Violation> {
+        let missing = next.acked & !next.nodes[node].data;
+        // What a force gives up is not lost in the other lineage.
+        if !view.lossy || missing == 0 || !self.scope.has_facts() {
+            return None;
+        }
+        next.acked &= !missing;
+        (!next.excused).then_some(Violation::NeedlessLoss)
+    }
+
+    /// The change of this kind, if `node` may propose it when the register holds `current`.
+    pub(super) fn allowed_change(
+        &self,
+        state: &State,
+        node: usize,
+        kind: Kind,
+        current: Option<&View>,
+    ) -> Option<Change> {
+        let change = self.change(state, node, kind)?;
+        if !self.scope.has_facts() || !change.activates() {
+            return Some(change);
+        }
+        let current = current?;
+        let me = &state.nodes[node];
+        let candidate = Candidate {
+            node: node_id(node),
+            facts: self.facts(me, node),
+            answers_ahead: self.answers_ahead(),
+            ends_hold: matches!(kind, Kind::Resume | Kind::Claim),
+            peer_left: peer_left(me),
+        };
+        let checked = ReplicaFacts {
+            lost_volatile: candidate.facts.lost_volatile && self.rules.wait_for_kept,
+            ..candidate.facts
+        };
+        let situation = |view| self.situation_of(state, node, view, &checked, candidate.ends_hold);
+        let kept = Precondition::KeptEverything.check(&situation(current));
+        // A node goes by the newest view that its own voter holds, decided or not, until it has corrected that vote.
+        let own = self.table.view(state.voters[node].accepted.view);
+        let newer = own.as_ref().filter(|view| view.number > current.number);
+        let views = newer.into_iter().chain([current]);
+        views
+            .filter(|view| kept.blocker().is_none() && situation(view).allows())
+            .map(|view| candidate.promotion(view, &self.rules))
+            .find(|promotion| promotion.kind() == change.kind())
+    }
+
+    fn facts(&self, me: &Node, node: usize) -> ReplicaFacts {
+        ReplicaFacts {
+            replica: replica(node),
+            data_generation: Some(LINEAGE),
+            size_blocks: 1,
+            eligible: !(me.record.failed && self.rules.own_record),
+            lost_volatile: me.record.lost,
+            behind: me.record.took && self.answers_ahead(),
+            ahead: !me.record.took && self.answers_ahead(),
+            blank: false,
+            failed_new: false,
+            protected: false,
+            stranger: false,
+            unclean: false,
+            other_device: false,
+            outside_writes: false,
+            doubtful: false,
+            unvouched: None,
+        }
+    }
+
+    /// What the beacon of `node` says.
+    fn entry(&self, state: &State, node: usize) -> BeaconEntry {
+        let me = &state.nodes[node];
+        let facts = self.facts(me, node);
+        BeaconEntry {
+            resource: RESOURCE,
+            view: ViewNumber(self.number(me.committed).into()),
+            up: true,
+            active: !me.active.is_none(),
+            attached: true,
+            eligible: facts.eligible && !me.failed,
+            kept: !facts.lost_volatile,
+            cache_lost: false,
+            blank: false,
+            handed_over: false,
+            size_blocks: facts.size_blocks,
+        }
+    }
+
+    /// Only the replicas stand in the way here: a takeover is allowed, and the grant ends when the seal needs that.
+    fn situation_of<'a>(
+        &self,
+        state: &State,
+        node: usize,
+        view: &'a View,
+        facts: &'a ReplicaFacts,
+        ordered: bool,
+    ) -> Situation<'a> {
+        let me = &state.nodes[node];
+        let heard = !state.excused;
+        Situation {
+            now: NOW,
+            node: node_id(node),
+            voter: voter_id(node, false),
+            up: true,
+            leaving: me.stopped,
+            ordered,
+            ends_hold: false,
+            view: Some(view),
+            ended: false,
+            replica: Some(facts),
+            returns: false,
+            disk_failed: me.failed,
+            vetoed: false,
+            forced: false,
+            claim: heard.then(|| (NOW, self.entry(state, 1 - node))),
+            claim_is_recent: true,
+            kept_wait_end: if heard { LATER } else { Instant::ZERO },
+            peer_may_have_kept: false,
+            peer_holds_data: true,
+            awaits_peer: false,
+            peer_left: peer_left(me),
+            fenced: None,
+            grant_until: Instant::ZERO,
+            grant_counts: true,
+            has_arbitrator: true,
+            failover: Failover::Auto,
+            automation: Automation::default(),
+            head_start_until: Instant::ZERO,
+            votes_seen: VoterSet::MAJORITY,
+            others_heard: true,
+            quiet_at: LATER,
+        }
+    }
+}
+
+const LATER: Instant = Instant(NOW.0 + 1);
+const RESOURCE: ResourceId = ResourceId(1);
+
+fn peer_left(me: &Node) -> Option<ViewNumber> {
+    (me.peer_left != 0).then_some(ViewNumber(me.peer_left.into()))
+}
