@@ -1,7 +1,9 @@
 //! The quick part of the explorer: what unoptimised code can check in seconds. `cargo xtask explore` exhausts the large
 //! scopes, `cargo xtask test` the small ones, and both must notice every mutant; these are optimised.
 
-use twinblk::explorer::{Rules, Scope, Start, mutants, run, run_with, walk};
+use std::path::Path;
+
+use twinblk::explorer::{ReplicationProtocol, Rules, Scope, Start, mutants, run, run_with, walk};
 
 /// Most states of a search: unoptimised code takes too long for more.
 const QUICK_STATES_MAX: usize = 5_000;
@@ -37,6 +39,19 @@ fn random_walks_beyond_the_exhausted_scope_are_clean() {
 }
 
 #[test]
+fn random_walks_with_other_protocols_failed_disks_and_handovers_are_clean() {
+    let scope = Scope {
+        moves: 2,
+        ..Scope::of(Start::Both, [7, 3, 2, 2, 0, 1])
+    };
+    let others = [ReplicationProtocol::A, ReplicationProtocol::B].map(|it| scope.under(it));
+    for scope in others.into_iter().chain([scope.with_failure()]) {
+        let report = walk(scope, Rules::ALL, 20_261_226, 100, 120);
+        assert!(report.found.is_none(), "{scope:?}: {report:#?}");
+    }
+}
+
+#[test]
 fn a_rule_taken_away_is_noticed() {
     let mut noticed = 0;
     for (name, rules, scope) in mutants() {
@@ -49,7 +64,7 @@ fn a_rule_taken_away_is_noticed() {
         );
         noticed += usize::from(report.found.is_some());
     }
-    assert!(noticed >= 9, "only {noticed} are quick");
+    assert!(noticed >= 16, "only {noticed} are quick");
 }
 
 /// After a force two lineages may be served side by side, but not before the other node's lease is over.
@@ -86,4 +101,62 @@ fn a_violation_is_told_step_by_step() {
         .expect("noticed");
     assert!(found.trace[0].starts_with("B crashes"), "{found:#?}");
     assert!(found.trace.last().expect("steps").contains("gate open"));
+}
+
+/// docs/mutants.md has a row for each rule and interleaving of docs/rules.md, with a mutant or a planted bug.
+#[test]
+fn each_rule_and_interleaving_is_broken_on_purpose() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let read = |path: &Path| std::fs::read_to_string(root.join(path)).expect("it is in the tree");
+    let (rules, page) = (
+        read("docs/rules.md".as_ref()),
+        read("docs/mutants.md".as_ref()),
+    );
+    let files = std::fs::read_dir(root.join("tests/zoo")).expect("it is in the tree");
+    let zoo: String = files
+        .map(|file| read(&file.expect("it is listed").path()))
+        .collect();
+    let bugs: Vec<&str> = zoo
+        .lines()
+        .filter_map(|line| line.strip_prefix("bug "))
+        .map(str::trim)
+        .collect();
+    let known: Vec<&str> = mutants().into_iter().map(|(name, ..)| name).collect();
+
+    let table = rows(&page);
+    for rule in rows(&rules)
+        .iter()
+        .map(|row| row[0])
+        .filter(|it| it.starts_with(['R', 'F']))
+    {
+        assert!(table.iter().any(|row| row[0] == rule), "{rule} has no row");
+    }
+    for row in &table {
+        assert!(
+            names(row[1]).chain(names(row[2])).count() > 0,
+            "{row:?} is empty"
+        );
+        for name in names(row[1]) {
+            assert!(known.contains(&name), "there is no mutant `{name}`");
+        }
+        for name in names(row[2]) {
+            assert!(bugs.contains(&name), "there is no planted bug `{name}`");
+        }
+    }
+    for name in known {
+        let is_named = table.iter().any(|row| names(row[1]).any(|it| it == name));
+        assert!(is_named, "`{name}` stands for no rule");
+    }
+}
+
+/// The cells of each row in the tables of a page, without the heads, whose first cell is empty.
+fn rows(page: &str) -> Vec<Vec<&str>> {
+    let lines = page.lines().filter_map(|line| line.strip_prefix("| "));
+    let rows = lines.map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());
+    rows.filter(|row| !row[0].is_empty()).collect()
+}
+
+/// What a cell has in backticks.
+fn names(cell: &str) -> impl Iterator<Item = &str> {
+    cell.split('`').skip(1).step_by(2)
 }

@@ -58,6 +58,7 @@ fn the_tests_that_are_named_exist() {
         "fault-coverage",
         "security",
         "drbd-features",
+        "mutants",
     ];
     let pages = pages.map(|name| read(&format!("docs/{name}.md"))).concat();
     let tests = pages.lines().flat_map(links);
