@@ -3,6 +3,7 @@
 
 mod marks;
 mod power;
+mod remains;
 mod wiring;
 
 use std::collections::BTreeSet;
@@ -29,6 +30,7 @@ use super::relay::Relay;
 use crate::client::Conversation;
 use crate::clock::now;
 pub(super) use marks::{AtMark, Mark};
+pub(super) use remains::Image;
 
 /// Nodes of the demo: two data nodes, then the arbitrator.
 pub(super) const NODES: usize = 3;

@@ -67,6 +67,9 @@ pub(super) enum DemoError {
         /// The first such block.
         block: usize,
     },
+    /// Something is wrong with the logs, metadata or disks that dead nodes have left.
+    #[error("post-mortem: {0}")]
+    PostMortem(String),
     /// A thread of the demo ended early.
     #[error("the writer stopped: {0}")]
     Writer(String),

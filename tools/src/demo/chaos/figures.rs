@@ -57,6 +57,8 @@ impl Figures {
         }
         self.add("dropped_packets", outcome.dropped_packets);
         self.add("repaired_blocks", outcome.repaired_blocks);
+        self.add("post_mortems", outcome.marked_blocks.len() as u64);
+        self.add("marked_blocks", outcome.marked_blocks.iter().sum());
     }
 
     /// Counts what was certain to happen. Faults that wait for a resync may never have come.

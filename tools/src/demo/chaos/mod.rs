@@ -1,7 +1,7 @@
 //! `cargo xtask chaos`: real processes under load, with random faults.
 //!
 //! ```text
-//! seed ─▶ plan (which faults, when) ─▶ trial (a pair, a writer, the faults, then repair) ─▶ verdict, checker
+//! seed ─▶ plan (which faults, when) ─▶ trial (a pair, a writer, the faults, then repair) ─▶ post-mortem, verdict, checker
 //! ```
 //!
 //! This module decides what fails and when; the processes, the relay that is cut, the writer and the verdict come
@@ -18,6 +18,7 @@ mod caches;
 mod checker;
 mod figures;
 mod plan;
+mod post_mortem;
 #[cfg(test)]
 mod tests;
 mod trial;
@@ -261,6 +262,11 @@ fn tell(outcome: &Outcome) {
     ));
     for mark in &outcome.marks_hit {
         say(&format!("  fail-point: {mark}"));
+    }
+    for blocks in &outcome.marked_blocks {
+        say(&format!(
+            "  with both nodes dead {blocks} blocks differed, all of them marked"
+        ));
     }
     if outcome.repaired_blocks > 0 {
         let blocks = outcome.repaired_blocks;

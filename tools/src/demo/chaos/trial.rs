@@ -21,6 +21,7 @@ use super::super::writer::{self, DEPTH, Writer};
 use super::caches::Lacking;
 use super::checker;
 use super::plan::{Fault, Plan, What, When, Who};
+use super::post_mortem;
 use crate::clock::now;
 
 /// How long a pair without faults may take for any step: many times what it needs on a busy machine.
@@ -74,6 +75,8 @@ pub(super) struct Outcome {
     pub(super) dropped_packets: u64,
     /// Blocks that a disk had spoilt, and a verify found and mended.
     pub(super) repaired_blocks: u64,
+    /// For each moment at which both data nodes were dead: how many blocks differed, all of them marked.
+    pub(super) marked_blocks: Vec<u64>,
     /// Of any request, once the faults were over.
     pub(super) longest_wait: Duration,
 }
@@ -137,6 +140,7 @@ fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String
         disturbed: [0; NODES],
         mark: plan.mark,
         in_resyncs: Vec::new(),
+        marked_blocks: Vec::new(),
     };
     let dir = trial.cluster.dir().display().to_string();
     match trial.all(seed, plan) {
@@ -173,6 +177,7 @@ struct Trial<'a> {
     disturbed: [u32; NODES],
     mark: Option<AtMark>,
     in_resyncs: Vec<What<Who>>,
+    marked_blocks: Vec<u64>,
 }
 
 impl Trial<'_> {
@@ -228,6 +233,7 @@ impl Trial<'_> {
             _ => 0,
         };
         self.cluster.kill_all(&[A, B, ARBITRATOR]);
+        post_mortem::of_end(&self.cluster)?;
         self.cluster.release_disks()?;
         let disks = [A, B].map(|node| self.cluster.disk(node));
         let reported = self.cluster.reported_losses();
@@ -254,6 +260,7 @@ impl Trial<'_> {
             marks_hit: self.cluster.marks_hit(),
             dropped_packets: self.cluster.dropped_packets()?,
             repaired_blocks,
+            marked_blocks: self.marked_blocks.clone(),
             longest_wait: progress.longest_wait,
         })
     }
@@ -358,6 +365,11 @@ impl Trial<'_> {
             }
             What::Links(fault, links) => self.cluster.set_links(*fault, links, begins)?,
             What::Packets(loss, links) => self.cluster.set_loss(*loss, links, begins)?,
+        }
+        let has_killed = begins && matches!(what, What::Kill(_) | What::PowerCut(_));
+        if has_killed && self.down[A] > 0 && self.down[B] > 0 {
+            let blocks = post_mortem::of_crash(&self.cluster)?;
+            self.marked_blocks.extend(blocks);
         }
         Ok(())
     }
