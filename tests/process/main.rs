@@ -56,6 +56,8 @@ mod passing_on;
 mod placement;
 mod ports;
 mod power;
+#[path = "../common/proof_time.rs"]
+mod proof_time;
 mod protocols;
 mod provisioning;
 mod removing;

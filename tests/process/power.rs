@@ -12,6 +12,7 @@ use nbd_frontend::ClientCommand;
 use crate::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES};
 use crate::fault_disks::{Fault, Lab, NbdFile, SECTOR_LEN, can_run, mount};
 use crate::nbd::{Nbd, NbdFailure};
+use crate::proof_time::ProofTime;
 use crate::tools::{have, run, wait_for};
 
 const BLOCK_LEN: usize = 4096;
@@ -296,6 +297,7 @@ fn survives_power_cuts(tier: Tier) {
     if !(can_run() && have(&["losetup", tier.make[0], tier.fsck[0]])) {
         return;
     }
+    let _time = ProofTime::start();
     let check = |lab: &Lab, node: usize, last: u64| {
         let disk = guest_disk(lab, node);
         run(guest(&disk, tier.check, last).args(tier.fsck)).ok();

@@ -37,6 +37,9 @@ mod metadata;
 mod nodes;
 mod orders;
 pub mod plan;
+#[cfg(test)]
+#[path = "../../tests/common/proof_time.rs"]
+mod proof_time;
 mod provision;
 mod reexec;
 mod replace_disk;

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::packed::inputs;
+use crate::proof_time::ProofTime;
 
 /// Runs a target on one input.
 type Body = fn(&[u8]);
@@ -42,6 +43,7 @@ fn here() -> &'static Path {
 
 #[test]
 fn what_earlier_campaigns_kept_breaks_nothing() {
+    let _time = ProofTime::start();
     let mut count = 0;
     for (target, body) in TARGETS {
         let packed = fs::read(here().join("corpora").join(target));

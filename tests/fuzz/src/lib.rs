@@ -25,4 +25,7 @@ mod corpora;
 #[cfg(test)]
 mod packed;
 #[cfg(test)]
+#[path = "../../common/proof_time.rs"]
+mod proof_time;
+#[cfg(test)]
 mod smoke;

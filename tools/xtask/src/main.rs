@@ -22,6 +22,7 @@ mod packages;
 mod plan;
 mod report;
 mod run;
+mod share;
 #[cfg(test)]
 #[path = "../../../tests/common/test_dir.rs"]
 mod test_dir;

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use crate::Outcome;
 use crate::evidence::FIRST_LOAD_SEED;
 use crate::report::Report;
+use crate::share::Share;
 use crate::{beside, deb, deny, kernel, packages as debian, run};
 
 /// The profile of the simulator and the explorer: optimised, with assertions.
@@ -122,6 +123,7 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
     report.check("packages made", || deb::deb(&["--debug".into()]));
     let proofs = beside::start(proofs());
     let skipped = skip_list();
+    let mut share = Share::new();
     report.tests("test", |failures| {
         // What was just built is written to disk first, or the syncs of the tests would wait for it.
         run::passes(&mut std::process::Command::new("sync"))?;
@@ -131,14 +133,17 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
         command.args(PURE.into_iter().flat_map(|name| ["--skip", name]));
         command.env("RUST_TEST_THREADS", TEST_THREADS);
         command.env("TWINBLK_TEST_SKIPS", &skipped);
+        command.env("TWINBLK_TEST_PROOF_TIMES", &share.tests);
         command.env("PROPTEST_RNG_SEED", proptest_seed());
         command.env("TWINBLK_TEST_GUEST_KERNEL", kernel::SMALL.dir());
         command.env("TWINBLK_TEST_PROGRAMS", run::target_dir().join("debug"));
         run::counted(&mut command, failures)
     });
     for ended in proofs {
+        share.note(&ended);
         report.beside(ended);
     }
+    report.remark(share.line());
     let skipped = std::fs::read_to_string(&skipped).unwrap_or_default();
     let skipped: Vec<String> = skipped.lines().map(str::to_owned).collect();
     Ok(report.finish(&skipped))

@@ -21,6 +21,8 @@ pub(crate) struct Report {
     started: Instant,
     lines: Vec<Line>,
     failures: Failures,
+    /// What the summary says below its table.
+    remarks: Vec<String>,
 }
 
 impl Report {
@@ -29,7 +31,12 @@ impl Report {
             started: now(),
             lines: Vec::new(),
             failures: Failures::default(),
+            remarks: Vec::new(),
         }
+    }
+
+    pub(crate) fn remark(&mut self, words: String) {
+        self.remarks.push(words);
     }
 
     /// Runs a step that is a single check: it counts as one test that passed or failed.
@@ -115,6 +122,9 @@ impl Report {
             "all",
             self.started.elapsed().as_secs_f64()
         );
+        for remark in &self.remarks {
+            println!("  {remark}");
+        }
         for skipped in skipped_tests {
             println!("  skipped: {skipped}");
         }

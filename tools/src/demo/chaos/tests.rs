@@ -15,6 +15,7 @@ use super::super::relay::LinkFault;
 use super::plan::Who::{Arbitrator, Peer, Serving};
 use super::plan::{BadDisk, Fault, NAMED_MARKS, Plan, What, When, Who};
 use super::trial::{self, Bench, Outcome};
+use crate::proof_time::ProofTime;
 
 /// Longer than a takeover with the timing "fast".
 const LENGTH: Duration = Duration::from_millis(1500);
@@ -50,6 +51,7 @@ fn passes(seed: u64, plan: &Plan, timing: &'static str) -> Option<Outcome> {
     if let Some(why) = network::obstacle().or_else(fault_disk::obstacle) {
         return skip(&why);
     }
+    let _time = ProofTime::start();
     let bench = Bench {
         programs: &programs,
         checker: Some(&programs.join("sim")),
