@@ -8,6 +8,8 @@
 //! bug: name, seeds run, first seed that broke a promise, the promise, and, with `--shrink`, what is left of
 //! the plan once everything is taken out that is not needed; fields are separated by tabs. `--known` names
 //! the page with the seeds that found them the last time: those are tried first.
+//!
+//! A bug counts as found only if the seed that shows it passes without it.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -17,10 +19,11 @@ use std::time::Duration;
 use sim::plan::{COMPLETE_FROM, HASTE_FROM, Plan};
 use sim::planted;
 use sim::replay::{How, replay};
-use sim::run::{Stopwatch, campaign, run_seed};
+use sim::run::{Stopwatch, campaign, run_plan, run_seed};
 use sim::shrink::shrink;
 
-/// The first seed: from it on, every kind of fault is drawn.
+/// The first seed for most bugs. The plans from here on stay as they are, so a hunt does not change whenever a kind of
+/// fault is added; they lack the kinds that came with `COMPLETE_FROM`.
 const FIRST: u64 = HASTE_FROM;
 const THREADS: usize = 2;
 
@@ -107,14 +110,15 @@ fn main() -> ExitCode {
         }
         let line = match hunt(
             &arguments,
+            nr,
             first_seed(name),
             known_seed(&arguments.known, name),
         ) {
-            Some(catch) => {
+            Ok(catch) => {
                 found += 1;
                 catch
             }
-            None => format!("{}\t-\t-\t-\t-\t-", arguments.seeds),
+            Err(why) => format!("{}\t-\t-\t-\t-\t{why}", arguments.seeds),
         };
         println!("{name}\t{line}");
         if let Some(path) = &arguments.report
@@ -157,13 +161,27 @@ fn first_seed(name: &str) -> u64 {
     }
 }
 
-/// The first seed that shows the bug, and what was seen.
-fn hunt(arguments: &Arguments, first: u64, known: Option<u64>) -> Option<String> {
+/// Whether the plan passes while the bug of this number is switched off.
+fn passes_without(bug: usize, plan: &Plan) -> bool {
+    planted::plant(None);
+    let passes = run_plan(plan, false).violation.is_none();
+    planted::plant(Some(bug));
+    passes
+}
+
+/// The first seed that shows the bug of this number, and what was seen; or why there is none.
+fn hunt(
+    arguments: &Arguments,
+    bug: usize,
+    first: u64,
+    known: Option<u64>,
+) -> Result<String, String> {
     let over = AtomicBool::new(false);
     if let Some(seed) = known
         && let Some(violation) = run_seed(seed, false).violation
+        && passes_without(bug, &Plan::of_seed(seed))
     {
-        return Some(format!(
+        return Ok(format!(
             "1\t{seed}\t{}\t-\t-\t{}",
             violation.promise, violation.detail
         ));
@@ -175,13 +193,14 @@ fn hunt(arguments: &Arguments, first: u64, known: Option<u64>) -> Option<String>
         next,
         |_, _| over.store(true, Ordering::Relaxed),
     );
-    let (seed, violation) = summary.failures.first()?;
+    let (seed, violation) = summary.failures.first().ok_or("no seed shows it")?;
     let plan = Plan::of_seed(*seed);
-    let small = match arguments.how.shrink {
-        true => shrink(&plan).0,
-        false => plan,
-    };
-    Some(format!(
+    if !passes_without(bug, &plan) {
+        return Err(format!("seed {seed} fails without the bug, too"));
+    }
+    let small = arguments.how.shrink.then(|| shrink(&plan).0);
+    let small = small.filter(|it| passes_without(bug, it)).unwrap_or(plan);
+    Ok(format!(
         "{}\t{seed}\t{}\t{}\t{}\t{}",
         seed - first + 1,
         violation.promise,

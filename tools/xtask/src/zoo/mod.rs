@@ -6,7 +6,7 @@ mod known;
 mod page;
 mod plant;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::{Outcome, plan, run};
 
@@ -66,13 +66,14 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
     let mut arguments = parse(arguments)?;
     let root = run::root();
     let bugs = catalogue::read(&root)?;
-    let home = run::target_dir().join("zoo");
-    let tree = home.join("tree");
-    let report = home.join("report.txt");
-    if plant::plant(&root, &tree, &bugs)? && report.exists() {
-        // The report is about other code.
-        std::fs::remove_file(&report).map_err(|error| format!("{}: {error}", report.display()))?;
+    let tree = run::target_dir().join("zoo").join("tree");
+    let reports = reports();
+    let told = |error| format!("{}: {error}", reports.display());
+    if plant::plant(&root, &tree, &bugs)? && reports.exists() {
+        // They are about other code.
+        std::fs::remove_dir_all(&reports).map_err(told)?;
     }
+    std::fs::create_dir_all(&reports).map_err(told)?;
     if let ([name], [_, ..]) = (arguments.names.as_slice(), arguments.replay.as_slice()) {
         let mut command = planted(&tree, "zoo");
         command.arg(name).args(&arguments.replay);
@@ -93,6 +94,7 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
     if !arguments.names.is_empty() {
         return run::passes(command.args(&arguments.names));
     }
+    let report = report(seeds);
     let hunted = page::hunted(&report);
     let names = bugs.iter().map(|bug| &bug.name);
     let left: Vec<_> = names.filter(|name| !hunted.contains(name)).collect();
@@ -104,12 +106,19 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
         .arg("--report")
         .arg(&report)
         .args(&left);
-    if !left.is_empty() {
-        run::passes(&mut command)?;
-    }
+    let passed = left.is_empty() || run::passes(&mut command)?;
     page::write(&root, &bugs, &report, seeds)?;
     let (found, hunted) = page::count(&report)?;
-    Ok(found == hunted)
+    Ok(passed && found == hunted)
+}
+
+fn reports() -> PathBuf {
+    run::target_dir().join("zoo").join("reports")
+}
+
+/// The file with the results so far. Each budget has its own: what was found within a larger one must not count.
+fn report(seeds: u64) -> PathBuf {
+    reports().join(format!("{seeds}.txt"))
 }
 
 /// The result of a hunt for all bugs.
@@ -123,8 +132,10 @@ pub(crate) struct Hunt {
 /// Hunts all bugs like [`zoo`].
 pub(crate) fn hunt_all() -> Result<Hunt, String> {
     zoo(&[])?;
-    let report = run::target_dir().join("zoo").join("report.txt");
-    let (found, all) = page::count(&report)?;
+    let report = report(SEEDS);
+    let (found, _) = page::count(&report)?;
+    // A hunt that crashed has not come to all of them.
+    let all = catalogue::read(&run::root())?.len();
     let items = page::items_median(&report)?;
     Ok(Hunt { found, all, items })
 }

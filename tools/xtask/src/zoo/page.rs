@@ -15,7 +15,8 @@ const INTRODUCTION: &str = "\
 <!-- Written by `cargo xtask zoo`: what is changed by hand is lost with the next run. -->
 
 A simulator that finds nothing proves little: it may be blind. So each of these mistakes was made on purpose,
-one at a time, and then the simulator ran one seed after the other until one of its checkers objected.
+one at a time, and then the simulator ran one seed after the other until one of its checkers objected, or an assertion
+in the code panicked; the table says which. A seed counts only if it passes without the mistake.
 Most are a line or two that somebody could write on a bad day, and many
 were written, in the systems named beside them.
 
@@ -24,6 +25,9 @@ of them: `cargo xtask zoo` plants them in a copy of the tree. `cargo xtask zoo N
 them does to a run, `--shrink` in place of `-v` the least that it takes.
 
 ";
+
+/// The promise that the simulator names after a panic. No checker has noticed anything then.
+const NO_PANIC: &str = "no panic";
 
 /// The result of the hunt for one bug.
 struct Catch {
@@ -38,6 +42,14 @@ struct Catch {
 }
 
 impl Catch {
+    /// What has noticed the bug.
+    fn objector(&self) -> &str {
+        match self.promise.as_str() {
+            NO_PANIC => "*no checker: an assertion panicked*",
+            promise => promise,
+        }
+    }
+
     /// Items of the reduced plan.
     fn items(&self) -> Option<u64> {
         Some(self.faults.parse::<u64>().ok()? + self.requests.parse::<u64>().ok()?)
@@ -152,9 +164,11 @@ fn rendered(bugs: &[Bug], catches: &[Catch], budget: u64, commit: &str) -> Strin
     let median = found.get(found.len() / 2).copied().unwrap_or_default();
     let most = found.last().copied().unwrap_or_default();
     let items = median_of_items(catches).unwrap_or_default();
+    let panics = catches.iter().filter(|it| it.promise == NO_PANIC).count();
+    let checked = found.len() - panics;
     let mut text = format!(
         "**{} of {} found.** Half of them within {median} seeds, the last one after {most}; the budget is {budget}. \
-         Commit {commit}.\n\n\
+         Checkers found {checked}, assertions {panics}. Commit {commit}.\n\n\
          Half of the shrunk plans have at most {items} items: faults, orders and requests. Orders count as faults.\n\n\
          | bug | what is wrong | class, and where the like was seen | seeds | the promise that broke | items | least to show it |\n\
          |---|---|---|---:|---|---:|---|\n",
@@ -173,7 +187,7 @@ fn rendered(bugs: &[Bug], catches: &[Catch], budget: u64, commit: &str) -> Strin
             None => "**not found** | | |".to_owned(),
             Some(seeds) => format!(
                 "{seeds} | {} | {} | seed {}: {} faults, {} requests",
-                catch.promise,
+                catch.objector(),
                 catch.items().unwrap_or_default(),
                 catch.seed,
                 catch.faults,
@@ -213,6 +227,18 @@ mod tests {
         ]);
         assert!(text.starts_with("1 of them"), "{text}");
         assert!(text.contains("Only that: `b`.\nThat and the engine: `c`."));
+    }
+
+    #[test]
+    fn a_panic_is_not_told_as_the_work_of_a_checker() {
+        let bug = Bug {
+            name: "one".into(),
+            ..Bug::default()
+        };
+        let catch = parse("one\t7\t13\tno panic\t2\t3\twhy").unwrap();
+        let text = rendered(&[bug], &[catch], 5000, "c0de");
+        assert!(text.contains("Checkers found 0, assertions 1."), "{text}");
+        assert!(text.contains("| 7 | *no checker: an assertion panicked* |"));
     }
 
     #[test]

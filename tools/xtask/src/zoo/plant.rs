@@ -35,6 +35,8 @@ const SIMULATED: &[&str] = &[
     "src/controller",
     "src/seam.rs",
     "tests/sim/src",
+    "Cargo.lock",
+    "Cargo.toml",
 ];
 
 /// Directories that are not copied.
