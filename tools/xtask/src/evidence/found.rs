@@ -26,7 +26,9 @@ pub(super) fn section() -> String {
     format!(
         "## Found on the way\n\nWhat the simulator found and people had not thought of. Each seed is run again with every \
          change (`cargo xtask sim --corpus {SEEDS}`); the commit mended what was wrong, in the programs or in the \
-         simulator.\n\n{seeds}\nFound by other means, or by seeds that were not kept:\n\n{others}\n"
+         simulator. The plans of seeds below 20,000,000,000,000 are kept as they are now, and later ones may gain new kinds \
+         of faults. But any change of the engine or the simulator may change what a plan meets: so a seed need not come to \
+         the moment again at which it once failed.\n\n{seeds}\nFound by other means, or by seeds that were not kept:\n\n{others}\n"
     )
 }
 
