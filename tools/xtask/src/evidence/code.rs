@@ -23,7 +23,23 @@ const SIMULATED: &[&str] = &[
 ];
 
 /// The register that decides who is Primary, and its explorer.
-const EXPLORED: &[&str] = &["replicator/src/types", "src/controller", "src/explorer"];
+const EXPLORED: &[&str] = &[
+    "replicator/src/types",
+    "src/controller",
+    "src/explorer",
+    "tests/sim/src/bin/explore.rs",
+];
+
+/// The planted mistakes, what plants them, and the number of seeds within which each must be found.
+const PLANTED: &[&str] = &[
+    "tests/zoo",
+    "tools/xtask/src/zoo/catalogue.rs",
+    "tools/xtask/src/zoo/mod.rs",
+    "tools/xtask/src/zoo/plant.rs",
+];
+
+/// Only its profiles count: they decide which assertions there are, and how fast the programs run.
+const MANIFEST: &str = "Cargo.toml";
 
 /// The code by which two replicas decide who copies to whom when they meet.
 const MEETING: &[&str] = &[
@@ -36,6 +52,11 @@ const MEETING: &[&str] = &[
 
 /// What judges in each kind. It counts, though it is among what is [`LEFT_OUT`].
 const JUDGES: &[(&str, &str)] = &[
+    ("sim", "tests/sim/src/bin/sim.rs"),
+    ("twice", "tests/sim/src/bin/sim.rs"),
+    ("load", "tests/sim/src/bin/sim.rs"),
+    ("explore", "tests/sim/src/bin/explore.rs"),
+    ("zoo", "tests/sim/src/bin/zoo.rs"),
     ("meet", "replicator/src/engine/tests/meetings"),
     ("meet", "replicator/src/engine/tests/orders"),
     ("meet", "replicator/tests/crash_images.rs"),
@@ -72,7 +93,7 @@ const FUZZED: &[&str] = &[
     "tests/sim/src",
 ];
 
-/// Parts of these directories on which results do not depend: tests, and programs that only report.
+/// Parts of these directories on which results do not depend: tests, and the programs of other kinds.
 const LEFT_OUT: &[&str] = &[
     "/tests/",
     "/tests.rs",
@@ -85,7 +106,7 @@ const LEFT_OUT: &[&str] = &[
 fn paths(kind: &str) -> Vec<&'static str> {
     let mut paths = match kind {
         "sim" | "twice" | "load" => SIMULATED.to_vec(),
-        "zoo" => [SIMULATED, &["tests/zoo"]].concat(),
+        "zoo" => [SIMULATED, PLANTED].concat(),
         "explore" => EXPLORED.to_vec(),
         "meet" => MEETING.to_vec(),
         "fuzz" => FUZZED.to_vec(),
@@ -101,7 +122,7 @@ fn paths(kind: &str) -> Vec<&'static str> {
 /// # Errors
 /// If some of that code is not committed: nobody could reproduce the figures.
 pub(super) fn committed(kind: &str) -> Result<String, String> {
-    let mut status = vec!["status", "--porcelain", "--"];
+    let mut status = vec!["status", "--porcelain", "--", MANIFEST];
     status.extend(paths(kind));
     let changed = git(&status).ok_or("`git status` failed")?;
     if !changed.is_empty() {
@@ -119,16 +140,7 @@ pub(super) fn id(kind: &str, commit: &str) -> Option<String> {
     let mut list = vec!["ls-tree", "-r", commit, "--"];
     list.extend(paths(kind));
     let files = git(&list)?;
-    // The explorer is built with the programs, but none of them runs it.
-    let is_run = |line: &str| kind == "explore" || !line.contains("\tsrc/explorer/");
-    let judges = |line: &str| {
-        JUDGES
-            .iter()
-            .any(|(of, path)| *of == kind && line.contains(path))
-    };
-    let files = files
-        .lines()
-        .filter(|line| counts(line) && is_run(line) || judges(line));
+    let files = files.lines().filter(|line| counts_for(kind, line));
     let (rust, others): (Vec<&str>, Vec<&str>) = files.partition(|line| line.ends_with(".rs"));
     // All sources at once, one behind the other.
     let mut show = vec!["show"];
@@ -139,7 +151,23 @@ pub(super) fn id(kind: &str, commit: &str) -> Option<String> {
         code.push_str(&format!("\n{path}"));
     }
     code.push_str(&tokens_of(&git(&show)?));
+    code.push_str(&profiles_of(&git(&[
+        "show",
+        &format!("{commit}:{MANIFEST}"),
+    ])?));
     hash(&code)
+}
+
+/// The tables `[profile.…]` of a manifest, without comments and empty lines.
+fn profiles_of(manifest: &str) -> String {
+    let mut is_profile = false;
+    let lines = manifest.lines().filter(|line| {
+        if line.starts_with('[') {
+            is_profile = line.starts_with("[profile.");
+        }
+        is_profile && !line.is_empty() && !line.starts_with('#')
+    });
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 /// The text of Rust files without comments, and without white space outside of literals.
@@ -170,7 +198,15 @@ fn hash(text: &str) -> Option<String> {
     name.get(..12).map(str::to_owned)
 }
 
-/// Whether a line of `git ls-tree` names a file on which results depend.
+/// Whether a line of `git ls-tree` names a file on which the results of this kind depend.
+fn counts_for(kind: &str, line: &str) -> bool {
+    // The explorer is built with the programs, but none of them runs it.
+    let is_run = kind == "explore" || !line.contains("\tsrc/explorer/");
+    let judges = |(of, path): &(&str, &str)| *of == kind && line.contains(path);
+    counts(line) && is_run || JUDGES.iter().any(judges)
+}
+
+/// Whether such a line names a file that is not [`LEFT_OUT`].
 fn counts(line: &str) -> bool {
     let path = line.split('\t').next_back().unwrap_or_default();
     !LEFT_OUT.iter().any(|part| path.contains(part))
@@ -200,6 +236,22 @@ mod tests {
         for path in ["replicator/src/engine/write.rs", "tests/sim/src/plan.rs"] {
             assert!(counts(&line(path)), "{path}");
         }
+    }
+
+    #[test]
+    fn what_judges_a_kind_is_part_of_its_code() {
+        for (kind, path) in JUDGES {
+            assert!(paths(kind).iter().any(|it| path.starts_with(it)), "{path}");
+        }
+        let zoo = "100644 blob 0123456789abcdef\ttests/sim/src/bin/zoo.rs";
+        assert!(counts_for("zoo", zoo) && !counts_for("sim", zoo));
+    }
+
+    #[test]
+    fn of_the_manifest_only_the_profiles_count() {
+        let manifest =
+            "[package]\nname = 1\n\n[profile.sim]\n# Why.\nlto = 2\n\n[lints]\nall = 3\n";
+        assert_eq!(profiles_of(manifest), "[profile.sim]\nlto = 2");
     }
 
     #[test]

@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::fuzz::{Targets, made, share};
+use super::fuzz::{Targets, made};
+use super::shares::share;
 use crate::{Outcome, run};
 
 /// Most bytes that the tree keeps for a target.

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::corpora::inputs_of;
 use super::parts::Part;
+use super::shares::share;
 use crate::report::now;
 use crate::{Outcome, run};
 
@@ -29,113 +30,11 @@ const WORKERS: u64 = 2;
 /// Name of the figure that says how long a target ran.
 pub(super) const SECONDS: &str = "seconds";
 
-/// How long a target runs before it is another's turn.
+/// How long a target runs at most before it is another's turn.
 const TURN: Duration = Duration::from_secs(60);
 
 /// An input that takes this long is a bug. The longest of the simulator takes a second; the rest is for busy machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// What a campaign gives to a target.
-pub(super) struct Share {
-    name: &'static str,
-    /// How many turns it gets for each one of a target that is not in [`SHARES`].
-    turns: u64,
-    /// Longest input in bytes: longer ones cost time and show nothing new.
-    len_max: u32,
-    /// Most inputs that the tree keeps for it: each run of the tests repeats them.
-    pub(super) kept_max: usize,
-}
-
-/// The share of targets that are not in [`SHARES`].
-const USUAL: Share = Share {
-    name: "",
-    turns: 1,
-    len_max: 1024,
-    kept_max: 100,
-};
-
-/// The shares of single targets. Those that need only microseconds for an input get most of the time, so that a
-/// campaign of less than half an hour reaches its goal. The slow ones cannot hold them up: time is shared out, not
-/// executions.
-const SHARES: &[Share] = &[
-    Share {
-        name: "peer_frame",
-        turns: 3,
-        ..USUAL
-    },
-    Share {
-        name: "voter_record",
-        turns: 3,
-        len_max: 512,
-        ..USUAL
-    },
-    Share {
-        name: "drbd_superblock",
-        turns: 3,
-        len_max: 1200,
-        ..USUAL
-    },
-    Share {
-        name: "control_line",
-        turns: 3,
-        len_max: 512,
-        ..USUAL
-    },
-    Share {
-        name: "join_token",
-        turns: 3,
-        len_max: 512,
-        ..USUAL
-    },
-    Share {
-        name: "nbd_client",
-        turns: 2,
-        len_max: 512,
-        ..USUAL
-    },
-    Share {
-        name: "sealed_datagram",
-        turns: 2,
-        len_max: 128,
-        ..USUAL
-    },
-    // A write of one block, and some frames beside it.
-    Share {
-        name: "peer_session",
-        len_max: 5000,
-        ..USUAL
-    },
-    Share {
-        name: "voter_datagrams",
-        len_max: 2500,
-        ..USUAL
-    },
-    // A status of one resource fits.
-    Share {
-        name: "control_answer",
-        len_max: 3000,
-        ..USUAL
-    },
-    // The example in the documentation fits.
-    Share {
-        name: "config",
-        len_max: 3000,
-        ..USUAL
-    },
-    // Each execution is a whole run of the simulator.
-    Share {
-        name: "sim_plan",
-        len_max: 256,
-        kept_max: 5,
-        ..USUAL
-    },
-];
-
-/// The share of the target with this name.
-pub(super) fn share(name: &str) -> &'static Share {
-    let own = SHARES.iter().find(|share| share.name == name);
-    own.unwrap_or(&USUAL)
-}
 
 /// The command that runs the targets as long as these parts took, and records nothing.
 pub(super) fn again(parts: &[Part]) -> String {
@@ -221,11 +120,11 @@ impl Targets {
                 name
             };
             let begun = now();
-            let left = end.saturating_duration_since(begun).min(TURN);
-            let turn = self.run(&name, left);
+            let left = end.saturating_duration_since(begun).min(turn(&name));
+            let ran = self.run(&name, left);
             let seconds = begun.elapsed().as_secs().max(1);
             let mut shared = lock(shared);
-            let (count, is_good) = turn?;
+            let (count, is_good) = ran?;
             // What a target has found would soon stop it again.
             if is_good {
                 shared.taken.remove(&name);
@@ -325,6 +224,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// How long a turn of this target is.
+fn turn(name: &str) -> Duration {
+    TURN.min(Duration::from_secs(share(name).seconds))
+}
+
 /// The target that had least of its share, of those that nobody has taken.
 fn next(
     names: &[String],
@@ -333,8 +237,8 @@ fn next(
 ) -> Option<String> {
     let had = |name: &&String| {
         let seconds = so_far.get(*name).copied().unwrap_or(0);
-        // A turn of a target with three turns counts a third. The number is one that all of them divide.
-        seconds.saturating_mul(6) / share(name).turns
+        // In thousandths of its share.
+        seconds.saturating_mul(1000) / share(name).seconds
     };
     let free = names.iter().filter(|name| !taken.contains(*name));
     free.min_by_key(had).cloned()
@@ -352,11 +256,14 @@ mod tests {
 
     #[test]
     fn whoever_had_least_of_its_share_is_next_and_nobody_twice_at_once() {
-        let names = ["a", "b", "peer_frame"].map(str::to_owned);
-        let mut so_far = BTreeMap::from([("a".to_owned(), 60), ("peer_frame".to_owned(), 120)]);
+        let names = ["a", "b", "peer_session"].map(str::to_owned);
+        let mut so_far = BTreeMap::from([("a".to_owned(), 20), ("peer_session".to_owned(), 120)]);
         let taken = BTreeSet::from(["b".to_owned()]);
-        assert_eq!(next(&names, &so_far, &taken).as_deref(), Some("peer_frame"));
-        so_far.insert("peer_frame".to_owned(), 240);
+        assert_eq!(
+            next(&names, &so_far, &taken).as_deref(),
+            Some("peer_session")
+        );
+        so_far.insert("peer_session".to_owned(), 240);
         assert_eq!(next(&names, &so_far, &taken).as_deref(), Some("a"));
         assert_eq!(next(&names[1..2], &so_far, &taken), None);
     }
@@ -388,24 +295,49 @@ mod tests {
         );
     }
 
+    /// Executions a second of the quickest targets, as measured beside another campaign. The others add a few millions.
+    const RATES: [(&str, u64); 4] = [
+        ("voter_record", 604_000),
+        ("drbd_superblock", 581_000),
+        ("sealed_datagram", 462_000),
+        ("peer_frame", 226_000),
+    ];
+
     #[test]
-    fn quick_targets_have_most_of_the_time() {
+    fn sixteen_minutes_reach_the_goal_with_a_margin_and_most_go_to_targets_with_a_state() {
+        const END: u64 = 16 * 60;
         let targets = std::fs::read_dir(run::root().join("tests/fuzz/fuzz_targets")).unwrap();
         let names = targets.flatten().filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
             Some(name.strip_suffix(".rs")?.to_owned())
         });
-        let turns: Vec<u64> = names.map(|name| share(&name).turns).collect();
-        let quick: u64 = turns.iter().filter(|turns| **turns > 1).sum();
-        assert!(quick * 2 > turns.iter().sum::<u64>(), "{turns:?}");
-    }
-
-    #[test]
-    fn every_share_is_that_of_a_target() {
-        for share in SHARES {
-            let file = format!("tests/fuzz/fuzz_targets/{}.rs", share.name);
-            assert!(run::root().join(&file).exists(), "{file}");
+        let names = Vec::from_iter(names.collect::<BTreeSet<_>>());
+        let mut so_far = BTreeMap::new();
+        // Until when each worker is busy, and with what; the one that is free next comes first.
+        let mut workers = [(0, String::new()), (0, String::new())];
+        while workers[0].0 < END {
+            let taken = BTreeSet::from([workers[1].1.clone()]);
+            let name = next(&names, &so_far, &taken).unwrap();
+            // libFuzzer takes a second more than it is given.
+            let seconds = turn(&name).as_secs().min(END - workers[0].0) + 1;
+            *so_far.entry(name.clone()).or_default() += seconds;
+            workers[0] = (workers[0].0 + seconds, name);
+            workers.sort();
         }
+        let count: u64 = RATES.iter().map(|(name, rate)| so_far[*name] * rate).sum();
+        assert!(count >= 345_000_000, "{count}: {so_far:?}");
+        let stateful = [
+            "peer_messages",
+            "peer_session",
+            "sim_plan",
+            "voter_datagrams",
+            "nbd_differential",
+            "nbd_handshake",
+            "nbd_transmission",
+        ];
+        let seconds: u64 = stateful.iter().map(|name| so_far[*name]).sum();
+        assert!(seconds > END, "{so_far:?}");
+        assert_eq!(so_far.len(), names.len());
     }
 
     /// The targets are built with `--locked`, and only by a campaign: nothing else would notice that their lock file is

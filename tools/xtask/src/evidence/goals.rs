@@ -1,7 +1,7 @@
 //! The goals of a campaign and what it has reached: the table at the top of the page, and its chart.
 
 use super::page::number;
-use super::parts::{Part, Parts};
+use super::parts::{FAILED, Part, Parts};
 use super::{MARKS, code, fuzz};
 
 /// The one goal that is a number to stay within.
@@ -29,12 +29,19 @@ struct Run {
     commit: String,
     /// Whether that commit has the same code as now.
     is_current: bool,
+    /// A part with that code failed without figures, so those that are there do not say everything.
+    has_failed: bool,
 }
 
 impl Goal {
+    fn has_failed(&self) -> bool {
+        let has_found = self.wanted == 0 && self.reached > 0;
+        has_found || self.run.as_ref().is_some_and(|run| run.has_failed)
+    }
+
     fn is_met(&self) -> bool {
         match self.wanted {
-            _ if self.run.is_none() => false,
+            _ if self.run.is_none() || self.has_failed() => false,
             0 => self.reached == 0,
             wanted if self.is_limit => self.reached <= wanted,
             wanted => self.reached >= wanted,
@@ -47,14 +54,14 @@ impl Goal {
 pub(super) fn goals(parts: &Parts, planted: u64) -> Vec<Goal> {
     let mut goals = Vec::new();
     let mut add = |kind: &str, command: String, figures: &[(&'static str, u64, u64)]| {
-        let part = parts.newest(kind).pop();
-        let command = match part {
-            Some(_) => command,
-            None => format!("cargo xtask evidence {kind}"),
+        let command = match parts.newest(kind).is_empty() {
+            true => format!("cargo xtask evidence {kind}"),
+            false => command,
         };
-        let run = part.map(|part| Run {
+        let run = parts.last(kind).map(|part| Run {
             is_current: code::id(kind, "HEAD").is_some_and(|id| id == part.code),
-            commit: part.commit,
+            has_failed: parts.failures(kind).iter().any(|it| it.name == FAILED),
+            commit: part.commit.clone(),
         });
         for (what, reached, wanted) in figures {
             goals.push(Goal {
@@ -97,11 +104,18 @@ pub(super) fn goals(parts: &Parts, planted: u64) -> Vec<Goal> {
     add(
         "twice",
         format!("{} --twice", command("twice")),
-        &[(
-            "runs repeated, event by event",
-            sum("twice", "count"),
-            5_000,
-        )],
+        &[
+            (
+                "runs repeated, event by event",
+                sum("twice", "count"),
+                5_000,
+            ),
+            (
+                "of these, runs that differed or broke a promise",
+                sum("twice", "violations"),
+                0,
+            ),
+        ],
     );
     add(
         "load",
@@ -187,7 +201,11 @@ pub(super) fn table(goals: &[Goal]) -> String {
     let mut text =
         "| | reached | goal | | commit | again with |\n|---|---:|---:|---|---|---|\n".to_owned();
     for goal in goals {
-        let met = if goal.is_met() { "met" } else { "**not yet**" };
+        let met = match (goal.is_met(), goal.has_failed()) {
+            (true, _) => "met",
+            (false, true) => "**failed**",
+            (false, false) => "**not yet**",
+        };
         let commit = match &goal.run {
             Some(run) if run.is_current => run.commit.clone(),
             Some(run) => format!("{}, changed since", run.commit),
@@ -258,6 +276,7 @@ mod tests {
             run: Some(Run {
                 commit: "c0de".to_owned(),
                 is_current: wanted != 8,
+                has_failed: false,
             }),
             command: "again".to_owned(),
         }
@@ -298,6 +317,24 @@ mod tests {
         let goals = goals(&parts, 1);
         let goal = goals.iter().find(|it| it.what == LOSSLESS).unwrap();
         assert_eq!((goal.reached, goal.is_met()), (399_999, false));
+    }
+
+    #[test]
+    fn runs_that_differ_and_a_part_that_crashed_are_failures() {
+        let text = table(&goals(
+            &Parts::of(&[
+                "twice seeds count=6000 violations=2",
+                "sim seeds count=150000 violations=0",
+                "sim failed violations=1",
+            ]),
+            1,
+        ));
+        for row in [
+            "differed or broke a promise | 2 | 0 | **failed** |",
+            "| promises broken in simulated runs | 0 | 0 | **failed** |",
+        ] {
+            assert!(text.contains(row), "{text}");
+        }
     }
 
     #[test]

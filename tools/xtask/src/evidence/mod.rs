@@ -15,13 +15,14 @@ mod goals;
 mod lexer;
 mod page;
 mod parts;
+mod shares;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::report::now;
 use crate::{Outcome, plan, run};
-use parts::{Part, Parts};
+use parts::{FAILED, Part, Parts};
 
 /// First seed of simulated campaigns. From here on every kind of fault is drawn, and every seventh run is a series of
 /// takeovers.
@@ -83,7 +84,16 @@ pub(crate) fn evidence(arguments: &[String]) -> Outcome {
     let arguments = parse(arguments)?;
     let own = run::root().join(parts::FILE);
     let mut parts = Parts::open(arguments.parts.as_ref().unwrap_or(&own), code::id)?;
-    let report = run::target_dir().join("evidence-report.txt");
+    let ended = run_parts(&arguments, &mut parts);
+    // Also if a later kind could not be run: an earlier one may have failed.
+    if arguments.parts.is_none() {
+        page::write(&run::root(), &parts)?;
+    }
+    ended
+}
+
+/// Runs a part of each kind that was asked for.
+fn run_parts(arguments: &Arguments, parts: &mut Parts) -> Outcome {
     let mut good = true;
     for kind in &arguments.kinds {
         let commit = code::committed(kind)?;
@@ -91,20 +101,17 @@ pub(crate) fn evidence(arguments: &[String]) -> Outcome {
             code: code::id(kind, &commit).ok_or("git does not say what is in the commit")?,
             commit,
             minutes: &arguments.minutes,
-            report: report.clone(),
+            report: run::target_dir().join("evidence-report.txt"),
         };
-        good &= match kind.as_str() {
-            "sim" | "twice" | "load" => begun.simulate(&mut parts, kind)?,
-            "explore" => begun.explore(&mut parts)?,
-            "meet" => begun.meet(&mut parts)?,
-            "zoo" => begun.zoo(&mut parts)?,
-            "chaos" => begun.chaos(&mut parts)?,
-            "tiers" => begun.tiers(&mut parts)?,
-            _ => begun.fuzz(&mut parts)?,
-        };
-    }
-    if arguments.parts.is_none() {
-        page::write(&run::root(), &parts)?;
+        good &= begun.recorded(parts, kind, |parts| match kind.as_str() {
+            "sim" | "twice" | "load" => begun.simulate(parts, kind),
+            "explore" => begun.explore(parts),
+            "meet" => begun.meet(parts),
+            "zoo" => begun.zoo(parts),
+            "chaos" => begun.chaos(parts),
+            "tiers" => begun.tiers(parts),
+            _ => begun.fuzz(parts),
+        })?;
     }
     Ok(good)
 }
@@ -118,6 +125,21 @@ struct Begun<'a> {
 }
 
 impl Begun<'_> {
+    /// Runs the part. If it fails and none of its lines says so, as after a crash, a line is added that does.
+    fn recorded(
+        &self,
+        parts: &mut Parts,
+        kind: &str,
+        run: impl FnOnce(&mut Parts) -> Outcome,
+    ) -> Outcome {
+        let before = parts.all().len();
+        let good = run(parts)?;
+        if !good && !parts.all()[before..].iter().any(Part::has_failed) {
+            self.add_line(parts, kind, &format!("{FAILED} violations=1"))?;
+        }
+        Ok(good)
+    }
+
     /// Simulates the seeds that follow those of earlier parts.
     fn simulate(&self, parts: &mut Parts, kind: &str) -> Outcome {
         let from = parts.next_seed(&self.code, kind);
@@ -187,7 +209,6 @@ impl Begun<'_> {
             command.env("CI", "true");
             let Some(told) = run::output(&mut command) else {
                 println!("FAILED: {}", run::shown(&command));
-                self.add_line(parts, "tiers", "failed violations=1")?;
                 return Ok(false);
             };
             for line in told.lines().filter_map(|it| it.strip_prefix("tier ")) {
@@ -271,5 +292,30 @@ impl Begun<'_> {
             name,
             figures,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_that_fails_leaves_exactly_one_line_that_says_so() {
+        let begun = Begun {
+            code: "c0de".to_owned(),
+            commit: "1234".to_owned(),
+            minutes: "1",
+            report: PathBuf::new(),
+        };
+        let failures = |line: &str, good: bool| {
+            let mut parts = Parts::of(&[]);
+            let run = |parts: &mut Parts| begun.add_line(parts, "meet", line).map(|()| good);
+            assert_eq!(begun.recorded(&mut parts, "meet", run), Ok(good));
+            let failures = parts.failures("meet").into_iter();
+            failures.map(|it| it.name).collect::<Vec<_>>()
+        };
+        assert!(failures("orders steps=4", true).is_empty());
+        assert_eq!(failures("orders steps=4", false), [FAILED]);
+        assert_eq!(failures("orders violations=2", false), ["orders"]);
     }
 }

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use super::parts::{Part, Parts};
-use super::{EVERY_ORDER, HISTORIES, IMAGES, MARKS, ORDERS, code, found, fuzz, goals};
+use super::parts::{FAILED, Part, Parts};
+use super::{EVERY_ORDER, HISTORIES, IMAGES, KINDS, MARKS, ORDERS, code, found, fuzz, goals};
 
 const PAGE: &str = "docs/evidence.md";
 const CHART: &str = "docs/evidence.svg";
@@ -31,7 +31,9 @@ new ones fail.
 const ABOUT_GOALS: &str = "
 ![how much of each goal is reached](evidence.svg)
 
-A commit with \"changed since\" had other code than this one in what the figure is about. A campaign is run in parts, by
+A commit with \"changed since\" had other code than this one in what the figure is about. Several commits may stand
+for one campaign: parts add up if their commits have the same code id, a hash of the code that a figure depends on and of
+its build profiles, without comments and tests. A campaign is run in parts, by
 anybody and on any machine: `cargo xtask evidence sim --minutes 10` goes on where the last part ended, writes a line into
 [evidence.txt](evidence.txt), and this page anew. With `--parts /dev/null` it only runs, and records nothing.
 
@@ -45,7 +47,11 @@ the writes a second. These have the same faults and checkers, and guests that ke
 pub(super) fn write(root: &Path, parts: &Parts) -> Result<(), String> {
     let goals = goals::goals(parts, crate::zoo::count(root)?);
     let text = format!(
-        "{INTRODUCTION}{}{ABOUT_GOALS}{}{}",
+        "{INTRODUCTION}{}{}{ABOUT_GOALS}{}{}",
+        KINDS
+            .iter()
+            .map(|kind| failure(parts, kind))
+            .collect::<String>(),
         goals::table(&goals),
         tables(parts),
         found::section()
@@ -56,6 +62,24 @@ pub(super) fn write(root: &Path, parts: &Parts) -> Result<(), String> {
         .map_err(|error| format!("{CHART}: {error}"))?;
     println!("written: {PAGE}");
     Ok(())
+}
+
+/// A paragraph that says what has failed of a kind, with the newest code that it was run with; empty if nothing has.
+fn failure(parts: &Parts, kind: &str) -> String {
+    let failures = parts.failures(kind);
+    let Some(last) = failures.last() else {
+        return String::new();
+    };
+    let what = |sum: &Part| match sum.name.as_str() {
+        FAILED => "a run that left no figures about it".to_owned(),
+        name => format!("`{name}`"),
+    };
+    let all: Vec<String> = failures.iter().map(what).collect();
+    format!(
+        "**`cargo xtask evidence {kind}` has failed** (commit {}): {}.\n\n",
+        last.commit,
+        all.join(", ")
+    )
 }
 
 /// The tables: for each kind, what is known about the newest code that it was run with.
@@ -73,13 +97,7 @@ fn tables(parts: &Parts) -> String {
         ));
     }
     for sum in parts.newest("twice").into_iter().filter(is_sum) {
-        let count = number(sum.figures["count"]);
-        let command = sum.simulated_again();
-        text.push_str(&format!(
-            "{count} seeds were run twice, and each gave the same events in the same order both times \
-             (commit {}, `{command} --twice`).\n\n",
-            sum.commit
-        ));
+        text.push_str(&twice(&sum));
     }
     for sum in parts.newest("load").into_iter().filter(is_sum) {
         text.push_str(&simulated(UNDER_LOAD, &sum));
@@ -88,6 +106,8 @@ fn tables(parts: &Parts) -> String {
     if !explored.is_empty() {
         text.push_str(&explored_table(&explored));
     }
+    // These have no table in which a failure would show.
+    text.push_str(&failure(parts, "meet"));
     for sum in dated(parts, "meet") {
         text.push_str(&met(&sum));
     }
@@ -101,7 +121,13 @@ fn tables(parts: &Parts) -> String {
     for sum in parts.newest("chaos") {
         text.push_str(&chaos(&sum));
     }
-    let tiers = dated(parts, "tiers");
+    let mut tiers = dated(parts, "tiers");
+    tiers.extend(
+        parts
+            .failures("tiers")
+            .into_iter()
+            .filter(|it| it.name == FAILED),
+    );
     if !tiers.is_empty() {
         text.push_str(&tiers_table(&tiers));
     }
@@ -110,6 +136,19 @@ fn tables(parts: &Parts) -> String {
         text.push_str(&fuzzed_table(&fuzzed));
     }
     text
+}
+
+fn twice(sum: &Part) -> String {
+    let result = match sum.figures.get("violations").copied().unwrap_or_default() {
+        0 => "each gave the same events in the same order both times".to_owned(),
+        count => format!("**{} of them differed, or broke a promise**", number(count)),
+    };
+    format!(
+        "{} seeds were run twice, and {result} (commit {}, `{} --twice`).\n\n",
+        number(sum.figures["count"]),
+        sum.commit,
+        sum.simulated_again()
+    )
 }
 
 /// The newest sums of a kind that has no row among the goals, which would say if its code has changed since.
@@ -261,7 +300,8 @@ fn chaos(sum: &Part) -> String {
         (
             "violations",
             "**trials that found something**: a lost write, an error, replicas that differ, nobody who serves, a request \
-             that waits for 10 s once the faults are over",
+             that waits for 10 s once the faults are over, a panic in a log, metadata that do not open, a block that \
+             differs without a mark",
         ),
         (
             "writes",
@@ -378,6 +418,14 @@ fn chaos(sum: &Part) -> String {
         ),
         ("failovers", "changes of the node that serves"),
         ("resyncs_hit", "resyncs that a fault met before their end"),
+        (
+            "post_mortems",
+            "moments with both data nodes dead, at which their disks were compared with their metadata",
+        ),
+        (
+            "marked_blocks",
+            "blocks that differed then, and were marked in a bitmap or an activity log",
+        ),
     ];
     let count = sum.seeds();
     let mut text = format!(
@@ -451,8 +499,8 @@ fn explored_table(searches: &[Part]) -> String {
 fn fuzzed_table(targets: &[Part]) -> String {
     let mut text = format!(
         "## Fuzzed\n\nBytes from the network, from disks and from guests. Commit {}, \
-         `{}`; inputs differ from run to run. Small decoders make most of the executions; a target with an engine \
-         or a whole simulated run makes few in the same time.\n\n\
+         `{}`; inputs differ from run to run. Small decoders make nearly all of the executions. About half of the time goes to \
+         targets with a state (an engine, a voter, an NBD session, a whole simulated run), which make few.\n\n\
          | target | seconds | executions | crashes |\n|---|---:|---:|---:|\n",
         targets[0].commit,
         fuzz::again(targets)
@@ -550,6 +598,42 @@ mod tests {
         };
         let page = simulated("", &sum);
         assert!(page.contains("failures allow | 2 |") && page.contains("must be 0 | 0 |"));
+    }
+
+    #[test]
+    fn seeds_that_differ_are_not_called_the_same() {
+        let page = |line| tables(&Parts::of(&[line]));
+        assert!(page("twice seeds count=9 violations=0").contains("each gave the same"));
+        let text = page("twice seeds count=9 violations=2");
+        assert!(text.contains("**2 of them differed") && !text.contains("the same"));
+    }
+
+    #[test]
+    fn every_kind_of_failure_is_told() {
+        for (kind, good, bad) in [
+            ("meet", "meetings pairs=5", "failed violations=1"),
+            ("explore", "3,1 count=5 violations=0", "4,1 violations=1"),
+            ("explore", "a count=2 noticed=2", "b count=2 noticed=1"),
+            ("zoo", "a count=2 found=2", "b count=2 found=1"),
+            ("tiers", "ext4 count=1", "failed violations=1"),
+        ] {
+            let [good, bad] = [good, bad].map(|line| format!("{kind} {line}"));
+            assert_eq!(failure(&Parts::of(&[&good]), kind), "");
+            let text = failure(&Parts::of(&[&bad, &good]), kind);
+            assert!(text.contains("has failed**"), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_run_without_figures_claims_nothing() {
+        for kind in KINDS {
+            let text = tables(&Parts::of(&[&format!("{kind} failed violations=1")]));
+            match *kind {
+                "meet" => assert!(text.contains("has failed**") && !text.contains("pairs")),
+                "tiers" => assert!(text.contains("| failed | 0 | 0 | 1 |")),
+                _ => assert_eq!(text, "", "{kind}"),
+            }
+        }
     }
 
     #[test]

@@ -16,6 +16,9 @@ const UNSAID_SEED: u64 = 5_000_000_000_000;
 /// Name of the figure that says with which seed a simulated part began.
 const BASE: &str = "base";
 
+/// Name of the part that stands for a run that failed, and had no figure to say so.
+pub(super) const FAILED: &str = "failed";
+
 /// Numbers by name.
 pub(crate) type Figures = BTreeMap<String, u64>;
 
@@ -42,6 +45,13 @@ impl Part {
     pub(crate) fn seeds(&self) -> u64 {
         let figure = |key| self.figures.get(key).copied().unwrap_or_default();
         figure("count") + figure("skipped")
+    }
+
+    /// Whether it found something, or missed a mistake that was made on purpose.
+    pub(crate) fn has_failed(&self) -> bool {
+        let figure = |key| self.figures.get(key).copied();
+        let misses = |key| figure(key).is_some_and(|it| Some(it) < figure("count"));
+        figure("violations").is_some_and(|it| it > 0) || misses("found") || misses("noticed")
     }
 
     /// The command that simulates the same seeds again.
@@ -135,8 +145,19 @@ impl Parts {
         Ok(())
     }
 
-    /// The parts of a kind about this code, summed up by name, in the order of their first ones.
+    /// All of them, the oldest first.
+    pub(crate) fn all(&self) -> &[Part] {
+        &self.all
+    }
+
+    /// The parts of a kind about this code, summed up by name, in the order of their first ones; without [`FAILED`].
     pub(crate) fn sums(&self, code: &str, kind: &str) -> Vec<Part> {
+        let mut sums = self.all_sums(code, kind);
+        sums.retain(|sum| sum.name != FAILED);
+        sums
+    }
+
+    fn all_sums(&self, code: &str, kind: &str) -> Vec<Part> {
         let mut sums: Vec<Part> = Vec::new();
         for part in self
             .all
@@ -162,8 +183,20 @@ impl Parts {
 
     /// The sums of a kind for the code that it was last run with.
     pub(crate) fn newest(&self, kind: &str) -> Vec<Part> {
-        let last = self.all.iter().rfind(|it| it.kind == kind);
+        let last = self.last(kind);
         last.map_or_else(Vec::new, |it| self.sums(&it.code, kind))
+    }
+
+    pub(crate) fn last(&self, kind: &str) -> Option<&Part> {
+        self.all.iter().rfind(|it| it.kind == kind)
+    }
+
+    /// The sums of a kind that have failed with the code that it was last run with, also [`FAILED`].
+    pub(crate) fn failures(&self, kind: &str) -> Vec<Part> {
+        let last = self.last(kind);
+        let mut sums = last.map_or_else(Vec::new, |it| self.all_sums(&it.code, kind));
+        sums.retain(Part::has_failed);
+        sums
     }
 
     /// The seed after those of all parts of a simulated kind about this code.
@@ -183,6 +216,18 @@ impl Parts {
 }
 
 #[cfg(test)]
+impl Parts {
+    /// Parts that are in no file, from lines like `KIND NAME key=1`. All are about the same code.
+    pub(super) fn of(lines: &[&str]) -> Self {
+        let part = |line: &&str| Part::parse(&format!("c0de 1234 {line}")).unwrap();
+        Self {
+            path: PathBuf::from("/dev/null"),
+            all: lines.iter().map(part).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -195,6 +240,22 @@ mod tests {
         let one = part("seeds", "count=3 writes=70");
         assert_eq!(Part::parse(&one.line()), Some(one));
         assert_eq!(Part::parse("c0de 1234 sim seeds count=many"), None);
+    }
+
+    #[test]
+    fn a_failure_takes_no_seed_and_stays_until_the_code_changes() {
+        let mut parts = Parts::of(&["sim failed violations=1"]);
+        assert_eq!(parts.next_seed("c0de", "sim"), FIRST_SEED);
+        parts
+            .all
+            .push(part("seeds", "base=70 count=3 violations=0"));
+        assert_eq!(parts.next_seed("c0de", "sim"), 73);
+        assert_eq!(parts.failures("sim").len(), 1);
+        parts.all.push(Part {
+            code: "mended".into(),
+            ..part("seeds", "count=9 violations=0")
+        });
+        assert!(parts.failures("sim").is_empty());
     }
 
     #[test]
