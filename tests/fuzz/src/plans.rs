@@ -13,6 +13,9 @@ const OPS_MAX: usize = 60;
 
 /// Fuzzes the pair: two bytes of seed, then a byte for each fault and request: 0 leaves it as it is, an odd one
 /// leaves it out, any other moves it.
+///
+/// The corpus needs inputs with a byte for every item: libFuzzer makes longer inputs than it has only after many more
+/// executions than this target gets.
 pub fn plan(data: &[u8]) {
     let Some((seed, changes)) = data.split_first_chunk::<2>() else {
         return;
