@@ -80,3 +80,40 @@ impl Fence {
         Err(Violation::new("an old Primary writes nothing", detail))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As after data of a Primary that is active in view 5.
+    fn with_data(mut fence: Fence) -> Fence {
+        fence.source = Some((ViewNumber(5), fence.recorded));
+        fence
+    }
+
+    #[test]
+    fn a_write_of_a_view_that_was_sealed_before_the_start_is_caught() {
+        assert!(with_data(Fence::new(ViewNumber(4))).check_write().is_ok());
+        assert!(with_data(Fence::new(ViewNumber(5))).check_write().is_err());
+    }
+
+    #[test]
+    fn a_write_after_the_drain_is_caught_unless_it_is_for_own_guests() {
+        let mut fence = with_data(Fence::default());
+        fence.note_drained(ViewNumber(4));
+        assert!(fence.check_write().is_ok());
+        fence.note_drained(ViewNumber(5));
+        assert!(fence.check_write().is_err());
+        fence.note_activation();
+        assert!(fence.check_write().is_ok());
+    }
+
+    #[test]
+    fn a_write_of_an_older_view_than_the_own_hello_names_is_caught() {
+        let mut fence = Fence::default();
+        fence.note_hello(ViewNumber(5));
+        assert!(with_data(fence).check_write().is_ok());
+        fence.note_hello(ViewNumber(6));
+        assert!(with_data(fence).check_write().is_err());
+    }
+}
