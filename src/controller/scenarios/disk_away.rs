@@ -133,6 +133,36 @@ fn a_recording_does_not_end_the_wait_for_a_silent_peer() {
     assert!(!world.view(B).lossy);
 }
 
+/// Story: A's host was restored from a backup, and B stands still. Somebody replays a beacon in which B's replica had
+/// lost its cache, like A's. That is a reason to wait, even if it may be a recording.
+/// Past bug: after five seconds only the want of a quorum kept A from serving its old data.
+#[test]
+fn data_from_a_backup_wait_for_a_newer_disk_that_may_be_a_recording() {
+    let mut world = World::pair(316);
+    let recording = lacks_writes(&world, true);
+    world.pause(B, true);
+    world.cut_power(A);
+    world.wipe_store(A);
+    world.start(A);
+    world.order(7, A, Order::Up);
+    world.run(ms(30));
+    let restored = ReplicaFacts {
+        unvouched: Some(ViewNumber::NONE),
+        ..lost_its_cache(A)
+    };
+    world.report_facts(A, restored);
+    for _ in 0..150 {
+        world.replay_beacon(A, recording);
+        world.run(ms(100));
+        assert!(!world.active(A), "{}", world.story());
+    }
+    let waits = Blocker::PeerKeptMore {
+        ahead: false,
+        keeper: Keeper::Newer,
+    };
+    assert_eq!(world.why(A).first_blocker(), Some(waits));
+}
+
 /// Story: B's disk is away and may have kept more. Then B is switched off, and somebody replays what it once said.
 #[test]
 fn a_recording_does_not_end_the_wait_for_a_missing_disk() {
