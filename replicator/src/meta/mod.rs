@@ -19,7 +19,7 @@ pub use bitmap::{BITS_PER_PAGE, Bitmap, BitmapChunk, BitmapPageNr, ChunkError};
 pub use inspect::{Inspection, Inspector};
 pub use layout::Layout;
 pub use page::{MetaPage, PAGE_LEN};
-pub use put_back::go_on_with_older_data;
+pub use put_back::{go_on_with_older_data, note_undone_resync};
 pub use recovery::{FormatPlan, Loader, MetaError, Recovered, format, probe};
 pub use superblock::{Features, NewReplica, ReplicaState, Superblock, SuperblockWriter};
 

@@ -1,4 +1,5 @@
-//! What `repair-md --yes` records about a replica that was restored from a backup (ADR 0046).
+//! What `repair-md --yes` records about a replica that was restored from a backup (ADR 0046), and `undo-resync` about
+//! one that goes back to a snapshot (ADR 0032).
 
 use super::{ReplicaState, Superblock};
 
@@ -20,4 +21,15 @@ pub fn go_on_with_older_data(superblock: &mut Superblock, is_only_copy: bool) {
     superblock.bits_coarse = true;
     // Left open without a boot id: unflushed writes count as lost.
     (superblock.open, superblock.boot_id) = (true, 0);
+}
+
+/// Records a step of `undo-resync`: `SyncTarget` before the disks change, `Outdated` once they are old again. The
+/// resync has cleared the marks of blocks that will be old again, so everything may differ from any peer (F13).
+pub fn note_undone_resync(superblock: &mut Superblock, state: ReplicaState) {
+    superblock.full_sync_needed = true;
+    superblock.bitmap_base = None;
+    superblock.in_sync_from = None;
+    // LVM may give the restored volume the identity of its snapshot.
+    superblock.devices.clear();
+    superblock.state = state;
 }

@@ -172,6 +172,9 @@ pub struct Options {
     /// Guests speak NBD, with a session in front of the engine.
     #[serde(default)]
     pub nbd: bool,
+    /// The node whose disks free no space: then a trim does nothing.
+    #[serde(default)]
+    pub never_unmaps: Option<NodeId>,
     /// Fault kinds switched on.
     pub kinds: Vec<FaultKind>,
 }
@@ -389,6 +392,7 @@ fn draw_options(seed: u64) -> Options {
         errors: draw_errors(seed),
         snapshots: draw_snapshots(seed),
         nbd: nbd::draw_nbd(seed),
+        never_unmaps: None,
     }
 }
 

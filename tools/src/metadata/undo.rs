@@ -10,7 +10,7 @@ use std::io;
 use nix::fcntl::Flock;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::inspect::Contents;
-use replicator::meta::{Inspection, ReplicaState, Superblock};
+use replicator::meta::{Inspection, ReplicaState, note_undone_resync};
 use twinblk::config::Config;
 
 use super::area::{self, Area};
@@ -107,7 +107,7 @@ impl Undo {
             let mut opened = open(&self.lock, &area::inspect(&self.lock)?)?;
             let page = opened
                 .superblock
-                .next_write(|superblock| say(superblock, state));
+                .next_write(|superblock| note_undone_resync(superblock, state));
             write(&self.lock, &page)?;
             self.lock.sync_all()
         };
@@ -162,19 +162,10 @@ fn stand(contents: &Contents) -> Stand {
     }
 }
 
-fn say(superblock: &mut Superblock, state: ReplicaState) {
-    superblock.full_sync_needed = true;
-    superblock.bitmap_base = None;
-    superblock.in_sync_from = None;
-    // LVM may give the restored volume the identity of its snapshot.
-    superblock.devices.clear();
-    superblock.state = state;
-}
-
 #[cfg(test)]
 mod tests {
-    use replicator::meta::format;
     use replicator::meta::superblock::NewReplica;
+    use replicator::meta::{Superblock, format};
     use replicator::types::{BlockCount, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
 
     use super::*;

@@ -2,7 +2,9 @@
 //!
 //! Most are about backups that are restored where they should not be. In the others a volume is removed, a disk is gone
 //! or read-only, a process stands still for minutes, a takeover fails after its seal, or a copy that has failed becomes
-//! the last one.
+//! the last one. `corners.rs` has more.
+
+mod corners;
 
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -15,6 +17,7 @@ use super::{COMPLETE_FROM, Cue, DiskOp, Fault, FaultWhat, HastyOrder, Op, Option
 use super::{all_wires, is_under_load};
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
 use crate::rng::{Rng, Stream};
+use corners::Corner;
 
 /// Key of the draws.
 const STORIES: u64 = 45 << 24;
@@ -39,6 +42,8 @@ pub enum Restored {
     Data(NodeId),
     /// The metadata of a node.
     Metadata(NodeId),
+    /// The data of a node whose resync broke off, by `undo-resync`.
+    Undone(NodeId),
     /// The arbitrator's state directory, if a living host knows the newest view.
     Arbitrator,
 }
@@ -54,6 +59,7 @@ enum Story {
     LongPause,
     Sealed,
     LastCopy,
+    Corner(Corner),
 }
 
 fn story_of(seed: u64) -> Option<Story> {
@@ -71,13 +77,28 @@ fn story_of(seed: u64) -> Option<Story> {
         56 => Some(Story::LongPause),
         57..62 => Some(Story::Sealed),
         62 => Some(Story::LastCopy),
+        63..68 | 90..94 => Some(Story::Corner(Corner::LongZeroes)),
+        // Not 69: a seed of the corpus has drawn it.
+        68 | 94 => Some(Story::Corner(Corner::UndoneResync)),
+        70..75 => Some(Story::Corner(Corner::TwoVolumes)),
+        75..77 => Some(Story::Corner(Corner::Switches)),
+        77..81 => Some(Story::Corner(Corner::SlowVerify)),
+        81 => Some(Story::Corner(Corner::LateEdge)),
+        82..85 => Some(Story::Corner(Corner::NewDisk)),
+        85 => Some(Story::Corner(Corner::LateRecord)),
+        86..88 => Some(Story::Corner(Corner::LateLeave)),
+        88..90 => Some(Story::Corner(Corner::LostAdd)),
         _ => None,
     }
 }
 
 /// The story, if the resource has the volumes for it.
 fn story_for(seed: u64, options: &Options) -> Option<Story> {
-    story_of(seed).filter(|story| *story != Story::Removal || options.row.is_several())
+    story_of(seed).filter(|story| match story {
+        Story::Removal => options.row.is_several(),
+        Story::Corner(corner) => corner.fits(options),
+        _ => true,
+    })
 }
 
 /// Gives a story its time, and keeps the resource where the story puts it.
@@ -93,6 +114,9 @@ pub(super) fn make_room(seed: u64, options: &mut Options) {
         options.safety.0 += rng.log_between(PAUSE[0], PAUSE[1]);
     } else {
         options.profile = Profile::Fast;
+    }
+    if let Story::Corner(corner) = story {
+        corner.set_options(&mut Rng::keyed(seed, Stream::Options, STORIES + 2), options);
     }
 }
 
@@ -117,9 +141,12 @@ pub(super) fn draw_story(seed: u64, options: &Options, ops: &mut Vec<Op>, faults
         Story::LongPause => teller.long_pause(options),
         Story::Sealed => teller.sealed_in_vain(),
         Story::LastCopy => teller.failed_copy_is_last(ops),
+        Story::Corner(corner) => teller.corner(corner, options, ops),
     }
     faults.sort_by_key(|fault| fault.at);
-    gather(seed, ops, faults, options);
+    if !matches!(story, Story::Corner(_)) {
+        gather(seed, ops, faults, options);
+    }
     if story == Story::Data {
         ops.retain(|op| op.at.0 < (RESTORED_AT - 1500) * MILLIS);
     }

@@ -6,7 +6,7 @@ use replicator::engine::{
 };
 use replicator::protocol::Message;
 use replicator::types::time::Duration;
-use replicator::types::{BlockCount, ByteLen, NodeId, OpId, RequestId, ResyncRate};
+use replicator::types::{BlockCount, ByteLen, NodeId, OpId, Places, RequestId, ResyncRate};
 use twinblk::controller::{EngineReport, Input as ControllerInput};
 use twinblk::seam;
 
@@ -110,6 +110,10 @@ impl World {
             if core::mem::take(&mut side.has_left) {
                 self.step_engine(node, Input::Admin(AdminRequest::Connect));
             }
+        }
+        if self.plan.options.never_unmaps == Some(node) {
+            let nowhere = AdminRequest::Unmaps(Places::from_bits(0));
+            self.step_engine(node, Input::Admin(nowhere));
         }
         self.step_engine(node, Input::Admin(AdminRequest::Attach(Box::new(request))));
     }

@@ -4,11 +4,12 @@
 //!   only by force, unless the view counts on no other. In the end both hold that backup, and what was written since.
 //! * Only metadata: the first attach notices it.
 //! * Only data: nobody notices it. The verify at the end finds the blocks, and both hold the Primary's data after it.
+//! * Data, by `undo-resync`: the metadata say so, and all promises hold (F13).
 //! * The arbitrator's store: a host tells it what it forgot, so all promises hold.
 
 use std::collections::BTreeSet;
 
-use replicator::meta::{ReplicaState, go_on_with_older_data};
+use replicator::meta::{ReplicaState, go_on_with_older_data, note_undone_resync};
 use replicator::types::{BLOCK_LEN, InSync, NodeId, Role};
 use twinblk::controller::{Order, VoterRecord};
 
@@ -60,6 +61,7 @@ impl World {
             Restored::Both { keeps } => self.restore_both(keeps),
             Restored::Data(node) => self.restore_data(node),
             Restored::Metadata(node) => self.restore_metadata(node),
+            Restored::Undone(node) => self.undo_resync(node),
             Restored::Arbitrator => self.restore_arbitrator(),
         }
     }
@@ -114,6 +116,31 @@ impl World {
             self.history.disown(first..first + CELLS_PER_BLOCK);
         }
         self.owe_data_of(node.peer());
+    }
+
+    /// `undo-resync`, with the backup as the snapshot. The command refuses a replica that has everything.
+    fn undo_resync(&mut self, node: NodeId) {
+        let Some(Image { mut data, .. }) = self.fitting_backup(node) else {
+            return;
+        };
+        flush(&mut self.node(node).meta);
+        let Ok(mut found) = self.read_metadata(&self.nodes[node.index()].meta) else {
+            return;
+        };
+        let said = found.superblock.current();
+        let is_target = said.state == ReplicaState::SyncTarget && said.in_sync_from.is_none();
+        if !is_target || found.bitmap.count().0 == 0 {
+            return;
+        }
+        let mut meta = self.nodes[node.index()].meta.clone();
+        for state in [ReplicaState::SyncTarget, ReplicaState::Outdated] {
+            let page = (found.superblock).next_write(|it| note_undone_resync(it, state));
+            meta.write(page.offset.0 / BLOCK_LEN, Some(page.bytes), true);
+        }
+        flush(&mut data);
+        self.node(node).take_image(Image::new(data, meta));
+        self.trace
+            .say(self.now, || format!("{node:?}: undo-resync"));
     }
 
     pub(super) fn keep_arbitrator(&mut self) {
