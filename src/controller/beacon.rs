@@ -160,6 +160,7 @@ impl Peer {
         let of_the_past = self.retired.contains(&Some(header.voter))
             && answers.is_none_or(|sent| self.answered.is_some_and(|newest| sent <= newest));
         if of_the_past {
+            replicator::rare!("a datagram comes from a retired voter store");
             return Freshness::Retired;
         }
         if let Some(known) = self.identity.filter(|known| known.voter != header.voter) {
@@ -198,6 +199,7 @@ impl Peer {
         for (slot, other) in retired[1..].iter_mut().zip(others) {
             *slot = Some(*other);
         }
+        replicator::rare!("a retired voter store comes back", if self.retired.contains(&Some(next)));
         self.retired = retired;
     }
 

@@ -30,6 +30,7 @@ impl Controller {
         let Some(sent) = beacon.filter(|_| self.now >= peer.challenge_at) else {
             return;
         };
+        replicator::rare!("a retired voter store is challenged");
         peer.challenge_at = self.now.plus(CHALLENGE_PAUSE);
         let reply = &mut outlet.parts[header.from.index()];
         reply.push(Part::BeaconAck {
@@ -49,7 +50,9 @@ mod tests {
     use replicator::types::{Instant, NodeId, VoterId};
 
     use super::*;
-    use crate::controller::{Action, ControllerSettings, Datagram, Input, Timing, Versions};
+    use crate::controller::{
+        Action, ControllerSettings, Datagram, Input, Timing, Versions, testing,
+    };
 
     /// Id of a voter store that neither node has any more.
     const FORMER: VoterId = VoterId(0x99);
@@ -64,18 +67,9 @@ mod tests {
 
     fn controller(node: NodeId) -> Controller {
         let settings = ControllerSettings {
-            node,
-            cluster: 1,
             voter: present(node),
-            boot_id: 1,
             incarnation: 7,
-            timing: Timing::FAST,
-            answered: Timing::FAST,
-            has_arbitrator: true,
-            starting_until: Instant::ZERO,
-            seed: 1,
-            configured: Vec::new(),
-            stored: Vec::new(),
+            ..testing::settings(node)
         };
         Controller::new(settings, Instant::ZERO).expect("settings fit")
     }

@@ -183,6 +183,7 @@ pub fn answer_beacon(
 ) -> GrantAnswer {
     let superseded =
         committed.filter(|known| known.number > view && (known.primary != from || known.held));
+    replicator::rare!("a beacon comes from a Primary that was replaced", if superseded.is_some());
     match superseded {
         Some(known) => GrantAnswer::Refused { seal: known.number },
         None => grant.note_beacon(now, view, timing),
@@ -274,5 +275,56 @@ impl Change {
                 .then_some(Self::Remove { ends_add: true }),
             change => Some(change),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::types::QuorumEvidence;
+
+    use super::*;
+    use crate::controller::testing::{ballot, founded};
+
+    fn view(number: u64, primary: NodeId) -> View {
+        View {
+            number: ViewNumber(number),
+            primary,
+            ..founded()
+        }
+    }
+
+    /// What A knows while it serves in view 2.
+    fn serving() -> Knowledge {
+        Knowledge {
+            node: NodeId::A,
+            committed: Some(view(2, NodeId::A)),
+            committed_at_begin: ViewNumber(2),
+            active: Some(view(2, NodeId::A)),
+            undecided: None,
+        }
+    }
+
+    /// Whether the voters have forgotten a view depends on whether it was committed before they promised.
+    #[test]
+    fn nothing_is_built_on_a_view_that_is_older_than_a_committed_one() {
+        let read = Read::Unfinished(founded());
+        assert_eq!(Step::after(read, &serving()), Step::Contradiction);
+        let heard_since = Knowledge {
+            committed_at_begin: ViewNumber(1),
+            ..serving()
+        };
+        assert_eq!(Step::after(read, &heard_since), Step::Overtaken);
+    }
+
+    #[test]
+    fn a_primary_that_finishes_the_view_of_its_successor_steps_down() {
+        let next = view(3, NodeId::B);
+        let evidence = QuorumEvidence {
+            ballot: ballot(9, 0),
+            accepted_by: next.voters.0,
+        };
+        let committed = CommittedView::prove(next, evidence).unwrap();
+        let outcome = Outcome::of(committed, &serving(), None, next.number);
+        assert_eq!(outcome, Outcome::StepDown);
     }
 }

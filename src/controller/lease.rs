@@ -126,6 +126,7 @@ impl Lease {
     pub fn note_ack(&mut self, sent: Instant, timing: &Timing) -> Option<Instant> {
         let until = sent.plus(timing.lease);
         if self.until.is_some_and(|old| old >= until) {
+            replicator::rare!("the answer to an older beacon comes later", if self.until > Some(until));
             return None;
         }
         self.until = Some(until);

@@ -65,6 +65,7 @@ impl Acceptor {
             .accepted
             .is_some_and(|(_, own)| era(view.number) < era(own.number));
         if (ballot < self.promised || older) && rules.ballots {
+            replicator::rare!("an accept comes after a higher promise");
             return VoteResult::Refused {
                 promised: self.promised,
             };
@@ -168,6 +169,7 @@ impl Round {
             })
         };
         if NodeId::ALL.iter().filter(|node| counts(node)).count() < view.voters.needed() {
+            replicator::rare!("a majority has a voter that does not count (R11)", if promises().count() >= VoterSet::MAJORITY);
             return None;
         }
         let accepted_by = self.promises.map(|promise| {

@@ -92,25 +92,13 @@ mod tests {
 
     use super::*;
     use crate::controller::register::Acceptor;
-    use crate::controller::testing::{ballot, founded};
-    use crate::controller::{
-        Action, ControllerSettings, Datagram, Input, Timing, Versions, VoterRecord,
-    };
+    use crate::controller::testing::{ballot, founded, settings};
+    use crate::controller::{Action, ControllerSettings, Datagram, Input, Versions, VoterRecord};
 
     fn controller(stored: Vec<(ResourceId, VoterRecord)>) -> Controller {
         let settings = ControllerSettings {
-            node: NodeId::A,
-            cluster: 1,
-            voter: VoterId(1),
-            boot_id: 1,
-            incarnation: 1,
-            timing: Timing::FAST,
-            answered: Timing::FAST,
-            has_arbitrator: true,
-            starting_until: Instant::ZERO,
-            seed: 1,
-            configured: Vec::new(),
             stored,
+            ..settings(NodeId::A)
         };
         Controller::new(settings, Instant::ZERO).unwrap()
     }

@@ -77,24 +77,11 @@ mod tests {
     use replicator::types::{Instant, VoterId};
 
     use super::*;
-    use crate::controller::{ControllerSettings, Input, Timing, Versions};
+    use crate::controller::{Input, Versions, testing};
 
     /// How `node` answers ten datagrams of host B within a second, all in an unknown version.
     fn answers(node: NodeId) -> Vec<Datagram> {
-        let settings = ControllerSettings {
-            node,
-            cluster: 1,
-            voter: VoterId(1),
-            boot_id: 1,
-            incarnation: 1,
-            timing: Timing::FAST,
-            answered: Timing::FAST,
-            has_arbitrator: true,
-            starting_until: Instant::ZERO,
-            seed: 1,
-            configured: Vec::new(),
-            stored: Vec::new(),
-        };
+        let settings = testing::settings(node);
         let mut controller = Controller::new(settings, Instant::ZERO).expect("settings fit");
         let newer = Versions::OURS.newest + 1;
         let header = Header {

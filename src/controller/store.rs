@@ -85,6 +85,7 @@ impl Store {
             return;
         }
         if self.dependents.len() == DEPENDENTS_MAX {
+            replicator::rare!("too many answers wait for the voter store");
             let oldest_reply = self
                 .dependents
                 .iter()
@@ -133,6 +134,7 @@ impl Store {
         if ok {
             self.durable = version;
         } else {
+            replicator::rare!("a voter store takes no record");
             self.retry_at = Some(now.plus(RETRY));
         }
         core::mem::replace(&mut self.failing, !ok) == ok

@@ -1,9 +1,29 @@
 //! Values the unit tests share.
 
 use replicator::types::{
-    Ballot, DataGeneration, InSync, NodeId, ReplicaId, View, ViewCause, ViewNumber, VoterId,
-    VoterSet,
+    Ballot, DataGeneration, InSync, Instant, NodeId, ReplicaId, View, ViewCause, ViewNumber,
+    VoterId, VoterSet,
 };
+
+use super::{ControllerSettings, Timing};
+
+/// Settings of `node` at its first start, in a cluster with an arbitrator and without resources.
+pub(crate) fn settings(node: NodeId) -> ControllerSettings {
+    ControllerSettings {
+        node,
+        cluster: 1,
+        voter: VoterId(1),
+        boot_id: 1,
+        incarnation: 1,
+        timing: Timing::FAST,
+        answered: Timing::FAST,
+        has_arbitrator: true,
+        starting_until: Instant::ZERO,
+        seed: 1,
+        configured: Vec::new(),
+        stored: Vec::new(),
+    }
+}
 
 /// A ballot of `node` with incarnation 1.
 pub(crate) fn ballot(round: u32, node: u8) -> Ballot {

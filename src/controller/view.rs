@@ -504,6 +504,7 @@ fn remove(view: &View, node: NodeId, ends_add: bool) -> Result<View, Abort> {
     if !view.in_sync.contains(node.peer()) && !ends_add {
         return Err(Abort::PeerNotInSync { view: view.number });
     }
+    replicator::rare!("a view only ends an undecided add (R4)", if !view.in_sync.contains(node.peer()));
     Ok(View {
         in_sync: InSync::only(node),
         ..successor(view, ViewCause::Removed)
@@ -685,6 +686,7 @@ fn require_number(view: &View, number: ViewNumber) -> Result<(), Abort> {
     if view.number.next() == number {
         Ok(())
     } else {
+        replicator::rare!("a proposal was prepared for another view");
         Err(Abort::WrongNumber { view: view.number })
     }
 }

@@ -450,6 +450,7 @@ impl Engine {
             return;
         };
         if let Err(error) = result {
+            crate::rare!("the zeroes for a growth fail");
             // These blocks are not part of the volume yet: the replica is as good as before.
             return self.end_run(Err(error), out);
         }
@@ -473,6 +474,7 @@ impl Engine {
         out: &mut Outbox,
     ) {
         if let Err(error) = result {
+            crate::rare!("the flush for a growth fails");
             // A flush covers the whole device: writes to the volume that were in its cache may be lost (promise 6).
             return self.fail_local_disk(error, out);
         }

@@ -138,6 +138,7 @@ impl Engine {
                 let trimmed = if self.trims(offset, len) {
                     len
                 } else {
+                    crate::rare!("a trim does nothing, since a disk frees no space");
                     ByteLen(0)
                 };
                 let parts = edge::trim_parts(offset, trimmed);

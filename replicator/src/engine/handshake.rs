@@ -138,6 +138,7 @@ pub fn decide(local: &Hello, peer: &Hello) -> (SyncDecision, Rule) {
 /// Whether a Primary active in this view must not write to the Secondary any more, because that one has sealed the
 /// view or knows of a newer one. A Primary that was cut off may not know.
 fn is_superseded(active: ViewNumber, secondary: &Hello) -> bool {
+    crate::rare!("a Primary greets a peer that has sealed its view (R22)", if active <= secondary.seal);
     active <= secondary.seal || active < secondary.view
 }
 

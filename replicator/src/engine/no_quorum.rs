@@ -66,6 +66,7 @@ impl Engine {
         told.extend(self.queues.zeroing.forget());
         // These writes hold no lock: a later write of the same blocks could land first and be overwritten.
         for key in core::mem::take(&mut self.queues.blocked_edges) {
+            crate::rare!("a write without its edge fails for want of a quorum");
             self.writes.remove(key);
         }
         self.note_gate(false);

@@ -235,6 +235,7 @@ impl Engine {
         if !self.resyncs_own() {
             return;
         }
+        crate::rare!("the copying to the Primary's disk begins again");
         self.own_resync.restart(Stage::Runs);
         let (total_blocks, full) = (self.volume_blocks().0, self.outdate_verify(true));
         if let Some(progress) = &mut self.progress {
@@ -349,6 +350,7 @@ impl Engine {
         };
         let Ok(payload) = result else {
             // The only good replica cannot read one of these blocks.
+            crate::rare!("a block for the Primary's new disk cannot be read");
             self.own_resync.careful = true;
             self.mark_dirty(range);
             self.note_unreadable_progress(range);
@@ -375,6 +377,7 @@ impl Engine {
             return;
         };
         if let Err(error) = result {
+            crate::rare!("the Primary's new disk fails while it is copied to");
             return self.fail_local_disk(error, out);
         }
         self.clear_dirty(range);
@@ -406,6 +409,7 @@ impl Engine {
     pub(super) fn note_refused_by_peer(&mut self, write: Key) {
         let range = self.writes.get(write).map(|write| write.range);
         if let Some(range) = range.filter(|_| self.resyncs_own()) {
+            crate::rare!("only the Primary's new disk takes a write");
             self.mark_dirty(range);
         }
     }
@@ -443,6 +447,7 @@ impl Engine {
     /// The Add of this Primary's own replica is off. Guests' writes go on, and may be missing here after a crash.
     pub(super) fn void_own_return(&mut self, out: &mut Outbox) {
         if self.resyncs_own() {
+            crate::rare!("the return of the Primary's disk is off");
             let change = |superblock: &mut Superblock| {
                 superblock.data_generation = None;
                 superblock.in_sync_from = None;

@@ -51,6 +51,7 @@ impl Engine {
         let ended = self.requests.len() == self.queues.zeroing.unfinished_len();
         let idle = ended && self.writes.is_empty() && self.reads.is_empty();
         if self.quiesce == Some(Quiesce::Requests) && idle {
+            crate::rare!("a demotion leaves the rest of long zeroes", if !self.requests.is_empty());
             self.quiesce = Some(Quiesce::Flush);
             self.next_round.quiesce = true;
             self.pump_round(out);

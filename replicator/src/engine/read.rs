@@ -190,6 +190,7 @@ impl Engine {
         });
         match data {
             Err(error) => {
+                crate::rare!("the peer cannot read a block either");
                 let what = remote.for_op;
                 self.remote_reads.remove(key);
                 self.on_guest_blocks(what, Err(error), out);

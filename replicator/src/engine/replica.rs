@@ -440,6 +440,7 @@ impl Engine {
     pub(super) fn on_peer_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
         let current = core::mem::take(&mut self.peer_epochs.flushing);
         if let Err(error) = result {
+            crate::rare!("a flush for the peer fails after its session", if !current);
             // This also counts if the session has ended: the next flush would succeed and prove nothing (promise 6).
             self.fail_local_disk(error, out);
             return;

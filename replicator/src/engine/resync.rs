@@ -310,6 +310,7 @@ impl Engine {
             self.fail_local_disk(error, out);
             return;
         }
+        crate::rare!("a source cannot read a block that only it has");
         self.counters.io_errors += 1;
         if let Some(source) = self.source_sync() {
             source.unreadable = true;

@@ -95,6 +95,7 @@ impl Engine {
         let Some(forgotten) = held.remove(at) else {
             return;
         };
+        crate::rare!("a client leaves while its request is suspended");
         let result = Err(GuestError::Forgotten);
         out.push(Action::Complete {
             request: gone,
@@ -188,6 +189,7 @@ impl Engine {
         if self.suspend.stage != Some(Stage::Flush) {
             return;
         }
+        crate::rare!("a suspension flushes again", if !durable);
         let stage = if durable {
             Stage::Settled
         } else {

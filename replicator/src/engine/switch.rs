@@ -173,6 +173,7 @@ impl Engine {
         if session.switch != Switch::Settling(number) {
             return;
         }
+        crate::rare!("the round for a stricter protocol fails", if !durable);
         session.switch = Switch::None;
         if !durable || !self.may_switch() {
             return;
@@ -225,6 +226,7 @@ impl Engine {
     }
 
     pub(super) fn on_ahead_recorded(&mut self, change: u64) {
+        crate::rare!("a record of being ahead ends after the next one began", if self.ahead_record.change != change);
         if self.ahead_record.change == change {
             self.ahead_record.durable = true;
         }
@@ -289,6 +291,7 @@ impl Engine {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
+        crate::rare!("a disk fails during a change of the protocol", if session.is_forwarding());
         session.switch = Switch::None;
         // If this disk has failed meanwhile, protocol C counts.
         if !session.is_forwarding() {

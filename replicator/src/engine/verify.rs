@@ -161,6 +161,7 @@ impl Engine {
         if self.is_verifying()
             && let Some(report) = &mut self.verify.report
         {
+            crate::rare!("a volume grows during a verify");
             report.total_blocks = blocks;
         }
     }
@@ -370,6 +371,7 @@ impl Engine {
             .filter_map(|(key, it)| (it.ours.is_none() && is_late(it)).then_some(key))
             .collect();
         for key in late {
+            crate::rare!("a verify gives up a read");
             self.on_verify_read(key, Err(DiskError::Timeout), out);
         }
     }
@@ -472,6 +474,7 @@ impl Engine {
             _ => None,
         };
         if reason.is_some() && held {
+            crate::rare!("a repair waits while guests are held");
             // The block is looked at again when guests may write again: an order may have closed the gate and
             // reported that nothing is under way.
             run.suspects.push_front(Suspect { block, differed });

@@ -246,6 +246,7 @@ impl Engine {
         };
         let is_answered = write.repair.is_none() && self.requests.get(write.request).is_none();
         if is_answered {
+            crate::rare!("an edge fails for a write that was answered");
             // The guest already got an error for want of a quorum, and may have written these blocks again since.
             let ticket = write.ticket;
             self.writes.remove(key);

@@ -119,6 +119,7 @@ impl Zeroing {
 
     /// Holds a request that something in the queue must precede.
     pub(super) fn hold(&mut self, guest: GuestRequest) {
+        crate::rare!("a request waits for zeroes that have not begun");
         self.push(Asked::Other(guest));
     }
 
@@ -153,6 +154,7 @@ impl Zeroing {
     /// Forgets everything that has not begun, and returns the reads and data writes among it. Parts under way end by
     /// themselves.
     pub(super) fn forget(&mut self) -> Vec<RequestId> {
+        crate::rare!("zeroes that have not begun are dropped", if !self.queue.is_empty());
         let other = |it: Waiting| match it.asked {
             Asked::Zeroes(_) => None,
             Asked::Other(guest) => Some(guest.request),
@@ -210,6 +212,7 @@ impl Engine {
     fn begin_next_zeroes(&mut self, at: usize, mut zeroes: Zeroes, out: &mut Outbox) {
         let (request, fua, before) = (zeroes.request, zeroes.fua, zeroes.parts.bytes());
         if let Some(error) = self.failure_of(request) {
+            crate::rare!("the rest of failed zeroes is left out");
             // The guest gets the error in any case. On a full disk each further part would fail, too.
             self.queues.zeroing.let_pass(at, &before, &(0..0));
             self.queues.failed_parts.push((request, error));
@@ -274,6 +277,7 @@ impl Engine {
         let Some(Waiting { asked, .. }) = self.queues.zeroing.queue.remove(at) else {
             return;
         };
+        crate::rare!("a client leaves while its zeroes are suspended");
         self.queues.zeroing.let_pass(at, &asked.bytes(), &(0..0));
         if let Asked::Zeroes(zeroes) = asked {
             self.requests.remove(zeroes.request);

@@ -196,6 +196,7 @@ impl Resource {
 
     pub(super) fn progress_returning(&mut self, cx: &mut Context<'_>) {
         if self.active.is_some() {
+            replicator::rare!("a Primary serves again after a move that was not taken");
             self.refuse_order(cx, vec![Blocker::NotTaken]);
         } else if self.names_peer(cx) {
             self.end_order(cx, false);

@@ -372,6 +372,7 @@ impl Resource {
             EngineReport::NotActivated { view } => {
                 // It may have been on its way while another view followed.
                 if self.active.is_some_and(|active| active.began == view) {
+                    replicator::rare!("a Primary steps down, since its engine has no fit replica");
                     self.step_down(cx, StepDownReason::NoReplica);
                 }
             }

@@ -238,6 +238,7 @@ impl Resource {
             }
             Step::Overtaken => self.give_up_round(cx),
             Step::Resolved(committed) => {
+                replicator::rare!("a proposal turns out to be decided");
                 self.attempt = None;
                 self.on_committed(cx, committed, undecided.map(|undecided| undecided.change));
             }
@@ -249,6 +250,7 @@ impl Resource {
                 if superseded {
                     self.step_down(cx, StepDownReason::Superseded);
                 }
+                replicator::rare!("a round finishes the view of another node", if !own);
                 let change = undecided.filter(|_| own).map(|undecided| undecided.change);
                 self.accept(cx, view, change);
             }
@@ -511,6 +513,7 @@ impl Resource {
         match change {
             // The change was never sent, or a newer view outranks it: the engine may prepare again.
             Change::Leave { .. } => {
+                replicator::rare!("a leave is given up");
                 self.leave = None;
                 cx.engine(self.id, EngineCommand::ProposalAborted);
             }
