@@ -152,9 +152,16 @@ fn known_seed(page: &str, name: &str) -> Option<u64> {
     seed.split(':').next()?.parse().ok()
 }
 
-/// Where the hunt for a bug begins. Smaller seeds than `COMPLETE_FROM` have no NBD sessions, and one version.
+/// Where the hunt for a bug begins. Smaller seeds than `COMPLETE_FROM` have no NBD sessions, one version, and no
+/// stories.
 fn first_seed(name: &str) -> u64 {
-    if name.starts_with("nbd-") || name.starts_with("versions-") {
+    let needs_a_story = [
+        "undo-keeps-the-marks",
+        "sealed-primary-waits",
+        "other-volume-is-read",
+        "rounds-wait-for-each-other",
+    ];
+    if name.starts_with("nbd-") || name.starts_with("versions-") || needs_a_story.contains(&name) {
         COMPLETE_FROM
     } else {
         FIRST

@@ -34,29 +34,6 @@ const KINDS: [&str; 25] = [
 
 const INTERLEAVINGS: usize = 24;
 
-/// Where the bugs are not the known mistake itself, or only a part of it.
-const LIMITS: &[(&str, &str)] = &[
-    (
-        "K22",
-        "**In part:** no bug has two orders, or a resync and the end of its connection, wait for each other.",
-    ),
-    (
-        "F13",
-        "**A stand-in:** `undo-resync` is a command of `twinadm`, which the simulator does not run. The bug is the like \
-         mistake after a backup was restored. The command has its own test: \
-         [whoever_comes_copies_everything_whenever_it_breaks_off](../tools/src/metadata/undo.rs).",
-    ),
-    (
-        "F18",
-        "**A stand-in:** in this bug the node that sealed goes on refusing. That the sealed Primary does not step down \
-         is no bug of the zoo: it then removes its peer, which gets past the seal as well.",
-    ),
-    (
-        "F20",
-        "**In part:** the bugs are the mistake that would make it harmful; the hunt does not wait for both nodes to fail.",
-    ),
-];
-
 /// The name of each, and what it is.
 fn all() -> Vec<(String, String)> {
     let kind = |(nr, what): (usize, &str)| (format!("K{nr}"), what.to_owned());
@@ -78,10 +55,8 @@ pub(super) fn section(bugs: &[Bug]) -> String {
     for (name, what) in all() {
         let its = bugs.iter().filter(|bug| bug.stands_for.contains(&name));
         let its: Vec<String> = its.map(|bug| format!("`{}`", bug.name)).collect();
-        let limit = LIMITS.iter().find(|(of, _)| *of == name);
-        let limit = limit.map_or(String::new(), |(_, limit)| format!(". {limit}"));
         let its = its.join(", ");
-        text.push_str(&format!("| {name} | {what} | {its}{limit} |\n"));
+        text.push_str(&format!("| {name} | {what} | {its} |\n"));
     }
     text
 }
@@ -101,14 +76,6 @@ mod tests {
         let known: BTreeSet<String> = all().into_iter().map(|(name, _)| name).collect();
         let odd: Vec<_> = named.symmetric_difference(&known).collect();
         assert!(odd.is_empty(), "without a bug, or not known: {odd:?}");
-    }
-
-    #[test]
-    fn the_page_tells_every_limit() {
-        let text = section(&catalogue::read(&run::root()).unwrap());
-        for (name, limit) in LIMITS {
-            assert!(text.contains(limit), "{name} is not known");
-        }
     }
 
     #[test]
