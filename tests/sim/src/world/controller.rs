@@ -116,6 +116,7 @@ impl World {
     }
 
     fn send_datagram(&mut self, from: NodeId, to: NodeId, datagram: &Datagram) {
+        self.note_proposal(from, datagram);
         if self.node(from).muted + self.node(to).muted > 0 {
             return;
         }

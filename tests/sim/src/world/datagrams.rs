@@ -10,7 +10,7 @@ use twinblk::controller::message::Part;
 use twinblk::controller::{DATAGRAM_LEN_MAX, Datagram, Header, Input, Versions};
 
 use crate::checkers::Violation;
-use crate::clock::{MILLIS, SECS, SimTime};
+use crate::clock::{MILLIS, SECS};
 use crate::draws::Whose;
 use crate::net::Path;
 use crate::plan::{FaultWhat, Mischief, Plan, Program};
@@ -42,8 +42,6 @@ pub(super) struct Datagrams {
     installed: [Program; 3],
     /// What each process has got from each node, if something is replayed to it.
     got: [[Got; 3]; 3],
-    /// When a datagram of each node last arrived at each one, or else when that one started.
-    heard_at: [[SimTime; 3]; 3],
     /// Whether a beacon was answered since this was last cleared.
     has_answered: bool,
 }
@@ -77,14 +75,8 @@ impl Datagrams {
         datagrams
     }
 
-    /// When a datagram of `from` last arrived at the process of `node`, or else when that started.
-    pub(super) fn heard_at(&self, node: NodeId, from: NodeId) -> SimTime {
-        self.heard_at[node.index()][from.index()]
-    }
-
     /// A node starts. Operators skip no release: it keeps its program if another node could not talk to the new one.
-    pub(super) fn note_start(&mut self, node: NodeId, now: SimTime) {
-        self.heard_at[node.index()] = [now; 3];
+    pub(super) fn note_start(&mut self, node: NodeId) {
         self.got[node.index()] = Default::default();
         let next = self.installed[node.index()];
         let is_far = |other: Program| {
@@ -193,7 +185,7 @@ impl World {
             self.garble(node, path, datagram.clone());
         }
         let header = datagram.header;
-        self.datagrams.heard_at[node.index()][header.from.index()] = self.now;
+        self.patience.note_received(node, datagram, self.now);
         let is_old = self.datagrams.recorded[node.index()].is_some()
             && self.datagrams.got[node.index()][header.from.index()].is_old(&header);
         self.datagrams.has_answered = false;

@@ -24,6 +24,7 @@
 //! | `restores` | backups of both replicas, of half of one, or of the arbitrator |
 //! | `removal` | `volume del` |
 //! | `strikes` | faults that hit the Primary at a chosen moment |
+//! | `patience` | whether a Primary that lost its cache has waited for its peer |
 //! | `tally` | which takeovers have lost acknowledged writes |
 //! | `cues` | faults that begin when engine or controller do a certain thing |
 //! | `deadlines` | how long guests may wait while one thing is wrong |
@@ -56,6 +57,7 @@ mod moves;
 mod nbd;
 pub mod node;
 mod orders;
+mod patience;
 mod placement;
 mod removal;
 mod restores;
@@ -249,6 +251,7 @@ pub struct World {
     removed_from: Option<u64>,
     strikes: strikes::Strikes,
     tally: tally::Tally,
+    patience: patience::Patience,
     deadlines: deadlines::Deadlines,
     whole: whole::WholeCopies,
     /// All in-sync replicas must be checked at the next answer.
@@ -308,6 +311,7 @@ impl World {
             removed_from: None,
             strikes: strikes::Strikes::of(&plan),
             tally: tally::Tally::default(),
+            patience: patience::Patience::default(),
             deadlines: deadlines::Deadlines::default(),
             whole: whole::WholeCopies::default(),
             disturbed: false,

@@ -436,7 +436,8 @@ impl World {
         let life = target.life;
         let record = target.store.durable().get(&StoreKey::Record).copied();
         target.store_free_at = SimTime(0);
-        self.datagrams.note_start(node, self.now);
+        self.datagrams.note_start(node);
+        self.patience.note_start(node, self.now);
         let fence = Fence::new(self.node(node).record().seal);
         let controller = self.new_controller(node, record);
         let controller = controller.speaking(self.datagrams.speaks(node));

@@ -12,7 +12,6 @@ use replicator::types::{
 use crate::checkers::history::{Covers, Must};
 use crate::checkers::writer::Accepted;
 use crate::checkers::{Checked, Violation, dirty, state};
-use crate::clock::SECS;
 use crate::disk::{Content, Device, PAGE_LEN, bytes_of};
 use crate::plan::{DAMAGE_FROM, FaultKind, FaultWhat, OpKind};
 use crate::stamp::{self, CELL_LEN, CELLS_PER_BLOCK, Value};
@@ -282,19 +281,6 @@ impl World {
         }
     }
 
-    /// Whether the Primary serves without this node, which died some time ago and may have kept what the Primary lost
-    /// with its power: the Primary has waited for it, and now serves like any disk after a power cut (R17). A node from
-    /// which nothing has arrived for as long is dead for all that the Primary can know.
-    fn is_done_without(&self, node: NodeId, view: &View) -> bool {
-        const WAITED_FOR: u64 = 5 * SECS;
-        let target = &self.nodes[node.index()];
-        let long_ago = target.down_since.plus(WAITED_FOR) <= self.now;
-        let heard_at = self.datagrams.heard_at(view.primary, node);
-        let is_gone =
-            (target.process.is_none() && long_ago) || heard_at.plus(WAITED_FOR) <= self.now;
-        view.lossy && view.primary != node && is_gone
-    }
-
     // --- Activations and views --------------------------------------------------------------
 
     /// A Primary begins to serve: its replica holds everything acknowledged, and nothing asked of
@@ -380,6 +366,7 @@ impl World {
             self.note_removal();
             self.excuse_if_all_lost();
             if let Some(view) = self.writer.newest().copied() {
+                self.patience.waited_for[view.primary.index()].take_if(|it| *it == view);
                 self.watch_takeover(&view);
                 self.count_takeover(&view);
             }

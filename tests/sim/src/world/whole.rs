@@ -12,14 +12,12 @@ use twinblk::controller::{EngineReport, Input as ControllerInput};
 use crate::checkers::Violation;
 use crate::checkers::waiting::{Sight, Waiting};
 use crate::checkers::whole::Heir;
-use crate::clock::{SECS, SimTime};
+use crate::clock::SimTime;
 use crate::plan::{FaultWhat, HASTE_FROM};
 
 use super::World;
 use super::node::Node;
-
-/// A node that may have lost writes waits that much longer for a silent peer's disk before it serves (R17).
-const KEPT_GRACE: u64 = 5 * SECS;
+use super::patience::KEPT_GRACE;
 
 #[derive(Debug, Default)]
 pub(super) struct WholeCopies {
@@ -191,7 +189,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::MILLIS;
+    use crate::clock::{MILLIS, SECS};
 
     /// Whether it is found that nobody serves for a minute after the Primary has died. Its peer has everything, unless
     /// `change` sees to something else.
