@@ -63,7 +63,7 @@ pub use operators::{CONTROL_FROM, MOVES_FROM, PLACEMENT_FROM};
 use operators::{draw_control, draw_hold_down, draw_moves, draw_prefer, draw_takeovers};
 use settings::{draw_errors, draw_orders, draw_snapshots};
 use single::{draw_single, lengthen};
-pub use stories::Restored;
+pub use stories::{Beyond, Restored};
 pub use strikes::{Blow, STRIKES_FROM};
 use strikes::{draw_strikes, fewest_ops, shape};
 pub use switches::{FLUSHES_FROM, SWITCHES_FROM};

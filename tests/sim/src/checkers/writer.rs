@@ -96,8 +96,11 @@ impl OneWriter {
                 format!("both {other:?} and {view:?} were chosen"),
             ));
         }
+        // One voter alone begins a new era, above all that the others may have decided.
+        let is_alone = view.forced && voters.needed() == 1;
         if let Some(newest) = self.newest()
             && view.number > newest.number.next()
+            && !(is_alone && view.number.era() > newest.number.era())
         {
             return Err(Violation::new(
                 "views form a chain",

@@ -3,7 +3,7 @@
 use replicator::types::{NodeId, ReplicationProtocol};
 use serde::{Deserialize, Serialize};
 
-use super::{Blow, Cue, HastyOrder, Mischief, Restored, Rudeness};
+use super::{Beyond, Blow, Cue, HastyOrder, Mischief, Restored, Rudeness};
 use crate::clock::{MILLIS, SimTime};
 use crate::net::Wire;
 
@@ -120,6 +120,7 @@ impl FaultWhat {
             self,
             Self::Backup(_)
                 | Self::BackupArbitrator
+                | Self::Beyond(Beyond::LieOnFlush(_) | Beyond::BackupHost(_))
                 | Self::Rot { .. }
                 | Self::LoseWrite { .. }
                 | Self::NameVolume(_)
@@ -241,6 +242,8 @@ pub enum FaultWhat {
     BackupArbitrator,
     /// Something is restored from its backup while its process is down.
     Restore(Restored),
+    /// Something at the limits of the failure model.
+    Beyond(Beyond),
     /// `volume del` of the last volume; at the end it is deleted from the files, if it has left.
     RemoveVolume(NodeId),
     /// `detach`, and `attach` at the end.

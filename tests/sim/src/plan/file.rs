@@ -9,6 +9,7 @@ use toml::Spanned;
 use toml::ser::ValueSerializer;
 
 use super::{Fault, FaultWhat, Mischief, Op, Options, Plan};
+use crate::clock::RATE_PPM_MAX;
 use crate::stamp::CELLS_PER_BLOCK;
 
 /// What each file begins with.
@@ -60,6 +61,9 @@ impl Plan {
     pub fn from_text(text: &str) -> Result<Self, String> {
         let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
         let options = file.options;
+        if (options.rate_ppm.iter()).any(|it| it.unsigned_abs() > RATE_PPM_MAX) {
+            return Err(format!("`rate_ppm` must be within ±{RATE_PPM_MAX}"));
+        }
         let cells = options.device_blocks.saturating_mul(CELLS_PER_BLOCK);
         let wrong_node = |fault: &Fault| {
             let message =
@@ -142,6 +146,7 @@ fn has_right_nodes(what: &FaultWhat) -> bool {
             | FaultWhat::StoreStall { .. }
             | FaultWhat::StoreFull(_)
             | FaultWhat::Forget(_)
+            | FaultWhat::Beyond(super::Beyond::BackupHost(_))
             | FaultWhat::Readmit { .. }
     );
     let last = if hits_voters { 2 } else { 1 };

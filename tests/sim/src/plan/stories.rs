@@ -2,9 +2,10 @@
 //!
 //! Most are about backups that are restored where they should not be. In the others a volume is removed, a disk is gone
 //! or read-only, a process stands still for minutes, a takeover fails after its seal, or a copy that has failed becomes
-//! the last one. `corners.rs` has more.
+//! the last one. `corners.rs` and `limits.rs` have more.
 
 mod corners;
+mod limits;
 
 use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ use super::{all_wires, is_under_load};
 use crate::clock::{MICROS, MILLIS, SECS, SimTime};
 use crate::rng::{Rng, Stream};
 use corners::Corner;
+pub use limits::Beyond;
+use limits::Limit;
 
 /// Key of the draws.
 const STORIES: u64 = 45 << 24;
@@ -55,6 +58,7 @@ enum Story {
     Metadata,
     Arbitrator,
     Removal,
+    Limit(Limit),
     DeadDisk,
     LongPause,
     Sealed,
@@ -88,6 +92,12 @@ fn story_of(seed: u64) -> Option<Story> {
         85 => Some(Story::Corner(Corner::LateRecord)),
         86..88 => Some(Story::Corner(Corner::LateLeave)),
         88..90 => Some(Story::Corner(Corner::LostAdd)),
+        200..204 => Some(Story::Limit(Limit::LyingDisk)),
+        204..208 => Some(Story::Limit(Limit::Drift)),
+        208..211 => Some(Story::Limit(Limit::OldHosts)),
+        211..215 => Some(Story::Limit(Limit::ForceAlone)),
+        215..220 => Some(Story::Limit(Limit::LateAdd)),
+        220..224 => Some(Story::Limit(Limit::SilentKeeper)),
         _ => None,
     }
 }
@@ -109,6 +119,9 @@ pub(super) fn make_room(seed: u64, options: &mut Options) {
     options.kinds.clear();
     options.nbd = false;
     (options.prefer, options.safety) = (None, SimTime(SAFETY));
+    if let Story::Limit(limit) = story {
+        limit.set_options(&mut Rng::keyed(seed, Stream::Options, STORIES + 9), options);
+    }
     if story == Story::LongPause {
         let mut rng = Rng::keyed(seed, Stream::Options, STORIES + 1);
         options.safety.0 += rng.log_between(PAUSE[0], PAUSE[1]);
@@ -137,6 +150,7 @@ pub(super) fn draw_story(seed: u64, options: &Options, ops: &mut Vec<Op>, faults
         Story::Data => teller.old_data(node),
         Story::Arbitrator => teller.old_arbitrator(node),
         Story::Removal => teller.removal(node),
+        Story::Limit(limit) => teller.limit(limit, node, ops),
         Story::DeadDisk => teller.dead_disk(node),
         Story::LongPause => teller.long_pause(options),
         Story::Sealed => teller.sealed_in_vain(),

@@ -70,6 +70,8 @@ fn ruined_by(what: &FaultWhat) -> Option<NodeId> {
         // Bad frames and datagrams, other versions.
         | F::Wire(_)
         | F::BackupArbitrator | F::RemoveVolume(_)
+        // The pair must settle all the same.
+        | F::Beyond(_)
         // See `Atlas::note`.
         | F::Restore(_)
         // These become other faults before they begin.

@@ -142,7 +142,9 @@ impl World {
     }
 
     pub(super) fn check_waiting(&mut self, checked: Checked) {
-        if let Err(violation) = checked {
+        if let Err(violation) = checked
+            && !self.has_wild_clocks()
+        {
             let detail = format!("{}; {}", violation.detail, self.who_waits());
             self.fail(Violation {
                 detail,

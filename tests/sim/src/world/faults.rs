@@ -69,6 +69,7 @@ impl World {
             }
             FaultWhat::Backup(node) => self.keep_disks(node),
             FaultWhat::BackupArbitrator => self.keep_arbitrator(),
+            FaultWhat::Beyond(what) => self.beyond_begins(what),
             FaultWhat::Restore(what) => self.restore(what),
             FaultWhat::RemoveVolume(node) => self.remove_volume(node),
             FaultWhat::StoreFull(node) => self.node(node).broken.store_full += 1,
@@ -337,6 +338,7 @@ impl World {
             | FaultWhat::Restore(_)
             | FaultWhat::OnCue { .. }
             | FaultWhat::Strike { .. } => {}
+            FaultWhat::Beyond(what) => self.beyond_ends(what),
             FaultWhat::NameVolume(node) => self.unname_volume(node),
             FaultWhat::RemoveVolume(_) => self.unname_removed(),
             FaultWhat::SuspendIo(node) => self.admin(node, AdminRequest::ResumeIo),
@@ -359,8 +361,8 @@ impl World {
         }
     }
 
-    /// The order requires a dead peer, so it is only given if that is true. A force without a majority would make two
-    /// lineages live at once, which no checker here understands: the order times out before that.
+    /// The order requires a dead peer, so it is only given if that is true. It times out before the node would decide
+    /// alone, which only a story of its own may do: two lineages that live at once no checker here understands.
     fn order_beside_a_dead_peer(&mut self, node: NodeId, order: Order) {
         const LESS_THAN_A_GRANT: Duration = Duration::from_millis(500);
         if self.nodes[node.peer().index()].process.is_none() {

@@ -22,6 +22,7 @@
 //! | `exchange` | disks that are exchanged, and people who put the old ones back |
 //! | `backups` | disks that are put back to a backup |
 //! | `restores` | backups of both replicas, of half of one, or of the arbitrator |
+//! | `limits` | a disk that lies, wild clocks, restored machines, a force without voters |
 //! | `removal` | `volume del` |
 //! | `strikes` | faults that hit the Primary at a chosen moment |
 //! | `patience` | whether a Primary that lost its cache has waited for its peer |
@@ -50,6 +51,7 @@ mod faults;
 mod frames;
 mod haste;
 mod lag;
+mod limits;
 mod links;
 mod losses;
 mod memory;
@@ -249,6 +251,7 @@ pub struct World {
     restores: restores::Restores,
     /// First block of the volume that was ordered to leave.
     removed_from: Option<u64>,
+    limits: limits::Limits,
     strikes: strikes::Strikes,
     tally: tally::Tally,
     patience: patience::Patience,
@@ -309,6 +312,7 @@ impl World {
             verified: verify::Verified::default(),
             restores: restores::Restores::default(),
             removed_from: None,
+            limits: limits::Limits::default(),
             strikes: strikes::Strikes::of(&plan),
             tally: tally::Tally::default(),
             patience: patience::Patience::default(),

@@ -551,6 +551,7 @@ impl World {
         target.data.power_cut(.., &mut rng);
         target.meta.power_cut(.., &mut rng);
         self.watch_power(node);
+        self.show_lies(node);
         self.watch_crash(node, "after a power cut");
     }
 

@@ -169,7 +169,7 @@ impl World {
         }
     }
 
-    fn owe_data_of(&mut self, node: NodeId) {
+    pub(super) fn owe_data_of(&mut self, node: NodeId) {
         let data = self.nodes[node.index()].data.clone();
         self.restores.owed = Some((data, self.history.next_write()));
     }
@@ -276,7 +276,7 @@ impl World {
     }
 }
 
-fn flush(device: &mut Device) {
+pub(super) fn flush(device: &mut Device) {
     device.end_flush(.., device.begin_flush());
 }
 

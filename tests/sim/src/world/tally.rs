@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use replicator::types::{NodeId, ReplicationProtocol, View};
+use replicator::types::{NodeId, View};
 
 use crate::checkers::Violation;
 use crate::stamp::{CELLS_PER_BLOCK, WriteNr};
@@ -39,12 +39,11 @@ impl World {
         self.figures.lossless += u64::from(missing.is_empty());
         let mut lost = missing.difference(&known).peekable();
         self.figures.losing += u64::from(lost.peek().is_some());
-        let under_c = self.plan.options.protocol == ReplicationProtocol::C && !self.switches;
         let is_single = self.deadlines.only.is_some() && !self.healed;
         // Not what a disk has dropped without an error, or what has left with its volume.
         let is_owed = |block| self.is_inside(block) && !self.is_rotten(block);
         let owed = lost.find(|(cell, _)| is_owed(cell / CELLS_PER_BLOCK));
-        if let Some(&(cell, write)) = owed.filter(|_| under_c && is_single) {
+        if let Some(&(cell, write)) = owed.filter(|_| self.is_under_c() && is_single) {
             self.figures.losing_c += 1;
             let writes = self.history.tell(cell);
             let detail = format!("cell {cell} of {node:?} lacks {write:?}; {writes}");
@@ -52,7 +51,7 @@ impl World {
         }
     }
 
-    fn missing_on(&self, node: NodeId) -> BTreeSet<(u64, WriteNr)> {
+    pub(super) fn missing_on(&self, node: NodeId) -> BTreeSet<(u64, WriteNr)> {
         let data = &self.nodes[node.index()].data;
         let lacks = |cell| {
             let value = cell_of(data.current(cell / CELLS_PER_BLOCK), cell);
@@ -64,6 +63,8 @@ impl World {
 
 #[cfg(test)]
 mod tests {
+    use replicator::types::ReplicationProtocol;
+
     use super::*;
     use crate::checkers::history::Effect;
     use crate::clock::{SECS, SimTime};

@@ -21,7 +21,7 @@ use super::watch::cell_of;
 #[derive(Debug, Default)]
 pub(super) struct Verified {
     /// Blocks that ever changed below an engine.
-    rotten: BTreeSet<u64>,
+    pub(super) rotten: BTreeSet<u64>,
     /// The last verify of the run.
     last: Last,
 }

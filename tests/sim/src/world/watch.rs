@@ -65,6 +65,9 @@ impl World {
         asked: &Asked,
         reply: &GuestReply,
     ) -> Checked {
+        if self.answers_late(node) {
+            return self.check_late_answer(node, asked);
+        }
         self.writer.note_answer(node, view)?;
         match (asked.op.kind, reply) {
             (OpKind::Read, GuestReply::Data(data)) => {
@@ -156,9 +159,11 @@ impl World {
                 if checked.is_some_and(|other| is_same(other.current(page), content)) {
                     continue;
                 }
-                self.history
-                    .check(cell, cell_of(content, cell), then, must)
-                    .map_err(|violation| on_replica(node, violation))?;
+                if let Err(violation) = self.history.check(cell, cell_of(content, cell), then, must)
+                    && !self.may_be_stale(node, page)
+                {
+                    return Err(on_replica(node, violation));
+                }
             }
             // The same is demanded of both replicas then, so the same bytes need no second look.
             checked = (must == Must::Acknowledged).then_some(&target.data);
@@ -373,6 +378,7 @@ impl World {
             if view.cause == ViewCause::Forced {
                 self.history.force();
                 self.figures.forced += 1;
+                self.watch_force(&view);
                 self.excuse_exchanged(view.primary);
             }
         }
@@ -426,6 +432,9 @@ impl World {
     /// leave for as long as σ after the check of the lease that allowed it, so the lease must be over for that long.
     fn watch_takeover(&mut self, view: &View) {
         let node = view.primary.peer();
+        if self.has_wild_clocks() {
+            return;
+        }
         let effect = self.timing().effect;
         let now = self.local_now(node);
         let Some(side) = self.node(node).engine_side() else {
@@ -446,6 +455,7 @@ impl World {
         let taken = |view: &View| view.primary != node && view.cause == ViewCause::TookOver;
         if let Some(view) = newest.filter(taken)
             && until > self.local_now(node)
+            && !self.has_wild_clocks()
         {
             let detail = format!("{node:?} gets one until {until:?}, and {view:?} was chosen");
             self.fail(Violation::new("a lease is over before a takeover", detail));

@@ -31,7 +31,8 @@ impl History {
     }
 
     /// Whether all that can have put `value` into the cell had ended when `write` was submitted.
-    fn is_before(&self, cell: u64, value: Value, write: WriteNr) -> bool {
+    #[must_use]
+    pub fn is_before(&self, cell: u64, value: Value, write: WriteNr) -> bool {
         let entries = &self.cells[at(cell)].entries;
         let zeroes_since = |entry: &Entry| {
             self.record(entry).effect != Effect::Data && !self.precedes(entry.write, write)
