@@ -160,6 +160,8 @@ fn first_seed(name: &str) -> u64 {
         "sealed-primary-waits",
         "other-volume-is-read",
         "rounds-wait-for-each-other",
+        "add-not-awaited",
+        "wait-without-grant",
     ];
     if name.starts_with("nbd-") || name.starts_with("versions-") || needs_a_story.contains(&name) {
         COMPLETE_FROM
