@@ -243,6 +243,15 @@ impl Engine {
         if added && self.leaving() && !self.peer_is_equal() {
             // This disk has failed since. In the next session the peer serves for it, or says that it lacks something.
             self.end_session(CloseReason::DiskChanged, out);
+        } else if let Some(session) = &mut self.session
+            && added
+            && session.hello_sent.is_some()
+            && session.prepared != Some(view.number)
+        {
+            // A second guard behind `awaits_add`. The peer has no record of this Add, and would never count itself as
+            // in sync. It has to leave and be added again; until then no Leave may hand over to it.
+            session.stranger = true;
+            out.push(Action::Event(Event::PeerUnprepared));
         }
         let under_a = self.config.protocol == ReplicationProtocol::A;
         if !under_a && !counts {

@@ -723,3 +723,18 @@ fn a_peer_cannot_prepare_a_leave_that_was_not_asked_of_it() {
     assert!(!pair.saw(A, |event| matches!(event, Event::LeavePrepared { .. })));
     pair.written(A, 1, 1);
 }
+
+#[test]
+fn no_leave_hands_over_to_a_peer_that_was_added_without_its_record() {
+    let mut pair = Pair::in_sync();
+    pair.remove_peer(A);
+    pair.connect();
+    let unprepared = pair.commit(A, |view| view.in_sync = InSync::BOTH);
+    pair.input(A, Input::Committed(Box::new(unprepared)));
+    assert!(pair.saw(A, |event| *event == Event::PeerUnprepared));
+    pair.fail_disk(A);
+    let write = pair.write(A, 6, 6);
+    pair.run();
+    assert!(!pair.saw(A, |event| matches!(event, Event::LeavePrepared { .. })));
+    assert_eq!(pair.answer(write), None);
+}
