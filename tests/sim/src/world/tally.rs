@@ -30,7 +30,10 @@ impl World {
         }
         // Otherwise that check has looked for every acknowledged write.
         let must_look = self.history.has_excused() || self.violation.is_some();
-        let missing = must_look.then(|| self.missing_on(node)).unwrap_or_default();
+        let missing = match must_look {
+            true => self.missing_on(node),
+            false => BTreeSet::new(),
+        };
         let known = core::mem::replace(&mut self.tally.missing, missing);
         if self.tally.successor.take() != Some(node) {
             return;

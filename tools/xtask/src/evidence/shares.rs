@@ -86,7 +86,6 @@ const SHARES: &[Share] = &[
         seconds: 120,
         len_max: 256,
         kept_max: 5,
-        ..USUAL
     },
     Share {
         name: "nbd_client",
