@@ -157,6 +157,9 @@ impl Teller<'_> {
             };
             let dies_after = extra + self.rng.log_between(MILLIS, 200 * MILLIS);
             faults.extend([
+                // No further view is decided before it dies.
+                on_vote(SECS, fails_after, stall(peer)),
+                on_vote(SECS, fails_after, stall(NodeId::ARBITRATOR)),
                 on_vote(3 * SECS, fails_after, data),
                 on_vote(
                     3 * SECS,
