@@ -1,6 +1,8 @@
 //! The beacon thread: runs the controller. Datagrams and requests in, datagrams and commands out;
 //! no disk, no lock that is held for long, no log that could block (see `log`).
 
+mod succession;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::AsFd;
@@ -14,8 +16,9 @@ use replicator::admin::ErrorId;
 use replicator::io::clock::SuspendWatch;
 use replicator::io::{clock, realtime};
 use replicator::types::time::earliest;
-use replicator::types::{Instant, NodeId, ResourceId, View, ViewCause};
+use replicator::types::{Instant, NodeId, ResourceId, View};
 
+use self::succession::Successions;
 use super::beacon_io::{Carrier, DATAGRAM_LEN_MAX};
 use super::lease_margin::LeaseMargin;
 use super::node::{Answer, ControllerRequest, Node, NodeSink, Question};
@@ -31,7 +34,6 @@ use crate::controller::{
     Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Input,
     NodeSnapshot,
 };
-use crate::guests::PrimaryChange;
 use crate::identity::sealing::{Seals, named_sender};
 use crate::seam;
 
@@ -78,6 +80,7 @@ pub(super) fn start(
             shard_liveness: LivenessCheck::default(),
             cut_off: false,
             margin: LeaseMargin::default(),
+            successions: Successions::default(),
         };
         beacon.run();
     })
@@ -105,6 +108,7 @@ struct Beacon {
     cut_off: bool,
     /// How close the leases of this node came to expiring.
     margin: LeaseMargin,
+    successions: Successions,
 }
 
 impl Beacon {
@@ -328,10 +332,15 @@ impl Beacon {
         self.controller.handle(clock::now(), input, &mut actions);
         // A guest's machine must know what came before an activation when it learns of the activation.
         for action in &actions {
-            if let Action::Engine { resource, command } = action
-                && let EngineCommand::Activate(activation) = command
-            {
-                self.begin_activation(*resource, activation.view());
+            match action {
+                Action::Event(ControllerEvent::ViewChanged { resource, view }) => {
+                    self.successions.note_view(*resource, view, self.node.node);
+                }
+                Action::Engine {
+                    resource,
+                    command: EngineCommand::Activate(activation),
+                } => self.begin_activation(*resource, activation.view()),
+                _ => {}
             }
         }
         self.tell_guardians();
@@ -439,18 +448,12 @@ impl Beacon {
     }
 
     /// Notes for the resource's guest how the Primary changes with this activation. Called before the engine serves.
-    fn begin_activation(&self, resource: ResourceId, view: &View) {
-        let (change, follows_another) = match view.cause {
-            ViewCause::Founded => (PrimaryChange::Planned, false),
-            ViewCause::Claimed => (PrimaryChange::Planned, true),
-            ViewCause::TookOver => (PrimaryChange::Unplanned, true),
-            ViewCause::Forced => (PrimaryChange::Unplanned, false),
-            _ => (PrimaryChange::None, false),
-        };
+    fn begin_activation(&mut self, resource: ResourceId, view: &View) {
+        let came = self.successions.take(resource, view);
         self.node.board.update(|board| {
             let guest = &mut board.resource(resource).guest;
             // After a lossy view a running guest may rely on writes that are lost, so it is restarted (R17).
-            guest.begin_activation(view.number, change, follows_another, view.lossy);
+            guest.begin_activation(view.number, came.change, came.follows_another, came.lossy);
         });
     }
 

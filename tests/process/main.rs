@@ -60,6 +60,7 @@ mod power;
 mod proof_time;
 mod protocols;
 mod provisioning;
+mod records;
 mod removing;
 mod replacing;
 mod resizing;
