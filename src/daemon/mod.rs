@@ -33,7 +33,7 @@
 //! | | `net_bench`, `net_stream` |
 //! | what acts without a command | `guests`, `placement`, `upkeep`, `resync_snapshots`, `hooks`, `drift`, `problems` |
 //! | what people read | `status`, `events`, `why`, `what_if`, `voters`, `host`, `metrics`, `tally` |
-//! | | `words`, `refusals`, `decisions`, `transitions`, `history`, `history_file`, `log` |
+//! | | `words`, `refusals`, `no_whole_copy`, `decisions`, `transitions`, `history`, `history_file`, `log` |
 
 mod adjust;
 mod answered;
@@ -84,6 +84,7 @@ mod metrics;
 mod move_order;
 mod net_bench;
 mod net_stream;
+mod no_whole_copy;
 mod node;
 mod node_orders;
 mod node_part;

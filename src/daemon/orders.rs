@@ -529,6 +529,11 @@ impl Node {
             Some(Ok(done)) => Ok(done),
             Some(Err(refusal)) => {
                 let mut report = words::refusal_report(&refusal, order, self.names(resource));
+                if let (Order::Primary, OrderRefusal::Blocked { blockers, .. }) = (order, &refusal)
+                    && let Some(steps) = self.steps_without_copy(resource, blockers)
+                {
+                    report.next = steps;
+                }
                 let serves = matches!(order, Order::Primary | Order::ReadmitVoter(_));
                 if serves && let Some(steps) = self.steps_without_vote(resource) {
                     report.next = steps.to_vec();

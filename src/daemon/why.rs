@@ -100,7 +100,9 @@ impl Node {
             history: self.newest_history(resource.id(), HISTORY_SHOWN),
             help: match self.steps_without_vote(resource) {
                 Some(steps) => steps.to_vec(),
-                None => told.help(),
+                None => self
+                    .steps_without_copy(resource, &why.order_blockers)
+                    .unwrap_or_else(|| told.help()),
             },
         })))
     }

@@ -181,3 +181,39 @@ fn a_primary_that_sees_nobody_stays_up_and_says_what_helps() {
     let status = cluster.status(A).unwrap();
     assert_eq!(status["volumes"][0]["disk"], "UpToDate");
 }
+
+/// Story: the disks of both hosts have failed, and work again. Each node refused `primary`, and said to run it on the
+/// other one.
+#[test]
+fn two_replicas_that_may_not_serve_do_not_point_at_each_other() {
+    let mut cluster = Cluster::serving(&Setup::default());
+    cluster.kill_all();
+    for node in [A, B] {
+        cluster.with_record(node, |record| record.replica_failed = true);
+    }
+    for node in [ARBITRATOR, A, B] {
+        cluster.start(node);
+    }
+    for (node, peer) in [(A, NAMES[B]), (B, NAMES[A])] {
+        let either = format!("{peer} cannot serve it either");
+        wait_for("it has heard of the other replica", PATIENCE, || {
+            let why = cluster.adm(node, &["why", RES]).ok();
+            why.contains(&either).then_some(())
+        });
+        // On a busy machine it may not hear the other node for a moment.
+        let refused = wait_for("the refusal says so, too", PATIENCE, || {
+            let refused = cluster.adm(node, &["primary", RES]).exits(4);
+            refused.contains(&either).then_some(refused)
+        });
+        assert!(!refused.contains(&format!("on {peer}:")), "{refused}");
+        assert!(refused.contains("vm-web --force"), "{refused}");
+    }
+    // What they advise does help.
+    let told = cluster.adm(A, &["primary", RES, "--force"]).exits(4);
+    let mut words = told.split_whitespace();
+    let confirmation = words.find(|it| it.starts_with("--yes-lose=")).expect(&told);
+    cluster
+        .adm(A, &["primary", RES, "--force", confirmation])
+        .ok();
+    cluster.attach(A).write(0, &[7; 4096]).unwrap();
+}
