@@ -33,7 +33,8 @@
 //! | | `net_bench`, `net_stream` |
 //! | what acts without a command | `guests`, `placement`, `upkeep`, `resync_snapshots`, `hooks`, `drift`, `problems` |
 //! | what people read | `status`, `events`, `why`, `what_if`, `voters`, `host`, `metrics`, `tally` |
-//! | | `words`, `refusals`, `no_whole_copy`, `decisions`, `transitions`, `history`, `history_file`, `log` |
+//! | | `words`, `refusals`, `no_whole_copy`, `decisions`, `transitions`, `verdict` |
+//! | | `history`, `history_file`, `log` |
 
 mod adjust;
 mod answered;
@@ -125,6 +126,7 @@ mod threads;
 mod transitions;
 mod unattached;
 mod upkeep;
+mod verdict;
 mod verify_orders;
 mod voice;
 mod volume_del;

@@ -520,6 +520,7 @@ fn peer_status(
         connection,
         role: engine.map_or(Role::Unknown, |it| it.peer_role),
         rule: engine.and_then(|it| it.rule).map(|it| it.name().to_owned()),
+        verdict: engine.and_then(super::verdict::word).map(str::to_owned),
         // The engine measures the link only while it is idle; beacons are answered all the time.
         rtt_seconds: engine
             .filter(|it| it.connection == ConnectionState::Connected)

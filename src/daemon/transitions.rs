@@ -7,6 +7,7 @@ use replicator::types::{BLOCK_LEN, ConnectionState, DiskError, DiskState, Replic
 use super::log::message_ids;
 use super::shard_api::ShardSnapshot;
 use super::status::{disk_words, replication, why_words};
+use super::verdict;
 
 /// A state that changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +33,11 @@ impl Transition {
             _ => format!("{peer} "),
         };
         let more = self.more.as_ref().map(|more| format!(" ({more})"));
-        format!("{what}{old} → {new}{}", more.unwrap_or_default())
+        let more = more.unwrap_or_default();
+        match old == new {
+            true => format!("{what}{new}{more}"),
+            false => format!("{what}{old} → {new}{more}"),
+        }
     }
 }
 
@@ -43,7 +48,8 @@ pub(super) fn transitions(old: &ShardSnapshot, shard: &ShardSnapshot) -> Vec<Tra
     let pairs = [old, new].map(replication);
     let connected = new.connection == ConnectionState::Connected;
     let changes = [
-        change(message_ids::CONNECTION, old.connection, new.connection),
+        change(message_ids::CONNECTION, old.connection, new.connection)
+            .or_else(|| decided_again(old, new)),
         change(message_ids::DISK, disks[0], disks[1]),
         change(message_ids::PEER_DISK, old.peer_disk, new.peer_disk),
         change(message_ids::REPLICATION, pairs[0], pairs[1]),
@@ -68,6 +74,7 @@ pub(super) fn transitions(old: &ShardSnapshot, shard: &ShardSnapshot) -> Vec<Tra
             message_ids::REPLICATION if resyncs(old) && !resyncs(new) => resync_words(new),
             message_ids::REPLICATION if resyncs(new) && !resyncs(old) => rule_words(new),
             message_ids::CONNECTION if change.is_worse => refused_words(new),
+            message_ids::CONNECTION if connected => verdict::sentence(new),
             message_ids::DISK if change.is_worse => disk_words(shard),
             _ => None,
         };
@@ -97,6 +104,20 @@ fn change<T: PartialEq + ToString>(message_id: &'static str, old: T, new: T) -> 
         of_peer: message_id != message_ids::DISK,
         old: old.to_string(),
         new: new.to_string(),
+        more: None,
+    })
+}
+
+/// Another verdict between two snapshots with a connection: a resync's turn has come, or a new session began at once.
+fn decided_again(old: &Snapshot, new: &Snapshot) -> Option<Transition> {
+    let [before, now] = [old, new].map(|it| (it.rule, verdict::word(it)));
+    let is_news = new.connection == ConnectionState::Connected && before != now;
+    is_news.then(|| Transition {
+        message_id: message_ids::CONNECTION,
+        is_worse: false,
+        of_peer: true,
+        old: old.connection.to_string(),
+        new: new.connection.to_string(),
         more: None,
     })
 }
@@ -163,10 +184,46 @@ mod tests {
     fn a_resync_that_begins_says_by_which_rule() {
         let (mut old, mut new) = (serving(), serving());
         old.engine.replication = ReplicationState::Established;
-        new.engine.rule = Some(Rule::BitmapBaseMatches);
+        old.engine.rule = Some(Rule::BitmapBaseMatches);
+        new.engine.rule = old.engine.rule;
         let expected =
             "kvm-b Established → SyncSource (the peer lacks writes: bitmap-base-matches)";
         assert_eq!(sentences(&old, &new), [(expected.to_owned(), false)]);
+    }
+
+    #[test]
+    fn a_session_that_replicates_nothing_says_why_once() {
+        let (mut before, mut idle) = (serving(), serving());
+        idle.engine.replication = ReplicationState::Off;
+        before.engine = idle.engine.clone();
+        before.engine.connection = ConnectionState::Connecting;
+        for rule in [
+            Rule::NoPrimary,
+            Rule::PrimaryDiskless,
+            Rule::SecondaryDiskless,
+            Rule::PeerBehind,
+            Rule::LeavesFirst,
+            Rule::LeftBehind,
+            Rule::AwaitsTurn,
+        ] {
+            let previous = idle.clone();
+            idle.engine.rule = Some(rule);
+            for (old, begin) in [
+                (&before, "kvm-b Connecting → Connected (idle, "),
+                (&previous, "kvm-b Connected (idle, "),
+            ] {
+                let said = sentences(old, &idle);
+                let [(text, false)] = &said[..] else {
+                    panic!("{said:?}");
+                };
+                let end = format!(": {})", rule.name());
+                assert!(text.starts_with(begin) && text.ends_with(&end), "{text}");
+            }
+            assert_eq!(sentences(&idle, &idle), []);
+        }
+        idle.engine.rule = Some(Rule::PrimaryDiskless);
+        idle.engine.replication = ReplicationState::Established;
+        assert_eq!(verdict::word(&idle.engine), Some("forward"));
     }
 
     #[test]

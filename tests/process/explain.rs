@@ -324,3 +324,25 @@ fn what_if_foretells_what_then_happens() {
     cluster.start(ARBITRATOR);
     cluster.wait_primary(B);
 }
+
+/// Story: both nodes are connected, and nothing is replicated. Neither the log nor `events2` said what they had decided.
+#[test]
+fn a_pair_that_meets_and_replicates_nothing_says_why() {
+    let mut cluster = Cluster::new(&Setup::default());
+    for node in [A, B] {
+        cluster.adm(node, &["create-md", RES]).ok();
+        cluster.start(node);
+        cluster.adm(node, &["up", RES]).ok();
+    }
+    for (node, peer) in [(A, NAMES[B]), (B, NAMES[A])] {
+        wait_for("events2 has the verdict", PATIENCE, || {
+            let events = cluster.adm(node, &["events2", "--now"]).ok();
+            let has = events.contains(" rule:no-primary verdict:idle");
+            has.then_some(())
+        });
+        let line = format!("{peer} Connecting → Connected (idle, no node is Primary: no-primary)");
+        wait_for("the log has it", PATIENCE, || {
+            cluster.logs().contains(&line).then_some(())
+        });
+    }
+}

@@ -264,6 +264,7 @@ fn connection_object(peer: &PeerStatus) -> Object {
         ("role", peer.role.to_string()),
     ];
     states.extend(peer.rule.clone().map(|rule| ("rule", rule)));
+    states.extend(peer.verdict.clone().map(|verdict| ("verdict", verdict)));
     Object {
         states,
         statistics: Vec::new(),

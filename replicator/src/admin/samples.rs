@@ -59,6 +59,7 @@ pub(crate) fn resource(name: &str, role: Role, primary: &str) -> ResourceStatus 
             connection: ConnectionState::Connected,
             role: Role::Secondary,
             rule: Some("both-in-sync".to_owned()),
+            verdict: Some("mirror".to_owned()),
             rtt_seconds: Some(0.000_041),
             last_seen_seconds: None,
             disconnected_seconds: None,

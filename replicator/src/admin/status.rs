@@ -492,6 +492,10 @@ pub struct PeerStatus {
     /// other, such as `diverged`. `None` if none applied.
     #[serde(default)]
     pub rule: Option<String>,
+    /// What they decided by that rule: `mirror`, `resync`, `forward` (the Primary uses the peer's disk), `idle` or
+    /// `refuse`.
+    #[serde(default)]
+    pub verdict: Option<String>,
     /// Round-trip time of the last ping.
     pub rtt_seconds: Option<f64>,
     /// Time since the peer was last heard. `None` while connected, or if it was never heard.

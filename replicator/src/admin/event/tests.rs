@@ -19,7 +19,8 @@ fn the_snapshot_names_every_object_once() {
     let expected = [
         "exists resource name:vm-web role:Primary suspended:no may_promote:no promotion_score:10101",
         "exists device name:vm-web volume:0 disk:UpToDate open:yes",
-        "exists connection name:vm-web peer:kvm-b connection:Connected role:Secondary rule:both-in-sync",
+        "exists connection name:vm-web peer:kvm-b connection:Connected role:Secondary rule:both-in-sync \
+         verdict:mirror",
         "exists peer-device name:vm-web peer:kvm-b volume:0 replication:Established peer-disk:UpToDate",
     ];
     assert_eq!(lines(&Event::snapshot(&healthy(), 0)), expected);
