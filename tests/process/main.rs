@@ -51,6 +51,7 @@ mod nbd_model;
 mod nbd_tcp;
 mod newer;
 mod ocf;
+mod operations_page;
 mod parting;
 mod passing_on;
 mod placement;
