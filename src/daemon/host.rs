@@ -1,5 +1,7 @@
 //! Describes this machine for `doctor`: read when asked, never remembered. Nothing is decided by it.
 
+mod store;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
@@ -72,6 +74,7 @@ impl Node {
                 })
                 .collect(),
             unflushed_disks: unflushed.cloned().collect(),
+            store: store::report(&self.state_dir),
             thin_disks: self.thin_disks(),
             votes: self
                 .board

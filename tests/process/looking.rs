@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
+use crate::test_dir::TestDir;
 use crate::tools::{have, program, skip, twinadm, wait_for};
 
 /// The private keys in a node's state directory: the bytes as they are stored, and as PEM, which people
@@ -146,4 +147,24 @@ fn doctor_asks_every_node() {
     ] {
         assert!(said.stdout.contains(wanted), "{said:?}");
     }
+}
+
+#[test]
+fn doctor_finds_an_arbitrator_that_keeps_its_votes_in_memory() {
+    let shared = Path::new("/dev/shm");
+    let kind = nix::sys::statfs::statfs(shared).map(|it| it.filesystem_type());
+    if kind != Ok(nix::sys::statfs::TMPFS_MAGIC) {
+        skip("/dev/shm is no tmpfs");
+        return;
+    }
+    let memory = TestDir::under(shared, "votes");
+    let mut cluster = Cluster::new(&Setup::default());
+    let state = cluster.state_dir(ARBITRATOR);
+    fs::create_dir_all(state.parent().unwrap()).unwrap();
+    std::os::unix::fs::symlink(&memory, &state).unwrap();
+    cluster.bring_up();
+    let said = cluster.adm(A, &["doctor"]);
+    let wanted = format!("W0216  {} of arb is in memory", state.display());
+    assert!(said.stdout.contains(&wanted), "{said:?}");
+    assert_eq!(said.code, Some(12));
 }

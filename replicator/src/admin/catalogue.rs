@@ -249,6 +249,11 @@ catalogue! {
         "put that node's state directory on a faster disk, such as an SSD; or write [quorum] timing = \"relaxed\" on every \
          node, then restart the daemons one after the other",
     ];
+    /// A vote that a node has recorded may not survive a power cut or a reboot.
+    VotesNotDurable = "W0216", exit::DEGRADED, [
+        "stop that node's daemon, and move its state directory to an ordinary filesystem with barriers, on a disk \
+         that obeys flushes",
+    ];
     /// The two ends of a path have different MTUs.
     MtuDiffers = "W0202", exit::DEGRADED, ["set the same MTU on both hosts and on the switch between them"];
     /// The filesystem with the state directory is almost full.

@@ -33,6 +33,9 @@ pub struct HostReport {
     /// Disks with a write cache that the kernel was told not to flush: a power cut loses writes that were reported
     /// as durable.
     pub unflushed_disks: Vec<String>,
+    /// Where the voter store is kept; `None` if the kernel does not say.
+    #[serde(default)]
+    pub store: Option<StoreReport>,
     /// Disks of replicas in thin pools that a full resync may fill: it has to write zeroes there, and the pool has less
     /// room than all its volumes need. Empty if resyncs compare first.
     #[serde(default)]
@@ -58,6 +61,19 @@ pub struct HostReport {
     /// Guests that it would start, as its libvirt defines them.
     #[serde(default)]
     pub guests: Vec<GuestReport>,
+}
+
+/// What is below a node's state directory.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StoreReport {
+    /// Type of the filesystem, such as `ext4`.
+    pub filesystem: String,
+    /// Its mount options.
+    pub options: Vec<String>,
+    /// The disks below it, as far as they are known.
+    pub disks: Vec<String>,
+    /// How long a write with its sync takes there, if all these disks rotate and no platter is that fast.
+    pub hasty_sync_seconds: Option<f64>,
 }
 
 /// How long a node needs to record a vote on all its resources at once, as when a host dies.

@@ -37,7 +37,7 @@ pub use advice::Trouble;
 pub use catalogue::ErrorId;
 pub use event::{Event, EventKind};
 pub use history::{HISTORY_SCHEMA, HistoryEntry, HistoryReport};
-pub use host::{AddressReport, GuestReport, HOST_SCHEMA, HostReport, VotesReport};
+pub use host::{AddressReport, GuestReport, HOST_SCHEMA, HostReport, StoreReport, VotesReport};
 pub use latency::{LatencyStatus, WaitsStatus};
 pub use metrics::{METRICS, Metric, MetricKind};
 pub use net_bench::{NetCase, NetEnd, NetReport};

@@ -7,6 +7,7 @@ use replicator::admin::{ErrorId, ErrorReport, HostReport, Status};
 use super::capacity::{builds, memory, pools};
 use super::cluster::cluster;
 use super::on_time::{arbitrator, leases, on_time, pauses, shared_paths, votes};
+use super::syncs::syncs;
 use crate::show::health::{Health, health};
 use replicator::admin::text::size;
 
@@ -113,6 +114,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Check> {
     checks.extend(arbitrator(&hosts));
     checks.extend(leases(both()));
     checks.extend(votes(&hosts));
+    checks.extend(syncs(&hosts));
     checks.extend(watchdogs(&hosts));
     checks.extend(memory(&hosts));
     checks.extend(builds(&hosts));

@@ -7,6 +7,7 @@ mod cluster;
 mod judge;
 mod look;
 mod on_time;
+mod syncs;
 
 use replicator::admin::{ErrorReport, Response, Status, Verb};
 use serde_json::json;

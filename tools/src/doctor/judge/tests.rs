@@ -2,7 +2,7 @@
 
 use replicator::admin::{
     AddressReport, CertificateStatus, ConfigDigest, GuestReport, HOST_SCHEMA, LatencyStatus,
-    LeasesStatus, VersionInfo, VotesReport, WatchdogStatus,
+    LeasesStatus, StoreReport, VersionInfo, VotesReport, WatchdogStatus,
 };
 
 use super::*;
@@ -39,6 +39,12 @@ fn host(node: &str) -> HostReport {
             address("192.168.1.1:7790", "eth0"),
         ],
         unflushed_disks: Vec::new(),
+        store: Some(StoreReport {
+            filesystem: "ext4".to_owned(),
+            options: vec!["rw".to_owned(), "barrier=1".to_owned()],
+            disks: vec!["sda".to_owned()],
+            hasty_sync_seconds: None,
+        }),
         thin_disks: Vec::new(),
         votes: Some(VotesReport {
             seconds: 0.02,
@@ -357,4 +363,26 @@ fn a_silent_node_and_what_status_says_are_findings_too() {
     assert_eq!((ids.join(" "), exit), ("W0107 E0602 W0137".to_owned(), 12));
     facts.status = quorum_lost();
     assert_eq!(found(&facts).1, 13);
+}
+
+/// Story: the arbitrator was a small computer with a read-only system. Nobody knew until a power cut took its votes.
+#[test]
+fn a_voter_whose_syncs_cannot_be_believed_is_found() {
+    type Change = fn(&mut StoreReport);
+    let lies: [(u8, Change); 6] = [
+        (12, |it| it.filesystem = "tmpfs".to_owned()),
+        (12, |it| it.disks = vec!["zram1".to_owned()]),
+        (12, |it| it.options.push("nobarrier".to_owned())),
+        (12, |it| {
+            it.filesystem = "overlay".to_owned();
+            it.options.push("fsync=volatile".to_owned());
+        }),
+        (0, |it| it.filesystem = "overlay".to_owned()),
+        (0, |it| it.hasty_sync_seconds = Some(0.000_2)),
+    ];
+    for (exit, lie) in lies {
+        let lying = facts(|it| lie(it.store.as_mut().expect("it is known")));
+        assert_eq!(found(&lying), (vec!["W0216".to_owned()], exit));
+    }
+    assert_eq!(found(&facts(|it| it.store = None)), (Vec::new(), 0));
 }

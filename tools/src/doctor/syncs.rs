@@ -1,0 +1,68 @@
+//! Checks whether each voter keeps the votes that it reports as recorded.
+
+use replicator::admin::{ErrorId, ErrorReport, StoreReport, exit};
+
+use super::judge::{Answer, Check};
+
+/// Mount options with which `fsync` does not flush the disk: those of ext4, btrfs and f2fs, and of overlays.
+const UNFLUSHED: [&str; 5] = [
+    "nobarrier",
+    "barrier=0",
+    "fsync_mode=nobarrier",
+    "volatile",
+    "fsync=volatile",
+];
+
+const MAY_VOTE_TWICE: &str =
+    "after a power cut it may have forgotten a vote and give another one, so that two nodes serve";
+
+/// Whether anything shows that a sync in a state directory is not one. `None` if no node says where that is.
+pub(super) fn syncs(hosts: &[&Answer]) -> Option<Check> {
+    let known = hosts.iter().map(|it| &it.host);
+    let known: Vec<_> = known
+        .filter_map(|it| Some((it, it.store.as_ref()?)))
+        .collect();
+    let findings = known.iter().filter_map(|(host, store)| {
+        finding(
+            &format!("{} of {}", host.state_dir, host.daemon.node),
+            store,
+        )
+    });
+    let well = "no sign that a voter forgets what it has synced";
+    (!known.is_empty()).then(|| Check::new("syncs", well, findings.collect()))
+}
+
+/// What is wrong with the state directory that `place` names. What may be harmless is only a note.
+fn finding(place: &str, store: &StoreReport) -> Option<ErrorReport> {
+    let report = |what: String, why: &str| ErrorReport::new(ErrorId::VotesNotDurable, what, why);
+    let note = |report| ErrorReport {
+        exit: exit::OK,
+        ..report
+    };
+    let filesystem = store.filesystem.as_str();
+    let is_ram = |disk: &String| disk.starts_with("ram") || disk.starts_with("zram");
+    if ["tmpfs", "ramfs"].contains(&filesystem) || store.disks.iter().any(is_ram) {
+        let why = "at each reboot that node loses its vote; if a copy is put back then, it may vote twice";
+        return Some(report(format!("{place} is in memory"), why));
+    }
+    let mut options = store.options.iter();
+    if let Some(option) = options.find(|it| UNFLUSHED.contains(&it.as_str())) {
+        let what = format!("{place} is mounted with {option}");
+        return Some(report(what, MAY_VOTE_TWICE).next(format!("mount it without {option}")));
+    }
+    if filesystem == "overlay" {
+        let why = "a container that is made anew, or a read-only system that boots, discards what was written there: \
+                   that node then loses its vote, or has an older one";
+        let step = "unless the overlay is kept on a disk, give the directory a volume or a partition of its own";
+        return Some(note(report(format!("{place} is on an overlay"), why)).next(step));
+    }
+    let millis = store.hasty_sync_seconds? * 1000.0;
+    let disks = store.disks.join(", ");
+    let what = format!(
+        "a sync in {place} takes {millis:.2} ms, too fast for a disk that rotates ({disks})"
+    );
+    let why = format!("a cache answers instead. Unless it has a battery, {MAY_VOTE_TWICE}");
+    let step = "nothing, if the cache has a battery or the disk is an SSD; otherwise switch the cache off: hdparm -W0, \
+                or in the controller";
+    Some(note(report(what, &why)).next(step))
+}
