@@ -85,6 +85,9 @@ impl Config {
             let mut entries = vec![role, required("address", Value::List(addresses))];
             if node.role == NodeRole::Data {
                 entries.push(optional("libvirt", text(&node.libvirt), &text(LIBVIRT)));
+                if let Some(bytes) = node.guest_memory_bytes {
+                    entries.push(required("guest-memory", text(&size_text(bytes))));
+                }
             }
             table(&["node", &node.name], entries)
         }));

@@ -112,6 +112,7 @@ fn check_nodes(mut drafts: Vec<DraftNode>, found: &mut Findings) -> Option<Vec<N
         name: draft.name.value,
         role: draft.role,
         libvirt: draft.libvirt,
+        guest_memory_bytes: draft.guest_memory_bytes,
         addresses: draft
             .addresses
             .into_iter()

@@ -59,6 +59,7 @@ pub(super) struct DraftNode {
     pub(super) role: NodeRole,
     pub(super) addresses: Vec<Located<std::net::SocketAddr>>,
     pub(super) libvirt: String,
+    pub(super) guest_memory_bytes: Option<u64>,
 }
 
 pub(super) struct DraftNet {
@@ -231,12 +232,14 @@ fn read_node(name: Located<String>, mut section: Section<'_>, found: &mut Findin
         .filter_map(|text| read_address(&text, found))
         .collect::<Vec<_>>();
     let libvirt = section.string("libvirt", found);
+    let guest_memory = section.size("guest-memory", found);
     section.finish(found);
     DraftNode {
         name,
         role,
         addresses,
         libvirt: libvirt.map_or(LIBVIRT, |uri| uri.value).to_owned(),
+        guest_memory_bytes: guest_memory.map(|size| size.value),
     }
 }
 

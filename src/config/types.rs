@@ -60,6 +60,8 @@ pub struct NodeConfig {
     pub addresses: Vec<SocketAddr>,
     /// URI of its libvirt.
     pub libvirt: String,
+    /// `guest-memory`: how many bytes of memory its guests may have together. `None`: any number.
+    pub guest_memory_bytes: Option<u64>,
 }
 
 /// Timing profiles for leases and takeovers, ordered from fast to slow.

@@ -22,7 +22,7 @@ use crate::controller::placement::PlacementState;
 use crate::controller::reach::Target;
 use crate::controller::{Automation, Done, NodeSnapshot, OrderId, OrderRefusal};
 use crate::guests::definition::Build;
-use crate::guests::{Arrival, PrimaryChange, Stop, Trial};
+use crate::guests::{Arrival, PrimaryChange, Shortage, Stop, Trial};
 
 /// Most outcomes of orders that are kept. Some are never fetched, because the client has left.
 const OUTCOMES_MAX: usize = 256;
@@ -256,6 +256,8 @@ pub struct GuestShown {
     pub build: Build,
     /// The guest could be started here.
     pub can_start: bool,
+    /// It could not, only because this host has no memory left for it.
+    pub shortage: Option<Shortage>,
     /// Why the guest's disk is not this resource, or would not be if it were started.
     pub astray: Option<String>,
     /// That is because a file of this host is in front of the volume, as after an external snapshot.

@@ -93,8 +93,14 @@ impl Node {
             memory_bytes: fs::read_to_string("/proc/meminfo")
                 .ok()
                 .and_then(|it| memory_in(&it)),
+            guest_memory_bytes: self.guest_memory(),
             guests: self.guests_to_start(),
         })))
+    }
+
+    /// How many bytes of memory the guests of this node may have together; `None`: any number.
+    pub(super) fn guest_memory(&self) -> Option<u64> {
+        self.config.node(self.node)?.guest_memory_bytes
     }
 
     /// Disks of this node's replicas in thin pools that a full resync may fill.

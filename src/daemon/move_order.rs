@@ -250,7 +250,13 @@ impl Node {
                 .next(format!("or shut {domain} down first, then move {name}")));
         }
         let silent = || "libvirt there does not know it, or does not answer".to_owned();
+        let to_room = said.step_to_room(there);
         let why = said.why.unwrap_or_else(silent);
+        if let Some(step) = to_room {
+            return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
+                .next(step)
+                .next(format!("or shut {domain} down first, then move {name}")));
+        }
         if why.contains(NEWEST_ELSEWHERE) {
             // That was so a moment ago, and is over.
             return Err(ErrorReport::new(ErrorId::GuestStays, what, why).next(format!(

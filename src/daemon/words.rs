@@ -3,6 +3,7 @@
 use std::path::Path;
 
 pub(super) use replicator::admin::STILL_LEAVING;
+use replicator::admin::text::size;
 use replicator::admin::{ErrorId, ErrorReport, NEWEST_ELSEWHERE, NO_SPACE};
 use replicator::engine::AttachError;
 use replicator::io::OpenError;
@@ -437,6 +438,11 @@ pub(super) fn guest_fault(fault: &Fault) -> String {
         Fault::OtherGuest(pid) => format!(
             "process {pid} is already its guest, under another `domain` than the files now name: end that process \
              first"
+        ),
+        Fault::NoRoom(shortage) => format!(
+            "it needs {} of memory, and other guests leave {} of `guest-memory`",
+            size(shortage.needed_bytes),
+            size(shortage.free_bytes)
         ),
         Fault::NoGuardian(why) => format!("it has no guardian: {why}"),
         Fault::Said(words) => words.clone(),

@@ -147,10 +147,21 @@ pub enum Fault {
     },
     /// A guest of this resource that was started under another domain still runs; its process id.
     OtherGuest(i32),
+    /// It does not fit into the memory that this host has for guests.
+    NoRoom(Shortage),
     /// The guardian could not be started.
     NoGuardian(String),
     /// Any other error, usually in the hypervisor's words.
     Said(String),
+}
+
+/// Why a guest does not fit into the memory that its host has for guests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    /// Most memory that it may have.
+    pub needed_bytes: u64,
+    /// What the other guests leave.
+    pub free_bytes: u64,
 }
 
 /// Identifies one order.

@@ -25,6 +25,7 @@ mod starting;
 use ending::Late;
 pub use memo::Memo;
 use migrating::{Migration, Reception};
+pub(super) use starting::Need;
 
 /// Failed starts after which a guest counts as blocked. The pauses between them add up to 15 s.
 pub const STARTS_MAX: u32 = 5;

@@ -21,6 +21,7 @@ mod facts;
 mod machine;
 #[cfg(test)]
 mod pair;
+mod room;
 #[cfg(test)]
 mod scenarios;
 mod stopping;
@@ -30,9 +31,10 @@ mod way_back;
 
 pub use facts::{
     ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, KillReason, Order, OrderId,
-    PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, State, Stop, StopStep,
+    PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, Shortage, State, Stop, StopStep,
 };
 pub use machine::{CRASHES_MAX, Guest, GuestSettings, Memo, STARTS_MAX};
+pub use room::{Room, Tenant};
 pub use timing::GuestTiming;
 pub use watchdog::{Bound, Feeder, Step, Stillness, watchdog_timeout};
 pub use way_back::{Attempt, Obstacle, PeerSays, SETTLED, Trial, WayBack};

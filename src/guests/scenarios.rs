@@ -12,6 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 mod migrating;
 mod pausing;
 mod restarting;
+mod room;
 mod starting;
 mod stopping;
 

@@ -17,6 +17,7 @@ use crate::libvirt::Libvirt;
 use crate::nbd::Nbd;
 use crate::tools::{am_root, have, poll, wait_for};
 
+mod crowded;
 mod frozen;
 mod live;
 mod migrating;

@@ -4,6 +4,7 @@ mod bad_place;
 mod cluster;
 mod held;
 mod newer;
+mod no_room;
 mod own_copy;
 mod unserved;
 mod without_libvirt;
@@ -213,6 +214,7 @@ fn guest_trouble(node: &str, resource: &ResourceStatus) -> Option<Advice> {
         problem: Some(ErrorId::GuestTrouble),
         status: format!("the guest {domain} on {node} is {}: {why}", guest.state),
         action: newer::step(node, guest)
+            .or_else(|| no_room::step(node, guest))
             .or_else(|| without_libvirt::step(node, resource))
             .or(Some(action)),
     })
@@ -265,7 +267,9 @@ fn guest_would_not_start(node: &str, resource: &ResourceStatus) -> Option<Advice
             )),
         });
     }
-    let step = newer::step(node, guest).or_else(|| without_libvirt::step(node, resource));
+    let step = newer::step(node, guest)
+        .or_else(|| guest.step_to_room(node))
+        .or_else(|| without_libvirt::step(node, resource));
     would_not.then(|| Advice {
         problem: Some(ErrorId::GuestTrouble),
         status: format!(

@@ -58,6 +58,9 @@ pub struct HostReport {
     /// Size of the machine's memory.
     #[serde(default)]
     pub memory_bytes: Option<u64>,
+    /// How much of it guests may have together (`guest-memory`).
+    #[serde(default)]
+    pub guest_memory_bytes: Option<u64>,
     /// Guests that it would start, as its libvirt defines them.
     #[serde(default)]
     pub guests: Vec<GuestReport>,

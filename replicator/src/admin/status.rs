@@ -406,9 +406,12 @@ pub struct GuestStatus {
     /// The reason for the state, if the state alone does not explain it.
     #[serde(default)]
     pub why: Option<String>,
-    /// Whether this node could start the guest: libvirt answers here and knows the domain.
+    /// Whether this node could start the guest: libvirt answers here and knows the domain, and there is room for it.
     #[serde(default)]
     pub can_start: Option<bool>,
+    /// How much of this node's `guest-memory` is missing to start it here. `None` if it fits.
+    #[serde(default)]
+    pub lacks_memory_bytes: Option<u64>,
     /// Why the last attempt to start the guest on this node failed. `None` once it has run here again.
     #[serde(default)]
     pub failed: Option<String>,

@@ -16,6 +16,7 @@ use super::links::{GuardLinks, guests_in, socket_of};
 use super::overview::Answer;
 use super::presence::Presence;
 use super::process::{Mark, hold};
+use super::room::SharedRoom;
 use super::stopped::Stopped;
 use super::thread::Finished;
 use super::virsh::Hypervisor;
@@ -54,6 +55,7 @@ pub(super) struct Driver {
     pub(super) presence: Presence,
     pub(super) stopped: Stopped,
     pub(super) newer: Arc<NewerThere>,
+    pub(super) room: SharedRoom,
 }
 
 /// What was found behind the guest's disk.
@@ -156,7 +158,15 @@ impl Driver {
         };
         match self.inspect(None).map_err(silent)? {
             // A hook of libvirt may bring a missing disk; if not, libvirt itself reports it.
-            None | Some(Fault::NotHere { .. }) => self.hypervisor.create(),
+            None | Some(Fault::NotHere { .. }) => {
+                // Here, and not in the state machine: the definition has just been read.
+                let needed = self.build.memory_bytes.unwrap_or(0);
+                self.room
+                    .lock()
+                    .claim(self.id, needed)
+                    .map_err(Fault::NoRoom)?;
+                self.hypervisor.create()
+            }
             Some(astray) => Err(astray),
         }
     }
@@ -431,6 +441,7 @@ mod tests {
             presence: Presence::default(),
             stopped: Stopped::new(guardians, "vm-web"),
             newer: Arc::default(),
+            room: SharedRoom::default(),
         }
     }
 

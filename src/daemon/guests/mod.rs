@@ -27,6 +27,7 @@ mod presence;
 mod process;
 mod qemu;
 mod qmp;
+mod room;
 mod stopped;
 mod thread;
 mod virsh;

@@ -26,6 +26,7 @@ use super::overview::Overview;
 use super::presence::Presence;
 use super::process::Mark;
 use super::qemu::Qemu;
+use super::room::SharedRoom;
 use super::stopped::Stopped;
 use super::virsh::{Hypervisor, Virsh};
 use super::warden::Ward;
@@ -41,7 +42,7 @@ use crate::daemon::words;
 use crate::guests::definition::Build;
 use crate::guests::{
     ActivationFacts, Arrival, Bound, Fault, Guest, GuestSettings, GuestTiming, Order, OrderId,
-    ProcessId, ResourceRole, Seen, State, Stop, StopStep,
+    ProcessId, ResourceRole, Room, Seen, State, Stop, StopStep, Tenant,
 };
 
 /// Most messages that may be waiting: one for each guest, and [`Finished::Stop`].
@@ -104,6 +105,7 @@ pub(in crate::daemon) fn start(node: &Arc<Node>, timing: &Timing) -> io::Result<
             overview: Arc::clone(&overview),
             ..Virsh::of_host(&uri)
         },
+        room: SharedRoom::new(node.guest_memory()),
         warden: None,
         followed: None,
     };
@@ -149,6 +151,7 @@ struct Guests {
     watched: BTreeMap<ResourceId, Watched>,
     /// This host's libvirt, without a domain.
     libvirt: Virsh,
+    room: SharedRoom,
     /// The warden's process, once it was seen.
     warden: Option<PidFd>,
     /// The [`version`](super::super::resources::Resources::version) of the configuration that `watched` agrees with.
@@ -182,17 +185,29 @@ impl Guests {
             }
             self.follow_configuration();
             self.look_at_warden();
-            let starting = self.watched.values().filter(|it| it.guest.goes_first());
-            let first = starting.map(|it| it.priority).min();
-            for one in self.watched.values_mut() {
-                let waits = first.is_some_and(|first| one.priority > first);
-                one.guest.set_waits(waits);
-            }
+            self.room.lock().share_out(&mut tenants(&mut self.watched));
+            self.set_turns();
             let all: Vec<_> = self.watched.keys().copied().collect();
-            for resource in all {
-                self.look_at(resource);
-                self.show(resource);
+            for resource in &all {
+                self.look_at(*resource);
             }
+            let planned = self.room.lock().planned(&tenants(&mut self.watched));
+            for resource in all {
+                self.show(resource, &planned);
+            }
+        }
+    }
+
+    /// Tells each guest whether it has to wait for others before it is started.
+    fn set_turns(&mut self) {
+        let starting = self.watched.values().filter(|it| it.guest.goes_first());
+        let first = starting.map(|it| it.priority).min();
+        // Right after the daemon has started, it is not known yet which guests use the memory.
+        let is_unknown = |it: &Watched| it.guest.state() == State::Unknown;
+        let counts = self.node.guest_memory().is_some() && self.watched.values().any(is_unknown);
+        for one in self.watched.values_mut() {
+            let waits = counts || first.is_some_and(|first| one.priority > first);
+            one.guest.set_waits(waits);
         }
     }
 
@@ -253,8 +268,7 @@ impl Guests {
                 domain: guest.domain.clone(),
                 ..self.libvirt.clone()
             };
-            let (timing, answers) = (self.timing, &self.mailbox);
-            match Watched::start(&self.node, resource, guest, virsh, timing, answers) {
+            match Watched::start(self, resource, guest, virsh) {
                 Ok(one) => drop(self.watched.insert(id, one)),
                 // Tried again at the next event of any kind.
                 Err(error) => {
@@ -309,13 +323,16 @@ impl Guests {
         one.look(clock::now(), role, (stop, wish), arrival);
     }
 
-    /// Puts a guest's state on the board if it has changed.
-    fn show(&mut self, resource: ResourceId) {
+    /// Puts a guest's state on the board if it has changed. `planned`: the room that is left for it.
+    fn show(&mut self, resource: ResourceId, planned: &Room) {
         let Some(one) = self.watched.get_mut(&resource) else {
             return;
         };
         let state = one.guest.state();
+        let needed = one.build.memory_bytes.filter(|_| one.guest.can_start());
+        let shortage = needed.and_then(|needed| planned.shortage(resource, needed));
         let again = match one.guest.is_tried_on() {
+            true if one.guest.lacks_room() => "; it starts as soon as there is room".to_owned(),
             true => format!(
                 "; twinblk tries again every few minutes, until: twinadm down {}",
                 one.name
@@ -340,7 +357,8 @@ impl Guests {
             is_made: one.guest.is_made(),
             went_late: one.guest.went_late(),
             build: one.build.clone(),
-            can_start: one.guest.can_start(),
+            can_start: one.guest.can_start() && shortage.is_none(),
+            shortage,
             astray: one.guest.astray().map(words::guest_fault),
             past_mirror: matches!(one.guest.astray(), Some(Fault::PastMirror { .. })),
             looked: state != State::Unknown,
@@ -362,6 +380,16 @@ impl Guests {
             .board
             .update(|board| board.resource(resource).guest.shown = Some(shown));
     }
+}
+
+fn tenants(watched: &mut BTreeMap<ResourceId, Watched>) -> Vec<Tenant<'_>> {
+    let all = watched.values_mut().map(|one| Tenant {
+        resource: one.resource,
+        priority: one.priority,
+        memory_bytes: one.build.memory_bytes.unwrap_or(0),
+        guest: &mut one.guest,
+    });
+    all.collect()
 }
 
 fn role_of(
@@ -404,13 +432,12 @@ fn arrival(board: &BoardState, resource: ResourceId) -> Arrival {
 
 impl Watched {
     fn start(
-        node: &Arc<Node>,
+        all: &Guests,
         resource: &ResourceConfig,
         guest: &GuestConfig,
         virsh: Virsh,
-        timing: GuestTiming,
-        answers: &Arc<Mailbox<Finished>>,
     ) -> io::Result<Self> {
+        let (node, timing) = (&all.node, all.timing);
         let id = resource.id();
         let links = node.resources.guards_of(id).unwrap_or_default();
         let guardians = node.run_dir.join(GUARDIANS);
@@ -438,7 +465,8 @@ impl Watched {
             guardians,
             warden: Arc::clone(&node.warden),
             kill_after: timing.kill_after,
-            answers: Arc::clone(answers),
+            answers: Arc::clone(&all.mailbox),
+            room: all.room.clone(),
             inspection: None,
             build: Build::default(),
             newer: Arc::clone(node.placement.newer_there()),

@@ -308,6 +308,7 @@ mod tests {
             state: "unknown".to_owned(),
             why: None,
             can_start: Some(can_start),
+            lacks_memory_bytes: None,
             failed: failed.map(str::to_owned),
             takes_back: None,
             goes_back: None,

@@ -33,8 +33,8 @@ pub(super) struct Told<'a> {
 }
 
 /// Why a guest could not be started, as far as a status check shows.
-pub(super) const CANNOT_START: &str =
-    "libvirt does not answer or does not know it, or `on-failover` does not start it";
+pub(super) const CANNOT_START: &str = "libvirt does not answer or does not know it, there is no memory \
+     for it, or `on-failover` does not start it";
 
 pub(super) fn tell(told: &Told<'_>) -> PlacementStatus {
     let state = told.shown.map_or(PlacementState::NotHere, |it| it.state);

@@ -4,9 +4,11 @@ use replicator::admin::GuestStatus;
 use replicator::types::View;
 
 use super::super::board::{GuestBoard, ResourceBoard};
+use super::super::words;
 use super::StatusContext;
 use crate::config::GuestConfig;
 use crate::controller::Automation;
+use crate::guests::Fault;
 
 /// The status of a guest. A node knows only its own side: if the guest is on the other one, that is taken from the
 /// view.
@@ -18,6 +20,7 @@ pub(super) fn guest_status(
     automation: Automation,
 ) -> GuestStatus {
     let shown = known.guest.shown.as_ref();
+    let shortage = shown.and_then(|it| it.shortage);
     let way_back = known.guest.way_back.as_ref();
     let elsewhere = view.filter(|view| view.primary != context.node && !view.held);
     let (node, state, why) = match (shown, elsewhere) {
@@ -25,7 +28,8 @@ pub(super) fn guest_status(
         (shown, Some(view)) => {
             // This reason concerns this side alone: why the guest could not be started here.
             let astray = shown.and_then(|it| it.astray.clone());
-            (view.primary, "unknown", astray)
+            let no_room = shortage.map(|it| words::guest_fault(&Fault::NoRoom(it)));
+            (view.primary, "unknown", no_room.or(astray))
         }
         (Some(shown), None) => {
             let why = shown.why.clone().map(|why| match way_back {
@@ -45,6 +49,7 @@ pub(super) fn guest_status(
         can_start: shown
             .filter(|it| guest.start_on_failover && it.looked)
             .map(|it| it.can_start),
+        lacks_memory_bytes: shortage.map(|it| it.needed_bytes - it.free_bytes),
         failed: known.guest.trial.as_ref().and_then(|it| it.failed.clone()),
         takes_back: elsewhere.and_then(|_| takes_back(guest, &known.guest, automation)),
         goes_back: way_back.map(|it| it.goes),

@@ -22,7 +22,55 @@ const HAND_PATIENCE: Duration = Duration::from_secs(3);
 /// failover should take long for that.
 const TURN_PATIENCE: Duration = Duration::from_secs(10);
 
+/// Whether a guest needs memory of its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::guests) enum Need {
+    /// It is off, and stays so.
+    None,
+    /// It is about to be started, or started again.
+    Soon,
+    /// Its process is here, or is being migrated here.
+    Now,
+}
+
 impl Guest {
+    pub(in crate::guests) fn need(&self) -> Need {
+        if self.process.is_some() || self.may_have_incoming() {
+            return Need::Now;
+        }
+        let is_ours = matches!(self.role, ResourceRole::Primary(_));
+        let is_wanted = is_ours && self.settings.starts && !self.is_left_off();
+        let is_due = self.blocked.is_none() || self.is_tried_on() && !self.pauses();
+        match self.is_made() || is_wanted && is_due {
+            true => Need::Soon,
+            false => Need::None,
+        }
+    }
+
+    /// Whether it is blocked because this host has no memory for it.
+    #[must_use]
+    pub fn lacks_room(&self) -> bool {
+        matches!(self.blocked, Some(Blocked::StartFailed(Fault::NoRoom(_))))
+    }
+
+    /// Whether it would be started if there were memory for it.
+    pub(in crate::guests) fn waits_for_room(&self) -> bool {
+        let is_ours = matches!(self.role, ResourceRole::Primary(_)) && self.stop == Stop::No;
+        // After any other failure, such as a hypervisor that does not answer, the pause has to be kept.
+        let was_refused = matches!(self.retry, Some((_, Fault::NoRoom(_))));
+        is_ours && was_refused && self.is_tried_on() && self.pauses()
+    }
+
+    /// Ends the pause before its next try. Takes effect with the next [`Self::handle_role`].
+    pub(in crate::guests) fn note_room(&mut self) {
+        self.retry = None;
+    }
+
+    /// Whether it is too early for the next try.
+    fn pauses(&self) -> bool {
+        self.retry.as_ref().is_some_and(|(at, _)| self.now < *at)
+    }
+
     /// Whether its first start in this activation is due or under way, so that others may have to wait for it.
     #[must_use]
     pub fn goes_first(&self) -> bool {
@@ -77,9 +125,7 @@ impl Guest {
         may_run: bool,
         out: &mut Vec<(OrderId, Order)>,
     ) {
-        let retry_at = self.retry.as_ref().map(|(at, _)| *at);
-        let pauses = [retry_at, self.late_until()];
-        let waits = pauses.into_iter().flatten().any(|at| self.now < at);
+        let waits = self.pauses() || self.late_until().is_some_and(|at| self.now < at);
         let wanted = self.settings.starts
             && !self.is_left_off()
             && !self.may_have_incoming()
@@ -108,7 +154,9 @@ impl Guest {
         let pause = RETRY_PAUSE * 2_u32.saturating_pow(self.starts.saturating_sub(1));
         let pause = pause.min(RETRY_PAUSE_MAX);
         self.retry = Some((self.now.plus(pause), fault.clone()));
-        if self.starts >= STARTS_MAX || is_of_another_time(&fault) {
+        let needs_people = is_of_another_time(&fault) || matches!(fault, Fault::NoRoom(_));
+        // A guest that has its room now, and fails for another reason, is shown with that reason.
+        if self.starts >= STARTS_MAX || needs_people || self.lacks_room() {
             self.blocked = Some(Blocked::StartFailed(fault));
         }
     }

@@ -6,15 +6,22 @@ use replicator::admin::{ErrorId, ErrorReport, GuestReport};
 
 use super::judge::{Answer, Check};
 
-/// Whether each host has enough memory for all guests. Its own system and other guests need more on top.
+/// Whether each host has enough memory for all guests. `guest-memory` says how much that is. Without it all of
+/// the host's memory counts, though its own system and other guests need more on top.
 pub(super) fn memory(hosts: &[&Answer]) -> Option<Check> {
     let known = hosts.iter().filter_map(|it| {
         let needs = it.host.guests.iter().filter_map(|it| it.memory_bytes);
         let needs: u64 = needs.fold(0, u64::saturating_add);
-        Some((&it.host, needs, it.host.memory_bytes?)).filter(|_| needs > 0)
+        let has = it.host.guest_memory_bytes.or(it.host.memory_bytes)?;
+        Some((&it.host, needs, has)).filter(|_| needs > 0)
     });
     let known: Vec<_> = known.collect();
-    let scarce = known.iter().filter(|(_, needs, has)| needs >= has);
+    let scarce = known
+        .iter()
+        .filter(|(host, needs, has)| match host.guest_memory_bytes {
+            Some(_) => needs > has,
+            None => needs >= has,
+        });
     let findings = scarce.map(|(host, needs, has)| {
         let what = format!(
             "{} has too little memory for all {} guests: they need {}, and it has {}",
@@ -23,8 +30,13 @@ pub(super) fn memory(hosts: &[&Answer]) -> Option<Check> {
             size(*needs),
             size(*has)
         );
-        let why = "if the other host dies, some guests will not start there, or the kernel will kill one for \
-                   another. Guests of resources with a lower `priority` number start first";
+        let then = match host.guest_memory_bytes {
+            Some(_) => "the guests that do not fit into `guest-memory` stay off",
+            None => "the kernel may kill one guest for another, unless `guest-memory` in that node's table keeps some off",
+        };
+        let why = format!(
+            "if the other host dies, {then}. Guests of resources with a lower `priority` number start first"
+        );
         ErrorReport::new(ErrorId::GuestsDoNotFit, what, why)
     });
     let findings = findings.collect();

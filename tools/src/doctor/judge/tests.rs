@@ -55,6 +55,7 @@ fn host(node: &str) -> HostReport {
         refused: Vec::new(),
         watchdog: None,
         memory_bytes: Some(64 << 30),
+        guest_memory_bytes: None,
         guests: vec![guest("db", 40), guest("web", 16)],
     }
 }
@@ -309,6 +310,12 @@ fn a_host_with_guests_and_no_watchdog_is_a_note() {
 fn a_host_without_room_for_all_guests_and_one_that_defines_them_otherwise_are_notes() {
     let small = facts(|it| it.memory_bytes = Some(48 << 30));
     assert_eq!(found(&small), (vec!["W0225".to_owned()], 0));
+    let limited = facts(|it| it.guest_memory_bytes = Some(55 << 30));
+    assert_eq!(found(&limited), (vec!["W0225".to_owned()], 0));
+    let overcommitted = facts(|it| {
+        (it.memory_bytes, it.guest_memory_bytes) = (Some(48 << 30), Some(56 << 30));
+    });
+    assert_eq!(found(&overcommitted), (Vec::new(), 0));
     let other = facts(|it| it.guests[1].cards[0] = "52:54:00:00:00:ff".to_owned());
     assert_eq!(found(&other), (vec!["W0226".to_owned()], 0));
     // libvirt has not answered there yet, or the daemon is of an older version.

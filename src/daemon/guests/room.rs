@@ -1,0 +1,19 @@
+//! The memory that this host has for guests. Drivers claim it; the thread of the guests gives it back.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use crate::guests::Room;
+
+/// The one [`Room`] of this host. Nobody waits for anything while holding its lock.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SharedRoom(Arc<Mutex<Room>>);
+
+impl SharedRoom {
+    pub(super) fn new(limit_bytes: Option<u64>) -> Self {
+        Self(Arc::new(Mutex::new(Room::new(limit_bytes))))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Room> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

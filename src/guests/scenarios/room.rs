@@ -1,0 +1,140 @@
+//! Stories of a host that has memory for only some of its guests.
+
+use replicator::types::ResourceId;
+
+use super::*;
+
+/// Guests of 4 units each, the most important one first.
+struct Crowd {
+    room: Room,
+    hosts: Vec<Host>,
+}
+
+const EACH: u64 = 4;
+
+fn id(nr: usize) -> ResourceId {
+    ResourceId(nr.try_into().unwrap())
+}
+
+/// The least important one first.
+fn tenants(hosts: &mut [Host]) -> Vec<Tenant<'_>> {
+    let all = hosts.iter_mut().enumerate().rev();
+    let all = all.map(|(nr, host)| Tenant {
+        resource: id(nr),
+        priority: nr.try_into().unwrap(),
+        memory_bytes: EACH,
+        guest: &mut host.guest,
+    });
+    all.collect()
+}
+
+impl Crowd {
+    /// Three guests are due, and there is room for one.
+    fn new() -> Self {
+        let hosts = [0; 3].map(|_: u8| Host::primary(PrimaryChange::Planned));
+        let mut crowd = Self {
+            room: Room::new(Some(2 * EACH - 1)),
+            hosts: hosts.into(),
+        };
+        assert_eq!(crowd.settle(), ["running", "blocked", "blocked"]);
+        crowd
+    }
+
+    /// Does what the daemon does, without letting time pass, until nothing is asked. Returns the states.
+    fn settle(&mut self) -> Vec<&'static str> {
+        for _ in 0..10 {
+            self.room.share_out(&mut tenants(&mut self.hosts));
+            for (nr, host) in self.hosts.iter_mut().enumerate() {
+                host.wait(Duration::ZERO);
+                let Some((_, order)) = host.asked else {
+                    continue;
+                };
+                let result = match order {
+                    Order::Create => self.room.claim(id(nr), EACH).map_err(Fault::NoRoom),
+                    _ => Ok(()),
+                };
+                host.answers_with(order, result);
+            }
+        }
+        assert!(self.hosts.iter().all(|it| it.asked.is_none()));
+        let states = self.hosts.iter().map(|it| it.guest.state().word());
+        states.collect()
+    }
+}
+
+#[test]
+fn room_that_becomes_free_goes_at_once_to_the_most_important_guest() {
+    let mut crowd = Crowd::new();
+    crowd.hosts[0].ends(Ended::ByHand);
+    assert_eq!(crowd.settle(), ["off", "running", "blocked"]);
+    crowd.hosts[1].ends(Ended::ByHand);
+    assert_eq!(crowd.settle(), ["off", "off", "running"]);
+}
+
+#[test]
+fn a_guest_that_crashes_keeps_its_room() {
+    let mut crowd = Crowd::new();
+    crowd.hosts[0].ends(Ended::Crashed);
+    assert_eq!(crowd.settle()[1..], ["blocked", "blocked"]);
+    crowd.hosts[0].wait(10 * SECOND);
+    assert_eq!(crowd.settle(), ["running", "blocked", "blocked"]);
+}
+
+#[test]
+fn a_frozen_node_gives_free_room_to_nobody() {
+    let mut crowd = Crowd::new();
+    for host in &mut crowd.hosts {
+        host.guest.set_still(true);
+    }
+    crowd.hosts[0].ends(Ended::ByHand);
+    assert_eq!(crowd.settle(), ["off", "blocked", "blocked"]);
+}
+
+/// Otherwise it would be tried without a pause for as long as there is room.
+#[test]
+fn a_guest_that_gets_room_and_fails_for_another_reason_leaves_it_to_the_next() {
+    let mut crowd = Crowd::new();
+    crowd.hosts[0].ends(Ended::ByHand);
+    crowd.hosts[0].answers(Order::Look);
+    crowd.room.share_out(&mut tenants(&mut crowd.hosts));
+    crowd.hosts[1].wait(Duration::ZERO);
+    let fault = Fault::Said("no such bridge".to_owned());
+    crowd.hosts[1].answers_with(Order::Create, Err(fault));
+    assert_eq!(crowd.settle(), ["off", "blocked", "running"]);
+}
+
+#[test]
+fn room_does_not_hurry_a_guest_whose_hypervisor_is_away() {
+    let mut crowd = Crowd::new();
+    crowd.hosts[0].ends(Ended::ByHand);
+    crowd.hosts[0].answers(Order::Look);
+    crowd.room.share_out(&mut tenants(&mut crowd.hosts));
+    let host = &mut crowd.hosts[1];
+    host.wait(Duration::ZERO);
+    let Some((order, Order::Create)) = host.asked.take() else {
+        panic!("it has room");
+    };
+    let away = Fault::Said("no connection".to_owned());
+    let seen = Seen {
+        domain: Err(away.clone()),
+        ..host.seen()
+    };
+    host.tell(|guest, now, out| guest.handle_done(now, order, Err(away), seen, out));
+    assert!(!host.guest.waits_for_room());
+}
+
+/// A drain moves the next resource before the guest of the previous one has started.
+#[test]
+fn a_guest_that_is_due_counts_against_one_more() {
+    let mut hosts = [Host::primary(PrimaryChange::Unplanned), Host::new(true)];
+    let room = Room::new(Some(2 * EACH - 1));
+    assert_eq!(room.shortage(id(1), EACH), None);
+    let planned = room.planned(&tenants(&mut hosts));
+    let shortage = Shortage {
+        needed_bytes: EACH,
+        free_bytes: EACH - 1,
+    };
+    assert_eq!(planned.shortage(id(1), EACH), Some(shortage));
+    assert_eq!(planned.shortage(id(1), EACH - 1), None);
+    assert_eq!(Room::new(None).shortage(id(1), u64::MAX), None);
+}
