@@ -129,6 +129,8 @@ pub struct Guest {
     by_hand: bool,
     /// It ended by itself in this activation and was not created again since.
     ended: bool,
+    /// An order ended its last process.
+    ordered_off: bool,
     /// It ended after the order that had asked it to shut down had given up. It is started here again only after a
     /// pause.
     late: Option<Late>,
@@ -220,6 +222,7 @@ impl Guest {
             unexplained_since: None,
             by_hand: false,
             ended: false,
+            ordered_off: false,
             late: None,
             used: false,
             used_since: None,
@@ -449,8 +452,9 @@ impl Guest {
         // A guest may have been paused because it was without its disk for a moment.
         self.look_at = self.look_at.min(self.now.plus(LOOK_AGAIN));
         self.look_for_incoming();
-        // An order that failed had stopped it. One that was given up before had not run.
-        let was_stopped = self.stop != Stop::No && !self.ended && self.blocked.is_none();
+        // An order had stopped it: one that failed, or `secondary`. One that was given up before had not run.
+        let by_order = self.stop != Stop::No || self.ordered_off;
+        let was_stopped = by_order && !self.ended && self.blocked.is_none();
         self.starts = 0;
         self.retry = None;
         self.blocked = None;
@@ -458,11 +462,12 @@ impl Guest {
         if activation.change != PrimaryChange::None {
             self.note_away();
             self.late = None;
+            // Only then: why it has just ended may still turn out to be that somebody switched it off.
+            self.unexplained_since = None;
         }
         // Nobody ordered this activation, so with frozen automation a guest that is off now stays off. But if it was
-        // stopped for a move that failed, it starts again.
+        // stopped by an order, it starts again.
         self.ended = self.still && activation.change == PrimaryChange::None && !was_stopped;
-        self.unexplained_since = None;
         self.saved_is_stale |= activation.lossy;
         if let Some(process) = &mut self.process {
             // This guest has used the volume through the other node. After a loss of writes it counts as older than

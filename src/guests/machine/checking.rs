@@ -108,6 +108,7 @@ impl Guest {
         self.was_away = false;
         self.by_hand = false;
         self.ended = false;
+        self.ordered_off = false;
         self.late = None;
         self.in_hand = false;
         self.unexplained_since = None;

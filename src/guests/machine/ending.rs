@@ -100,6 +100,7 @@ impl Guest {
         let awaited = !matches!(self.stop, Stop::No | Stop::Migrates) && !self.stopping.failed;
         // An activation that began while it ran may have taken it for one that is off.
         self.ended &= !awaited;
+        self.ordered_off = awaited;
         if killed || awaited {
             // It was ended by twinblk, so it starts again wherever the volume stays.
         } else if asked {

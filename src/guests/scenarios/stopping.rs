@@ -281,6 +281,34 @@ fn who_was_stopped_for_a_failed_move_starts_on_a_frozen_node_too() {
     }
 }
 
+/// Story: automation was frozen, `secondary` shut the guest down, and `primary` on the same node left it off.
+#[test]
+fn who_was_stopped_by_secondary_starts_with_primary_on_a_frozen_node_too() {
+    let mut host = Host::running();
+    host.guest.set_still(true);
+    host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
+    host.answers(Order::Shutdown);
+    host.ends(Ended::ByHand);
+    host.answers(Order::Look);
+    host.becomes(INACTIVE);
+    host.tell(|guest, now, out| guest.handle_stop(now, Stop::No, out));
+    host.becomes(activation(2, PrimaryChange::None, None));
+    assert!(seconds_until_made(&mut host, 60).is_some());
+}
+
+/// Story: a guest was switched off while no daemon ran. The next one found its process still ending, and served again
+/// before the hypervisor had said why it ended. Then it started the guest.
+#[test]
+fn who_is_switched_off_just_before_its_node_serves_again_stays_off() {
+    let mut host = Host::running().restarted();
+    host.domain = DomainState::Off(Ended::ByHand);
+    host.answers(Order::Look);
+    host.ends(Ended::ByHand);
+    host.becomes(activation(1, PrimaryChange::None, None));
+    host.answers(Order::Look);
+    assert_eq!(host.guest.state(), State::OffByHand);
+}
+
 /// Story: automation was frozen, and the lease lapsed for a moment while the guest ran. Later the guest was shut down
 /// for a move that was refused, and stayed off.
 #[test]
