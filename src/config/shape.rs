@@ -232,7 +232,12 @@ fn read_node(name: Located<String>, mut section: Section<'_>, found: &mut Findin
         .filter_map(|text| read_address(&text, found))
         .collect::<Vec<_>>();
     let libvirt = section.string("libvirt", found);
-    let guest_memory = section.size("guest-memory", found);
+    let guest_memory = section.parsed(
+        "guest-memory",
+        "a size such as \"56GiB\"",
+        parse_guest_memory,
+        found,
+    );
     section.finish(found);
     DraftNode {
         name,
@@ -240,6 +245,14 @@ fn read_node(name: Located<String>, mut section: Section<'_>, found: &mut Findin
         addresses,
         libvirt: libvirt.map_or(LIBVIRT, |uri| uri.value).to_owned(),
         guest_memory_bytes: guest_memory.map(|size| size.value),
+    }
+}
+
+/// Refuses 0. For times it means "no limit", and here it would keep every guest off after a failover.
+fn parse_guest_memory(text: &str) -> Result<u64, String> {
+    match super::units::parse_size(text)? {
+        0 => Err("no guest would start here; for no limit leave the key out".to_owned()),
+        bytes => Ok(bytes),
     }
 }
 

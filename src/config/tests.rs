@@ -59,6 +59,18 @@ fn the_example_is_accepted_whole_and_means_what_it_says() {
 }
 
 #[test]
+fn memory_for_no_guest_at_all_is_refused() {
+    let is_accepted = |size: &str| {
+        let key = format!("[node.kvm-b]\nguest-memory = \"{size}\"\n");
+        let mut files = example();
+        files[0].text = CLUSTER.replace("[node.kvm-b]\n", &key);
+        parse(&files).is_ok()
+    };
+    assert!(is_accepted("1GiB"));
+    assert!(!is_accepted("0GiB"));
+}
+
+#[test]
 fn the_volumes_of_a_resource_are_in_the_order_of_their_numbers_and_share_metadata() {
     let (before, volume) = DB.split_once("[[resource.vm-db.volume]]").unwrap();
     let log = "[[resource.vm-db.volume]]\nid = 3\ndisk = \"/dev/vg0/vm-db.log\"\n";

@@ -108,7 +108,11 @@ impl Node {
         placement: &Placement,
         loss: &mut Loss<'a>,
     ) {
-        let room = GOING_MAX.saturating_sub(loss.going.len());
+        // The peer says of each guest only whether it would fit there by itself.
+        let peer = self.config.node(self.node.peer());
+        let is_limited = peer.is_some_and(|it| it.guest_memory_bytes.is_some());
+        let at_once = if is_limited { 1 } else { GOING_MAX };
+        let room = at_once.saturating_sub(loss.going.len());
         let is_early = loss
             .asked
             .is_some_and(|at| clock::now().since(at) < ASK_EVERY);

@@ -63,6 +63,8 @@ impl Guest {
 
     /// Ends the pause before its next try. Takes effect with the next [`Self::handle_role`].
     pub(in crate::guests) fn note_room(&mut self) {
+        // The tries without room must not lengthen the pause after a failure for another reason.
+        self.starts = self.starts.min(1);
         self.retry = None;
     }
 
