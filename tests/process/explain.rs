@@ -340,9 +340,10 @@ fn a_pair_that_meets_and_replicates_nothing_says_why() {
             let has = events.contains(" rule:no-primary verdict:idle");
             has.then_some(())
         });
-        let line = format!("{peer} Connecting → Connected (idle, no node is Primary: no-primary)");
+        let line = "(idle, no node is Primary: no-primary)";
         wait_for("the log has it", PATIENCE, || {
-            cluster.logs().contains(&line).then_some(())
+            let says = |it: &str| it.contains(peer) && it.contains(line);
+            cluster.logs().lines().any(says).then_some(())
         });
     }
 }

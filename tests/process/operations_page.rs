@@ -65,6 +65,8 @@ fn lasting(mut lines: Vec<String>) -> Vec<String> {
 fn the_page_for_operators_shows_what_a_cluster_prints() {
     let mut cluster = Cluster::serving(&Setup {
         resource: "prefer = \"kvm-a\"\n",
+        // A stall of a busy machine must not add a view.
+        timing: "default",
         ..Setup::default()
     });
     // A daemon that is killed may not have written its newest decisions down.

@@ -11,10 +11,16 @@ use crate::tools::wait_for;
 /// there.
 #[test]
 fn a_takeover_that_the_other_node_finishes_starts_the_guest() {
-    let Some(mut hosts) = Hosts::running(&Setup::default(), "") else {
+    // A stall of a busy machine must not leave kvm-b out.
+    let setup = Setup {
+        timing: "default",
+        ..Setup::default()
+    };
+    let Some(mut hosts) = Hosts::running(&setup, "") else {
         return;
     };
     let cluster = &mut hosts.cluster;
+    cluster.wait_both_up_to_date(A);
     for node in [A, B] {
         cluster.adm(node, &["freeze-automation", "on"]).ok();
     }
