@@ -101,7 +101,8 @@ fn run_parts(arguments: &Arguments, parts: &mut Parts) -> Outcome {
             code: code::id(kind, &commit).ok_or("git does not say what is in the commit")?,
             commit,
             minutes: &arguments.minutes,
-            report: run::target_dir().join("evidence-report.txt"),
+            // Parts of different kinds may run at the same time.
+            report: run::target_dir().join(format!("evidence-{kind}.txt")),
         };
         good &= begun.recorded(parts, kind, |parts| match kind.as_str() {
             "sim" | "twice" | "load" => begun.simulate(parts, kind),
