@@ -8,6 +8,9 @@
 //!   promises for what is written from then on. The verify at the end finds where the other backup differs.
 //! * A force without voters: the node serves, but only after one grant. Under protocol C it lacks nothing if it was in
 //!   sync. When the others return they follow it, and the old history is overwritten only by order.
+//!
+//! Blocks that are stale on one replica are left out of its check at each answer for the rest of the run, even if they
+//! are written again. Reads, activations and the end of the run still check them.
 
 use std::collections::BTreeSet;
 

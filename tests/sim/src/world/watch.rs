@@ -165,7 +165,8 @@ impl World {
                     return Err(on_replica(node, violation));
                 }
             }
-            // The same is demanded of both replicas then, so the same bytes need no second look.
+            // The same is demanded of both replicas then, so the same bytes need no second look. Bytes that were
+            // excused as stale pass on the other replica, too, until a read, an activation or the end looks at them.
             checked = (must == Must::Acknowledged).then_some(&target.data);
         }
         Ok(())
