@@ -258,9 +258,10 @@ fn an_add_that_was_decided_unheard_is_no_other_history() {
     pair.assert_replicas_equal();
 }
 
-/// An Add was proposed, and nobody knows its outcome. The next session ends while the Add is being prepared again.
+/// An Add was proposed, and nobody knows its outcome. The peer keeps its record of it through the next session, in
+/// which it cannot be prepared again.
 #[test]
-fn an_add_that_is_prepared_again_may_have_been_decided_before() {
+fn an_add_that_is_begun_again_may_have_been_decided_before() {
     let mut pair = Pair::in_sync();
     pair.disconnect();
     pair.remove_peer(A);
@@ -270,14 +271,15 @@ fn an_add_that_is_prepared_again_may_have_been_decided_before() {
     pair.begin_add(A, view);
     pair.run();
     assert!(pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
+    let is_prepared = |event: &Event| matches!(event, Event::AddPrepared { .. });
+    let prepared = pair.count(A, is_prepared);
     pair.disconnect();
     pair.connect();
-    let recorded = |pair: &Pair| pair.recovered(B).superblock.current().in_sync_from;
-    assert_eq!(recorded(&pair), None);
     pair.begin_add(A, view);
-    while recorded(&pair).is_none() {
-        assert!(pair.step_any(|_| 0));
-    }
+    pair.run();
+    let recorded = pair.recovered(B).superblock.current().in_sync_from;
+    assert_eq!(recorded, Some(view));
+    assert_eq!(pair.count(A, is_prepared), prepared);
     pair.disconnect();
     let write = pair.write(A, 2, 2);
     pair.run();
