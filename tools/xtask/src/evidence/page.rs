@@ -265,7 +265,7 @@ fn simulated(heading: &str, sum: &Part) -> String {
         ),
         (
             "lossless",
-            "of these, the new Primary served with every write that was acknowledged in the run",
+            "of these, the new Primary served with every write that was acknowledged in the run (not counted: if it never served, or an earlier loss still showed)",
         ),
         (
             "losing",
