@@ -3,7 +3,8 @@
 //!
 //! No decision waits for these beacons: a round of the register has its own messages. They show whether the arbitrator
 //! is there, and repeat views to one that forgot them (`repetition.rs`). That matters when a host may lack a view, so
-//! the pace is only slow while both hosts hear each other.
+//! the pace is only slow while both hosts hear each other, and a host without its peer soon repeats a beacon that was
+//! not answered: the arbitrator may just have been restored, and the peer may be about to ask it.
 //!
 //! Invariant: at any pace the arbitrator is sent three beacons before it counts as lost, the last of them three seconds
 //! after the newest one that it answered.
@@ -20,6 +21,9 @@ const CALM: Duration = Duration::from_secs(2);
 /// Time from a beacon that was not answered to the next one, while all seems well.
 const UNANSWERED: Duration = Duration::from_millis(500);
 
+/// Time from a beacon that was not answered to the next one, while the peer is not seen.
+const UNANSWERED_ALONE: Duration = Duration::from_millis(200);
+
 impl Controller {
     /// Time from the beacon that is sent to `node` now to the next one, unless [`Self::slow_down`] prolongs it.
     pub(super) fn beacon_pause(&self, node: NodeId) -> Duration {
@@ -27,18 +31,24 @@ impl Controller {
             self.me.timing.beacon
         } else if self.is_calm() {
             UNANSWERED
+        } else if !self.sees(self.now, self.me.node.peer()) {
+            UNANSWERED_ALONE
         } else {
             ARBITRATOR_BEACON
         }
     }
 
-    /// Puts the next beacon off if all is well, and the arbitrator has answered the last one in time. `from` has
-    /// answered the one that was `sent` then.
+    /// Puts the next beacon off if the arbitrator has answered the last one in time. `from` has answered the one that
+    /// was `sent` then.
     pub(super) fn slow_down(&mut self, from: NodeId, sent: Instant) {
         let next = self.peers[from.index()].beacon_at;
-        let is_in_time = next == sent.plus(UNANSWERED) && self.now < next;
-        if !from.is_data() && is_in_time && self.is_calm() {
+        if from.is_data() || self.now >= next {
+            return;
+        }
+        if next == sent.plus(UNANSWERED) && self.is_calm() {
             self.peers[from.index()].beacon_at = sent.plus(CALM);
+        } else if next == sent.plus(UNANSWERED_ALONE) {
+            self.peers[from.index()].beacon_at = sent.plus(ARBITRATOR_BEACON);
         }
     }
 
@@ -149,5 +159,20 @@ mod tests {
         let pauses = pauses(&seen);
         assert!(pauses[0] <= 1000, "{pauses:?}");
         assert_eq!(pauses[1..5], [1000; 4]);
+    }
+
+    /// Story: the arbitrator was restored from a backup, and two beacons that would have told it what it forgot were
+    /// lost. Then the host that was behind came back, and the two took over.
+    #[test]
+    fn a_host_without_its_peer_soon_repeats_a_beacon_that_was_not_answered() {
+        let first = first();
+        let lost = first + 3000..first + 5000;
+        let seen = run(|node, at| match node.is_data() {
+            true => node == NodeId::B && at > first,
+            false => lost.contains(&at),
+        });
+        let tried = seen.beacons.iter().filter(|at| lost.contains(at)).count();
+        assert!(tried >= 5, "{seen:?}");
+        assert_eq!(pauses(&seen).last(), Some(&1000));
     }
 }
