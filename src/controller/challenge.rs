@@ -9,10 +9,11 @@
 
 use core::time::Duration;
 
+use super::Controller;
 use super::header::Header;
+use super::heartbeat::push_beacons;
 use super::message::Part;
 use super::resource::Outlet;
-use super::{Controller, push_beacons};
 
 /// Least time between two challenges to one node: a recording may be replayed at any rate. Less than the time between
 /// beacons to the arbitrator, so that one that comes a little early is answered, too. A fast replay can take

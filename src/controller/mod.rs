@@ -6,7 +6,7 @@
 //!
 //! A failover, with the files to read next:
 //!
-//! 1. While A serves view n with B in sync, it sends a beacon every h (`beacon.rs`, `message.rs`).
+//! 1. While A serves view n with B in sync, it sends a beacon every h (`heartbeat.rs`, `beacon.rs`).
 //!    B's answer is a *grant*: B does not take over for G. It gives A a *lease* for L, counted from when the
 //!    beacon was sent (`lease.rs`). A Primary without a peer in sync needs neither.
 //! 2. A dies. B's grant runs out. B wants a Takeover (`resource/desire.rs`) and begins a round of
@@ -34,6 +34,7 @@ pub mod consent;
 pub mod decision;
 pub mod header;
 pub mod health;
+mod heartbeat;
 pub mod input;
 pub mod lease;
 pub mod message;
@@ -66,7 +67,7 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use replicator::types::{
-    Failover, Instant, NodeId, OpId, ReplicationProtocol, ResourceId, ViewNumber, VoterId, VoterSet,
+    Failover, Instant, NodeId, OpId, ReplicationProtocol, ResourceId, VoterId, VoterSet,
 };
 
 pub use codec::CodecError;
@@ -88,8 +89,7 @@ pub use what_if::Fate;
 pub use why::{ForceLoss, GrantFacts, LeaseFacts, Why};
 
 use beacon::{Freshness, Peer};
-use lease::GrantAnswer;
-use message::{BEACON_ENTRIES_MAX, BeaconEntry, Part};
+use message::Part;
 use random::Random;
 use repetition::Repetition;
 use resource::{Context, Me, Outlet, Resource, seen_window};
@@ -268,57 +268,22 @@ impl Controller {
     /// Consumes one input and appends every resulting action. Never blocks, never reads a clock;
     /// `now` must not go back.
     pub fn handle(&mut self, now: Instant, input: Input, out: &mut Vec<Action>) {
+        self.handle_all(now, [input], out);
+    }
+
+    /// Like [`Self::handle`], for inputs that wait together. Their messages share datagrams: the votes on 200
+    /// resources, which one sync has made durable, leave in a few instead of 200.
+    pub fn handle_all(
+        &mut self,
+        now: Instant,
+        inputs: impl IntoIterator<Item = Input>,
+        out: &mut Vec<Action>,
+    ) {
         self.now = self.now.max(now);
         self.schedule.begin();
         let mut outlet = Outlet::default();
-        match input {
-            Input::Received { path, datagram } => self.on_datagram(path, datagram, &mut outlet),
-            Input::NotUnderstood { header } => {
-                self.on_not_understood(&header, &mut outlet.actions);
-            }
-            Input::Persisted { op, ok } => self.on_persisted(op, ok, &mut outlet),
-            Input::Engine { resource, report } => {
-                self.update(resource, &mut outlet, |resource, cx| {
-                    resource.on_report(cx, report);
-                });
-            }
-            Input::Order {
-                order,
-                resource,
-                what,
-                deadline,
-            } => {
-                let known = self.update(resource, &mut outlet, |resource, cx| {
-                    resource.on_order(cx, order, what, deadline);
-                });
-                if !known {
-                    let result = Err(OrderRefusal::UnknownResource);
-                    outlet.actions.push(Action::OrderDone { order, result });
-                }
-            }
-            Input::Configured(configured) => self.configure(&configured, &mut outlet),
-            Input::Automation(automation) => {
-                self.me.automation = automation;
-                self.drive_all(&mut outlet);
-            }
-            Input::Health(health) => self.health = health,
-            Input::PeerNeeded(resource) => {
-                self.update(resource, &mut outlet, |it, cx| it.end_hold_off(cx));
-            }
-            Input::Asks(asks) => {
-                self.me.asks = asks;
-                self.drive_all(&mut outlet);
-            }
-            Input::Consent { resource, reply } => {
-                self.update(resource, &mut outlet, |it, cx| it.on_consent(cx.now, reply));
-            }
-            Input::Stopping => {
-                for resource in self.resources.values_mut() {
-                    resource.begin_stop();
-                }
-                self.drive_all(&mut outlet);
-            }
-            Input::Tick => self.drive_all(&mut outlet),
+        for input in inputs {
+            self.on_input(input, &mut outlet);
         }
         self.note_liveness(&mut outlet);
         self.send_beacons(&mut outlet);
@@ -465,6 +430,58 @@ impl Controller {
 
     // ---- inputs ----
 
+    fn on_input(&mut self, input: Input, outlet: &mut Outlet) {
+        match input {
+            Input::Received { path, datagram } => self.on_datagram(path, datagram, outlet),
+            Input::NotUnderstood { header } => {
+                self.on_not_understood(&header, &mut outlet.actions);
+            }
+            Input::Persisted { op, ok } => self.on_persisted(op, ok, outlet),
+            Input::Engine { resource, report } => {
+                self.update(resource, outlet, |resource, cx| {
+                    resource.on_report(cx, report);
+                });
+            }
+            Input::Order {
+                order,
+                resource,
+                what,
+                deadline,
+            } => {
+                let known = self.update(resource, outlet, |resource, cx| {
+                    resource.on_order(cx, order, what, deadline);
+                });
+                if !known {
+                    let result = Err(OrderRefusal::UnknownResource);
+                    outlet.actions.push(Action::OrderDone { order, result });
+                }
+            }
+            Input::Configured(configured) => self.configure(&configured, outlet),
+            Input::Automation(automation) => {
+                self.me.automation = automation;
+                self.drive_all(outlet);
+            }
+            Input::Health(health) => self.health = health,
+            Input::PeerNeeded(resource) => {
+                self.update(resource, outlet, |it, cx| it.end_hold_off(cx));
+            }
+            Input::Asks(asks) => {
+                self.me.asks = asks;
+                self.drive_all(outlet);
+            }
+            Input::Consent { resource, reply } => {
+                self.update(resource, outlet, |it, cx| it.on_consent(cx.now, reply));
+            }
+            Input::Stopping => {
+                for resource in self.resources.values_mut() {
+                    resource.begin_stop();
+                }
+                self.drive_all(outlet);
+            }
+            Input::Tick => self.drive_all(outlet),
+        }
+    }
+
     fn on_datagram(&mut self, path: u8, datagram: Datagram, outlet: &mut Outlet) {
         let header = datagram.header;
         if !self.is_for_us(&header) {
@@ -577,74 +594,6 @@ impl Controller {
         }
     }
 
-    fn on_beacon(
-        &mut self,
-        header: &Header,
-        sent: Instant,
-        entries: Vec<BeaconEntry>,
-        outlet: &mut Outlet,
-    ) {
-        let from = header.from;
-        let is_successor = from.is_data() && self.me.node.is_data();
-        let is_recent = self.peers[from.index()].is_recent(header);
-        let (mut granted, mut refused) = (Vec::new(), Vec::new());
-        for entry in entries {
-            let (id, view) = (entry.resource, entry.view);
-            let mut news = None;
-            let known = self.update(id, outlet, |resource, cx| {
-                news = resource.news_for(cx.me, view);
-                if !is_successor {
-                    return;
-                }
-                match resource.on_beacon(cx, from, entry, is_recent) {
-                    Some(GrantAnswer::Granted) => granted.push((id, view)),
-                    Some(GrantAnswer::Refused { seal }) => refused.push((id, seal)),
-                    None => {}
-                }
-            });
-            if !known && is_successor && entry.active {
-                // Not configured here: this node cannot take it over.
-                granted.push((id, view));
-            }
-            if let Some(view) = news {
-                let part = Part::Learned { resource: id, view };
-                outlet.parts[from.index()].push(part);
-            }
-        }
-        outlet.parts[from.index()].push(Part::BeaconAck {
-            sent,
-            incarnation: header.incarnation,
-            granted,
-            refused,
-        });
-    }
-
-    fn on_beacon_ack(
-        &mut self,
-        header: &Header,
-        sent: Instant,
-        granted: &[(ResourceId, ViewNumber)],
-        refused: &[(ResourceId, ViewNumber)],
-        outlet: &mut Outlet,
-    ) {
-        let (from, voter) = (header.from, header.voter);
-        self.peers[from.index()].note_answer(self.now, sent);
-        self.slow_down(from, sent);
-        if !from.is_data() || !self.me.node.is_data() {
-            return; // Only the possible successor can grant a lease.
-        }
-        for (resource, view) in granted {
-            self.update(*resource, outlet, |resource, cx| {
-                resource.on_granted(cx, voter, *view, sent);
-            });
-        }
-        for (resource, seal) in refused {
-            self.update(*resource, outlet, |resource, cx| {
-                resource.on_refused(cx, *seal)
-            });
-        }
-    }
-
     fn on_persisted(&mut self, op: OpId, ok: bool, outlet: &mut Outlet) {
         if let Some(id) = self.writing.remove(&op) {
             self.update(id, outlet, |resource, cx| resource.on_persisted(cx, op, ok));
@@ -656,41 +605,6 @@ impl Controller {
         let ids: Vec<_> = self.resources.keys().copied().collect();
         for id in ids {
             self.update(id, outlet, |_, _| {});
-        }
-    }
-
-    // ---- beacons ----
-
-    fn send_beacons(&mut self, outlet: &mut Outlet) {
-        if !self.me.node.is_data() {
-            return;
-        }
-        let urgent = core::mem::take(&mut outlet.urgent);
-        let others: Vec<_> = self.others().collect();
-        let peer = &self.peers[self.me.node.peer().index()];
-        let deaf = peer.is_silent(self.now, self.me.timing.grant);
-        for node in others {
-            let due = self.now >= self.peers[node.index()].beacon_at;
-            if due {
-                self.peers[node.index()].beacon_at = self.now.plus(self.beacon_pause(node));
-            } else if urgent.is_empty() || !node.is_data() {
-                continue;
-            }
-            let entries: Vec<_> = self
-                .resources
-                .values()
-                .map(|resource| (resource.configured(), resource.beacon_entry(&self.me, deaf)))
-                .filter(|(configured, entry)| {
-                    *configured && (due || urgent.contains(&entry.resource))
-                })
-                .map(|(_, entry)| entry)
-                .collect();
-            let parts = &mut outlet.parts[node.index()];
-            push_beacons(parts, self.now, &self.me.timing, &entries);
-            if !node.is_data() {
-                let again = self.next_repeated();
-                outlet.parts[node.index()].extend(again);
-            }
         }
     }
 
@@ -775,19 +689,4 @@ impl Controller {
         }
         self.concern_all();
     }
-}
-
-/// Appends a beacon in as many parts as the entries need. Without entries there is still one, to show that this node
-/// is alive.
-fn push_beacons(parts: &mut Vec<Part>, sent: Instant, timing: &Timing, entries: &[BeaconEntry]) {
-    let relied_on = timing.relied_on().as_millis();
-    let beacon = |entries: &[BeaconEntry]| Part::Beacon {
-        sent,
-        relied_on_ms: u32::try_from(relied_on).unwrap_or(u32::MAX),
-        entries: entries.to_vec(),
-    };
-    if entries.is_empty() {
-        parts.push(beacon(&[]));
-    }
-    parts.extend(entries.chunks(BEACON_ENTRIES_MAX).map(beacon));
 }

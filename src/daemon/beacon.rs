@@ -174,6 +174,11 @@ impl Beacon {
                     self.step(input);
                     self.renew_concerned();
                 }
+                ControllerRequest::Persisted(answers) => {
+                    let input = |(op, ok)| Input::Persisted { op, ok };
+                    self.step_all(answers.into_iter().map(input));
+                    self.renew_concerned();
+                }
             }
         }
         self.receive(datagrams);
@@ -389,8 +394,12 @@ impl Beacon {
         {
             self.peer_life = Some((Life::of(&datagram.header), clock::now()));
         }
+        self.step_all([input]);
+    }
+
+    fn step_all(&mut self, inputs: impl IntoIterator<Item = Input>) {
         let mut actions = core::mem::take(&mut self.actions);
-        self.controller.handle(clock::now(), input, &mut actions);
+        (self.controller).handle_all(clock::now(), inputs, &mut actions);
         // A guest's machine must know what came before an activation when it learns of the activation.
         for action in &actions {
             match action {

@@ -28,11 +28,11 @@ use super::shard_api::{
     AttachFailure, ShardCommand, ShardEvent, ShardHandle, ShardSink, ShardSnapshot, StoredMarks,
 };
 use super::status::{self, Moment, StatusContext};
-use super::store_thread::{StoreRequest, StoreSink};
+use super::store_thread::{Persisted, StoreRequest, StoreSink};
 use super::transitions::transitions;
 use crate::config::{Config, ResourceConfig, ResyncConfig};
 use crate::controller::{
-    self, EngineReport, Fate, Input, NodeSnapshot, Order, OrderId, VoterRecord, VotersSnapshot, Why,
+    self, EngineReport, Fate, Input, NodeSnapshot, Order, OrderId, VotersSnapshot, Why,
 };
 use crate::seam;
 
@@ -45,6 +45,8 @@ pub(super) const CONTROLLER_INPUTS_MAX: usize = 64 * 1024;
 pub(super) enum ControllerRequest {
     /// An input for the controller.
     Input(Input),
+    /// The answers of one write to the voter store: each operation, and whether its record is durable.
+    Persisted(Vec<(OpId, bool)>),
     /// A question to the controller. Its answer goes to a queue with room for one.
     Ask(Question, SyncSender<Answer>),
     /// End the thread.
@@ -241,11 +243,11 @@ impl Node {
 
     /// Hands an input to the controller.
     pub(super) fn tell_controller(&self, input: Input) {
-        if self
-            .controller
-            .push(ControllerRequest::Input(input))
-            .is_err()
-        {
+        self.request(ControllerRequest::Input(input));
+    }
+
+    fn request(&self, request: ControllerRequest) {
+        if self.controller.push(request).is_err() {
             self.fatal("the controller no longer accepts input");
         }
     }
@@ -480,15 +482,17 @@ impl ShardSink for NodeSink {
 }
 
 impl StoreSink for NodeSink {
-    fn persisted(&self, op: OpId, resource: ResourceId, record: &VoterRecord, ok: bool) {
+    fn persisted(&self, answers: &[Persisted]) {
         // The arbitrator has no replicas, and no memory to spare.
-        if ok && self.0.node.is_data() {
-            let marks = StoredMarks::of(self.0.node, record);
-            self.0
-                .board
-                .update(|state| state.resource(resource).marks = marks);
+        if self.0.node.is_data() {
+            self.0.board.update(|state| {
+                for it in answers.iter().filter(|it| it.ok) {
+                    state.resource(it.resource).marks = StoredMarks::of(self.0.node, &it.record);
+                }
+            });
         }
-        self.0.tell_controller(Input::Persisted { op, ok });
+        let answers = answers.iter().map(|it| (it.op, it.ok)).collect();
+        self.0.request(ControllerRequest::Persisted(answers));
     }
 
     fn failed(&self, error: &io::Error) {

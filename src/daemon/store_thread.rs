@@ -63,10 +63,23 @@ pub enum StoreRequest {
     Stop,
 }
 
+/// Answer to [`StoreRequest::Persist`].
+#[derive(Clone, Debug)]
+pub struct Persisted {
+    /// That of the request.
+    pub op: OpId,
+    /// The resource that the record is about.
+    pub resource: ResourceId,
+    /// The record.
+    pub record: Box<VoterRecord>,
+    /// Whether it is durable.
+    pub ok: bool,
+}
+
 /// Receives the answers. Never blocks.
 pub trait StoreSink: Send + 'static {
-    /// Answer to [`StoreRequest::Persist`]: the record is durable, or is not.
-    fn persisted(&self, op: OpId, resource: ResourceId, record: &VoterRecord, ok: bool);
+    /// The answers to all records of one write, at least one. They come together so that their votes leave together.
+    fn persisted(&self, answers: &[Persisted]);
 
     /// The store takes no records any more. Called once, before the answers that follow from it.
     fn failed(&self, error: &io::Error);
@@ -257,24 +270,30 @@ fn carry_out(
     if let Err(error) = &written {
         watched.note_failure(error, sink);
     }
-    let mut going_on = true;
+    let (mut going_on, mut answers, mut rehearsals) = (true, Vec::new(), Vec::new());
     for request in requests {
         match request {
             StoreRequest::Stop => going_on = false,
             StoreRequest::LastMark { .. } => {}
-            StoreRequest::Rehearse(answer) => {
-                // The asker may have given up.
-                answer.try_send(watched.store.rewrite()).ok();
-            }
+            StoreRequest::Rehearse(answer) => rehearsals.push(answer),
             StoreRequest::Persist {
                 op,
                 resource,
                 record,
-            } => {
-                let ok = written.is_ok() && recorded.contains(&resource);
-                sink.persisted(op, resource, &record, ok);
-            }
+            } => answers.push(Persisted {
+                op,
+                resource,
+                record,
+                ok: written.is_ok() && recorded.contains(&resource),
+            }),
         }
+    }
+    if !answers.is_empty() {
+        sink.persisted(&answers);
+    }
+    for answer in rehearsals {
+        // The asker may have given up.
+        answer.try_send(watched.store.rewrite()).ok();
     }
     going_on
 }
@@ -304,8 +323,9 @@ mod tests {
     struct Sink(Answers);
 
     impl StoreSink for Sink {
-        fn persisted(&self, op: OpId, _resource: ResourceId, record: &VoterRecord, ok: bool) {
-            self.0.lock().unwrap().push((op, record.seal, ok));
+        fn persisted(&self, answers: &[Persisted]) {
+            let noted = answers.iter().map(|it| (it.op, it.record.seal, it.ok));
+            self.0.lock().unwrap().extend(noted);
         }
 
         fn failed(&self, _error: &io::Error) {

@@ -1,7 +1,7 @@
 //! Scenarios of a disk that does not come back after a power cut, beside a replica that lost acknowledged writes
 //! (ADR 0074).
 
-use replicator::types::{InSync, ReplicaId};
+use replicator::types::{InSync, ReplicaId, ViewNumber};
 
 use crate::controller::world::{A, B, RESOURCE, World, lost_its_cache, ms};
 use crate::controller::*;

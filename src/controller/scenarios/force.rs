@@ -1,6 +1,6 @@
 //! Scenarios of promotions by force: what they override, what they never do, and how both sides meet again.
 
-use replicator::types::{DataGeneration, InSync, OpId, ViewCause, VoterSet};
+use replicator::types::{DataGeneration, InSync, OpId, ViewCause, ViewNumber, VoterSet};
 
 use crate::controller::view::{FORCE_ALONE_STEP, ProposalKind, era};
 use crate::controller::world::{A, B, T, Weather, World, ms, used_replica};

@@ -1,6 +1,6 @@
 //! Scenarios of voters that lost their stores, and of how they get their votes back (R11).
 
-use replicator::types::{Failover, InSync, VoterSet};
+use replicator::types::{Failover, InSync, ViewNumber, VoterSet};
 
 use crate::controller::world::{A, B, T, Weather, World, lost_its_cache, ms, used_replica};
 use crate::controller::*;

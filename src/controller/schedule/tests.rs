@@ -286,25 +286,27 @@ impl Cluster {
                 match input {
                     _ if Some(index) == dead => {}
                     Input::Persisted { .. } => written.push((index, input)),
-                    _ => self.unchecked(index, input),
+                    _ => self.unchecked(index, vec![input]),
                 }
             }
             if written.is_empty() {
                 return syncs;
             }
             for (node, count) in syncs.iter_mut().enumerate() {
-                *count += usize::from(written.iter().any(|(index, _)| *index == node));
-            }
-            for (index, input) in written.drain(..) {
-                self.unchecked(index, input);
+                let own = written.extract_if(.., |(index, _)| *index == node);
+                let answers: Vec<_> = own.map(|(_, input)| input).collect();
+                if !answers.is_empty() {
+                    *count += 1;
+                    self.unchecked(node, answers);
+                }
             }
         }
     }
 
     /// Like [`Self::input`], without its look at every resource.
-    fn unchecked(&mut self, index: usize, input: Input) {
+    fn unchecked(&mut self, index: usize, inputs: Vec<Input>) {
         let mut out = Vec::new();
-        self.nodes[index].handle(self.now, input, &mut out);
+        self.nodes[index].handle_all(self.now, inputs, &mut out);
         for action in out {
             self.act(index, action);
         }
@@ -397,4 +399,15 @@ fn two_hundred_resources_are_taken_over_in_the_round_and_with_the_syncs_of_one()
         syncs
     };
     assert_eq!([take_over(1), take_over(200)], [[0, 4, 3]; 2]);
+}
+
+/// A socket holds a few hundred datagrams, and those that overtake each other by 64 count as lost (`beacon.rs`).
+#[test]
+fn the_votes_of_one_sync_share_their_datagrams() {
+    let mut cluster = Cluster::new(200);
+    cluster.serve_all();
+    let before = cluster.nodes[2].seq;
+    cluster.beat_until(Some(0), |it| it.activated, 1);
+    let sent = cluster.nodes[2].seq - before;
+    assert!(sent < 64, "{sent} datagrams for 400 votes");
 }

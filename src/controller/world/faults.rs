@@ -7,7 +7,7 @@ use replicator::types::{Ballot, Instant, NodeId, OpId, ReplicaId, ResourceId, Vi
 use super::super::message::BeaconEntry;
 use super::super::{
     Datagram, EngineReport, Header, Input, ReplicaFacts, ReplicaMark, Timing, Versions,
-    VoterRecord, push_beacons,
+    VoterRecord, heartbeat::push_beacons,
 };
 use super::{World, ms, used_replica};
 
