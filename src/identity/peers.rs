@@ -2,13 +2,14 @@
 //! certificate for exactly the node that the other side expects.
 
 use core::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, InvalidDnsNameError, ServerName, UnixTime};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, Error, RootCertStore,
     ServerConfig, ServerConnection, SignatureScheme, version,
@@ -27,9 +28,6 @@ pub enum PeerTlsError {
     /// A certificate or key is not valid, or they do not belong together.
     #[error("{0}")]
     Tls(#[from] Error),
-    /// The authority's certificate cannot be trusted.
-    #[error("the authority's certificate: {0}")]
-    Authority(#[from] rustls::server::VerifierBuilderError),
     /// A node's name in certificates is not valid.
     #[error("{0}")]
     Name(#[from] InvalidDnsNameError),
@@ -38,10 +36,15 @@ pub enum PeerTlsError {
     Foreign(String),
 }
 
-/// The TLS settings of a node for connections with the other nodes.
+/// The algorithms, which are the same for all clusters.
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| ring::default_provider().into());
+
+/// The keys of a node for connections with the other nodes. The settings of rustls are made for each connection:
+/// those are rare, and an arbitrator would keep the settings of hundreds of clusters.
 pub struct PeerTls {
-    server: Arc<ServerConfig>,
-    client: Arc<ClientConfig>,
+    /// The authorities that are trusted: at least one.
+    roots: Arc<RootCertStore>,
+    own: Arc<SingleCertAndKey>,
     names: [ServerName<'static>; 3],
 }
 
@@ -70,38 +73,18 @@ impl PeerTls {
         nodes: [&str; 3],
         other: Option<&CertificateDer<'static>>,
     ) -> Result<Self, PeerTlsError> {
-        let provider = Arc::new(ring::default_provider());
         let mut roots = RootCertStore::empty();
         for authority in core::iter::once(&keys.authority).chain(other) {
             roots.add(authority.clone())?;
         }
-        let roots = Arc::new(roots);
+        roots.roots.shrink_to_fit();
         let chain = vec![keys.certificate.clone()];
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-                .build()?;
-        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&version::TLS13])?
-            .with_client_cert_verifier(clients)
-            .with_single_cert(chain.clone(), keys.private_key())?;
-        // Without session resumption each connection has to show its certificate.
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-        server.send_tls13_tickets = 0;
-        let servers =
-            WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider)).build()?;
-        let mut client = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&version::TLS13])?
-            .with_webpki_verifier(servers)
-            .with_client_auth_cert(chain, keys.private_key())?;
-        client.resumption = Resumption::disabled();
-        // The name is not sent: it is a hash that means nothing to anybody between the nodes.
-        client.enable_sni = false;
+        let own = CertifiedKey::from_der(chain, keys.private_key(), &PROVIDER)?;
         let [a, b, arbitrator] = nodes.map(|node| server_name(keys.cluster_id, node));
-        let own = server_name(keys.cluster_id, &keys.node)?;
-        check_own(keys, &own)?;
+        check_own(keys, &server_name(keys.cluster_id, &keys.node)?)?;
         Ok(Self {
-            server: Arc::new(server),
-            client: Arc::new(client),
+            roots: Arc::new(roots),
+            own: Arc::new(own.into()),
             names: [a?, b?, arbitrator?],
         })
     }
@@ -111,7 +94,16 @@ impl PeerTls {
     /// # Errors
     /// If rustls cannot begin a session.
     pub fn accept(&self) -> Result<ServerConnection, Error> {
-        ServerConnection::new(Arc::clone(&self.server))
+        let (roots, provider) = (Arc::clone(&self.roots), Arc::clone(&PROVIDER));
+        let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&version::TLS13])?
+            .with_client_cert_verifier(clients.build().map_err(general)?)
+            .with_cert_resolver(Arc::clone(&self.own) as _);
+        // Without session resumption each connection has to show its certificate.
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+        ServerConnection::new(Arc::new(server))
     }
 
     /// Begins TLS on a connection to the node with this index.
@@ -119,7 +111,16 @@ impl PeerTls {
     /// # Errors
     /// If rustls cannot begin a session.
     pub fn call(&self, node: usize) -> Result<ClientConnection, Error> {
-        ClientConnection::new(Arc::clone(&self.client), self.names[node].clone())
+        let (roots, provider) = (Arc::clone(&self.roots), Arc::clone(&PROVIDER));
+        let servers = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
+        let mut client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&version::TLS13])?
+            .with_webpki_verifier(servers.build().map_err(general)?)
+            .with_client_cert_resolver(Arc::clone(&self.own) as _);
+        client.resumption = Resumption::disabled();
+        // The name is not sent: it is a hash that means nothing to anybody between the nodes.
+        client.enable_sni = false;
+        ClientConnection::new(Arc::new(client), self.names[node].clone())
     }
 
     /// Whether `certificate` is that of the node with this index. That it is of the authority has been checked by
@@ -128,6 +129,10 @@ impl PeerTls {
     pub fn is_of(&self, certificate: Option<&CertificateDer<'_>>, node: usize) -> bool {
         certificate.is_some_and(|it| is_for(it, &self.names[node]))
     }
+}
+
+fn general(error: VerifierBuilderError) -> Error {
+    Error::General(error.to_string())
 }
 
 fn server_name(cluster_id: u128, node: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
