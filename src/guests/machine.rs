@@ -51,6 +51,10 @@ const GOES_ON_FOR: Duration = Duration::from_secs(10);
 const IO_TRIES: u32 = 3;
 const IO_PAUSE_MAX: Duration = Duration::from_secs(60);
 
+/// Checks after a guest's disk has connected again. The first may come before the hypervisor knows that the guest has
+/// stopped.
+const LOOKS_AFTER_RECONNECT: u8 = 2;
+
 /// The configuration of a guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuestSettings {
@@ -115,6 +119,8 @@ pub struct Guest {
     /// Checks in a row in which the hypervisor did not answer or did not know the domain.
     misses: u32,
     pub(super) look_at: Instant,
+    /// Checks that are due at once: see [`Self::handle_reconnect`].
+    doubts: u8,
     /// The other node is Primary.
     elsewhere: bool,
     /// The guest has not run here since its volume was on the other node, or was new. So how it once ended here does
@@ -217,6 +223,7 @@ impl Guest {
             known_there: false,
             misses: 0,
             look_at: now,
+            doubts: 0,
             elsewhere: false,
             was_away: false,
             saved_is_stale: false,
@@ -320,6 +327,16 @@ impl Guest {
             self.note_gone();
         }
         self.drive(out);
+    }
+
+    /// Notes that the guest may have connected to its volume again. Without `reconnect-delay` QEMU does that only when
+    /// a request has failed, and then the guest is paused until somebody resumes it.
+    pub fn handle_reconnect(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
+        self.now = self.now.max(now);
+        if self.process.is_some() {
+            self.doubts = LOOKS_AFTER_RECONNECT;
+            self.drive(out);
+        }
     }
 
     /// Sets whether a guest here may use the resource although the other node serves it.
@@ -531,6 +548,10 @@ impl Guest {
             Stop::Migrates if self.process.is_some() => self.drive_run(out),
             _ => self.drive_stop(out),
         }
+        if self.busy.is_none() && self.doubts > 0 {
+            self.doubts -= 1;
+            self.ask(Order::Look, out);
+        }
         if self.busy.is_none() && (!self.looked || self.now >= self.look_at) {
             let forgets = self.saved_is_stale && self.known_there && self.process.is_none();
             let order = match self.is_settled() {
@@ -662,6 +683,7 @@ impl Guest {
                     _ => false,
                 };
                 if paused && may_run && process.frozen == Some(false) {
+                    self.doubts = 0;
                     if fails {
                         process.io_tries = (process.io_tries.0 + 1, self.now);
                     }

@@ -1,4 +1,5 @@
-//! Finds out whether somebody works on a guest's volume after the guest has ended.
+//! Follows the clients of a guest's volume: whether the guest has connected again, and whether somebody works on the
+//! volume after the guest has ended.
 
 use std::sync::Arc;
 
@@ -12,6 +13,12 @@ pub(super) struct Hands {
 }
 
 impl Hands {
+    /// Whether the process `pid` is among the volume's `clients`, and these have changed since the last
+    /// [`Self::look`] at a running guest. The list is replaced with each change.
+    pub(super) fn may_have_reconnected(&self, pid: i32, clients: &Arc<[NbdClient]>) -> bool {
+        !Arc::ptr_eq(&self.beside, clients) && clients.iter().any(|it| it.pid == Some(pid))
+    }
+
     /// Whether any of the volume's present `clients` came after the guest had ended, and can change something.
     /// `is_here`: the guest runs.
     pub(super) fn look(&mut self, is_here: bool, clients: &Arc<[NbdClient]>) -> bool {

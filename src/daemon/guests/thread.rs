@@ -323,10 +323,17 @@ impl Guests {
             )
         });
         one.guest.set_elsewhere(elsewhere);
-        let is_here = one.guest.process().is_some();
-        let used = clients.is_some_and(|it| one.hands.look(is_here, &it));
+        let pid = one.guest.process().map(|it| it.pid);
+        let is_back = (pid.zip(clients.as_ref()))
+            .is_some_and(|(pid, clients)| one.hands.may_have_reconnected(pid, clients));
+        let used = clients.is_some_and(|it| one.hands.look(pid.is_some(), &it));
         one.guest.set_used(used);
         one.look(clock::now(), role, (stop, wish), arrival);
+        if is_back {
+            let mut orders = Vec::new();
+            one.guest.handle_reconnect(clock::now(), &mut orders);
+            one.perform(orders);
+        }
     }
 
     /// Puts a guest's state on the board if it has changed. `planned`: the room that is left for it.

@@ -63,6 +63,21 @@ fn a_guest_paused_by_an_io_error_goes_on_and_one_paused_by_hand_does_not() {
     assert_eq!(host.guest.state(), State::Paused(PauseReason::Other));
 }
 
+/// Story: libvirt 9.0 gives QEMU no `reconnect-delay`. Its volume was moved to its host within a moment, and the guest
+/// stood still for five seconds, until the next check.
+#[test]
+fn a_guest_whose_disk_connects_again_is_checked_at_once() {
+    let mut host = Host::running();
+    host.wait(6 * SECOND);
+    host.answers(Order::Look);
+    host.tell(|guest, now, out| guest.handle_reconnect(now, out));
+    host.answers(Order::Look);
+    host.domain = DomainState::Paused(PauseReason::IoError);
+    host.answers(Order::Look);
+    host.answers(Order::Resume);
+    assert_eq!(host.asked, None);
+}
+
 /// Story: a backup script paused the guest and died, and nobody noticed.
 #[test]
 fn what_should_run_and_does_not_is_overdue_after_minutes() {
