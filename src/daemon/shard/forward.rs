@@ -6,7 +6,8 @@
 //!
 //! Invariant: a client is never passed on by a node that serves, nor on behalf of a process that may have written
 //! here before this node was superseded ([`Resource::may_forward`]). It is cut off when this node becomes Primary
-//! and when the data link ends, and connects again.
+//! and when the data link ends, and connects again. If it does so while the volume is on its way here, it is not
+//! greeted until that has arrived: after a refusal QEMU would try again only a second later.
 //!
 //! [`Resource::may_forward`]: super::resource::Resource::may_forward
 
@@ -40,6 +41,9 @@ const BUFFER_LEN: usize = 64 << 10;
 /// How long a new client waits for the Primary to carry out what earlier clients had sent before they left. Then
 /// those are cut off.
 const LEAVERS_WAIT: Duration = Duration::from_secs(5);
+/// How long a client that cannot be passed on waits for this node to become Primary. A move takes some hundredths of a
+/// second.
+const ARRIVAL_WAIT: Duration = Duration::from_millis(300);
 
 /// One client that is passed on.
 pub(super) struct Forward {
@@ -57,6 +61,9 @@ enum Stage {
     Behind(Socket, Instant),
     /// The Primary is being called.
     Calling(Socket),
+    /// No Primary took it. It is greeted here when this node serves, or else at this time, and then refused: for this
+    /// reason, or for the usual one.
+    Postponed(Socket, Instant, Option<String>),
     /// Both connections: the client's, then the Primary's.
     Open(Box<[End; 2]>),
 }
@@ -143,7 +150,7 @@ impl Forward {
                 Side::Client => &mut ends[0],
                 Side::Primary => &mut ends[1],
             }),
-            Stage::Behind(..) | Stage::Calling(_) => None,
+            Stage::Behind(..) | Stage::Calling(_) | Stage::Postponed(..) => None,
         }
     }
 
@@ -151,7 +158,7 @@ impl Forward {
     fn is_leaving(&self) -> bool {
         match &self.stage {
             Stage::Open(ends) => ends[0].socket.has_hung_up(),
-            Stage::Behind(..) | Stage::Calling(_) => false,
+            Stage::Behind(..) | Stage::Calling(_) | Stage::Postponed(..) => false,
         }
     }
 }
@@ -166,11 +173,6 @@ impl Shard {
             return Ok(false);
         };
         if !resource.setup.forward || resource.role() == Role::Primary || resource.awaits(client) {
-            return Ok(false);
-        }
-        // Without the data link, nothing shows that the other node means the same resource: its name may belong to
-        // another one by now, and this node may not know.
-        if resource.snapshot().connection != ConnectionState::Connected {
             return Ok(false);
         }
         if self.group.counts().forwards.get() >= FORWARDS_MAX {
@@ -225,7 +227,7 @@ impl Shard {
     fn call_if_first(&mut self, key: Key) {
         let Some((resource, until)) = self.forwards.get(key).and_then(|it| match &it.stage {
             Stage::Behind(_, until) => Some((it.resource, *until)),
-            Stage::Calling(_) | Stage::Open(_) => None,
+            Stage::Calling(_) | Stage::Postponed(..) | Stage::Open(_) => None,
         }) else {
             return;
         };
@@ -248,6 +250,11 @@ impl Shard {
         let Some(resource) = self.resources.get(on) else {
             return self.drop_forward(forward);
         };
+        // Without the data link, nothing shows that the other node means the same resource: its name may belong to
+        // another one by now, and this node may not know.
+        if resource.snapshot().connection != ConnectionState::Connected {
+            return self.postpone(forward, None);
+        }
         let id = resource.setup.resource;
         let preamble = ForwardPreamble {
             versions: VersionRange::FORWARD,
@@ -320,12 +327,43 @@ impl Shard {
                     None => self.receive_to_forward(key, Side::Primary),
                 }
             }
-            Err(why) => {
-                let identity = forward.identity.clone();
-                self.forwards.remove(key);
-                let refused = Some(format!("the Primary does not accept it: {why}"));
-                self.begin_session(resource, client, identity, refused, None);
+            Err(why) => self.postpone(key, Some(format!("the Primary does not accept it: {why}"))),
+        }
+    }
+
+    /// Lets a client that was not greeted yet wait for this node to serve. One that was greeted is cut off.
+    fn postpone(&mut self, key: Key, refusal: Option<String>) {
+        let Some(forward) = self.forwards.get_mut(key) else {
+            return;
+        };
+        match &forward.stage {
+            Stage::Behind(client, _) | Stage::Calling(client) => {
+                let until = self.now.plus(ARRIVAL_WAIT);
+                forward.stage = Stage::Postponed(client.clone(), until, refusal);
+                self.timers.insert((until, Timer::Forward(key)));
             }
+            Stage::Postponed(..) => {}
+            Stage::Open(_) => self.drop_forward(key),
+        }
+    }
+
+    /// Greets a postponed client like one that has just connected.
+    fn greet_here(&mut self, key: Key) {
+        let Some(Forward {
+            resource,
+            identity,
+            stage: Stage::Postponed(client, _, refusal),
+            ..
+        }) = self.forwards.remove(key)
+        else {
+            return;
+        };
+        match self.resources.get(resource).filter(|it| !it.removing) {
+            Some(own) => {
+                let refusal = refusal.filter(|_| own.role() != Role::Primary);
+                self.begin_session(resource, client, identity, refusal, None);
+            }
+            None => client.shutdown(),
         }
     }
 
@@ -495,7 +533,9 @@ impl Shard {
             return;
         };
         match &forward.stage {
-            Stage::Behind(client, _) | Stage::Calling(client) => client.shutdown(),
+            Stage::Behind(client, _) | Stage::Calling(client) | Stage::Postponed(client, ..) => {
+                client.shutdown();
+            }
             Stage::Open(ends) => ends.iter().for_each(|end| end.socket.shutdown()),
         }
         self.note_clients_of(forward.resource);
@@ -504,7 +544,7 @@ impl Shard {
     /// Cuts off all clients of a resource that this node passes on.
     pub(super) fn drop_forwards(&mut self, resource: Key) {
         for key in self.forwards.keys_where(|it| it.resource == resource) {
-            self.drop_forward(key);
+            self.postpone(key, None);
         }
     }
 
@@ -526,15 +566,18 @@ impl Shard {
         }
     }
 
-    /// Cuts off passed-on clients of resources that this node serves by now; they connect again.
-    pub(super) fn drop_forwards_of_primaries(&mut self) {
-        let resources = &self.resources;
-        let serves = |forward: &Forward| {
+    /// Called in each turn: ends the passing on for resources that this node serves by now, and the wait of postponed
+    /// clients.
+    pub(super) fn end_forwards_that_are_over(&mut self) {
+        let (resources, now) = (&self.resources, self.now);
+        let is_over = |forward: &Forward| {
             let resource = resources.get(forward.resource);
-            resource.is_none_or(|it| it.role() == Role::Primary)
+            let has_waited = matches!(forward.stage, Stage::Postponed(_, until, _) if until <= now);
+            has_waited || resource.is_none_or(|it| it.role() == Role::Primary)
         };
-        for key in self.forwards.keys_where(serves) {
-            self.drop_forward(key);
+        for key in self.forwards.keys_where(is_over) {
+            self.postpone(key, None);
+            self.greet_here(key);
         }
     }
 }

@@ -410,7 +410,7 @@ impl Shard {
             self.let_in();
             self.share_memory();
             self.work();
-            self.drop_forwards_of_primaries();
+            self.end_forwards_that_are_over();
             self.call_primaries();
             self.publish();
             self.flush();
@@ -553,7 +553,7 @@ impl Shard {
                 Timer::LinkAccept { listener } => self.arm_link_accept(listener),
                 Timer::Unmapping(key) => self.look_at_unmapping(key),
                 Timer::Payloads => self.end_stalled_payloads(),
-                // `call_primaries` checks the waiting clients in every turn.
+                // Clients that wait to be passed on are checked in every turn.
                 Timer::Forward(_) => {}
                 Timer::Memory => self.asks_for_memory = false,
                 Timer::IdleSocket(key) => self.turn_away(key),
