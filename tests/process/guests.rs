@@ -26,6 +26,7 @@ mod freezing;
 mod frozen;
 mod live;
 mod migrating;
+mod pause;
 pub(crate) mod plain;
 pub(crate) mod stopped;
 

@@ -1,7 +1,7 @@
 //! `move`, `node drain` and failback with a guest that is migrated live (`migrate-to`).
 
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::os::unix::fs::{FileExt, symlink};
+use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::process::Command;
@@ -13,7 +13,7 @@ use super::{DOMAIN, Hosts, LIMIT};
 use crate::cluster::{A, B, NAMES, RES, Setup};
 use crate::crowd::{ABOUT_ROLES, Crowd, seeds};
 use crate::ports::occupy;
-use crate::tools::{Ran, have, hold_for, now, program, run, wait_for};
+use crate::tools::{Ran, have, hold_for, program, run, wait_for};
 
 /// Options with which the guest's memory goes straight to the target.
 const DIRECT: &str = "--migrateuri unix://{dir}/{node}.memory";
@@ -54,23 +54,6 @@ impl Hosts {
     fn begin_move(&self) -> JoinHandle<Ran> {
         let mut command = self.cluster.adm_command(A, &["move", RES, NAMES[B]]);
         thread::spawn(move || run(&mut command))
-    }
-
-    /// The longest time in which the guest does not write, until it does so after the order. It writes 18 times a second.
-    fn longest_pause(&self, order: &JoinHandle<Ran>) -> Duration {
-        let disk = fs::File::open(self.cluster.disk(B)).unwrap();
-        let (mut last, mut longest) = (([0; 8], now()), Duration::ZERO);
-        wait_for("the guest writes after the move", 3 * LIMIT, || {
-            let mut counters = [0; 8];
-            let is_over = order.is_finished();
-            disk.read_exact_at(&mut counters, 512).unwrap();
-            if counters == last.0 {
-                return None;
-            }
-            longest = longest.max(last.1.elapsed());
-            last = (counters, now());
-            is_over.then_some(longest)
-        })
     }
 
     /// Waits until the guest runs on `node` alone, and has booted `boots` times.
@@ -146,10 +129,9 @@ fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
     hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
     hosts.wait_only_on(A, 1);
 
-    let order = hosts.begin_move();
-    let pause = hosts.longest_pause(&order);
+    let (moved, pause) =
+        hosts.with_longest_pause(|| hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(0));
     println!("the guest did not write for {} ms", pause.as_millis());
-    let moved = order.join().unwrap().exits(0);
     assert!(moved.contains("web was migrated live"), "{moved}");
     hosts.wait_only_on(B, 1);
     // With libvirt 9.0 it would have been paused if it had lost its connection.

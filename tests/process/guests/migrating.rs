@@ -74,10 +74,15 @@ fn a_guest_is_migrated_live_and_its_volume_follows() {
     let Some(hosts) = Hosts::migratable(&forwarding()) else {
         return;
     };
-    hosts.migrate();
+    let ((), migrating) = hosts.with_longest_pause(|| hosts.migrate());
     let process = hosts.process(B).unwrap();
 
-    hosts.cluster.adm(B, &["move", RES, NAMES[B]]).ok();
+    let (_, moving) =
+        hosts.with_longest_pause(|| hosts.cluster.adm(B, &["move", RES, NAMES[B]]).ok());
+    let [migrating, moving] = [migrating, moving].map(|it| it.as_millis());
+    println!(
+        "the guest did not write for {migrating} ms as it was migrated, for {moving} ms as its volume moved"
+    );
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 1);
     assert_eq!(hosts.process(B), Some(process));
