@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
 
-use crate::cluster::{A, B, Cluster, LIMIT, PATIENCE, RES, Setup};
+use crate::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
 use crate::nbd::{Nbd, NbdFailure};
+use crate::nbd_tcp::{option, reply};
 use crate::tools::{have, now, program, wait_for};
 
 fn serving() -> Cluster {
@@ -27,6 +28,9 @@ struct Carrier {
     process: Child,
     socket: PathBuf,
 }
+
+/// The first reply to a GO that succeeds.
+const INFO: u32 = 3;
 
 const CARRY_FROM: &str = "TWINBLK_TEST_CARRY_FROM";
 const CARRY_TO: &str = "TWINBLK_TEST_CARRY_TO";
@@ -228,7 +232,7 @@ fn a_takeover_cuts_those_who_were_passed_on() {
     cluster.kill(A);
     let ended = there.read(0, 4096).unwrap_err();
     assert!(matches!(ended, NbdFailure::Closed(_)), "{ended:?}");
-    // Nobody serves yet: refused at once, not left waiting.
+    // Nobody serves yet: refused soon, not left waiting.
     let begun = now();
     let early = carrier.attach();
     assert!(begun.elapsed() < Duration::from_millis(1500));
@@ -236,6 +240,34 @@ fn a_takeover_cuts_those_who_were_passed_on() {
     let mut own = wait_for("the survivor serves", PATIENCE, || carrier.attach().ok());
     assert_eq!(own.read(0, 4096).unwrap(), [0x31; 4096]);
     own.write(0, &[0x32; 4096]).unwrap();
+}
+
+/// Story: the volume of a migrated guest followed it. QEMU connected again in the moment in which no node served, was
+/// refused, and tried again only a second later.
+#[test]
+fn a_client_that_comes_before_its_volume_is_served_when_that_is_here() {
+    let cluster = serving();
+    let is_served = |_| {
+        cluster.adm(A, &["secondary", RES]).ok();
+        let carrier = Carrier::new(&cluster, B);
+        // The carrier connects to the daemon at once, long before twinadm has started.
+        let mut early = UnixStream::connect(&carrier.socket).unwrap();
+        early.set_read_timeout(Some(LIMIT)).unwrap();
+        cluster.adm(B, &["primary", RES]).ok();
+        early.read_exact(&mut [0; 18]).unwrap();
+        early.write_all(&3_u32.to_be_bytes()).unwrap();
+        early.write_all(&option(7, &[0; 6])).unwrap();
+        let is_served = reply(&mut early) == INFO;
+        drop((early, carrier));
+        cluster.wait_both_up_to_date(B);
+        is_served || {
+            cluster.adm(B, &["move", RES, NAMES[A]]).ok();
+            cluster.wait_both_up_to_date(A);
+            false
+        }
+    };
+    // A busy machine may take longer for the promotion than the client is kept waiting.
+    assert!((0..20).any(is_served));
 }
 
 /// A client that does not read its answers delays no other client, even after a long time.
