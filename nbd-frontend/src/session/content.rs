@@ -7,10 +7,9 @@ use core::ops::Range;
 
 use crate::proto::constants::CHUNK_LEN_MAX;
 
-/// Bytes in a step: zeroes are searched for in steps, which are aligned in the export.
+/// Bytes in a step: zeroes are searched for in steps, which are aligned in the export. Fewer zeroes than this get no
+/// chunk of their own.
 const STEP: usize = 4096;
-/// Shortest run of zeroes between data that gets a chunk of its own, in bytes.
-const HOLE_LEN_MIN: usize = 64 << 10;
 /// Longest data in one chunk, in bytes.
 const DATA_LEN_MAX: usize = CHUNK_LEN_MAX as usize;
 
@@ -45,7 +44,7 @@ pub(super) fn parts(offset: u64, data: &[u8], whole: bool) -> impl Iterator<Item
 /// this many bytes.
 fn next_part(data: &[u8], lead: usize, is_all: bool) -> (usize, bool) {
     let zeroes = zeroes_at_front(data, lead);
-    if zeroes >= HOLE_LEN_MIN || is_all && zeroes == data.len() {
+    if zeroes >= STEP || is_all && zeroes == data.len() {
         return (zeroes, true);
     }
     // Up to the next hole, or as far as a chunk of whole steps goes.
@@ -59,7 +58,7 @@ fn next_part(data: &[u8], lead: usize, is_all: bool) -> (usize, bool) {
     let mut end = zeroes + first;
     while end < len_max {
         let zeroes = zeroes_at_front(&data[end..], 0);
-        if zeroes >= HOLE_LEN_MIN {
+        if zeroes >= STEP {
             return (end, false);
         }
         end += zeroes + STEP;
@@ -102,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn zeroes_are_holes_when_they_are_all_or_many() {
+    fn zeroes_are_holes_when_they_are_all_or_a_block() {
         assert_eq!(cut(&[0; 1]), [(1, true)]);
         assert_eq!(cut(&[0; 5000]), [(5000, true)]);
         assert_eq!(cut(&[1; 5000]), [(5000, false)]);
@@ -112,11 +111,11 @@ mod tests {
         assert_eq!(cut(&data), around);
         // Too few zeroes behind the data to be worth a chunk.
         assert_eq!(
-            cut(&data[..160 << 10]),
-            [(100 << 10, true), (60 << 10, false)]
+            cut(&data[..107 << 10]),
+            [(100 << 10, true), (7 << 10, false)]
         );
-        // Too few zeroes before it, too.
-        assert_eq!(cut(&data[40 << 10..160 << 10]), [(120 << 10, false)]);
+        let blocks = [(4096, true), (4096, false), (4096, true)];
+        assert_eq!(cut(&data[96 << 10..108 << 10]), blocks);
         assert_eq!(parts(0, &data, true).count(), 1);
     }
 
