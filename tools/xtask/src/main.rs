@@ -91,8 +91,8 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "evidence",
-        summary: "add a part to the campaigns of docs/evidence.md: sim twice explore meet zoo fuzz chaos, --minutes M; \
-            corpora: keep the best inputs that fuzzing found",
+        summary: "add a part to the campaigns of docs/evidence.md: sim twice explore meet zoo fuzz chaos, --minutes M, \
+            --target NAME for fuzz; corpora: keep the best inputs that fuzzing found",
         run: evidence::evidence,
     },
     Verb {

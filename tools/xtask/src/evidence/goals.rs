@@ -169,7 +169,30 @@ pub(super) fn goals(parts: &Parts, planted: u64) -> Vec<Goal> {
             ("crashes", sum("fuzz", "violations"), 0),
         ],
     );
+    let named = NBD_TARGETS.map(|it| format!(" --target {it}")).concat();
+    add(
+        "fuzz",
+        format!("cargo xtask evidence fuzz --minutes 46 --parts /dev/null{named}"),
+        &[(
+            "minutes that each fuzzer of the NBD server ran",
+            nbd_minutes(parts),
+            30,
+        )],
+    );
     goals
+}
+
+/// The fuzz targets of the NBD server.
+const NBD_TARGETS: [&str; 3] = ["nbd_handshake", "nbd_transmission", "nbd_differential"];
+
+/// How long the one of them ran that had least.
+fn nbd_minutes(parts: &Parts) -> u64 {
+    let all = parts.newest("fuzz");
+    let seconds = |name: &&str| -> u64 {
+        let own = all.iter().filter(|part| part.name == *name);
+        own.filter_map(|part| part.figures.get(fuzz::SECONDS)).sum()
+    };
+    NBD_TARGETS.iter().map(seconds).min().unwrap_or(0) / 60
 }
 
 /// Whether the newest hunt says how large its shrunk plans are.

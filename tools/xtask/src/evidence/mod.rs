@@ -56,6 +56,8 @@ struct Arguments {
     /// The file with all parts, if it is not that of the tree. The page is left alone then.
     parts: Option<PathBuf>,
     kinds: Vec<String>,
+    /// The fuzz targets that get the time; empty: all.
+    targets: Vec<String>,
 }
 
 fn parse(arguments: &[String]) -> Result<Arguments, String> {
@@ -63,12 +65,14 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
         minutes: "3".to_owned(),
         parts: None,
         kinds: Vec::new(),
+        targets: Vec::new(),
     };
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let mut value = || rest.next().ok_or(format!("{argument} needs a value"));
         match argument.as_str() {
             "--minutes" => parsed.minutes = value()?.clone(),
+            "--target" => parsed.targets.push(value()?.clone()),
             "--parts" => parsed.parts = Some(value()?.into()),
             kind if KINDS.contains(&kind) => parsed.kinds.push(kind.to_owned()),
             other => return Err(format!("{other} is none of: {}", KINDS.join(" "))),
@@ -111,7 +115,7 @@ fn run_parts(arguments: &Arguments, parts: &mut Parts) -> Outcome {
             "zoo" => begun.zoo(parts),
             "chaos" => begun.chaos(parts),
             "tiers" => begun.tiers(parts),
-            _ => begun.fuzz(parts),
+            _ => begun.fuzz(parts, &arguments.targets),
         })?;
     }
     Ok(good)
@@ -255,10 +259,15 @@ impl Begun<'_> {
         Ok(good)
     }
 
-    /// Runs two fuzz targets at a time, first those that had least of their share of the time.
-    fn fuzz(&self, parts: &mut Parts) -> Outcome {
+    /// Runs two fuzz targets at a time, first those that had least of their share of the time. Only the `wanted`
+    /// ones, if any are named.
+    fn fuzz(&self, parts: &mut Parts, wanted: &[String]) -> Outcome {
         let time = self.time()?;
-        let targets = fuzz::Targets::build()?;
+        let mut targets = fuzz::Targets::build()?;
+        if let Some(unknown) = wanted.iter().find(|it| !targets.names.contains(it)) {
+            return Err(format!("{unknown} is none of: {}", targets.names.join(" ")));
+        }
+        (targets.names).retain(|it| wanted.is_empty() || wanted.contains(it));
         let sums = parts.sums(&self.code, "fuzz");
         let so_far = sums
             .into_iter()

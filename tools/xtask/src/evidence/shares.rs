@@ -67,7 +67,7 @@ const SHARES: &[Share] = &[
     },
     Share {
         name: "nbd_transmission",
-        seconds: 180,
+        seconds: 120,
         ..USUAL
     },
     Share {
@@ -77,7 +77,7 @@ const SHARES: &[Share] = &[
     },
     Share {
         name: "nbd_handshake",
-        seconds: 60,
+        seconds: 120,
         ..USUAL
     },
     // Each execution is a whole run of the simulator.
