@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::cluster::{A, Cluster, RES, Setup, Tcp};
+use crate::cluster::{A, B, Cluster, RES, Setup, Tcp};
 use crate::nbd_tcp::Site;
 use crate::tools::{built, program};
 
@@ -11,7 +11,13 @@ use crate::tools::{built, program};
 #[test]
 fn a_replicated_export_keeps_every_sentence() {
     let mut cluster = Cluster::serving(&Setup::default());
-    judge_writable(&cluster.nbd_uri(A));
+    let down = cluster.adm_command(A, &["down", RES]);
+    let words = [down.get_program()].into_iter().chain(down.get_args());
+    let down: Vec<_> = words.map(|it| format!("'{}'", it.display())).collect();
+    let (secondary, down) = (cluster.nbd_uri(B), down.join(" "));
+    let help = ["--refused-uri", &secondary, "--stop-command", &down];
+    let rows = judge_writable(&cluster.nbd_uri(A), &help);
+    expect_passed(&rows, &["policy-", "shutdown-is-announced"]);
     expect_equal_replicas(&mut cluster);
 }
 
@@ -21,7 +27,9 @@ fn a_replicated_export_keeps_every_sentence_by_tcp() {
         tcp: Tcp::Clear,
         ..Setup::default()
     });
-    judge_writable(&format!("nbd://{}/{RES}", cluster.nbd_address(A)));
+    let [primary, secondary] = [A, B].map(|it| format!("nbd://{}/{RES}", cluster.nbd_address(it)));
+    let rows = judge_writable(&primary, &["--refused-uri", &secondary]);
+    expect_passed(&rows, &["policy-"]);
     expect_equal_replicas(&mut cluster);
 }
 
@@ -29,7 +37,9 @@ fn a_replicated_export_keeps_every_sentence_by_tcp() {
 fn a_replicated_export_keeps_every_sentence_within_tls() {
     let mut site = Site::serving("");
     let client = site.client("judge");
-    judge_writable(&site.uri(A, RES, &client));
+    let secondary = site.uri(B, RES, &client);
+    let rows = judge_writable(&site.uri(A, RES, &client), &["--refused-uri", &secondary]);
+    expect_passed(&rows, &["policy-"]);
     expect_equal_replicas(&mut site.cluster);
 }
 
@@ -43,29 +53,38 @@ fn a_read_only_export_keeps_every_sentence() {
     let socket = cluster.nbd_socket(A);
     judge(
         &format!("nbd+unix:///{RES}/ro?socket={}", socket.display()),
+        &[],
         150,
     );
     expect_equal_replicas(&mut cluster);
 }
 
 /// Other servers may refuse writes above 32 MiB, and then these cases are skipped. This one accepts up to 64 MiB.
-fn judge_writable(uri: &str) {
-    let rows = judge(uri, 400);
-    for case in [
+fn judge_writable(uri: &str, help: &[&str]) -> String {
+    let rows = judge(uri, help, 400);
+    let cases = [
         "write-just-above-32-mib",
         "write-of-64-mib",
         "write-refused-64-mib-are-consumed",
-    ] {
-        let row = rows.lines().find(|row| row.contains(case));
-        assert!(row.is_some_and(|it| it.starts_with("pass")), "{row:?}");
+    ];
+    expect_passed(&rows, &cases);
+    rows
+}
+
+/// Checks that there are cases with each of these words in their names, and that none of them was skipped.
+fn expect_passed(rows: &str, words: &[&str]) {
+    for word in words {
+        let rows: Vec<&str> = rows.lines().filter(|row| row.contains(word)).collect();
+        let have_passed = rows.iter().all(|row| row.starts_with("pass"));
+        assert!(!rows.is_empty() && have_passed, "{word}: {rows:#?}");
     }
 }
 
 /// Checks that more than `count_min` cases apply, and that none fails. Returns the table.
-fn judge(uri: &str, count_min: usize) -> String {
+fn judge(uri: &str, help: &[&str], count_min: usize) -> String {
     let judge: PathBuf = built("nbd-conformance");
     let judge = judge.to_str().unwrap();
-    let said = program(judge, &["--strict", "--uri", uri]);
+    let said = program(judge, &[&["--strict", "--uri", uri], help].concat());
     let failed: Vec<&str> = said
         .stdout
         .lines()

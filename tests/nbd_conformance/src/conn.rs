@@ -154,6 +154,26 @@ impl Conn {
         std::thread::sleep(Duration::from_millis(2500));
     }
 
+    /// Pauses between two questions of a client that asks again and again.
+    #[allow(
+        clippy::disallowed_methods,
+        reason = "the server is another process, and tells nothing unasked"
+    )]
+    pub(crate) fn breathe(&self) {
+        std::thread::sleep(Duration::from_micros(200));
+    }
+
+    /// Checks that the reply to an option is an error, or that the server closes.
+    pub(crate) fn expect_error_or_end(&mut self, number: u32) -> Verdict {
+        match self.replies(number) {
+            Ok(replies) => ensure(
+                replies.iter().all(|it| it.kind & rep::ERROR_BIT != 0),
+                || format!("{replies:x?}"),
+            ),
+            Err(_) => self.expect_closed(),
+        }
+    }
+
     pub(crate) fn take(&mut self, len: usize) -> Verdict<Vec<u8>> {
         let mut bytes = vec![0; len];
         let mut filled = 0;

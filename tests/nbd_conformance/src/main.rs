@@ -30,6 +30,7 @@ use uri::Uri;
 
 const USAGE: &str = "\
 usage: nbd-conformance --uri URI [--strict] [--only WORD] [--skip WORD] [--quiet]
+                       [--refused-uri URI] [--stop-command COMMAND]
 
 Judges the NBD server at URI (nbd://HOST[:PORT]/EXPORT, nbd+unix:///EXPORT?socket=PATH, or
 nbds://HOST[:PORT]/EXPORT?tls-certificates=DIR with ca-cert.pem, client-cert.pem and client-key.pem
@@ -39,11 +40,18 @@ in DIR) by its specification. WRITES TO THE EXPORT. Exits 1 if a MUST is breache
   --only WORD  only cases with WORD in their name
   --skip WORD  none of these, for a server that does not survive them (may be repeated)
   --quiet      only failed cases and the totals
+
+Some cases need help, and are skipped without it:
+
+  --refused-uri URI       an export that exists, and that its server refuses by policy
+  --stop-command COMMAND  for sh: shuts the server or the export down; run by the last case
 ";
 
 /// What the command line said.
 struct Arguments {
     uri: Uri,
+    refused: Option<Uri>,
+    stop_command: Option<String>,
     strict: bool,
     only: String,
     skip: Vec<String>,
@@ -66,7 +74,11 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let target = match Target::probe(arguments.uri.clone()) {
+    let target = match Target::probe(
+        arguments.uri.clone(),
+        arguments.refused.clone(),
+        arguments.stop_command.clone(),
+    ) {
         Ok(target) => target,
         Err(stop) => {
             eprintln!("nbd-conformance: cannot even attach: {stop}");
@@ -93,12 +105,14 @@ fn main() -> ExitCode {
 
 fn parse(words: &[String]) -> Result<Arguments, String> {
     let (mut uri, mut strict, mut only, mut quiet) = (None, false, String::new(), false);
-    let mut skip = Vec::new();
+    let (mut skip, mut refused, mut stop_command) = (Vec::new(), None, None);
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or(format!("{word} needs a value"));
         match word.as_str() {
             "--uri" => uri = Some(Uri::parse(value()?)?),
+            "--refused-uri" => refused = Some(Uri::parse(value()?)?),
+            "--stop-command" => stop_command = Some(value()?.clone()),
             "--only" => only.clone_from(value()?),
             "--skip" => skip.push(value()?.clone()),
             "--strict" => strict = true,
@@ -108,6 +122,8 @@ fn parse(words: &[String]) -> Result<Arguments, String> {
     }
     Ok(Arguments {
         uri: uri.ok_or("--uri is missing")?,
+        refused,
+        stop_command,
         strict,
         only,
         skip,

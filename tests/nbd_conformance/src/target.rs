@@ -15,6 +15,10 @@ use crate::wire::{Reader, Style, has, info, info_request, meta_request, opt, rep
 pub(crate) struct Target {
     uri: Uri,
     credentials: Option<Credentials>,
+    /// An export that is there, and that its server refuses.
+    refusing: Option<Box<Target>>,
+    /// A shell command that makes the server shut down, or at least the export.
+    stop_command: Option<String>,
 }
 
 /// What INFO or GO said.
@@ -69,11 +73,27 @@ pub(crate) struct Context<'a> {
 
 impl Target {
     /// Attaches once, to check that the server can be tested at all.
-    pub(crate) fn probe(uri: Uri) -> Verdict<Self> {
-        let credentials = credentials(&uri, rustls::DEFAULT_VERSIONS)?;
-        let target = Self { uri, credentials };
+    pub(crate) fn probe(
+        uri: Uri,
+        refused: Option<Uri>,
+        stop_command: Option<String>,
+    ) -> Verdict<Self> {
+        let target = Self {
+            refusing: refused.map(Self::at).transpose()?.map(Box::new),
+            stop_command,
+            ..Self::at(uri)?
+        };
         target.context(Style::Simple).attach()?.expect_alive()?;
         Ok(target)
+    }
+
+    fn at(uri: Uri) -> Verdict<Self> {
+        Ok(Self {
+            credentials: credentials(&uri, rustls::DEFAULT_VERSIONS)?,
+            uri,
+            refusing: None,
+            stop_command: None,
+        })
     }
 
     pub(crate) fn context(&self, style: Style) -> Context<'_> {
@@ -101,6 +121,19 @@ fn credentials(
 impl Context<'_> {
     pub(crate) fn export(&self) -> &[u8] {
         self.target.uri.export.as_bytes()
+    }
+
+    /// The same for the export that is refused.
+    pub(crate) fn refusing(&self) -> Verdict<Context<'_>> {
+        match &self.target.refusing {
+            Some(target) => Ok(target.context(self.style)),
+            None => skip("no --refused-uri"),
+        }
+    }
+
+    pub(crate) fn stop_command(&self) -> Verdict<&str> {
+        let command = self.target.stop_command.as_deref();
+        command.map_or_else(|| skip("no --stop-command"), Ok)
     }
 
     /// A connection from which nothing was read yet.

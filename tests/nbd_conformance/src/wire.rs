@@ -52,9 +52,11 @@ pub(crate) mod rep {
     pub(crate) const INFO: u32 = 3;
     pub(crate) const META_CONTEXT: u32 = 4;
     pub(crate) const ERR_UNSUP: u32 = ERROR_BIT | 1;
+    pub(crate) const ERR_POLICY: u32 = ERROR_BIT | 2;
     pub(crate) const ERR_INVALID: u32 = ERROR_BIT | 3;
     pub(crate) const ERR_TLS_REQD: u32 = ERROR_BIT | 5;
     pub(crate) const ERR_UNKNOWN: u32 = ERROR_BIT | 6;
+    pub(crate) const ERR_SHUTDOWN: u32 = ERROR_BIT | 7;
     pub(crate) const ERR_TOO_BIG: u32 = ERROR_BIT | 9;
     pub(crate) const ERR_EXT_HEADER_REQD: u32 = ERROR_BIT | 10;
 }

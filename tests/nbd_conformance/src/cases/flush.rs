@@ -3,7 +3,7 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 use crate::attached::pattern;
-use crate::case::{Case, must, same};
+use crate::case::{Case, ensure, must, same};
 use crate::wire::{cmd, err, flag, has};
 
 const REQUESTS: &str = "Request types";
@@ -19,6 +19,22 @@ pub(super) const CASES: &[Case] = &[
         |c| {
             let mut attached = c.attach_with(has::FLUSH)?;
             same("error", attached.error_of(cmd::FLUSH, 0, 0, 0)?, err::NONE)
+        },
+    )
+    .in_each_style(),
+    must(
+        "flush-with-a-range-harms-nothing",
+        REQUESTS,
+        "FLUSH: length and offset are reserved, and MUST be set to all-zero (by the client)",
+        |c| {
+            let mut attached = c.attach_with(has::FLUSH)?;
+            for (offset, len) in [(4096, 0), (0, 4096)] {
+                let error = attached.error_of(cmd::FLUSH, 0, offset, len)?;
+                ensure([err::NONE, err::EINVAL].contains(&error), || {
+                    format!("error {error}")
+                })?;
+            }
+            attached.expect_alive()
         },
     )
     .in_each_style(),

@@ -213,6 +213,7 @@ pub(super) const CASES: &[Case] = &[
         |c| {
             let mut conn = c.haggling()?;
             conn.send_option(opt::GO, &info_request(&[b'n'; 5000], &[]))?;
+            conn.expect_error_or_end(opt::GO)?;
             c.expect_serving()
         },
     ),

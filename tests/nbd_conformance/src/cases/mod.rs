@@ -9,6 +9,7 @@ mod info;
 mod meta;
 mod options;
 mod read;
+mod refusals;
 mod replies;
 mod status;
 mod tls;
@@ -32,6 +33,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Case> {
         status::CASES,
         replies::CASES,
         extended::CASES,
+        refusals::CASES,
     ]
     .into_iter()
     .flatten()

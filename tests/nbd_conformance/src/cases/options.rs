@@ -47,6 +47,21 @@ pub(super) const CASES: &[Case] = &[
         c.go(conn)?.expect_alive()
     }),
     must(
+        "options-without-end-harm-nobody",
+        TERMINATION,
+        "MAY hard disconnect what it believes a denial of service",
+        |c| {
+            let mut conn = c.haggling()?;
+            for _ in 0..3000 {
+                match conn.option_kind(99, &[]) {
+                    Ok(kind) => ensure(kind & rep::ERROR_BIT != 0, || format!("reply {kind:#x}"))?,
+                    Err(_) => return conn.expect_closed().and_then(|()| c.expect_serving()),
+                }
+            }
+            c.go(conn)?.expect_alive()
+        },
+    ),
+    must(
         "many-that-haggle-at-once",
         TERMINATION,
         "MUST NOT hard disconnect save where set out",
