@@ -30,9 +30,9 @@ const BLOCK_LEN: usize = 4096;
 
 /// Seeds, and requests of each.
 const SEEDS_VARIABLE: &str = "TWINBLK_TEST_NBD_SEEDS";
-const SEEDS: usize = 1;
+const SEEDS: usize = 3;
 const REQUESTS_VARIABLE: &str = "TWINBLK_TEST_NBD_REQUESTS";
-const REQUESTS: usize = 2_560;
+const REQUESTS: usize = 1_024;
 
 /// SplitMix64.
 pub(crate) struct Random(pub(crate) u64);
@@ -73,6 +73,7 @@ struct Connection {
     nbd: Nbd,
     style: ReplyStyle,
     in_flight: Vec<Flight>,
+    reconnects: usize,
 }
 
 fn number(variable: &str, otherwise: usize) -> usize {
@@ -90,7 +91,11 @@ fn random_requests_over_connections_leave_what_a_model_holds() {
     let cluster = Cluster::serving(&setup);
     let mut model = vec![0; LEN];
     for seed in 0..number(SEEDS_VARIABLE, SEEDS) {
-        one_seed(&cluster, &mut model, seed, |_| {});
+        assert_eq!(
+            one_seed(&cluster, &mut model, seed, |_| {}),
+            0,
+            "seed {seed}"
+        );
     }
     compare(cluster, A, &model);
 }
@@ -106,11 +111,12 @@ fn random_requests_through_a_failover_leave_what_a_model_holds() {
     let (mut model, mut primary) = (vec![0; LEN], A);
     for seed in 0..number(SEEDS_VARIABLE, SEEDS) {
         let signalled = std::cell::Cell::new(false);
-        one_seed(&cluster, &mut model, seed, |half| {
+        let reconnects = one_seed(&cluster, &mut model, seed, |half| {
             if half && !signalled.replace(true) {
                 cluster.signal(primary, nix::sys::signal::Signal::SIGKILL);
             }
         });
+        assert!(reconnects > 0, "seed {seed}");
         // The clients have noticed its death; this waits for the process and starts the node again.
         cluster.kill(primary);
         cluster.start(primary);
@@ -147,8 +153,8 @@ fn attach(cluster: &Cluster, style: ReplyStyle) -> Nbd {
 }
 
 /// Runs one seed. `sent` is called each time requests are in flight; its argument says whether half of all
-/// were sent.
-fn one_seed(cluster: &Cluster, model: &mut [u8], seed: usize, sent: impl Fn(bool)) {
+/// were sent. Returns how often a connection was lost.
+fn one_seed(cluster: &Cluster, model: &mut [u8], seed: usize, sent: impl Fn(bool)) -> usize {
     let mut random = Random(seed as u64);
     let styles = [
         ReplyStyle::Simple,
@@ -162,6 +168,7 @@ fn one_seed(cluster: &Cluster, model: &mut [u8], seed: usize, sent: impl Fn(bool
             nbd: attach(cluster, style),
             style,
             in_flight: Vec::new(),
+            reconnects: 0,
         })
         .collect();
     let rounds = number(REQUESTS_VARIABLE, REQUESTS).div_ceil(count * DEPTH);
@@ -175,6 +182,7 @@ fn one_seed(cluster: &Cluster, model: &mut [u8], seed: usize, sent: impl Fn(bool
             connection.take_answers(cluster, (seed, round));
         }
     }
+    connections.iter().map(|it| it.reconnects).sum()
 }
 
 impl Connection {
@@ -227,6 +235,7 @@ impl Connection {
         while !self.in_flight.is_empty() {
             let Ok(ClientReply { cookie, result }) = self.nbd.answer() else {
                 self.nbd = attach(cluster, self.style);
+                self.reconnects += 1;
                 self.send_all();
                 continue;
             };

@@ -483,12 +483,38 @@ fn the_documented_commands_make_certificates_that_work() {
     let text = include_str!("../../docs/nbd.md");
     let (_, from) = text.split_once("```sh\n").expect("a block of commands");
     let (commands, _) = from.split_once("```").expect("its end");
+    expect_certificates_that_work(&commands.replace("10.0.0.1", "127.0.0.1"));
+}
+
+/// As the guides of QEMU and libvirt make them: RSA keys, in files that begin with a description.
+#[test]
+fn certtool_makes_certificates_that_work() {
+    if !have(&["bash", "certtool", "nbdinfo", "qemu-io"]) {
+        return;
+    }
+    expect_certificates_that_work(
+        r#"key() { certtool --generate-privkey --bits 2048 > "$1"; }
+        key ca-key.pem
+        printf 'cn = NBD of lab\nca\ncert_signing_key\n' > info
+        certtool --generate-self-signed --load-privkey ca-key.pem --template info --outfile ca-cert.pem
+        issue() {
+          mkdir "$1" && cp ca-cert.pem "$1" && key "$1/$2-key.pem"
+          printf 'cn = %s\ntls_www_%s\nencryption_key\nsigning_key\n%s\n' "$1" "$2" "$3" > info
+          certtool --generate-certificate --load-ca-certificate ca-cert.pem --load-ca-privkey ca-key.pem \
+            --load-privkey "$1/$2-key.pem" --template info --outfile "$1/$2-cert.pem"
+        }
+        issue kvm-a server 'ip_address = 127.0.0.1'
+        issue backup client ''"#,
+    );
+}
+
+/// `commands` make the directories `kvm-a` for the server, and `backup` for a client of that name.
+fn expect_certificates_that_work(commands: &str) {
     let mut cluster = Cluster::new(&Setup {
         tcp: Tcp::Tls,
         resource: "nbd-allow = [\"CN=backup\"]\n",
         ..Setup::default()
     });
-    let commands = commands.replace("10.0.0.1", "127.0.0.1");
     let script = format!("set -e; cd {}\n{commands}", cluster.dir.display());
     program("bash", &["-c", &script]).ok();
     fs::rename(cluster.dir.join("kvm-a"), cluster.tls_dir()).unwrap();

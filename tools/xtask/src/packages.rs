@@ -35,6 +35,7 @@ const PACKAGES: &[Package] = &[
         Probe::File("/usr/lib/python3/dist-packages/nbd.py"),
     ),
     plain("openssl", Probe::Program("openssl")),
+    plain("gnutls-bin", Probe::Program("certtool")),
     plain("nbdkit", Probe::Program("nbdkit")),
     plain("fio", Probe::Program("fio")),
     plain("iproute2", Probe::Program("ip")),
