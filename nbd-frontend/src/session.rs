@@ -50,12 +50,18 @@ pub trait BufferPool {
         self.take(len)
     }
 
-    /// Reserves room for a read of `len` bytes, before the read is submitted. `false` pauses the session like
-    /// an exhausted pool. The room stays in use until the reply has left for the client, the request has
+    /// Reserves `len` bytes for the reply to a read or a block status, before that is submitted. `false` pauses the
+    /// session like an exhausted pool. The room stays in use until the reply has left for the client, the request has
     /// failed, or the connection is gone; the caller keeps count of that.
     fn reserve_read(&mut self, len: usize) -> bool {
         let _ = len;
         true
+    }
+
+    /// Bytes of that room which this connection has now. The session pauses with [`Pause::Unsent`] if its unsent
+    /// replies exceed them by [`limits::UNRESERVED_BYTES_MAX`]. A pool that keeps no count has room for all.
+    fn reserved(&self) -> usize {
+        usize::MAX
     }
 }
 
@@ -344,7 +350,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Session<B> {
             let step = match &mut self.state {
                 State::Negotiating(negotiation) => contained(|| {
                     negotiation
-                        .advance(&self.exports, &mut input, &mut wire)
+                        .advance(&self.exports, &mut input, pool.reserved(), &mut wire)
                         .into()
                 }),
                 State::Transmitting(transmission) => {

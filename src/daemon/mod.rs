@@ -21,7 +21,7 @@
 //! | shared state | `node`, `board`, `resources`, `mailbox`, `polling`, `process_stat` |
 //! | | `state_file`, `automation`, `answered` |
 //! | the controller's threads | `beacon`, `beacon_io`, `store_thread`, `reach`, `drill`, `lease_margin` |
-//! | the data path | `shard`, `shard_api`, `shard_liveness`, `forward`, `certificates`, `idle_clients` |
+//! | the data path | `shard`, `shard_api`, `shard_liveness`, `forward`, `certificates`, `idle_clients`, `thin_holes` |
 //! | how requests arrive | `control_socket`, `orders` (which function carries out which verb), `voice` |
 //! | | `relay`, `incoming_calls`, `origin`, `wire`, `security`, `key_rotation`, `join_issuer` |
 //! | commands for a resource | `lifecycle` (`up`, `down`), `disk_orders`, `unattached`, `suspend_orders` |
@@ -124,6 +124,7 @@ pub mod status;
 pub mod store_thread;
 mod suspend_orders;
 mod tally;
+mod thin_holes;
 mod threads;
 mod transitions;
 mod unattached;

@@ -358,6 +358,7 @@ impl Running {
             self.node.kept_listeners.close();
             self.node.command(ShardCommand::KeepListeners);
         }
+        self.node.command(ShardCommand::Closing);
         let DataThreads {
             shards,
             guests,

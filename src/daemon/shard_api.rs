@@ -331,6 +331,15 @@ pub enum ShardCommand {
     NbdAccess(Box<NbdAccess>),
     /// From another shard: a connection that arrived there and is for a resource here.
     Moved(Moved),
+    /// From the shard's own helper: the pool of a thin volume was asked for its holes.
+    Surveyed {
+        /// Number of the survey.
+        survey: u64,
+        /// `None`: it did not say.
+        holes: Option<replicator::io::Holes>,
+    },
+    /// The daemon begins to stop: TCP clients in their handshake are told so.
+    Closing,
     /// Accept no further clients, and leave the NBD sockets where they are: the next process of this daemon accepts
     /// from them.
     KeepListeners,

@@ -20,6 +20,6 @@ mod guests_returning;
 #[path = "isolation.rs"]
 mod isolation;
 #[path = "nbd_abuse.rs"]
-mod nbd_abuse;
+pub(crate) mod nbd_abuse;
 #[path = "resync_orders.rs"]
 mod resync_orders;

@@ -48,6 +48,7 @@ mod moving;
 mod nbd;
 mod nbd_clients;
 mod nbd_conformance;
+mod nbd_limits;
 mod nbd_model;
 mod nbd_tcp;
 mod network;

@@ -15,7 +15,7 @@ use crate::nbd::Nbd;
 use crate::nbd_tcp::{Site, option, reply};
 use crate::tools::{have, hold_for, now, program, skip, wait_for};
 
-const LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const LIMIT: Duration = Duration::from_secs(20);
 const MIB: u64 = 1 << 20;
 
 /// Number of idle connections. The variable sets more for a campaign, up to the process's limit of
@@ -27,7 +27,7 @@ const IDLE_VARIABLE: &str = "TWINBLK_TEST_NBD_IDLE";
 /// (`GUEST_BYTES_MAX` and `LONE_BYTES_MAX` of the daemon), and what a busy daemon may grow by for other
 /// reasons.
 const GUESTS: u64 = (256 + 128) * MIB;
-const SLACK: u64 = 48 * MIB;
+pub(crate) const SLACK: u64 = 48 * MIB;
 /// Memory for a client that has not chosen an export.
 const HANDSHAKE: u64 = 64 << 10;
 
@@ -39,7 +39,7 @@ const ROUNDS: usize = 10;
 /// publish its list of clients.
 const BATCH: usize = 25;
 
-fn attach(cluster: &Cluster) -> Nbd {
+pub(crate) fn attach(cluster: &Cluster) -> Nbd {
     Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap()
 }
 
@@ -55,7 +55,7 @@ fn shard_time(cluster: &Cluster) -> Duration {
     Duration::from_nanos(schedule.split(' ').next().unwrap().parse().unwrap())
 }
 
-fn descriptors(cluster: &Cluster) -> usize {
+pub(crate) fn descriptors(cluster: &Cluster) -> usize {
     fs::read_dir(format!("/proc/{}/fd", cluster.pid(A)))
         .unwrap()
         .count()
@@ -69,7 +69,7 @@ fn no_descriptor_is_left(cluster: &Cluster, before: usize) {
 }
 
 /// Whether this process and the daemon may each have that many connections. If not, the calling test must return.
-fn may_connect(count: usize) -> bool {
+pub(crate) fn may_connect(count: usize) -> bool {
     // With some for everything else. The daemon raises its own limit in the same way.
     let needed = count as u64 + 500;
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
@@ -80,14 +80,14 @@ fn may_connect(count: usize) -> bool {
 }
 
 /// The daemon's memory before an abuse.
-struct Memory {
+pub(crate) struct Memory {
     pid: u32,
     resident: u64,
     resident_max: u64,
 }
 
 impl Memory {
-    fn of(cluster: &Cluster) -> Self {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
         let pid = cluster.pid(A);
         Self {
             pid,
@@ -98,7 +98,7 @@ impl Memory {
 
     /// Checks that it has not grown by more than `cap` bytes, now or in between.
     #[track_caller]
-    fn stayed_within(&self, cap: u64) {
+    pub(crate) fn stayed_within(&self, cap: u64) {
         let now = resident(self.pid).saturating_sub(self.resident);
         let grown = now.max(resident_max(self.pid).saturating_sub(self.resident_max));
         println!("grown by {} KiB of {}", grown / 1024, cap / 1024);
@@ -371,7 +371,7 @@ fn a_daemon_without_descriptors_serves_on_and_accepts_again() {
 const UNFINISHED: &[u8; 20] = b"\0\0\0\x03IHAVEOPT\0\0\0\x07\0\0\0\x20";
 
 /// Begins a handshake, and leaves it after any part of [`UNFINISHED`].
-fn begin_handshake<S: Read + Write>(mut stream: S, nr: usize) -> S {
+pub(crate) fn begin_handshake<S: Read + Write>(mut stream: S, nr: usize) -> S {
     stream.read_exact(&mut [0; 18]).unwrap();
     let len = nr % (UNFINISHED.len() + 1);
     stream.write_all(&UNFINISHED[..len]).unwrap();

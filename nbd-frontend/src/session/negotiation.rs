@@ -127,10 +127,11 @@ impl Negotiation {
         &mut self,
         offer: &ExportList,
         input: &mut &[u8],
+        reserved: usize,
         wire: &mut Wire<'_, B, R>,
     ) -> Progress {
         loop {
-            if !wire.has_room() {
+            if !wire.has_room(reserved) {
                 return Progress::Paused(Pause::Unsent);
             }
             let want = match &mut self.stage {

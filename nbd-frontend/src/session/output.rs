@@ -7,6 +7,7 @@ use core::ops::Range;
 use super::CloseReason;
 use super::block_status::Contexts;
 use super::in_flight::RequestHandle;
+use super::limits::{UNRESERVED_BYTES_MAX, UNSENT_BYTES_MAX};
 use crate::export::ExportIndex;
 use crate::proto::wire::WireBytes;
 
@@ -80,6 +81,19 @@ pub enum RequestKind<B> {
     },
 }
 
+impl<B> RequestKind<B> {
+    /// Bytes that were reserved for its reply by [`BufferPool::reserve_read`](super::BufferPool::reserve_read); 0 if
+    /// that has no data.
+    #[must_use]
+    pub const fn reply_room(&self) -> usize {
+        match self {
+            Self::Read { len, .. } => *len as usize,
+            Self::BlockStatus { .. } => super::limits::STATUS_REPLY_LEN_MAX,
+            Self::Write { .. } | Self::Flush | Self::Trim { .. } | Self::WriteZeroes { .. } => 0,
+        }
+    }
+}
+
 /// One thing for the caller to do. `B` is its buffer for write payloads, `R` its data for reads.
 #[derive(Debug)]
 pub enum Output<B, R> {
@@ -151,7 +165,8 @@ impl<B, R> Wire<'_, B, R> {
         self.out.push(Output::Submit(request));
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        *self.unsent <= super::limits::UNSENT_BYTES_MAX
+    /// Whether more may be answered. `reserved`: bytes of room that the replies have in the caller's pool.
+    pub(super) fn has_room(&self, reserved: usize) -> bool {
+        *self.unsent <= UNSENT_BYTES_MAX.min(reserved.saturating_add(UNRESERVED_BYTES_MAX))
     }
 }

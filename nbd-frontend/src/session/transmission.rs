@@ -119,7 +119,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
     ) -> Progress {
         loop {
             let turn = match std::mem::replace(&mut self.stage, Stage::Header) {
-                Stage::Header => self.on_header(input, wire),
+                Stage::Header => self.on_header(input, pool.reserved(), wire),
                 Stage::Held { to, plan } => self.on_held(to, plan, input.len(), pool, wire),
                 Stage::Payload(incoming) => self.on_payload(incoming, input, wire),
                 Stage::Skip { missing, to, fault } => self.on_skip(missing, to, fault, input, wire),
@@ -139,8 +139,13 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
         }
     }
 
-    fn on_header<R>(&mut self, input: &mut &[u8], wire: &mut Wire<'_, B, R>) -> Turn {
-        if !wire.has_room() {
+    fn on_header<R>(
+        &mut self,
+        input: &mut &[u8],
+        reserved: usize,
+        wire: &mut Wire<'_, B, R>,
+    ) -> Turn {
+        if !wire.has_room(reserved) {
             return Turn::Stop(Progress::Paused(Pause::Unsent));
         }
         let format = self.attachment.style.request_format();
@@ -215,8 +220,8 @@ impl<B: AsRef<[u8]> + AsMut<[u8]>> Transmission<B> {
                 }
             }
             Plan::Submit { kind, answer } => {
-                let is_read = matches!(answer, Answer::Data { .. });
-                if is_read && !pool.reserve_read(len) {
+                let room = kind.reply_room();
+                if room > 0 && !pool.reserve_read(room) {
                     return self.hold(to, Plan::Submit { kind, answer }, Pause::Pool);
                 }
                 let handle = self.in_flight.insert(Pending { to, answer, bytes });

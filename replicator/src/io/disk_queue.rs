@@ -12,9 +12,9 @@ use super::buffer::{AlignedBuf, BUFFER_ALIGN, BufferPool};
 use super::disk::{Disk, DiskKind, disk_error, of_flush};
 use super::op::{Completion, FileRoute, Op, Token, ZeroMode};
 use super::unmapping::Unmapping;
-use super::zeroed::{KnownExtent, Zeroed};
+use super::zeroed::{Holes, KnownExtent, Zeroed};
 use crate::engine::{DiskCommand, DiskReply};
-use crate::types::{BlockRange, DiskError, OpId, Payload, Places, VolumeRow};
+use crate::types::{BlockRange, DiskError, Instant, OpId, Payload, Places, VolumeRow};
 
 /// How a command ended, for `Input::DiskDone`.
 pub type DiskResult = Result<DiskReply, DiskError>;
@@ -48,6 +48,18 @@ struct Device {
     zeroing: Zeroing,
     /// Where a block device is known to hold zeroes. Not used for files, whose filesystem knows their holes.
     zeroed: Zeroed,
+    survey: Survey,
+}
+
+/// How far the pool of a thin volume was asked for its holes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Survey {
+    /// It has not named them, and may be asked from this time on.
+    Due(Instant),
+    /// It is being asked, in the survey with this number.
+    UnderWay(u64),
+    /// It has named them. What has changed since is known without it.
+    Done,
 }
 
 impl Device {
@@ -61,6 +73,7 @@ impl Device {
                 ..Zeroing::default()
             },
             zeroed: Zeroed::default(),
+            survey: Survey::Due(Instant::ZERO),
         }
     }
 
@@ -259,7 +272,7 @@ impl DiskQueue {
     }
 
     /// Which of `len` bytes from `offset` on are known to be zeroes, on the block device at `place`: those that
-    /// were zeroed since it was opened. Returns at most `count_max` extents.
+    /// were zeroed since it was opened, and those that a survey has found. Returns at most `count_max` extents.
     #[must_use]
     pub fn known_extents(
         &self,
@@ -270,6 +283,30 @@ impl DiskQueue {
     ) -> Vec<KnownExtent> {
         let device = self.devices.get(place);
         device.map_or_else(Vec::new, |it| it.zeroed.extents(offset, len, count_max))
+    }
+
+    /// How far the survey of the device at `place` is; `None` if that is no thin volume.
+    #[must_use]
+    pub fn survey(&self, place: usize) -> Option<Survey> {
+        let device = self.devices.get(place)?;
+        matches!(device.disk.unmapping(), Unmapping::Thin { .. }).then_some(device.survey)
+    }
+
+    /// Begins the survey `number` of the device at `place`. Its pool must be asked after this.
+    pub fn begin_survey(&mut self, place: usize, number: u64) {
+        if let Some(device) = self.devices.get_mut(place) {
+            device.survey = Survey::UnderWay(number);
+            device.zeroed.begin_survey();
+        }
+    }
+
+    /// Ends the survey `number`, if it is one of these devices. Without `holes` it is due again at the time `again`.
+    pub fn end_survey(&mut self, number: u64, holes: Option<&Holes>, again: Instant) {
+        let mut devices = self.devices.iter_mut();
+        if let Some(device) = devices.find(|it| it.survey == Survey::UnderWay(number)) {
+            device.survey = holes.map_or(Survey::Due(again), |_| Survey::Done);
+            device.zeroed.end_survey(holes);
+        }
     }
 
     /// Commands begun and not ended: operations that may still land (R14).
@@ -423,6 +460,12 @@ impl DiskQueue {
         self.free.push(index);
         let Command { piece, stage, .. } = command;
         let result = completion.count();
+        if let Op::Write {
+            offset, payload, ..
+        } = &completion.op
+        {
+            (self.devices[piece.place].zeroed).forget_bytes(*offset, payload.len());
+        }
         if let (Stage::Zero { range, mode, .. }, Ok(_)) = (stage, result) {
             // The engine never has two commands on one block in flight, so nothing was written there meanwhile.
             self.devices[piece.place].note_zeroes(range, mode);

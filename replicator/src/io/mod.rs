@@ -39,15 +39,16 @@ use nix::errno::Errno;
 
 pub use buffer::{AlignedBuf, BUFFER_ALIGN, BufferPool};
 pub use disk::{Disk, DiskNumber, OpenError};
-pub use disk_queue::{DiskQueue, DiskResult};
+pub use disk_queue::{DiskQueue, DiskResult, Survey};
 pub use meta_queue::MetaQueue;
 pub use op::{Completion, Done, FileRoute, IoFile, Op, OpKey, Socket, Token, ZeroMode};
 pub use portable::Portable;
 pub use ring::Ring;
 pub use send_batch::{SendBatch, SendQueue};
+pub use thin::ThinVolume;
 pub use unmapping::Unmapping;
 pub use waker::Waker;
-pub use zeroed::KnownExtent;
+pub use zeroed::{Holes, KnownExtent};
 
 /// The mechanism that carries out operations, as `status` names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

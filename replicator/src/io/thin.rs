@@ -29,9 +29,38 @@ const READ_LEN: u64 = 256 << 10;
 /// Length in bytes of the chunks that the device with this number frees when they are discarded, and that then read as
 /// zeroes. `None` for everything but such a thin volume.
 pub(super) fn chunk_len(number: u64) -> Option<u64> {
-    let control = File::options().read(true).write(true).open(CONTROL).ok()?;
-    let table = |number| sys::device_mapper_table(&control, number).ok();
-    chunk_len_of_pool(&table(pool_of_volume(&table(number)?)?)?)
+    Some(ThinVolume::with_number(number)?.chunk_len)
+}
+
+/// A thin volume whose chunks read as zeroes while they are not mapped, as device-mapper describes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ThinVolume {
+    /// Device number of its pool.
+    pub pool: u64,
+    /// Device number of the pool's metadata.
+    pub metadata: u64,
+    /// Its id in the pool.
+    pub id: u64,
+    /// Length of the pool's chunks in bytes.
+    pub chunk_len: u64,
+}
+
+impl ThinVolume {
+    /// `None` if the device with this number is no such volume.
+    #[must_use]
+    pub fn with_number(number: u64) -> Option<Self> {
+        let control = File::options().read(true).write(true).open(CONTROL).ok()?;
+        let table = |number| sys::device_mapper_table(&control, number).ok();
+        let volume = table(number)?;
+        let pool = pool_of_volume(&volume)?;
+        let of_pool = table(pool)?;
+        Some(Self {
+            pool,
+            chunk_len: chunk_len_of_pool(&of_pool)?,
+            metadata: device_number(of_pool.split_whitespace().nth(1)?)?,
+            id: volume.split_whitespace().nth(2)?.parse().ok()?,
+        })
+    }
 }
 
 /// Number of a thin volume's pool, from the table of the volume: `thin POOL ID [ORIGIN]`. `None` for other tables, and
@@ -41,7 +70,12 @@ fn pool_of_volume(table: &str) -> Option<u64> {
     let ["thin", pool, _id] = words[..] else {
         return None;
     };
-    let (major, minor) = pool.split_once(':')?;
+    device_number(pool)
+}
+
+/// Parses `MAJOR:MINOR`.
+fn device_number(word: &str) -> Option<u64> {
+    let (major, minor) = word.split_once(':')?;
     Some(makedev(major.parse().ok()?, minor.parse().ok()?))
 }
 

@@ -1,10 +1,13 @@
 //! Remembers where a block device holds zeroes: what was zeroed since the device was opened, and not written since.
 //!
-//! A block device does not report what it has unmapped, so nothing else is known about its holes, and after a
-//! start nothing at all. Ranges are kept in chunks, so that the device's length limits the memory: 4 MiB for
+//! A block device does not report what it has unmapped. Only the pool of a thin volume can be asked, which takes a
+//! while: what is written during such a *survey* is left out of its result. Ranges are kept in chunks, so that the device's length limits the memory: 4 MiB for
 //! each TiB at most, and none while no zeroes were made.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
+
+use core::fmt;
+use core::ops::Range;
 
 use crate::types::{BLOCK_LEN, BlockRange};
 
@@ -31,21 +34,90 @@ pub(super) struct Zeroed {
     zero: ChunkSet,
     /// Those of the `zero` chunks that were unmapped.
     unmapped: ChunkSet,
+    /// Chunks that were changed since the survey began; `None` while there is none.
+    changed: Option<ChunkSet>,
+}
+
+/// The parts of a thin volume that its pool had not mapped at one moment.
+pub struct Holes(ChunkSet);
+
+impl Holes {
+    /// A volume of `len` bytes of which nothing is mapped.
+    #[must_use]
+    pub fn all(len: u64) -> Self {
+        let mut chunks = ChunkSet::default();
+        chunks.set(0, len / CHUNK_LEN, true);
+        Self(chunks)
+    }
+
+    /// Notes that these bytes are mapped.
+    pub fn fill(&mut self, bytes: &Range<u64>) {
+        let (first, end) = (bytes.start / CHUNK_LEN, bytes.end.div_ceil(CHUNK_LEN));
+        self.0.set(first, end, false);
+    }
+
+    /// Whether the byte at `offset` is in a hole.
+    #[must_use]
+    pub fn has(&self, offset: u64) -> bool {
+        self.0.run(offset / CHUNK_LEN).0
+    }
+}
+
+impl fmt::Debug for Holes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Holes").finish_non_exhaustive()
+    }
 }
 
 impl Zeroed {
+    /// Begins a survey. The pool must be asked after this.
+    pub(super) fn begin_survey(&mut self) {
+        self.changed = Some(ChunkSet::default());
+    }
+
+    /// Ends the survey, with the holes that the pool has named, if it has.
+    pub(super) fn end_survey(&mut self, holes: Option<&Holes>) {
+        if let (Some(changed), Some(Holes(holes))) = (self.changed.take(), holes) {
+            self.zero.add_without(holes, &changed);
+            self.unmapped.add_without(holes, &changed);
+        }
+    }
+
+    /// Forgets bytes that a write may have changed. Called when it has ended, too: one that began before a survey may
+    /// be mapped after the pool was asked.
+    pub(super) fn forget_bytes(&mut self, offset: u64, len: usize) {
+        if self.zero.pages.is_empty() && self.changed.is_none() {
+            return;
+        }
+        self.forget_chunks(
+            offset / CHUNK_LEN,
+            (offset + len as u64).div_ceil(CHUNK_LEN),
+        );
+    }
+
     /// Forgets a range, because it may hold anything from now on. Cheap while nothing is known.
     pub(super) fn forget(&mut self, range: BlockRange) {
-        if self.zero.pages.is_empty() {
+        if self.zero.pages.is_empty() && self.changed.is_none() {
             return;
         }
         let (first, end) = outward(range);
+        self.forget_chunks(first, end);
+    }
+
+    fn forget_chunks(&mut self, first: u64, end: u64) {
+        if let Some(changed) = &mut self.changed {
+            changed.set(first, end, true);
+        }
         self.zero.set(first, end, false);
         self.unmapped.set(first, end, false);
     }
 
     /// Notes that the range was zeroed. No write to it may have been under way at the same time.
     pub(super) fn note(&mut self, range: BlockRange, is_unmapped: bool) {
+        if let Some(changed) = &mut self.changed {
+            let (first, end) = outward(range);
+            changed.set(first, end, true);
+        }
         let first = range.start().0.div_ceil(CHUNK_BLOCKS);
         let end = range.end().0 / CHUNK_BLOCKS;
         if first < end {
@@ -115,6 +187,21 @@ impl ChunkSet {
         }
     }
 
+    /// Adds the chunks of `more` that are not in `without`.
+    fn add_without(&mut self, more: &Self, without: &Self) {
+        let len = self.pages.len().max(more.pages.len());
+        self.pages.resize(len, Page::Empty);
+        for (nr, (own, more)) in self.pages.iter_mut().zip(&more.pages).enumerate() {
+            let without = without.pages.get(nr).unwrap_or(&Page::Empty);
+            let words = core::array::from_fn(|at| own.word(at) | more.word(at) & !without.word(at));
+            *own = match words {
+                _ if words == [0; 64] => Page::Empty,
+                _ if words == [u64::MAX; 64] => Page::Full,
+                _ => Page::Mixed(Box::new(words)),
+            };
+        }
+    }
+
     /// Whether `chunk` is in the set, and the first chunk after it for which that differs; `u64::MAX` if there
     /// is none.
     fn run(&self, chunk: u64) -> (bool, u64) {
@@ -134,6 +221,14 @@ impl ChunkSet {
 }
 
 impl Page {
+    fn word(&self, nr: usize) -> u64 {
+        match self {
+            Self::Empty => 0,
+            Self::Full => u64::MAX,
+            Self::Mixed(words) => words[nr],
+        }
+    }
+
     fn has(&self, chunk: u64) -> bool {
         match self {
             Self::Empty => false,
@@ -287,5 +382,27 @@ mod tests {
         let lens: Vec<_> = extents.iter().map(|it| (it.len, it.is_zero)).collect();
         let (chunk, gap) = (CHUNK_LEN, 61 * CHUNK_LEN);
         assert_eq!(lens, [(chunk - 1, false), (gap, true), (chunk, false)]);
+    }
+
+    #[test]
+    fn what_is_changed_during_a_survey_is_no_hole() {
+        let blocks = |chunk: u64| {
+            BlockRange::new(BlockIndex(chunk * CHUNK_BLOCKS), BlockCount(CHUNK_BLOCKS))
+        };
+        let mut zeroed = Zeroed::default();
+        zeroed.begin_survey();
+        zeroed.forget(blocks(1));
+        zeroed.forget_bytes(4 * CHUNK_LEN - 1, 1);
+        zeroed.note(blocks(5), false);
+        let len = (2 * PAGE_CHUNKS + 1) * CHUNK_LEN;
+        let mut holes = Holes::all(len + BLOCK_LEN);
+        holes.fill(&(7 * CHUNK_LEN + 1..8 * CHUNK_LEN + 1));
+        zeroed.end_survey(Some(&holes));
+        let found = zeroed.extents(0, len + CHUNK_LEN, 20).into_iter();
+        let found = found.map(|it| (it.len / CHUNK_LEN, it.is_zero, it.is_unmapped));
+        let (hole, data) = ((1, true, true), (1, false, false));
+        let rest = [(2, false, false), (2 * PAGE_CHUNKS - 8, true, true), data];
+        let first = [hole, data, hole, data, hole, (1, true, false), hole];
+        assert_eq!(found.collect::<Vec<_>>(), [&first[..], &rest].concat());
     }
 }

@@ -1,7 +1,8 @@
 //! Answers BLOCK_STATUS: the disk knows which parts are holes, the engine which ones differ from the peer.
 //!
 //! Holes of a file are searched for on a thread, since the filesystem may have to read from its disk. For a block
-//! device, the queue of its operations knows what was zeroed since it was opened. Then the engine is asked for a
+//! device, the queue of its operations knows what was zeroed since it was opened, and the pool of a thin
+//! volume is asked once (`survey`). Then the engine is asked for a
 //! read of length 0: only what passes its gate may be answered (R2), and during a role change the request waits
 //! there, or is dropped, like any other.
 //!
@@ -10,8 +11,8 @@
 //!       └───────any other disk, or not asked───────────────────────────────┴▶ engine ─▶ end_status
 //! ```
 //!
-//! A disk that does not answer delays a block status by at most [`LOOK_TIMEOUT`]: then the request goes on without
-//! the result of the search.
+//! A disk that does not answer delays a block status by at most [`LOOK_TIMEOUT`] or [`SURVEY_TIMEOUT`]: then the
+//! request goes on without the result of the search.
 //!
 //! Invariant: a hole is reported only on the disk that guests read when the answer is given; for a file, they must
 //! have read it before the search, too. What is not known is left out, and the session takes it for data.
@@ -38,6 +39,8 @@ use crate::bridge::{self, StatusQuestion};
 const LOOKS_MAX: usize = 4;
 /// How long one search may take: a healthy filesystem answers in microseconds, or after a few reads.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a request waits for the survey of a thin volume. If that takes longer, later requests gain by it.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A block status request that is being answered.
 #[derive(Debug)]
@@ -50,6 +53,8 @@ pub(super) struct StatusQuery {
     holes: Vec<KnownExtent>,
     /// When the search for holes is given up; `None` while there is none.
     look_until: Option<Instant>,
+    /// The survey that it waits for instead of a search.
+    pub(super) survey: Option<u64>,
 }
 
 impl Shard {
@@ -70,7 +75,13 @@ impl Shard {
         });
         let looks = &self.group.counts().looks;
         let file = file.filter(|_| looks.get() < LOOKS_MAX);
-        let look_until = file.is_some().then(|| self.now.plus(LOOK_TIMEOUT));
+        let survey = (question.contexts.allocation).then(|| self.survey_to_await(resource, place));
+        let survey = survey.flatten();
+        let patience = match survey {
+            Some(_) => Some(SURVEY_TIMEOUT),
+            None => file.is_some().then_some(LOOK_TIMEOUT),
+        };
+        let look_until = patience.map(|it| self.now.plus(it));
         let key = self.statuses.insert(StatusQuery {
             request,
             resource,
@@ -78,15 +89,17 @@ impl Shard {
             holes: Vec::new(),
             question,
             look_until,
+            survey,
         });
         if let Some(guest) = self.requests.get_mut(request) {
             guest.status = Some(key);
         }
-        let (Some(file), Some(until)) = (file, look_until) else {
+        let Some(until) = look_until else {
             return self.ask_gate(key);
         };
-        self.looks.push(self.group.counts().looks.one_more());
         self.timers.insert((until, Timer::Look(key)));
+        let Some(file) = file else { return };
+        self.looks.push(self.group.counts().looks.one_more());
         let find = Op::FindExtents {
             file,
             offset: range.offset().0 - start,

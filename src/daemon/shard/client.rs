@@ -51,13 +51,16 @@ const LONE_REQUEST_LEN_MAX: usize = 4 << 20;
 /// Most bytes granted in this way beyond [`GUEST_BYTES_MAX`]; the more clients there are, the shorter the request
 /// that each is sure to get a buffer for.
 const LONE_BYTES_MAX: usize = 128 << 20;
+/// Clients that came when there were fewer may hold all of those bytes. Then only a request of this length is sure
+/// to get its buffer, until they are cut off (`stalled`).
+const LONE_REQUEST_LEN_MIN: usize = 4 << 10;
 
 /// A guest request that an engine has not answered yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GuestRef {
     pub(super) client: Key,
     pub(super) handle: RequestHandle,
-    /// Length of a read in bytes; 0 for other requests.
+    /// Bytes reserved for its answer; 0 if that has no data.
     pub(super) read_len: usize,
     /// The query in `Shard::statuses`, if this is a block status request.
     pub(super) status: Option<Key>,
@@ -82,6 +85,8 @@ pub(super) struct Client {
     pub(super) incoming: Incoming,
     /// The receive in flight for `incoming`; `None` while the client is lingering.
     pub(super) receive: Option<Receive>,
+    /// When the send in flight began.
+    pub(super) sends_since: Option<Instant>,
     pub(super) identity: NbdClient,
     /// Its process, if that is known to connect again by itself.
     pub(super) machine: Option<Machine>,
@@ -188,6 +193,7 @@ impl Client {
                 end: 0,
             },
             receive: None,
+            sends_since: None,
             identity,
             machine: None,
             sends_much: false,
@@ -467,6 +473,8 @@ pub(super) struct GuestBuffers {
     read_room: usize,
     /// Part of `read_room` that was granted to the client being served.
     granted: usize,
+    /// Part of `read_room` that the client being served had before.
+    held: usize,
     /// Bytes for payloads that have arrived only in part.
     awaited: usize,
     /// Longest request that the client being served gets memory for in any case; 0 if it has others under way.
@@ -546,6 +554,7 @@ impl GuestBuffers {
     pub(super) fn begin_serving(&mut self, client: &Client) {
         self.lone_len_max = self.lone_len_max_of(client);
         self.granted = 0;
+        self.held = client.reads.room;
         self.denied = None;
     }
 
@@ -592,10 +601,11 @@ impl GuestBuffers {
             Want::Whole(len) | Want::Ahead(len) => (len, BufferPool::footprint(len)),
             Want::Read(len) => (len, room_of(len)),
         };
-        if len <= lone_len_max {
+        let InUse { taken, awaited } = self.in_use(room);
+        let is_left = taken + room <= GUEST_BYTES_MAX + LONE_BYTES_MAX;
+        if len <= lone_len_max && (is_left || len <= LONE_REQUEST_LEN_MIN) {
             return true;
         }
-        let InUse { taken, awaited } = self.in_use(room);
         let is_ahead = matches!(want, Want::Ahead(AWAITED_LEN_MIN..));
         let awaited_max = match len {
             0..=LONE_REQUEST_LEN_MAX => AWAITED_BYTES_MAX,
@@ -642,6 +652,10 @@ impl nbd_frontend::BufferPool for GuestBuffers {
         }
         fits
     }
+
+    fn reserved(&self) -> usize {
+        self.held + self.granted
+    }
 }
 
 #[cfg(test)]
@@ -670,6 +684,22 @@ mod tests {
         assert_eq!(whole.len(), 32, "what is here already");
         assert!(buffers.take_ahead(4096).is_some(), "or nearly");
         assert!(buffers.reserve_read(1 << 20));
+    }
+
+    /// Story: clients come one after the other, ask for as much as they are sure to get, and never read.
+    #[test]
+    fn what_is_granted_in_any_case_has_a_limit_for_all_together() {
+        let mut buffers = GuestBuffers::default();
+        while buffers.reserve_read(1 << 20) {}
+        let mut clients = Vec::new();
+        for _ in 0..1024 {
+            clients.push(buffers.group.counts().clients.one_more());
+            buffers.lone_len_max = buffers.lone_part();
+            buffers.reserve_read(buffers.lone_len_max);
+        }
+        assert!(buffers.read_room <= GUEST_BYTES_MAX + LONE_BYTES_MAX);
+        buffers.lone_len_max = buffers.lone_part();
+        assert!(buffers.reserve_read(LONE_REQUEST_LEN_MIN));
     }
 
     /// Story: hundreds of clients of a broken tool stop in the middle of long writes.

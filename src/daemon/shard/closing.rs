@@ -22,7 +22,31 @@ pub(super) const LEFTOVERS_MAX: usize = 256 << 10;
 /// Most clients that are waited for in this way, on all shards; further ones are closed at once.
 const LINGERING_MAX: usize = 256;
 
+/// A shard keeps this many clients whose sessions are over, or as many as a resource may have attached if that is more.
+const LEAVERS_MIN: usize = 1024;
+
 impl Shard {
+    /// Before a new client is let in: cuts off the oldest clients whose sessions are over, if there are too many. They
+    /// no longer count as attached, so clients that say goodbye and never read would have no limit.
+    pub(super) fn limit_leavers(&mut self) {
+        while self.leavers.len() > self.setup.nbd_connections_max.max(LEAVERS_MIN)
+            && let Some((_, oldest)) = self.leavers.pop_first()
+        {
+            self.drop_client(oldest);
+        }
+    }
+
+    /// Answers every option of TCP clients with ERR_SHUTDOWN from now on. Those on a resource's own socket are told when
+    /// that resource is removed.
+    pub(super) fn tell_of_stop(&mut self) {
+        self.is_closing = true;
+        for key in self.undecided.greeting() {
+            if let Some(client) = self.clients.get_mut(key) {
+                client.session.note_shutdown();
+            }
+        }
+    }
+
     /// Called when an answer could not be sent. A client that has gone wants no more answers, but may have sent
     /// requests that were not read yet: they are still carried out, up to its DISC or the end of its stream.
     pub(super) fn end_answers(&mut self, key: Key) {

@@ -54,6 +54,8 @@ impl Shard {
             ShardCommand::Migration { resource, side } => self.set_migration(resource, side),
             ShardCommand::NbdAccess(access) => self.set_access(*access),
             ShardCommand::Moved(moved) => self.on_moved(moved),
+            ShardCommand::Surveyed { survey, holes } => self.on_surveyed(survey, holes),
+            ShardCommand::Closing => self.tell_of_stop(),
             ShardCommand::KeepListeners => self.keep_listeners(),
             ShardCommand::Stop => self.stopping = true,
         }

@@ -52,6 +52,7 @@ mod spread;
 mod stalled;
 mod standing;
 mod successors;
+mod survey;
 mod tcp;
 #[cfg(test)]
 mod tests;
@@ -225,6 +226,8 @@ struct Shard {
     guest_buffers: GuestBuffers,
     /// The time used for all inputs of this turn.
     now: Instant,
+    /// The daemon has begun to stop.
+    is_closing: bool,
     stopping: bool,
 
     resources: Resources,
@@ -239,6 +242,8 @@ struct Shard {
     clients: Slab<Client>,
     /// States of the TCP clients that have not chosen a resource yet.
     undecided: Standings,
+    /// Clients whose sessions are over, the oldest first.
+    leavers: BTreeSet<(u64, Key)>,
     forwards: Slab<Forward>,
     links: Slab<Link>,
     /// Guest requests that engines have not answered.
@@ -247,6 +252,8 @@ struct Shard {
     statuses: Slab<StatusQuery>,
     /// One for each search for holes under way, including those whose client no longer waits.
     looks: Vec<Counted>,
+    /// Surveys of thin volumes that were begun so far.
+    surveys: u64,
     /// Reads under way for guests that are being migrated here, by their requests: which bytes of its blocks each wants.
     peeks: BTreeMap<Key, Range<usize>>,
     timers: BTreeSet<(Instant, Timer)>,
@@ -323,6 +330,7 @@ impl Shard {
             suspend: SuspendWatch::new(&suspended),
             suspended,
             now: clock::now(),
+            is_closing: false,
             stopping: false,
             resources: Resources::new(),
             leases_seen: None,
@@ -332,11 +340,13 @@ impl Shard {
             attach_orders: 0,
             clients: Slab::default(),
             undecided: Standings::default(),
+            leavers: BTreeSet::new(),
             forwards: Slab::default(),
             links: Slab::default(),
             requests: Slab::default(),
             statuses: Slab::default(),
             looks: Vec::new(),
+            surveys: 0,
             peeks: BTreeMap::new(),
             timers: BTreeSet::new(),
             link_listeners: Vec::new(),

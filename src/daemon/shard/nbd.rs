@@ -10,7 +10,7 @@ use core::time::Duration;
 
 use nbd_frontend::{
     CloseReason, DirectReceive, ExportIndex, ExportList, HANDSHAKE_TIMEOUT, NbdError, Output,
-    Pause, Phase, Refusal, Request, RequestKind, Session,
+    Pause, Phase, Refusal, Request, Session,
 };
 use nix::errno::Errno;
 use nix::sys::socket::{getsockopt, sockopt};
@@ -152,6 +152,7 @@ impl Shard {
     /// there are [`HANDSHAKES_MAX`]. By TCP that is one of the site with the most handshakes, so that a flood from
     /// one place locks out only that place.
     pub(super) fn make_room_for_handshake(&mut self, resource: Option<Key>) {
+        self.limit_leavers();
         let standings = match resource {
             None => Some(&self.undecided),
             Some(resource) => self.resources.get(resource).map(|it| &it.clients),
@@ -223,6 +224,11 @@ impl Shard {
         before: Option<Standing>,
         now: Option<Standing>,
     ) {
+        if now == Some(Standing::Leaving) {
+            self.leavers.insert((born, client));
+        } else if before == Some(Standing::Leaving) {
+            self.leavers.remove(&(born, client));
+        }
         match of {
             None => self.undecided.note(client, born, before, now),
             Some(resource) => {
@@ -521,14 +527,8 @@ impl Shard {
         chosen: Chosen,
         request: Request<AlignedBuf>,
     ) {
-        let read_len = match request.kind {
-            RequestKind::Read { len, .. } => usize::try_from(len).unwrap_or(usize::MAX),
-            _ => 0,
-        };
-        let only_asks = matches!(
-            request.kind,
-            RequestKind::Read { .. } | RequestKind::BlockStatus { .. }
-        );
+        let read_len = request.kind.reply_room();
+        let only_asks = read_len > 0;
         let id = self.requests.insert(GuestRef {
             client,
             handle: request.handle,
@@ -653,6 +653,7 @@ impl Shard {
         }
         if let Some(batch) = client.queue.begin_send() {
             client.delivery.note_begun(batch.len());
+            client.sends_since = Some(self.now);
             let send = Op::Send {
                 socket: client.socket.clone(),
                 batch,
@@ -673,6 +674,7 @@ impl Shard {
         };
         let len = batch.len();
         client.queue.end_send(batch);
+        client.sends_since = None;
         if count != Ok(len) {
             return self.end_answers(key);
         }

@@ -97,7 +97,9 @@ impl Shards {
             // Access by TCP concerns the listening shard. The other commands are sent by shards to themselves, or
             // go to all.
             ShardCommand::NbdAccess(_)
+            | ShardCommand::Closing
             | ShardCommand::Called { .. }
+            | ShardCommand::Surveyed { .. }
             | ShardCommand::Moved(_)
             | ShardCommand::KeepListeners
             | ShardCommand::Stop => return LISTENER,

@@ -1,4 +1,4 @@
-//! Cuts off clients that stop in the middle of a payload while others wait for the memory that it holds.
+//! Cuts off clients that stop in the middle of a payload, or take no answers, while others wait for their memory.
 //!
 //! A write is begun only when all of its payload is here, so a few clients that stop sending could hold all the
 //! memory. They lose their connection; a client that still runs connects again and repeats the write (ADR 0053).
@@ -8,6 +8,7 @@ use core::time::Duration;
 use replicator::io::OpKey;
 use replicator::types::Instant;
 
+use super::token::Owner;
 use super::{Shard, Timer};
 
 /// A payload has stalled if nothing of it arrives for this long. By then, TCP has sent a lost packet again several
@@ -54,8 +55,38 @@ impl Shard {
                 self.backend.cancel(receive.operation);
             }
         }
+        self.end_a_deaf_reader();
         self.watches_payloads = true;
         let next = now.plus(LOOK_INTERVAL);
         self.timers.insert((next, Timer::Payloads));
+    }
+
+    /// Cuts off the client that holds most memory for answers which it does not take, if one that has taken all of
+    /// its own waits for memory. Clients that only wait behind their own answers cost nobody the connection.
+    fn end_a_deaf_reader(&mut self) {
+        let is_innocent = |owner: &Owner| match owner {
+            Owner::ClientRecv(key) => self
+                .clients
+                .get(*key)
+                .is_some_and(|it| it.has_nothing_under_way()),
+            _ => false,
+        };
+        let mut innocent = self.starved.iter().filter(|it| is_innocent(it));
+        if !innocent.any(|it| self.waits_for_memory(*it)) {
+            return;
+        }
+        let stands = |since: Instant| self.now >= since.plus(STALL_TIMEOUT);
+        let clients = self.clients.iter();
+        let deaf =
+            clients.filter(|(_, it)| it.reads.room > 0 && it.sends_since.is_some_and(stands));
+        if let Some((key, client)) = deaf.max_by_key(|(_, it)| it.reads.room) {
+            let (pid, address) = (client.identity.pid, client.identity.address);
+            tracing::warn!(
+                ?pid,
+                ?address,
+                "an NBD client takes no answers while others wait for memory, and is disconnected"
+            );
+            self.drop_client(key);
+        }
     }
 }

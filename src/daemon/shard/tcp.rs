@@ -150,6 +150,9 @@ impl Shard {
         let born = self.next_born();
         let mut client = Client::new(None, socket, session, identity, born, &self.guest_buffers);
         client.choice = choice;
+        if self.is_closing {
+            client.session.note_shutdown();
+        }
         self.admit(client);
     }
 

@@ -480,6 +480,22 @@ fn a_client_in_its_handshake_is_told_why_there_is_nothing_to_be_had_any_more() {
     });
 }
 
+#[test]
+fn clients_by_tcp_are_told_that_the_daemon_stops() {
+    let dir = Arc::new(TestDir::new("shard"));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let mut node = Node::reached_by_tcp(&dir, Surroundings::real(), listener);
+    node.create();
+    node.up();
+    let connect = || greeted(TcpStream::connect(address).unwrap());
+    let early = connect();
+    node.send(ShardCommand::Closing);
+    for mut client in [early, connect()] {
+        assert_eq!(asked(&mut client, GO), (7, [0x80, 0, 0, 7]));
+    }
+}
+
 /// The configuration is applied, and then the resource is taken down, while clients are in their handshake.
 #[test]
 fn a_client_by_tcp_in_its_handshake_gets_an_answer_whatever_has_changed() {

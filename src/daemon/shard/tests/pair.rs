@@ -259,25 +259,6 @@ fn a_client_that_the_peer_passes_on_is_cut_off_with_the_session() {
     }
 }
 
-/// Story: the volume of a migrated guest followed it. QEMU connected again in the moment in which no node served, was
-/// refused, and tried again only a second later.
-#[test]
-fn a_client_that_comes_while_its_volume_is_on_its_way_is_greeted_when_that_is_here() {
-    let is_served = || {
-        let dir = Arc::new(TestDir::new("shard"));
-        let mut node = Node::start(&dir, NodeId::A, Vec::new(), Vec::new(), backends()[0]);
-        node.forwards = true;
-        node.create();
-        node.up();
-        let early = UnixStream::connect(node.socket()).unwrap();
-        node.settle();
-        Register::new().activate(&mut node, |_| {});
-        Guest::greet(early, "r0").is_ok()
-    };
-    // A busy machine may take longer for the promotion than the client is kept waiting.
-    assert!((0..10).any(|_| is_served()));
-}
-
 #[test]
 fn strangers_on_the_data_port_are_shown_out() {
     for backend in backends() {

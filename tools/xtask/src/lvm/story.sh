@@ -109,6 +109,42 @@ close
 for node in a b; do try $node down vm-thin; done
 same /dev/vg-a/thin /dev/vg-b/thin
 
+chapter a backup skips what a thin volume has not mapped
+for node in a b; do try $node up vm-thin; done
+try a primary vm-thin
+try a wait-sync vm-thin
+open vm-thin
+try blkdiscard /dev/nbd0
+try dd if=/dev/urandom of=/dev/nbd0 bs=1M seek=3 count=2 conv=fsync
+try dd if=/dev/urandom of=/dev/nbd0 bs=64K seek=160 count=1 conv=fsync
+close
+# The daemon forgets what it has zeroed.
+for node in a b; do try $node down vm-thin; done
+for node in a b; do try $node up vm-thin; done
+try a primary vm-thin
+try a wait-sync vm-thin
+has_data() { # OFFSET+LENGTH...
+  found=$(nbdinfo --map 'nbd+unix:///vm-thin?socket=/run/kvm-a/nbd/vm-thin.sock' | awk '$3 != 3 { printf "%s%d+%d", gap, $1, $2; gap = " " }')
+  echo "data: $found"
+  [ "$found" = "$*" ] || fail "the data are at $*"
+}
+has_data 3145728+2097152 10485760+65536
+open vm-thin
+try dd if=/dev/urandom of=/dev/nbd0 bs=4K seek=5120 count=1 conv=fsync
+try blkdiscard -o 3145728 -l 1048576 /dev/nbd0
+close
+has_data 4194304+1048576 10485760+65536 20971520+65536
+for node in a b; do try $node down vm-thin; done
+for node in a b; do try $node up vm-thin; done
+try a primary vm-thin
+try a wait-sync vm-thin
+# It was released. While another tool has it, nothing is known.
+try dmsetup message vg--a-pool-tpool 0 reserve_metadata_snap
+has_data 0+50331648
+try grep 'does not name its holes' /run/kvm-a/log
+try dmsetup message vg--a-pool-tpool 0 release_metadata_snap
+for node in a b; do try $node down vm-thin; done
+
 chapter a thin pool that does not zero frees nothing, and neither does the other one
 for node in a b; do try $node up vm-thin; done
 try a primary vm-thin

@@ -20,7 +20,7 @@ const PLACES: [&str; 6] = [
 ];
 
 /// Programs from the packages that the stories call, besides those of busybox.
-const PROGRAMS: [&str; 9] = [
+const PROGRAMS: [&str; 11] = [
     "busybox",
     "dash",
     "lvm",
@@ -29,6 +29,8 @@ const PROGRAMS: [&str; 9] = [
     "e2fsck",
     "resize2fs",
     "nbd-client",
+    "nbdinfo",
+    "thin_dump",
     "sqlite3",
 ];
 

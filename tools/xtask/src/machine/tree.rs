@@ -17,6 +17,8 @@ const PACKAGES: &[&str] = &[
     "dmsetup",
     "e2fsprogs",
     "nbd-client",
+    "libnbd-bin",
+    "thin-provisioning-tools",
     "sqlite3",
     "libc6",
     "libgcc-s1",
