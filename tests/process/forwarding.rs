@@ -37,10 +37,21 @@ const CARRY_TO: &str = "TWINBLK_TEST_CARRY_TO";
 
 impl Carrier {
     fn new(cluster: &Cluster, node: usize) -> Self {
+        Self::of_program(cluster, node, &std::env::current_exe().unwrap())
+    }
+
+    /// One that the daemon takes for a program of QEMU, and so keeps on record.
+    fn like_qemu(cluster: &Cluster, node: usize) -> Self {
+        let link = cluster.dir.join("qemu-nbd");
+        std::os::unix::fs::symlink(std::env::current_exe().unwrap(), &link).unwrap();
+        Self::of_program(cluster, node, &link)
+    }
+
+    fn of_program(cluster: &Cluster, node: usize, program: &Path) -> Self {
         static COUNTER: AtomicU32 = AtomicU32::new(0);
         let nr = COUNTER.fetch_add(1, Ordering::Relaxed);
         let socket = cluster.dir.join(format!("carrier-{nr}"));
-        let process = Command::new(std::env::current_exe().unwrap())
+        let process = Command::new(program)
             .args(["--exact", "forwarding::carry", "--ignored"])
             .env(CARRY_FROM, &socket)
             .env(CARRY_TO, cluster.nbd_socket(node))
@@ -221,6 +232,29 @@ fn whoever_was_superseded_is_not_passed_on() {
     assert_eq!(nbd.read(0, 4096).unwrap(), [0x42; 4096]);
 }
 
+/// Story: a guest was passed on when the Primary lost power, and with it acknowledged writes. It was passed on no
+/// more, but got the volume when that was moved to its own host: its next flush succeeded (R17).
+#[test]
+fn whoever_was_passed_on_when_writes_were_lost_does_not_get_the_volume_here_either() {
+    let mut cluster = serving();
+    let old = Carrier::like_qemu(&cluster, B);
+    let mut there = old.attach().unwrap();
+    there.write(0, &[0x51; 4096]).unwrap();
+    cluster.adm(B, &["disconnect", RES]).ok();
+    cluster.attach(A).write(4096, &[0x52; 4096]).unwrap();
+    cluster.kill(A);
+    assert!(!cluster.reboot(A), "its replica was open");
+    cluster.start(A);
+    assert_eq!(cluster.wait_primary(A)["lossy"], true);
+    cluster.adm(B, &["connect", RES]).ok();
+    cluster.wait_both_up_to_date(A);
+    cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    cluster.wait_primary(B);
+    assert!(old.attach().is_err());
+    assert!(cluster.logs().contains("lost acknowledged writes"));
+    Carrier::new(&cluster, B).attach().unwrap();
+}
+
 /// Clients that are passed on are cut off when the Primary dies, and are served by the survivor when they
 /// reconnect.
 #[test]
@@ -250,8 +284,16 @@ fn a_client_that_comes_before_its_volume_is_served_when_that_is_here() {
     let is_served = |_| {
         cluster.adm(A, &["secondary", RES]).ok();
         let carrier = Carrier::new(&cluster, B);
-        // The carrier connects to the daemon at once, long before twinadm has started.
+        let threads = || {
+            std::fs::read_dir(format!("/proc/{}/task", carrier.process.id()))
+                .unwrap()
+                .count()
+        };
+        let before = threads();
         let mut early = UnixStream::connect(&carrier.socket).unwrap();
+        wait_for("the carrier has connected", PATIENCE, || {
+            (threads() > before).then_some(())
+        });
         early.set_read_timeout(Some(LIMIT)).unwrap();
         cluster.adm(B, &["primary", RES]).ok();
         early.read_exact(&mut [0; 18]).unwrap();

@@ -185,6 +185,8 @@ impl Shard {
         }
         match client.pid.map(|pid| (pid, process_began(pid))) {
             Some((_, Some(began))) if resource.may_forward(began) => Ok(true),
+            // This node may be about to serve it again, after a restart.
+            _ if resource.snapshot().connection != ConnectionState::Connected => Ok(false),
             Some((pid, _)) => Err(format!(
                 "process {pid} started before this node became Secondary, so what it knows about the data may be \
                  outdated, and it is not forwarded: stop it and start it again"

@@ -199,6 +199,20 @@ impl VolumeOwners {
         }
     }
 
+    /// Notes that the other node has lost acknowledged writes. Guests that were passed on to it take them for durable
+    /// (R17), so they must not get the volume when it comes here either.
+    pub(super) fn note_loss_elsewhere(&mut self) {
+        let all = self.all.iter_mut();
+        let passed_on = all.filter(|it| it.standing == OwnerStanding::PassedOn);
+        if passed_on
+            .map(|it| it.standing = OwnerStanding::Lost)
+            .count()
+            > 0
+        {
+            self.save();
+        }
+    }
+
     /// Whether somebody has removed the owners' file.
     fn were_freed(&self) -> bool {
         !self.all.is_empty() && self.is_written && !self.file.exists()

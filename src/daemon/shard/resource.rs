@@ -333,12 +333,15 @@ impl Resource {
         // Another data generation may mean another resource under the same name; these processes know the old one.
         let known = self.lineage.replace(view.data_generation);
         let is_other = known.is_some_and(|known| known != view.data_generation);
-        let is_news = (view.lossy || is_other) && view.number > self.lossy_view;
-        if is_news {
-            self.lossy_view = view.number;
-            self.forwards_since = clock::since_boot();
+        if !(view.lossy || is_other) || view.number <= self.lossy_view {
+            return false;
         }
-        is_news
+        let before = std::mem::replace(&mut self.lossy_view, view.number);
+        self.forwards_since = clock::since_boot();
+        if is_other || !only_inherits_loss(view, before) {
+            self.owners.note_loss_elsewhere();
+        }
+        true
     }
 
     /// Whether a process that started at `began` may write through this node while it does not serve itself. An
@@ -710,6 +713,12 @@ fn is_ping(action: &Action) -> bool {
             ..
         }
     )
+}
+
+/// Whether `view` is lossy only because the view `before` was: it follows that one, and no node began to serve by it.
+fn only_inherits_loss(view: &View, before: ViewNumber) -> bool {
+    use replicator::types::ViewCause::{Claimed, Forced, Recovered, TookOver};
+    view.number == before.next() && !matches!(view.cause, Recovered | TookOver | Claimed | Forced)
 }
 
 #[cfg(test)]
