@@ -37,7 +37,7 @@ impl Controller {
             let parts = &mut outlet.parts[node.index()];
             push_beacons(parts, self.now, &self.me.timing, &entries);
             if !node.is_data() {
-                let again = self.next_repeated();
+                let again = self.repeated_now();
                 outlet.parts[node.index()].extend(again);
             }
         }

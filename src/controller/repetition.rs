@@ -10,11 +10,11 @@
 
 use core::ops::Bound::{Excluded, Unbounded};
 
-use replicator::types::{ResourceId, VoterId};
+use replicator::types::{Instant, NodeId, ResourceId, VoterId};
 
-use super::Controller;
 use super::header::Header;
 use super::message::Part;
+use super::{ARBITRATOR_BEACON, Controller};
 
 /// Existing resources repeated with each beacon: 520 bytes, which fit into the datagram of the beacon if that has up
 /// to 20 resources. This only covers what was lost of the faster repetition at first.
@@ -35,6 +35,8 @@ pub(super) struct Repetition {
     last: ResourceId,
     /// How many resources must still be repeated quickly.
     hurried: usize,
+    /// When the newest parts were first sent, and `last` and `hurried` before that.
+    newest: Option<(Instant, ResourceId, usize)>,
 }
 
 impl Repetition {
@@ -58,13 +60,28 @@ impl Repetition {
     /// Begins the quick repetition of all `resources`. Returns whether to send a beacon at once, as
     /// [`Self::note_life`] does.
     pub(super) fn begin_again(&mut self, resources: usize) -> bool {
+        self.newest = None;
         core::mem::replace(&mut self.hurried, 2 * resources.max(1)) == 0
     }
 }
 
 impl Controller {
-    /// The parts to send with the next beacon to the arbitrator.
-    pub(super) fn next_repeated(&mut self) -> Vec<Part> {
+    /// The parts to send with a beacon to the arbitrator. One that is sent early because another was not answered has
+    /// the same ones, but not for longer than the usual pause: the arbitrator may hear without being heard.
+    pub(super) fn repeated_now(&mut self) -> Vec<Part> {
+        let answered = self.peers[NodeId::ARBITRATOR.index()].answered();
+        let is_lost =
+            |sent: Instant| answered < Some(sent) && self.now < sent.plus(ARBITRATOR_BEACON);
+        let own = &mut self.repetition;
+        match own.newest.filter(|(sent, ..)| is_lost(*sent)) {
+            Some((_, last, hurried)) => (own.last, own.hurried) = (last, hurried),
+            None => own.newest = Some((self.now, own.last, own.hurried)),
+        }
+        self.next_repeated()
+    }
+
+    /// The parts that are next in turn.
+    fn next_repeated(&mut self) -> Vec<Part> {
         let Some((arbitrator, ..)) = self.repetition.life else {
             return Vec::new();
         };
@@ -93,7 +110,7 @@ mod tests {
     use core::time::Duration;
     use std::collections::BTreeSet;
 
-    use replicator::types::{Instant, NodeId, View, ViewCause, VoterSet};
+    use replicator::types::{View, ViewCause, VoterSet};
 
     use super::*;
     use crate::controller::register::Acceptor;
@@ -193,6 +210,37 @@ mod tests {
         assert!(!hear(&mut controller, 3, 2, 8));
         assert!(!hear(&mut controller, 3, 1, 7));
         assert_eq!(repeated(&mut controller), [1, 2, 3]);
+    }
+
+    #[test]
+    fn what_was_not_answered_is_sent_again_for_a_second() {
+        let stored = (1..=300).map(|id| (ResourceId(id), record(founded())));
+        let mut controller = controller(stored.collect());
+        hear(&mut controller, 3, 1, 7);
+        let mut first_at = |millis, is_answered| {
+            let now = Instant::ZERO.plus(Duration::from_millis(millis));
+            controller.now = now;
+            let parts = controller.repeated_now();
+            if is_answered {
+                controller.peers[NodeId::ARBITRATOR.index()].note_answer(now, now);
+            }
+            match parts[0] {
+                Part::Learned { resource, .. } => resource.0,
+                _ => 0,
+            }
+        };
+        let beacons = [
+            (0, false),
+            (200, false),
+            (800, false),
+            (1000, false),
+            (1200, true),
+            (1400, false),
+        ];
+        assert_eq!(
+            beacons.map(|(at, is)| first_at(at, is)),
+            [1, 1, 1, 101, 101, 201]
+        );
     }
 
     /// Story: the arbitrator's machine is put back to a snapshot with its memory. Its process is the one from before,
