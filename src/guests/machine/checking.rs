@@ -54,6 +54,10 @@ impl Guest {
         } else {
             self.misses.saturating_add(1)
         };
+        if self.misses > 0 {
+            // A second check at once would miss it, too.
+            self.doubts = 0;
+        }
         // A single miss may only mean that the hypervisor is restarting.
         self.known_there = match self.misses {
             0 => true,

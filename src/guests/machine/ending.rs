@@ -87,6 +87,7 @@ impl Guest {
             return;
         };
         self.look_at = self.now;
+        self.doubts = 0;
         if process.migration == Migration::Incoming {
             // It has never been this node's guest.
             return;
