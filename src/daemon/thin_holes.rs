@@ -6,7 +6,7 @@
 //! skips holes, so a mapping that is overlooked would lose data.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
@@ -20,14 +20,12 @@ use super::launch;
 /// snapshot, so it is released even if the daemon ends meanwhile: the shell outlives it.
 const DUMP: &str = r#"
 trap '' HUP INT TERM
+exec 2>&1
 dmsetup message -j "$1" -m "$2" 0 reserve_metadata_snap || exit
 thin_dump --metadata-snap --dev-id "$3" "$4"
 status=$?
 dmsetup message -j "$1" -m "$2" 0 release_metadata_snap && exit $status
 "#;
-
-/// Most bytes of a complaint that are kept for the log.
-const COMPLAINT_LEN_MAX: u64 = 1024;
 
 /// The holes among the first `len` bytes of the device with this number, at one moment during the call. May take
 /// seconds, and hangs with the pool.
@@ -45,33 +43,15 @@ pub(super) fn find(number: u64, len: u64) -> Result<Holes, String> {
         .args(["-c", DUMP, "sh"])
         .args(words)
         .arg(path_of(volume.metadata)?);
-    shell
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+    shell.stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = shell.spawn().map_err(|error| error.to_string())?;
-    let (dump, complaint) = (child.stdout.take(), child.stderr.take());
-    let (holes, said) = std::thread::scope(|scope| {
-        let said = scope.spawn(|| complaint.map(first_words));
-        let holes = dump.map(|it| parse(BufReader::new(it), &volume, len));
-        (holes, said.join().ok().flatten().unwrap_or_default())
-    });
-    let has_failed = !child.wait().is_ok_and(|status| status.success());
-    match holes.filter(|_| !has_failed) {
-        Some(holes) => holes,
-        None => Err(format!("dmsetup or thin_dump failed: {}", said.trim())),
-    }
-}
-
-/// Reads everything, and keeps the beginning.
-fn first_words(mut from: impl Read) -> String {
-    let mut bytes = Vec::new();
-    (&mut from)
-        .take(COMPLAINT_LEN_MAX)
-        .read_to_end(&mut bytes)
-        .ok();
-    std::io::copy(&mut from, &mut std::io::sink()).ok();
-    String::from_utf8_lossy(&bytes).replace('\n', " ")
+    let holes = child
+        .stdout
+        .take()
+        .map(|it| parse(BufReader::new(it), &volume, len));
+    let has_succeeded = child.wait().is_ok_and(|status| status.success());
+    let holes = holes.filter(|it| has_succeeded || it.is_err());
+    holes.unwrap_or_else(|| Err("dmsetup or thin_dump failed".to_owned()))
 }
 
 fn path_of(number: u64) -> Result<std::path::PathBuf, String> {
@@ -87,7 +67,7 @@ fn parse(dump: impl BufRead, volume: &ThinVolume, len: u64) -> Result<Holes, Str
     let (mut stated, mut found) = (Vec::new(), 0_u64);
     for line in dump.lines() {
         let line = line.map_err(|error| error.to_string())?;
-        let strange = || format!("thin_dump prints {line:?}");
+        let strange = || format!("dmsetup or thin_dump says {line:?}");
         let number = |name: &str| attribute(&line, name).ok_or_else(strange);
         let (first, count) = match line.trim_start().split(' ').next() {
             Some("<single_mapping") => (number("origin_block")?, 1),
@@ -96,7 +76,8 @@ fn parse(dump: impl BufRead, volume: &ThinVolume, len: u64) -> Result<Holes, Str
                 stated.push((number("dev_id")?, number("mapped_blocks")?));
                 continue;
             }
-            _ => continue,
+            Some(word) if word.is_empty() || word.starts_with('<') => continue,
+            _ => return Err(strange()),
         };
         let byte = |chunk: u64| chunk.saturating_mul(volume.chunk_len).min(len);
         holes.fill(&(byte(first)..byte(first.saturating_add(count))));
@@ -159,6 +140,7 @@ mod tests {
             ("dev_id=\"7\"", "dev_id=\"8\""),
             ("length=\"3\"", "length=\"three\""),
             ("</device>", "<device dev_id=\"8\" mapped_blocks=\"0\">"),
+            ("</superblock>", "bad checksum in a node"),
             (PRINTED, ""),
         ] {
             assert!(holes_in(&PRINTED.replace(right, wrong)).is_err(), "{wrong}");

@@ -62,7 +62,7 @@ pub(crate) fn descriptors(cluster: &Cluster) -> usize {
 }
 
 /// Waits until the daemon has no more descriptors open than before.
-fn no_descriptor_is_left(cluster: &Cluster, before: usize) {
+pub(crate) fn no_descriptor_is_left(cluster: &Cluster, before: usize) {
     wait_for("the connections are closed", PATIENCE, || {
         (descriptors(cluster) <= before).then_some(())
     });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use nbd_frontend::ClientCommand;
 
 use crate::alone::nbd_abuse::{
-    LIMIT, Memory, SLACK, attach, begin_handshake, descriptors, may_connect,
+    LIMIT, Memory, SLACK, attach, begin_handshake, descriptors, may_connect, no_descriptor_is_left,
 };
 use crate::cluster::{A, Cluster, RES, Setup};
 use crate::nbd_tcp::{option, reply};
@@ -17,7 +17,7 @@ use crate::nbd_tcp::{option, reply};
 fn clients_that_never_read_their_errors_cost_little() {
     const CLIENTS: u64 = 100;
     let cluster = Cluster::serving(&Setup::default());
-    let memory = Memory::of(&cluster);
+    let (memory, before) = (Memory::of(&cluster), descriptors(&cluster));
     // A read at an offset that no export has.
     let head = b"\x25\x60\x95\x13\0\0\0\0cookie!!\x7f\0\0\0\0\0\0\0\0\0\x10\0";
     let requests = head.repeat(4096);
@@ -30,10 +30,12 @@ fn clients_that_never_read_their_errors_cost_little() {
         (0..100).find(|_| stream.write_all(&requests).is_err());
         stream
     };
-    let _deaf: Vec<_> = (0..CLIENTS).map(come).collect();
+    let deaf: Vec<_> = (0..CLIENTS).map(come).collect();
     attach(&cluster).write(0, &[1; 512]).unwrap();
     // Each has a long receive buffer.
     memory.stayed_within(CLIENTS * (320 << 10) + SLACK);
+    drop(deaf);
+    no_descriptor_is_left(&cluster, before);
 }
 
 /// Attaches with simple replies, for a test that makes its requests itself.
@@ -88,5 +90,6 @@ fn clients_that_have_said_goodbye_have_a_limit() {
         stream
     };
     let _leavers: Vec<_> = (0..KEPT + 150).map(come).collect();
-    assert!(descriptors(&cluster) <= before + KEPT + 50);
+    let kept = descriptors(&cluster) - before;
+    assert!((KEPT - 50..KEPT + 50).contains(&kept), "{kept}");
 }

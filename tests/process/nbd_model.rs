@@ -86,6 +86,8 @@ fn number(variable: &str, otherwise: usize) -> usize {
 fn random_requests_over_connections_leave_what_a_model_holds() {
     let setup = Setup {
         disk_len: LEN as u64,
+        // On a busy machine a short lease may lapse, which cuts the clients off.
+        timing: "relaxed",
         ..Setup::default()
     };
     let cluster = Cluster::serving(&setup);

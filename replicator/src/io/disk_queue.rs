@@ -56,8 +56,13 @@ struct Device {
 pub enum Survey {
     /// It has not named them, and may be asked from this time on.
     Due(Instant),
-    /// It is being asked, in the survey with this number.
-    UnderWay(u64),
+    /// It is being asked.
+    UnderWay {
+        /// Number of the survey.
+        number: u64,
+        /// When it began.
+        since: Instant,
+    },
     /// It has named them. What has changed since is known without it.
     Done,
 }
@@ -293,9 +298,9 @@ impl DiskQueue {
     }
 
     /// Begins the survey `number` of the device at `place`. Its pool must be asked after this.
-    pub fn begin_survey(&mut self, place: usize, number: u64) {
+    pub fn begin_survey(&mut self, place: usize, number: u64, since: Instant) {
         if let Some(device) = self.devices.get_mut(place) {
-            device.survey = Survey::UnderWay(number);
+            device.survey = Survey::UnderWay { number, since };
             device.zeroed.begin_survey();
         }
     }
@@ -303,7 +308,9 @@ impl DiskQueue {
     /// Ends the survey `number`, if it is one of these devices. Without `holes` it is due again at the time `again`.
     pub fn end_survey(&mut self, number: u64, holes: Option<&Holes>, again: Instant) {
         let mut devices = self.devices.iter_mut();
-        if let Some(device) = devices.find(|it| it.survey == Survey::UnderWay(number)) {
+        if let Some(device) = devices
+            .find(|it| matches!(it.survey, Survey::UnderWay { number: own, .. } if own == number))
+        {
             device.survey = holes.map_or(Survey::Due(again), |_| Survey::Done);
             device.zeroed.end_survey(holes);
         }

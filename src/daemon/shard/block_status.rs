@@ -11,8 +11,8 @@
 //!       └───────any other disk, or not asked───────────────────────────────┴▶ engine ─▶ end_status
 //! ```
 //!
-//! A disk that does not answer delays a block status by at most [`LOOK_TIMEOUT`] or [`SURVEY_TIMEOUT`]: then the
-//! request goes on without the result of the search.
+//! A disk that does not answer delays a block status by at most [`LOOK_TIMEOUT`], and a thin pool by some seconds:
+//! then the request goes on without the result of the search.
 //!
 //! Invariant: a hole is reported only on the disk that guests read when the answer is given; for a file, they must
 //! have read it before the search, too. What is not known is left out, and the session takes it for data.
@@ -39,8 +39,6 @@ use crate::bridge::{self, StatusQuestion};
 const LOOKS_MAX: usize = 4;
 /// How long one search may take: a healthy filesystem answers in microseconds, or after a few reads.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a request waits for the survey of a thin volume. If that takes longer, later requests gain by it.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A block status request that is being answered.
 #[derive(Debug)]
@@ -77,11 +75,10 @@ impl Shard {
         let file = file.filter(|_| looks.get() < LOOKS_MAX);
         let survey = (question.contexts.allocation).then(|| self.survey_to_await(resource, place));
         let survey = survey.flatten();
-        let patience = match survey {
-            Some(_) => Some(SURVEY_TIMEOUT),
-            None => file.is_some().then_some(LOOK_TIMEOUT),
+        let look_until = match survey {
+            Some((_, until)) => Some(until),
+            None => file.is_some().then(|| self.now.plus(LOOK_TIMEOUT)),
         };
-        let look_until = patience.map(|it| self.now.plus(it));
         let key = self.statuses.insert(StatusQuery {
             request,
             resource,
@@ -89,7 +86,7 @@ impl Shard {
             holes: Vec::new(),
             question,
             look_until,
-            survey,
+            survey: survey.map(|(number, _)| number),
         });
         if let Some(guest) = self.requests.get_mut(request) {
             guest.status = Some(key);

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use nbd_frontend::session::limits::UNSENT_BYTES_MAX;
 use nbd_frontend::{Phase, RequestHandle, Session};
 use replicator::io::{AlignedBuf, BUFFER_ALIGN, BufferPool, SendQueue, Socket};
 use replicator::types::slab::Key;
@@ -554,7 +555,11 @@ impl GuestBuffers {
     pub(super) fn begin_serving(&mut self, client: &Client) {
         self.lone_len_max = self.lone_len_max_of(client);
         self.granted = 0;
-        self.held = client.reads.room;
+        // The answers to a client that has gone are dropped at once, and nothing would end a pause for them.
+        self.held = match client.is_deaf {
+            true => UNSENT_BYTES_MAX,
+            false => client.reads.room,
+        };
         self.denied = None;
     }
 

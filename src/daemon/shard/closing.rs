@@ -9,6 +9,7 @@ use replicator::types::slab::Key;
 use super::client::Incoming;
 use super::token::Owner;
 use super::{Shard, Timer};
+use crate::daemon::security::Seldom;
 
 /// A client whose session is over is cut off if it takes none of its queued answers for this long. One that goes on
 /// reading gets all of them, since a DISC comes after the requests before it. An answer of 64 MiB counts only when
@@ -26,14 +27,32 @@ const LINGERING_MAX: usize = 256;
 const LEAVERS_MIN: usize = 1024;
 
 impl Shard {
-    /// Before a new client is let in: cuts off the oldest clients whose sessions are over, if there are too many. They
-    /// no longer count as attached, so clients that say goodbye and never read would have no limit.
+    /// Before a new client is let in: cuts off one whose session is over, if there are too many. They no longer count as
+    /// attached, so clients that say goodbye and never read would have no limit. Those that only have answers left go
+    /// first.
     pub(super) fn limit_leavers(&mut self) {
-        while self.leavers.len() > self.setup.nbd_connections_max.max(LEAVERS_MIN)
-            && let Some((_, oldest)) = self.leavers.pop_first()
-        {
-            self.drop_client(oldest);
+        if self.leavers.len() <= self.setup.nbd_connections_max.max(LEAVERS_MIN) {
+            return;
         }
+        let has_requests = |key| {
+            self.clients
+                .get(key)
+                .is_some_and(|it| it.session.in_flight_count() > 0)
+        };
+        let all = self.leavers.iter();
+        let first = all
+            .map(|(key, since)| (has_requests(*key), *since, *key))
+            .min();
+        let Some((has_requests, _, key)) = first else {
+            return;
+        };
+        static TOLD: Seldom = Seldom::new();
+        if has_requests && TOLD.may_log_unknown_caller() {
+            tracing::warn!(
+                "too many NBD clients wait after their goodbye: the last requests of some are dropped"
+            );
+        }
+        self.drop_client(key);
     }
 
     /// Answers every option of TCP clients with ERR_SHUTDOWN from now on. Those on a resource's own socket are told when

@@ -39,6 +39,8 @@ pub(super) struct Memory {
     taken: Vec<Taken>,
     /// When a client last waited for memory, as an [`Instant`]; 0: never.
     short_at: AtomicU64,
+    /// The same for a client that had nothing under way.
+    starved_at: AtomicU64,
 }
 
 /// Bytes in use on one shard. On cache lines of its own, so that reporting them costs the other shards nothing.
@@ -65,6 +67,7 @@ impl Memory {
         Self {
             taken: (0..shards).map(|_| Taken::default()).collect(),
             short_at: AtomicU64::new(0),
+            starved_at: AtomicU64::new(0),
         }
     }
 
@@ -174,6 +177,22 @@ impl Shard {
         !self.group.is_alone() && self.group.memory().is_short(self.now)
     }
 
+    /// Whether a client that has nothing under way waits for memory, on any shard. Others may only wait behind their own
+    /// answers.
+    pub(super) fn is_anybody_starved(&self) -> bool {
+        let at = Instant(self.group.memory().starved_at.load(Ordering::Relaxed));
+        self.is_starved_here() || at > Instant::ZERO && self.now < at.plus(ASK_EVERY * 4)
+    }
+
+    fn is_starved_here(&self) -> bool {
+        self.starved.iter().any(|owner| match owner {
+            Owner::ClientRecv(key) => self.clients.get(*key).is_some_and(|client| {
+                client.has_nothing_under_way() && !self.guest_buffers.might_serve(client)
+            }),
+            _ => false,
+        })
+    }
+
     /// Called once a turn: reports to the others how much memory guests use here, and makes sure that waiting
     /// clients are checked again.
     pub(super) fn share_memory(&mut self) {
@@ -187,7 +206,11 @@ impl Shard {
         }
         let guests_wait = self.starved.iter().any(|it| self.waits_for_memory(*it));
         if guests_wait {
-            self.group.memory().note_short(self.now);
+            let memory = self.group.memory();
+            memory.note_short(self.now);
+            if self.is_starved_here() {
+                memory.starved_at.store(self.now.0, Ordering::Relaxed);
+            }
         } else if self.is_memory_short_elsewhere() {
             self.watch_payloads();
         }

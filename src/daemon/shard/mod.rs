@@ -242,8 +242,8 @@ struct Shard {
     clients: Slab<Client>,
     /// States of the TCP clients that have not chosen a resource yet.
     undecided: Standings,
-    /// Clients whose sessions are over, the oldest first.
-    leavers: BTreeSet<(u64, Key)>,
+    /// Clients whose sessions are over, and since when.
+    leavers: BTreeMap<Key, Instant>,
     forwards: Slab<Forward>,
     links: Slab<Link>,
     /// Guest requests that engines have not answered.
@@ -340,7 +340,7 @@ impl Shard {
             attach_orders: 0,
             clients: Slab::default(),
             undecided: Standings::default(),
-            leavers: BTreeSet::new(),
+            leavers: BTreeMap::new(),
             forwards: Slab::default(),
             links: Slab::default(),
             requests: Slab::default(),

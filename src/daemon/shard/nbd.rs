@@ -225,9 +225,9 @@ impl Shard {
         now: Option<Standing>,
     ) {
         if now == Some(Standing::Leaving) {
-            self.leavers.insert((born, client));
+            self.leavers.insert(client, self.now);
         } else if before == Some(Standing::Leaving) {
-            self.leavers.remove(&(born, client));
+            self.leavers.remove(&client);
         }
         match of {
             None => self.undecided.note(client, born, before, now),

@@ -8,7 +8,6 @@ use core::time::Duration;
 use replicator::io::OpKey;
 use replicator::types::Instant;
 
-use super::token::Owner;
 use super::{Shard, Timer};
 
 /// A payload has stalled if nothing of it arrives for this long. By then, TCP has sent a lost packet again several
@@ -16,6 +15,9 @@ use super::{Shard, Timer};
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between further checks while a client waits for memory.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// Clients that take no answers are left alone while those of a shard hold fewer bytes than this: then they are not why
+/// memory is short.
+const DEAF_BYTES_MIN: usize = 8 << 20;
 
 /// A receive in flight.
 #[derive(Clone, Copy, Debug)]
@@ -62,24 +64,15 @@ impl Shard {
     }
 
     /// Cuts off the client that holds most memory for answers which it does not take, if one that has taken all of
-    /// its own waits for memory. Clients that only wait behind their own answers cost nobody the connection.
+    /// its own waits for memory.
     fn end_a_deaf_reader(&mut self) {
-        let is_innocent = |owner: &Owner| match owner {
-            Owner::ClientRecv(key) => self
-                .clients
-                .get(*key)
-                .is_some_and(|it| it.has_nothing_under_way()),
-            _ => false,
-        };
-        let mut innocent = self.starved.iter().filter(|it| is_innocent(it));
-        if !innocent.any(|it| self.waits_for_memory(*it)) {
+        let stands = |since: Instant| self.now >= since.plus(STALL_TIMEOUT);
+        let deaf = || (self.clients.iter()).filter(|(_, it)| it.sends_since.is_some_and(stands));
+        let held: usize = deaf().map(|(_, it)| it.reads.room).sum();
+        if held < DEAF_BYTES_MIN || !self.is_anybody_starved() {
             return;
         }
-        let stands = |since: Instant| self.now >= since.plus(STALL_TIMEOUT);
-        let clients = self.clients.iter();
-        let deaf =
-            clients.filter(|(_, it)| it.reads.room > 0 && it.sends_since.is_some_and(stands));
-        if let Some((key, client)) = deaf.max_by_key(|(_, it)| it.reads.room) {
+        if let Some((key, client)) = deaf().max_by_key(|(_, it)| it.reads.room) {
             let (pid, address) = (client.identity.pid, client.identity.address);
             tracing::warn!(
                 ?pid,

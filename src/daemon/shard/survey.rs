@@ -6,6 +6,7 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use replicator::io::{DiskNumber, Holes, Survey};
+use replicator::types::Instant;
 use replicator::types::slab::Key;
 
 use super::Shard;
@@ -13,16 +14,22 @@ use crate::daemon::shard_api::{ShardCommand, ShardHandle};
 use crate::daemon::thin_holes;
 use crate::daemon::threads::{STACK_LEN, spawn_named};
 
+/// How long requests wait for a survey, from its beginning. If it takes longer, only later ones gain by it.
+const PATIENCE: Duration = Duration::from_secs(10);
+
 /// Pause after a survey that failed, for example because another tool was reading the pool.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 impl Shard {
-    /// The number of the survey of this volume that is under way, or begins now. `None` if there is nothing to wait for.
-    pub(super) fn survey_to_await(&mut self, key: Key, place: usize) -> Option<u64> {
+    /// The number of the survey of this volume that is under way, or begins now, and until when to wait for it. `None` if
+    /// there is nothing to wait for.
+    pub(super) fn survey_to_await(&mut self, key: Key, place: usize) -> Option<(u64, Instant)> {
         let resource = self.resources.get_mut(key)?;
         let queue = resource.disk.as_mut()?;
         match queue.survey(place)? {
-            Survey::UnderWay(number) => return Some(number),
+            Survey::UnderWay { number, since } => {
+                return Some((number, since.plus(PATIENCE))).filter(|(_, until)| self.now < *until);
+            }
             Survey::Due(at) if at <= self.now => {}
             Survey::Due(_) | Survey::Done => return None,
         }
@@ -34,7 +41,7 @@ impl Shard {
         let name = resource.setup.name.clone();
         self.surveys += 1;
         let (survey, commands) = (self.surveys, Arc::clone(&self.queue));
-        queue.begin_survey(place, survey);
+        queue.begin_survey(place, survey, self.now);
         let ask = move || {
             let holes = thin_holes::find(number, len).inspect_err(|why| {
                 tracing::warn!(
@@ -49,7 +56,7 @@ impl Shard {
             queue.end_survey(survey, None, self.now.plus(AGAIN_AFTER));
             return None;
         }
-        Some(survey)
+        Some((survey, self.now.plus(PATIENCE)))
     }
 
     /// Takes the result of a survey, and goes on with the requests that wait for it.
