@@ -35,6 +35,12 @@ const HANDSHAKE: u64 = 64 << 10;
 /// but hardly all.
 const ROUNDS: usize = 10;
 
+/// How many writes are timed for a comparison. With a hundred, their p99 is one write, so a scheduler's whim is allowed
+/// for. The variable sets more for an idle machine, and then nothing is.
+const WRITES: u64 = 100;
+const WRITES_VARIABLE: &str = "TWINBLK_TEST_NBD_TIMED";
+const WHIM: Duration = Duration::from_millis(5);
+
 /// The idle connections are made in batches of this many. A batch is short, so that in most of them the daemon does not
 /// publish its list of clients.
 const BATCH: usize = 25;
@@ -108,22 +114,27 @@ impl Memory {
 
 fn time_of_write(client: &mut Nbd, block: u64) -> Duration {
     let begun = now();
-    client.write(block * 4096, &[0x11; 4096]).unwrap();
+    client.write(block % WRITES * 4096, &[0x11; 4096]).unwrap();
     begun.elapsed()
 }
 
-fn second_slowest(mut times: Vec<Duration>) -> Duration {
-    times.sort();
-    times[times.len() - 2]
+fn writes() -> u64 {
+    std::env::var(WRITES_VARIABLE).map_or(WRITES, |count| count.parse().unwrap())
 }
 
-/// The second slowest of 100 writes, with `disturb` called right before each.
+/// The slowest time but for a hundredth of them.
+fn p99_of(mut times: Vec<Duration>) -> Duration {
+    times.sort();
+    times[times.len() - 1 - times.len() / 100]
+}
+
+/// The p99 of [`writes`], with `disturb` called right before each.
 fn p99(client: &mut Nbd, mut disturb: impl FnMut()) -> Duration {
-    let times = (0..100).map(|nr| {
+    let times = (0..writes()).map(|nr| {
         disturb();
         time_of_write(client, nr)
     });
-    second_slowest(times.collect())
+    p99_of(times.collect())
 }
 
 fn take_answers(client: &mut Nbd, count: u64) {
@@ -135,9 +146,12 @@ fn take_answers(client: &mut Nbd, count: u64) {
 /// Repeats `compare` until others cost next to nothing, and returns those that it brought. Each of its pairs says how
 /// long the same work takes without them and beside them.
 fn cost_nothing<T>(mut compare: impl FnMut() -> (T, Vec<[Duration; 2]>)) -> T {
-    // Twice the time, and what a scheduler may add to one write in a hundred.
-    let is_little =
-        |[alone, beside]: &[Duration; 2]| *beside <= *alone * 2 + Duration::from_millis(5);
+    let whim = if writes() > WRITES {
+        Duration::ZERO
+    } else {
+        WHIM
+    };
+    let is_little = |[alone, beside]: &[Duration; 2]| *beside <= *alone * 2 + whim;
     let mut seen = Vec::new();
     for _ in 0..ROUNDS {
         let (others, times) = compare();
@@ -271,7 +285,7 @@ fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
         no_descriptor_is_left(&cluster, before);
         // In turns, so that whatever else the machine does meets both alike.
         let (mut staying, mut vanishing) = (Vec::new(), Vec::new());
-        for round in 0..100 {
+        for round in 0..writes() {
             let (mut client, left) = come(round);
             staying.push(time_of_write(&mut other, round));
             take_answers(&mut client, left);
@@ -281,7 +295,7 @@ fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
             // What it left behind must not slow the next write of the other kind.
             no_descriptor_is_left(&cluster, before);
         }
-        ((), vec![[staying, vanishing].map(second_slowest)])
+        ((), vec![[staying, vanishing].map(p99_of)])
     });
     no_descriptor_is_left(&cluster, before);
     // They come one after the other, and ask for 400 MiB in each round.
@@ -384,6 +398,8 @@ fn handshakes_that_drip_delay_no_others() {
     // The daemon keeps 256 by Unix socket.
     const SLOW: usize = 250;
     const BYTES_A_WRITE: usize = 16;
+    // Flags, and a GO of 4 KiB.
+    let dripped = b"\0\0\0\x03IHAVEOPT\0\0\0\x07\0\0\x10\0";
     let cluster = Cluster::serving(&Setup::default());
     let mut other = attach(&cluster);
     let (before, memory) = (descriptors(&cluster), Memory::of(&cluster));
@@ -402,9 +418,9 @@ fn handshakes_that_drip_delay_no_others() {
         let mut sent = 0;
         let beside = p99(&mut other, || {
             for nr in sent..sent + BYTES_A_WRITE {
-                let byte = nr / SLOW;
+                let byte = dripped.get(nr / SLOW).copied().unwrap_or(0);
                 // On a slow machine some have been closed by now, since they take too long.
-                slow[nr % SLOW].write_all(&UNFINISHED[byte..=byte]).ok();
+                slow[nr % SLOW].write_all(&[byte]).ok();
             }
             sent += BYTES_A_WRITE;
         });

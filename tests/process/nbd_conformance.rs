@@ -1,9 +1,12 @@
 //! Runs `nbd-conformance` against a replicated export.
 
+mod bare;
+
 use std::path::PathBuf;
 
 use crate::cluster::{A, B, Cluster, RES, Setup, Tcp};
 use crate::nbd_tcp::Site;
+use crate::test_dir::TestDir;
 use crate::tools::{built, program};
 
 /// The server violates no sentence of the specification, MUST or SHOULD, and both replicas are equal after
@@ -57,6 +60,18 @@ fn a_read_only_export_keeps_every_sentence() {
         150,
     );
     expect_equal_replicas(&mut cluster);
+}
+
+/// The pure session keeps them by itself, whatever is behind it.
+#[test]
+fn the_session_alone_keeps_every_sentence() {
+    let dir = TestDir::new("bare");
+    let socket = dir.join("bare.sock");
+    bare::serve(&socket);
+    judge_writable(
+        &format!("nbd+unix:///bare?socket={}", socket.display()),
+        &[],
+    );
 }
 
 /// Other servers may refuse writes above 32 MiB, and then these cases are skipped. This one accepts up to 64 MiB.
