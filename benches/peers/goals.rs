@@ -114,6 +114,18 @@ pub(crate) fn all(results: &Results) -> Vec<Goal> {
             "×",
         ),
         at_most(
+            "the same, to a plain file",
+            "≤ 1×",
+            results
+                .system("twinblk, one plain file")
+                .map_or(f64::NAN, |ours| {
+                    let theirs = find(&["qemu-nbd native, plain file"]);
+                    results.ratio(ours, &theirs, "1", p50, f64::min)
+                }),
+            1.0,
+            "×",
+        ),
+        at_most(
             "time of a write with protocol A, one at a time, beside our own to one disk",
             "≤ 1.15×",
             results.ratio(a, &[alone], "1", p50, f64::min),

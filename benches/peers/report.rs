@@ -162,7 +162,8 @@ pub(crate) fn markdown(results: &Results) -> String {
     let mut text = format!("{HEAD}{}{INTRODUCTION}", in_short(results));
     writeln!(text, "{}", results.how).expect("a string takes all");
     text += READING;
-    for case in &CASES {
+    let is_measured = |case: &&Case| results.rows.iter().any(|row| row.case == case.name);
+    for case in CASES.iter().filter(is_measured) {
         text += &table(results, case);
     }
     text += &stages::markdown(results);
@@ -239,6 +240,7 @@ Medians of all passes, in brackets the lowest and the highest. `ratio` is the me
 each pass: twinblk C beside systems that write to two disks, twinblk with one replica beside the others.
 CPU time is that of the servers, primary + secondary, with their kernel threads but without those of the
 disks; it is to be had by guests otherwise. The first group writes to two disks, the second to one or none.
+A plain file has no loop device; if it is in memory, twinblk writes to it without io_uring.
 ";
 
 const AIMS: &str = "

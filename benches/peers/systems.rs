@@ -59,7 +59,7 @@ impl Children {
 pub(crate) fn all(setup: &Setup<'_>) -> Result<Vec<System>> {
     let mut systems = crate::twinblk::start(setup, &Build::own()?)?;
     type Start = fn(&Setup<'_>) -> Result<System>;
-    let others: [(&str, Start); 7] = [
+    let others: [(&str, Start); 8] = [
         ("qemu-storage-daemon", crate::qemu::mirror),
         ("qemu-storage-daemon", crate::qemu::quorum),
         ("qemu-nbd", |setup| {
@@ -67,6 +67,16 @@ pub(crate) fn all(setup: &Setup<'_>) -> Result<Vec<System>> {
         }),
         ("qemu-nbd", |setup| {
             crate::qemu::nbd(setup, "qemu-nbd io_uring", "io_uring")
+        }),
+        ("qemu-nbd", |setup| {
+            let dir = &setup.dir.join("plain");
+            std::fs::create_dir_all(dir)?;
+            let setup = Setup {
+                dir,
+                loops: false,
+                ..*setup
+            };
+            crate::qemu::nbd(&setup, "qemu-nbd native, plain file", "native")
         }),
         ("nbdkit", |setup| nbdkit(setup, "nbdkit file (page cache)")),
         ("nbdkit", |setup| nbdkit(setup, "nbdkit memory")),

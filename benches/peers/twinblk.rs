@@ -1,4 +1,4 @@
-//! Starts a pair of twinblk: two daemons and an arbitrator, with a resource for each protocol, and one whose
+//! Starts a pair of twinblk: two daemons and an arbitrator, with a resource for each protocol, and two whose
 //! peer was never up.
 
 use std::fs::File;
@@ -14,12 +14,16 @@ use crate::systems::{Children, System, free_port};
 /// The name of its system in the tables, its own name, its protocol, and whether the peer has it.
 type Resource = (&'static str, &'static str, &'static str, bool);
 
-const RESOURCES: [Resource; 4] = [
+const RESOURCES: [Resource; 5] = [
     ("twinblk C", "vol-c", "C", true),
     ("twinblk B", "vol-b", "B", true),
     ("twinblk A", "vol-a", "A", true),
     ("twinblk, one replica", "alone", "C", false),
+    ("twinblk, one plain file", PLAIN, "C", false),
 ];
+
+/// The resource that never gets a loop device. In memory it has the portable backend.
+const PLAIN: &str = "plain";
 
 /// The programs of one build.
 #[derive(Debug)]
@@ -131,6 +135,10 @@ fn configure(resources: &[Resource], setup: &Setup<'_>, config: &Path) -> Result
     std::fs::write(config.join("twinblk.toml"), cluster)?;
     let mut replicas = Vec::new();
     for &(_, resource, protocol, has_peer) in resources {
+        let setup = &Setup {
+            loops: setup.loops && resource != PLAIN,
+            ..*setup
+        };
         let disks = Replicas::make(setup, resource, if has_peer { 2 } else { 1 })?;
         let disk_a = disks.devices[0].display();
         let none = setup.dir.join(format!("{resource}-none.img"));
