@@ -1,6 +1,7 @@
 //! The io_uring backend.
 //!
-//! One `io_uring_enter` per turn: it submits everything queued since the last one and waits. The ring is set up
+//! One `io_uring_enter` per turn: it submits everything queued since the last one and waits. Where completions follow
+//! each other so closely that sleeping costs more than it saves, it polls first (ADR 0091). The ring is set up
 //! for a single issuer with deferred task work if the kernel can (6.1), and otherwise with what the kernel has.
 //! Kernels that lack one of the few operations used here get the portable backend.
 #![allow(
@@ -8,18 +9,21 @@
     reason = "listed in the project's rules: memory is lent to the kernel here"
 )]
 
+mod guesses;
+
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 
 use io_uring::types::{Fd, FsyncFlags, SubmitArgs, Timespec};
-use io_uring::{IoUring, Probe, cqueue, opcode, squeue};
+use io_uring::{EnterFlags, IoUring, Probe, cqueue, opcode, squeue};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc;
 use nix::sys::socket::SockaddrLike;
 
+use self::guesses::{Polling, Trust};
 use super::file_work::{FileWork, zero_flags};
 use super::op::{Completion, Done, FileRoute, Op, OpKey, Socket, Token};
 use super::send_batch::{BATCH_PIECES_MAX, SendBatch};
@@ -47,9 +51,11 @@ const PROMPT_TIME: Duration = Duration::from_millis(1);
 const GATHER_TIME: Duration = Duration::from_micros(50);
 /// For this many disk operations in flight, one more completion is awaited.
 const GATHER_FILE_OPS: usize = 8;
-/// Turns in which a guess is not made after it was wrong ([`Trust`]): the first time, and at most.
-const DISTRUST_TURNS_MIN: u32 = 64;
-const DISTRUST_TURNS_MAX: u32 = 16_384;
+/// How long the loop looks for a completion before it sleeps, while that pays ([`Polling`]). Sleeping and being woken
+/// take about half as long on a core that has nothing else to do.
+const POLL_TIME: Duration = Duration::from_micros(50);
+/// While it polls, disks get their operations this many at a time, and begin while the loop prepares the next ones.
+const POLL_FILE_OPS: usize = 8;
 
 /// Kernel threads the ring may use for operations that block: flushes always do, and writes where they wait for
 /// the filesystem. The default is four for each processor, and one hung disk would take them all. Threads are
@@ -96,35 +102,9 @@ pub struct Ring {
     prompt_sends: usize,
     sends_are_prompt: Trust,
     gathering_pays: Trust,
-}
-
-/// A guess that certain operations complete soon. After it was wrong, it is not made for a while, each time for
-/// longer, so that a guess that does not fit the machine costs next to nothing.
-#[derive(Default)]
-struct Trust {
-    turns_left: u32,
-    turns_next: u32,
-}
-
-impl Trust {
-    fn holds(&self) -> bool {
-        self.turns_left == 0
-    }
-
-    fn note_turn(&mut self) {
-        self.turns_left = self.turns_left.saturating_sub(1);
-    }
-
-    fn note(&mut self, was_right: bool) {
-        if was_right {
-            self.turns_next /= 2;
-        } else {
-            self.turns_left = self
-                .turns_next
-                .clamp(DISTRUST_TURNS_MIN, DISTRUST_TURNS_MAX);
-            self.turns_next = self.turns_left * 2;
-        }
-    }
+    polling: Polling,
+    /// Operations on files that were queued since the kernel was last entered.
+    fresh_file_ops: usize,
 }
 
 /// What a turn waits for.
@@ -137,6 +117,9 @@ struct Goal {
 }
 
 impl Goal {
+    /// Any one completion.
+    const FIRST: Self = Self { sends: 0, more: 0 };
+
     fn count(self) -> usize {
         1 + self.sends + self.more
     }
@@ -181,6 +164,8 @@ impl Ring {
             prompt_sends: 0,
             sends_are_prompt: Trust::default(),
             gathering_pays: Trust::default(),
+            polling: Polling::default(),
+            fresh_file_ops: 0,
             ring,
             ops: Slab::default(),
             aside: VecDeque::new(),
@@ -258,7 +243,7 @@ impl Ring {
     fn goal(&self, wait: Wait) -> Goal {
         let short = wait.timeout.is_some_and(|timeout| timeout <= PROMPT_TIME);
         if short {
-            return Goal { sends: 0, more: 0 };
+            return Goal::FIRST;
         }
         let pair = usize::from(wait.for_two && self.file_ops > 0);
         let more = pair.max(self.file_ops / GATHER_FILE_OPS);
@@ -276,6 +261,42 @@ impl Ring {
     fn hand_over(&mut self) -> Result<(), Errno> {
         let result = self.ring.submit();
         Self::after_enter(result)
+    }
+
+    /// Submits what is queued, and has the kernel post the completions that it has deferred. Does not wait.
+    fn fetch(&mut self) -> Result<(), Errno> {
+        let queued = len32(self.ring.submission().len());
+        let flags = EnterFlags::GETEVENTS.bits();
+        // SAFETY: no argument is passed, and each queued entry keeps what it points to (see `push`).
+        let result =
+            unsafe { (self.ring.submitter()).enter::<libc::sigset_t>(queued, 0, flags, None) };
+        Self::after_enter(result)
+    }
+
+    /// Submits what is queued, and looks for a completion for [`POLL_TIME`] without sleeping. Returns whether there is
+    /// one besides those of short sends.
+    fn poll(&mut self) -> Result<bool, Errno> {
+        let sends = self.prompt_sends;
+        if !self.ring.submission().is_empty() {
+            self.fetch()?;
+        }
+        if self.ring.completion().len() > sends {
+            // That says nothing about polling.
+            return Ok(true);
+        }
+        let end = super::clock::now().plus(POLL_TIME);
+        let has_found = loop {
+            if self.ring.submission().taskrun() {
+                self.fetch()?;
+            }
+            let has_found = self.ring.completion().len() > sends;
+            if has_found || super::clock::now() >= end {
+                break has_found;
+            }
+            std::hint::spin_loop();
+        };
+        self.polling.note(has_found);
+        Ok(has_found)
     }
 
     /// Submits what is queued, and waits. Several completions are awaited only for [`Goal::time`], even if the
@@ -313,6 +334,7 @@ impl Ring {
         self.reap_all(done);
         self.sends_are_prompt.note_turn();
         self.gathering_pays.note_turn();
+        self.polling.note_turn();
         if goal.sends > 0 {
             self.sends_are_prompt.note(self.prompt_sends == 0);
         }
@@ -320,7 +342,7 @@ impl Ring {
             self.gathering_pays
                 .note(done.len() - before >= goal.count());
         }
-        self.prompt_sends = 0;
+        (self.prompt_sends, self.fresh_file_ops) = (0, 0);
     }
 
     fn reap_all(&mut self, done: &mut Vec<Completion>) {
@@ -453,7 +475,14 @@ impl Backend for Ring {
             self.files.submit(token, op, route);
             return OpKey::default();
         }
-        self.submit_to_ring(token, op)
+        self.fresh_file_ops += usize::from(op.file().is_some());
+        let key = self.submit_to_ring(token, op);
+        if self.fresh_file_ops >= POLL_FILE_OPS && self.polling.pays() {
+            self.fresh_file_ops = 0;
+            // If that fails, the next `turn` reports it.
+            self.hand_over().ok();
+        }
+        key
     }
 
     fn cancel(&mut self, OpKey(key): OpKey) {
@@ -490,9 +519,14 @@ impl Backend for Ring {
         } else {
             Wait::at_most(Duration::ZERO)
         };
-        let goal = self.goal(wait);
-        self.enter(wait, goal)?;
-        self.reap(goal, done);
+        let has_time = wait.timeout.is_none_or(|timeout| timeout > PROMPT_TIME);
+        if has_time && self.polling.pays() && self.poll()? {
+            self.reap(Goal::FIRST, done);
+        } else {
+            let goal = self.goal(wait);
+            self.enter(wait, goal)?;
+            self.reap(goal, done);
+        }
         self.files.collect(done);
         Ok(())
     }
@@ -511,10 +545,7 @@ impl Drop for Ring {
         self.waker.wake();
         let begin = super::clock::now();
         let mut done = Vec::new();
-        let (wait, goal) = (
-            Wait::at_most(Duration::from_millis(50)),
-            Goal { sends: 0, more: 0 },
-        );
+        let (wait, goal) = (Wait::at_most(Duration::from_millis(50)), Goal::FIRST);
         while !self.ops.is_empty() && super::clock::now().since(begin) < DROP_WAIT {
             if self.enter(wait, goal).is_err() {
                 break;
