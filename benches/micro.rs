@@ -6,7 +6,7 @@ use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use nbd_frontend::{Access, BufferPool, Completion, Export, ExportList, Output, Session};
-use replicator::meta::{ActivityLog, Bitmap, Layout};
+use replicator::meta::{ActivityLog, Bitmap, Layout, MetaOptions};
 use replicator::protocol::{DataKind, Header, Message, WriteId, WriteTerms, encode};
 use replicator::types::{
     BlockCount, BlockIndex, BlockRange, Payload, ReplicaId, SessionId, ViewNumber, WriteEpoch,
@@ -43,7 +43,7 @@ fn frames(c: &mut Criterion) {
 }
 
 fn tracking(c: &mut Criterion) {
-    let layout = Layout::for_volume(VOLUME, 1024).expect("in range");
+    let layout = Layout::for_volume(VOLUME, MetaOptions::with_slots(1024)).expect("in range");
     let mut bitmap = Bitmap::new(layout, ReplicaId(1));
     let mut at = 0;
     c.bench_function("bitmap: set and clear one block", |b| {

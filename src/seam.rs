@@ -49,6 +49,8 @@ pub fn report_of(event: &Event) -> Option<EngineReport> {
         | Event::SnapshotWanted { .. }
         | Event::Verified(_)
         | Event::BlockRepaired(_)
+        | Event::BlockCorrupt(_)
+        | Event::NoRoomForOptions { .. }
         | Event::BlockUnreadable(_)
         | Event::Attached(_)
         | Event::OtherDevice(_)

@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use replicator::meta::{
-    Acquire, Begin, BitmapPageNr, Loader, MetaError, MetaPage, NewReplica, Recovered, ReplicaState,
-    Superblock, format,
+    Acquire, Begin, BitmapPageNr, Loader, MetaError, MetaOptions, MetaPage, NewReplica, Recovered,
+    ReplicaState, Superblock, format,
 };
 use replicator::types::{
     BlockCount, BlockIndex, BlockRange, ByteLen, DataGeneration, EXTENT_BLOCKS, ExtentNr, NodeId,
@@ -214,7 +214,7 @@ fn blank() -> Superblock {
         node: NodeId::A,
         replica: ReplicaId(12),
         size: BlockCount(SIZE),
-        al_slots: 8,
+        options: MetaOptions::with_slots(8),
         zero_proven: true,
     })
 }

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use replicator::meta::{activity_log, bitmap, layout, page};
+use replicator::meta::{activity_log, bitmap, integrity, layout, page};
 use replicator::protocol::{Message, codec, frame, preamble};
 use replicator::types::fixed::FieldLayout;
 use replicator::types::{BLOCK_LEN, EXTENT_LEN};
@@ -101,6 +101,9 @@ fn the_metadata_document_has_the_codes_offsets_and_constants() {
             ("CHANGES_MAX", activity_log::CHANGES_MAX as u64),
             ("CONTEXT_SLOTS", activity_log::CONTEXT_SLOTS.into()),
             ("BITS_PER_PAGE", bitmap::BITS_PER_PAGE),
+            ("SUMS_PER_PAGE", integrity::SUMS_PER_PAGE),
+            ("STRIPE_BITMAP_PAGES", layout::STRIPE_BITMAP_PAGES.into()),
+            ("STRIPE_MAP_PAGES", layout::STRIPE_MAP_PAGES.into()),
             ("SLOTS_MAX", activity_log::SLOTS_MAX.into()),
             ("SLOTS_DEFAULT", activity_log::SLOTS_DEFAULT.into()),
             ("VOLUME_BLOCKS_MAX", layout::VOLUME_BLOCKS_MAX.0),

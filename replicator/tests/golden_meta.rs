@@ -5,8 +5,10 @@
 
 mod hex;
 
+use replicator::meta::integrity::{self, Checksum, MapOwner, MapPageNr};
 use replicator::meta::{
-    ActivityLog, Begin, Bitmap, BitmapPageNr, Features, Layout, MetaPage, ReplicaState, Superblock,
+    ActivityLog, Begin, Bitmap, BitmapPageNr, Features, Granularity, Layout, MetaOptions, MetaPage,
+    ReplicaState, Superblock,
 };
 use replicator::types::{
     BlockCount, BlockIndex, BlockRange, DataGeneration, EXTENT_BLOCKS, NodeId, ReplicaId,
@@ -27,7 +29,8 @@ fn superblock() -> Superblock {
         replica: REPLICA,
         data_generation: Some(DataGeneration(0x1112_1314)),
         size: SIZE,
-        al_slots: SLOTS,
+        options: MetaOptions::with_slots(SLOTS),
+        map_era: 0,
         state: ReplicaState::InSync {
             since: ViewNumber(5),
         },
@@ -57,7 +60,7 @@ fn superblock() -> Superblock {
 }
 
 fn layout() -> Layout {
-    Layout::for_volume(SIZE, SLOTS).expect("a valid size")
+    Layout::for_volume(SIZE, MetaOptions::with_slots(SLOTS)).expect("a valid size")
 }
 
 fn transaction_page(begun: Begin) -> MetaPage {
@@ -105,6 +108,42 @@ fn no_byte_of_format_version_1_has_changed() {
         &text,
         include_str!("golden/meta-1.txt"),
         "golden/meta-1.txt",
+    );
+}
+
+#[test]
+fn no_byte_of_a_coarse_bitmap_and_an_integrity_map_has_changed() {
+    let options = MetaOptions {
+        al_slots: 0,
+        granularity: Granularity::from_shift(4).expect("64 KiB"),
+        integrity: true,
+    };
+    let superblock = Superblock {
+        options,
+        map_era: 0x4142_4344,
+        ..superblock()
+    };
+    let layout = superblock.layout().expect("a valid size");
+    let mut bitmap = Bitmap::new(layout, REPLICA);
+    bitmap.set(BlockRange::new(BlockIndex(31), BlockCount(2)));
+    let mut sums = integrity::unknown();
+    (sums[0], sums[1007]) = (Checksum::OF_ZEROES, Checksum::of(&[7; 4096]));
+    let owner = MapOwner {
+        replica: REPLICA,
+        era: superblock.map_era,
+    };
+    let mut text = hex::block("superblock", &superblock.encode());
+    text += &hex::block("bitmap page 0", &bitmap.write_page(BitmapPageNr(0)).bytes);
+    text += &hex::block("map page 1", &integrity::encode(MapPageNr(1), owner, &sums));
+    let frozen = include_str!("golden/meta-1-options.txt");
+    hex::assert_same(&text, frozen, "golden/meta-1-options.txt");
+    assert_eq!(
+        layout.map_page(MapPageNr(1025)).0,
+        (512 << 10) + (1056 + 33) * 4096
+    );
+    assert_eq!(
+        layout.bitmap_page(BitmapPageNr(33)).0,
+        (512 << 10) + 1057 * 4096
     );
 }
 

@@ -16,7 +16,7 @@ use replicator::engine::{
     Action, AdminRequest, AttachRequest, DiskReply, Engine, EngineConfig, GuestKind, GuestRequest,
     Input, KnownReplicas, MetaRequest, Outbox,
 };
-use replicator::meta::{NewReplica, Superblock, format};
+use replicator::meta::{MetaOptions, NewReplica, Superblock, format};
 use replicator::protocol::Message;
 use replicator::types::{
     Activation, AddId, BLOCK_LEN, Ballot, BlockCount, ByteLen, ByteOffset, CommittedView,
@@ -90,7 +90,7 @@ fn superblock(node: NodeId) -> Superblock {
         node,
         replica: ReplicaId(100 + u128::from(node.raw())),
         size: BLOCKS,
-        al_slots: 64,
+        options: MetaOptions::with_slots(64),
         zero_proven: true,
     })
 }
@@ -108,6 +108,7 @@ fn area(node: NodeId) -> Vec<u8> {
 fn config(node: NodeId, protocol: ReplicationProtocol) -> EngineConfig {
     EngineConfig {
         error_without_quorum: false,
+        map_pages_max: Engine::MAP_PAGES_MAX,
         node,
         resource: ResourceId(1),
         volume: VolumeId(0),
@@ -142,6 +143,7 @@ impl Pair {
                 filled: false,
                 device_len: BLOCKS.bytes(),
                 meta_len: ByteLen(pair.areas[at].len() as u64),
+                options: MetaOptions::with_slots(64),
                 boot_id: 1,
                 marked_failed: false,
                 known: KnownReplicas::default(),

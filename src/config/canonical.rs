@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use replicator::meta::Granularity;
 use replicator::meta::activity_log::SLOTS_DEFAULT;
 use replicator::types::{Failback, Failover, NodeId};
 
@@ -382,8 +383,20 @@ impl Config {
         let slots = |slots: u16| Value::Number(slots.into());
         entries.push(optional(
             "al-extents",
-            slots(volume.al_extents),
+            slots(volume.options.al_slots),
             &slots(SLOTS_DEFAULT),
+        ));
+        let bit = |granularity: Granularity| text(&size_text(granularity.bytes().0));
+        entries.push(optional(
+            "bitmap-granularity",
+            bit(volume.options.granularity),
+            &bit(Granularity::BLOCK),
+        ));
+        let integrity = |is_on: bool| text(if is_on { "crc32c" } else { "off" });
+        entries.push(optional(
+            "integrity",
+            integrity(volume.options.integrity),
+            &integrity(false),
         ));
         entries.push(required("disk", disk));
         let meta = self.path_value(volume, |paths| &paths.meta);

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use replicator::admin::ErrorId;
 use replicator::meta::activity_log::{SLOTS_DEFAULT, SLOTS_MAX, SLOTS_MIN};
-use replicator::types::{Failback, Failover, ReplicationProtocol};
+use replicator::meta::{Granularity, MetaOptions};
+use replicator::types::{ByteLen, Failback, Failover, ReplicationProtocol};
 use toml::de::DeTable;
 
 use super::ahead::{self, DraftAhead};
@@ -23,7 +24,7 @@ use super::types::{
     GuestConfig, LogConfig, LogTarget, MetricsConfig, NbdConfig, NetConfig, NodeRole, OnNoQuorum,
     QuorumConfig, ResyncConfig, ResyncSnapshot, TimingProfile, Tls, VerifyConfig, WatchdogMode,
 };
-use super::units::parse_rate;
+use super::units::{parse_rate, parse_size};
 
 /// A peer that says nothing for this long is given up.
 const NET_TIMEOUT: Duration = Duration::from_secs(3);
@@ -98,7 +99,7 @@ pub(super) struct DraftVolume<'a> {
     pub(super) id: Located<u32>,
     pub(super) size: Option<Located<u64>>,
     pub(super) disk_timeout: Option<Duration>,
-    pub(super) al_extents: u16,
+    pub(super) options: MetaOptions,
     pub(super) disk: Option<Located<PerNode<'a>>>,
     pub(super) meta: Option<Located<PerNode<'a>>>,
     /// Keys of [`OF_REPLICA`] that are written for this volume.
@@ -649,8 +650,17 @@ pub(super) const DISK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Least `disk-timeout`: with a shorter one, a healthy disk that is busy for a moment would count as failed.
 pub(super) const DISK_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
+/// Values of `integrity`.
+const INTEGRITY: &[(&str, bool)] = &[("off", false), ("crc32c", true)];
+
 /// Keys of a volume that are about the whole replica: only those of volume 0 have an effect.
-const OF_REPLICA: [&str; 3] = ["disk-timeout", "al-extents", "meta"];
+const OF_REPLICA: [&str; 5] = [
+    "disk-timeout",
+    "al-extents",
+    "bitmap-granularity",
+    "integrity",
+    "meta",
+];
 
 fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<DraftVolume<'a>> {
     let id = section.integer("id", 0..=u32::from(u16::MAX), found);
@@ -658,8 +668,7 @@ fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<Dra
     let disk_timeout = section
         .patience("disk-timeout", DISK_TIMEOUT_MIN, found)
         .unwrap_or(DISK_TIMEOUT_DEFAULT);
-    let al_range = u32::from(SLOTS_MIN)..=u32::from(SLOTS_MAX);
-    let al_extents = section.integer("al-extents", al_range, found);
+    let options = read_meta_options(&mut section, found);
     let disk = section.string_per_node("disk", "path", found);
     let meta = section.string_per_node("meta", "path", found);
     section.require("id", "id = 0", found);
@@ -677,11 +686,36 @@ fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<Dra
         size,
         // 0 stands for never, as in DRBD.
         disk_timeout: Some(disk_timeout).filter(|timeout| !timeout.is_zero()),
-        al_extents: al_extents
-            .and_then(|slots| u16::try_from(slots.value).ok())
-            .unwrap_or(SLOTS_DEFAULT),
+        options,
         disk,
         meta,
         of_replica,
     })
+}
+
+fn read_meta_options(section: &mut Section<'_>, found: &mut Findings) -> MetaOptions {
+    let slots = section.integer("al-extents", 0..=u32::from(SLOTS_MAX), found);
+    if let Some(few) = slots
+        .as_ref()
+        .filter(|it| (1..u32::from(SLOTS_MIN)).contains(&it.value))
+    {
+        let hint = format!("write at least {SLOTS_MIN}, or 0 for no activity log");
+        bad_value(found, "al-extents", &few.value.to_string(), few.span, hint);
+    }
+    let parse = |text: &str| {
+        let hint = || "write a power of two from \"4KiB\" to \"1MiB\"".to_owned();
+        Granularity::of(ByteLen(parse_size(text)?)).ok_or_else(hint)
+    };
+    let granularity = section.parsed(
+        "bitmap-granularity",
+        "a size such as \"64KiB\"",
+        parse,
+        found,
+    );
+    let integrity = section.word("integrity", INTEGRITY, found);
+    MetaOptions {
+        al_slots: (slots.and_then(|it| u16::try_from(it.value).ok())).unwrap_or(SLOTS_DEFAULT),
+        granularity: granularity.map_or(Granularity::BLOCK, |it| it.value),
+        integrity: integrity.is_some_and(|it| it.value),
+    }
 }

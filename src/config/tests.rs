@@ -152,7 +152,7 @@ fn what_the_example_has_behind_a_hash_may_be_used() {
 fn a_key_is_unknown_until_it_can_do_something() {
     let text = WEB.replace(
         "[resource.vm-web]\n",
-        "[resource.vm-web]\nintegrity = \"off\"\n",
+        "[resource.vm-web]\ncompression = \"off\"\n",
     );
     let files = [
         example()[0].clone(),

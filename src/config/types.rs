@@ -5,6 +5,7 @@ use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use replicator::meta::MetaOptions;
 use replicator::types::{
     AheadTerms, BlockCount, ByteLen, Failback, Failover, NodeId, ReplicationProtocol, ResourceId,
     ResyncRate, VolumeId, VolumeRow,
@@ -312,8 +313,8 @@ pub struct VolumeConfig {
     /// A disk operation that takes longer counts as failed; `None`: never. The first volume's value counts for the
     /// whole resource.
     pub disk_timeout: Option<Duration>,
-    /// Slots of the activity log that `create-md` makes. The first volume's value counts for the whole resource.
-    pub al_extents: u16,
+    /// `al-extents`, `bitmap-granularity` and `integrity`. The first volume's values count for the whole resource.
+    pub options: MetaOptions,
     /// Its devices on each data node.
     pub replicas: [ReplicaPaths; 2],
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use replicator::admin::ErrorId;
+use replicator::meta::MetaOptions;
 use replicator::types::{BLOCK_LEN, ByteLen, NodeId, VolumeId, VolumeRow};
 
 use super::diagnostic::Findings;
@@ -24,7 +25,7 @@ struct Read {
     at: Span,
     size: Option<Located<u64>>,
     disk_timeout: Option<Duration>,
-    al_extents: u16,
+    options: MetaOptions,
     disk: [Located<PathBuf>; 2],
     /// `None` unless this is volume 0.
     meta: Option<[Located<PathBuf>; 2]>,
@@ -60,7 +61,7 @@ pub(super) fn resolve(
         id: volume.id,
         size: volume.size.map(|size| ByteLen(size.value)),
         disk_timeout: volume.disk_timeout,
-        al_extents: volume.al_extents,
+        options: volume.options,
         replicas: [NodeId::A, NodeId::B].map(|node| ReplicaPaths {
             disk: volume.disk[node.index()].value.clone(),
             meta: meta[node.index()].clone(),
@@ -111,7 +112,7 @@ fn read(
         at,
         size: draft.size,
         disk_timeout: draft.disk_timeout,
-        al_extents: draft.al_extents,
+        options: draft.options,
         disk,
         meta,
     })

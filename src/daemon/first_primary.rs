@@ -389,6 +389,7 @@ fn volume_len(own: &Superblock, place: usize) -> ByteLen {
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use std::fs::{self, File};
     use std::os::unix::fs::FileExt;
 
@@ -536,7 +537,7 @@ mod tests {
             node: NodeId::B,
             replica: ReplicaId(9),
             size: BlockCount(256),
-            al_slots: 67,
+            options: MetaOptions::with_slots(67),
             zero_proven: true,
         });
         own.note_failed();

@@ -528,6 +528,7 @@ impl Node {
             setup: Box::new(AttachSetup {
                 disks: resource.volumes.iter().map(disk).collect(),
                 meta: first.replica(self.node).meta.clone(),
+                options: first.options,
                 stored: self.marks(id),
                 neighbours: neighbours(others.iter().map(|it| &**it), self.node, &resource.name),
             }),

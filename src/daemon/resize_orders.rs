@@ -331,7 +331,7 @@ impl Node {
         let before = row.offset(row.last_place()).0;
         let needed = size.map(|size| {
             let blocks = BlockCount::whole_blocks_in(ByteLen(before.saturating_add(size)));
-            Layout::for_volume(blocks, room.al_slots).map_or(u64::MAX, |it| it.total().0)
+            Layout::for_volume(blocks, room.options).map_or(u64::MAX, |it| it.total().0)
         });
         // A sparse file may be long enough and still have no space allocated.
         if let Some(needed) = needed.filter(|needed| *needed < u64::MAX) {

@@ -21,6 +21,7 @@ use replicator::engine::{
     AttachError, Event, GuestKind, Input, KnownReplicas, ReplicaMark, Snapshot,
 };
 use replicator::io::{Disk, DiskNumber, OpenError};
+use replicator::meta::MetaOptions;
 use replicator::types::{
     AheadTerms, BlockIndex, ByteLen, DiskError, Instant, NodeId, OpId, ReplicationProtocol,
     ResourceId, ResyncRate, ViewNumber, VolumeRow,
@@ -182,6 +183,8 @@ pub struct AttachSetup {
     pub disks: Vec<PathBuf>,
     /// The metadata device or file.
     pub meta: PathBuf,
+    /// The configured options of the metadata.
+    pub options: MetaOptions,
     /// What the voter store remembers of the replica.
     pub stored: StoredMarks,
     /// The other resources on this node, whose disks these might be if device names were exchanged.

@@ -401,6 +401,8 @@ fn statistics(counters: Counters) -> VolumeStatistics {
         read_errors: counters.read_errors,
         discarded_bytes: counters.discarded_bytes,
         mended_blocks: counters.mended_blocks,
+        checksum_errors: counters.checksum_errors,
+        integrity_writes: counters.integrity_writes,
     }
 }
 

@@ -51,6 +51,7 @@ pub(super) fn change_locked(meta: &Path, change: impl FnOnce(&mut Superblock)) -
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use replicator::meta::layout::SUPERBLOCK_OFFSETS;
     use replicator::meta::{NewReplica, ReplicaState};
     use replicator::types::{BlockCount, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
@@ -74,7 +75,7 @@ mod tests {
                 node: NodeId::A,
                 replica: ReplicaId(9),
                 size: BlockCount(64),
-                al_slots: 0,
+                options: MetaOptions::with_slots(0),
                 zero_proven: false,
             })
         };

@@ -120,6 +120,7 @@ fn copies_by(
 #[cfg(test)]
 mod tests {
     use nix::errno::Errno;
+    use replicator::meta::MetaOptions;
     use replicator::meta::NewReplica;
     use replicator::types::{BlockCount, BlockIndex, ReplicaId, VolumeId};
 
@@ -135,7 +136,7 @@ mod tests {
             node: NodeId::A,
             replica: ReplicaId(1),
             size: BlockCount(99),
-            al_slots: 0,
+            options: MetaOptions::with_slots(0),
             zero_proven: false,
         });
         superblock.devices = vec![DeviceIdentity::new("LV", "3xgPqk-aaaa")];
@@ -174,7 +175,7 @@ mod tests {
                 node: NodeId::A,
                 replica: ReplicaId(1),
                 size: BlockCount(99),
-                al_slots: 0,
+                options: MetaOptions::with_slots(0),
                 zero_proven: false,
             })
         };

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use replicator::meta::Layout;
+use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen};
 
 use crate::create_md::is_device;
@@ -21,9 +22,14 @@ pub(crate) struct MetadataPlace {
 
 /// The place for the metadata of `resource`. `disk` is the disk of its first volume, `size` the bytes of all
 /// its volumes.
-pub(crate) fn place(resource: &str, disk: &str, size: Option<u64>, al_slots: u16) -> MetadataPlace {
+pub(crate) fn place(
+    resource: &str,
+    disk: &str,
+    size: Option<u64>,
+    options: MetaOptions,
+) -> MetadataPlace {
     let path = format!("{disk}.md");
-    match lvcreate(&path, Some(metadata_len(size, al_slots))) {
+    match lvcreate(&path, Some(metadata_len(size, options))) {
         Some(command) => MetadataPlace {
             path,
             command: Some(command),
@@ -40,9 +46,9 @@ pub(crate) fn place(resource: &str, disk: &str, size: Option<u64>, al_slots: u16
 }
 
 /// Bytes that the metadata take; `size` is that of all volumes together.
-pub(crate) fn metadata_len(size: Option<u64>, al_slots: u16) -> u64 {
+pub(crate) fn metadata_len(size: Option<u64>, options: MetaOptions) -> u64 {
     let blocks = size.map(|size| BlockCount::whole_blocks_in(ByteLen(size)));
-    let layout = blocks.and_then(|blocks| Layout::for_volume(blocks, al_slots));
+    let layout = blocks.and_then(|blocks| Layout::for_volume(blocks, options));
     layout.map_or(LEN_UNKNOWN, |layout| layout.total().0)
 }
 
@@ -79,7 +85,7 @@ mod tests {
     #[test]
     fn an_lv_gets_an_lv_a_file_a_file_and_a_partition_one_of_the_daemons() {
         let of = |disk| {
-            let place = place("vm-web", disk, Some(40 << 30), 1024);
+            let place = place("vm-web", disk, Some(40 << 30), MetaOptions::default());
             (place.path, place.command)
         };
         let command = |name: &str| Some(format!("lvcreate -n {name} -L 1816k vg0"));

@@ -117,6 +117,8 @@ metrics! {
         "Failed operations of the local disk; flushes count as writes.";
     twinblk_volume_mended_blocks_total Counter ["resource,volume"]
         "Blocks that the local disk could not read, and that were rewritten with the peer's data.";
+    twinblk_volume_checksum_errors_total Counter ["resource,volume"]
+        "Reads for which the local disk returned other data than were written; needs `integrity`.";
     twinblk_metadata_writes_total Counter ["resource,volume,kind"] "Writes to the metadata area."
         = "drbd_device_alwrites_total, drbd_device_bmwrites_total";
     twinblk_write_latency_seconds Histogram ["resource,stage"]

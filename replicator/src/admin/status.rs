@@ -404,6 +404,12 @@ pub struct VolumeStatistics {
     pub mended_blocks: u64,
     #[serde(default)]
     pub discarded_bytes: u64,
+    /// Reads of this node's disk that did not match the integrity map.
+    #[serde(default)]
+    pub checksum_errors: u64,
+    /// Pages of the integrity map that were written.
+    #[serde(default)]
+    pub integrity_writes: u64,
 }
 
 /// The other data node as this node sees it.

@@ -5,6 +5,7 @@
 
 use super::grow::GrowEnd;
 use super::input::{AttachRequest, DiskReply};
+use super::integrity::Run;
 use super::ops::{DiskOp, Op};
 use super::output::{
     Action, AttachError, CloseReason, DiskCommand, Event, MetaRequest, Outbox, VerifyEnd,
@@ -12,10 +13,12 @@ use super::output::{
 use super::session::Phase;
 use super::{Engine, LocalDisk, ReplicaMark};
 use crate::meta::recovery::note_lost_cache;
-use crate::meta::{Loader, Recovered, ReplicaState, Superblock};
+use crate::meta::{Conversion, Loader, Recovered, ReplicaState, Superblock};
 use crate::protocol::{Message, ReplicaClaim, WriteId};
 use crate::types::slab::Key;
-use crate::types::{DiskError, OpId, ReplicaId, ReplicationProtocol, SessionId, ViewNumber};
+use crate::types::{
+    DiskError, Instant, OpId, ReplicaId, ReplicationProtocol, SessionId, ViewNumber,
+};
 
 /// What follows when a metadata operation has succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +69,18 @@ pub(super) enum MetaThen {
     GrownTwice(u64),
     /// The replica is recorded as closed.
     Closed,
+    /// Pages of the integrity map were read.
+    MapRead(Run),
+    /// Pages of the integrity map are zeroed: their blocks may be written.
+    MapOpened,
+}
+
+impl MetaThen {
+    /// Whether it need not follow once the disk is given up. Operations on data that wait for the map still count (R14),
+    /// and end only with it.
+    pub(super) fn may_be_given_up(self) -> bool {
+        !matches!(self, Self::Invalidated | Self::MapRead(_) | Self::MapOpened)
+    }
 }
 
 /// An attach in progress.
@@ -82,13 +97,15 @@ pub(super) enum AttachStage {
     Loading(Loader),
     /// They were read, and pages are being written that must be durable before the replica is taken over.
     Marking(Box<Recovered>),
+    /// Likewise, and they get other options.
+    Converting(Box<Recovered>, Conversion),
 }
 
 impl Attaching {
     fn loader(&mut self) -> Option<&mut Loader> {
         match &mut self.stage {
             AttachStage::Loading(loader) => Some(loader),
-            AttachStage::Marking(_) => None,
+            AttachStage::Marking(_) | AttachStage::Converting(..) => None,
         }
     }
 }
@@ -123,6 +140,7 @@ impl Engine {
             self.end_session(CloseReason::DiskChanged, out);
         }
         self.forget_replica();
+        self.integrity = None;
         self.seal = self.seal.max(request.seal);
         let recorded = request.known.last.filter(|_| request.known.cache_lost);
         crate::rare!(
@@ -241,12 +259,14 @@ impl Engine {
         }
     }
 
+    /// Returns the error, if it may mean that the disk lost what it had.
     pub(super) fn handle_meta_done(
         &mut self,
         op: OpId,
         result: Result<DiskReply, DiskError>,
         out: &mut Outbox,
-    ) {
+    ) -> Result<(), DiskError> {
+        let mut ended = result.as_ref().map(|_| ()).map_err(|error| *error);
         let Some(Op::Meta {
             then,
             era,
@@ -254,8 +274,14 @@ impl Engine {
             superblock,
         }) = self.ops.remove(Key::from_u64(op.0))
         else {
-            return;
+            return ended;
         };
+        let mut result = result;
+        if matches!(then, MetaThen::MapRead(_)) && result.is_err() {
+            // A bad sector in the map costs only its checksums, and the requests behind a read go on.
+            crate::rare!("a page of the integrity map cannot be read");
+            (result, ended) = (Ok(DiskReply::Done), Ok(()));
+        }
         self.meta_ops -= 1;
         self.note_meta_end(result.is_ok(), superblock, failures);
         self.note_op_ended(era);
@@ -280,8 +306,12 @@ impl Engine {
                     self.on_invalidated(false, out);
                 }
                 self.fail_local_disk(error, out);
+                if then == MetaThen::MapOpened {
+                    self.on_map_opened(Err(error), out);
+                }
             }
         }
+        ended
     }
 
     /// Notes how a metadata write ended. Writes queued behind a failed one fail with it and are not carried out. No
@@ -321,6 +351,7 @@ impl Engine {
                         self.record_in_store(mark, out);
                     }
                     self.note_opened(out);
+                    self.begin_integrity();
                     self.set_local(LocalDisk::Attached, out);
                     out.push(Action::Event(Event::Attached(Ok(replica))));
                     self.align_with_view(out);
@@ -355,6 +386,8 @@ impl Engine {
             MetaThen::Grown(run) => self.on_growth_recorded(run, out),
             MetaThen::GrownTwice(run) => self.on_growth_kept(run, out),
             MetaThen::Closed => self.on_close_recorded(out),
+            MetaThen::MapRead(run) => self.on_map_read(run, reply, out),
+            MetaThen::MapOpened => self.on_map_opened(Ok(()), out),
         }
     }
 
@@ -701,6 +734,9 @@ impl Engine {
     pub(super) fn on_detach_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
         self.persist_bitmap(out);
         let clean = result.is_ok();
+        if clean && !self.detach_failed {
+            self.close_pages(Instant::NEVER, out);
+        }
         // This flush does not bring back writes that an earlier boot lost, or an earlier flush of this detach.
         let cached = self.replica.as_ref().is_some_and(|it| !it.lost_volatile);
         let whole = cached && !self.detach_failed;

@@ -27,7 +27,7 @@ use super::ops::DiskOp;
 use super::output::{Action, CloseReason, DiskCommand, Event, Outbox};
 use super::session::Phase;
 use super::{Engine, LocalDisk, MetaThen, edge};
-use crate::meta::{BitmapPageNr, Layout};
+use crate::meta::{BitmapPageNr, Layout, MetaOptions};
 use crate::protocol::{Message, WriteId};
 use crate::types::{
     BlockCount, BlockIndex, BlockRange, ByteLen, DiskError, InSync, View, ViewNumber,
@@ -42,15 +42,16 @@ pub struct Room {
     pub device: ByteLen,
     /// The metadata area, in bytes.
     pub meta: ByteLen,
-    /// Slots of the activity log, for the layout of the metadata.
-    pub al_slots: u16,
+    /// The options of the metadata, for their layout.
+    pub options: MetaOptions,
 }
 
 impl Room {
     /// The largest volume that both devices have room for.
     #[must_use]
     pub fn blocks(&self) -> BlockCount {
-        BlockCount::whole_blocks_in(self.device).min(Layout::largest_volume(self.meta))
+        BlockCount::whole_blocks_in(self.device)
+            .min(Layout::largest_volume(self.meta, self.options))
     }
 }
 
@@ -181,7 +182,7 @@ impl Engine {
             number: self.grow.measured,
             device,
             meta,
-            al_slots: replica.superblock.current().al_slots,
+            options: replica.superblock.current().options,
         });
         out.push(Action::Event(Event::Changed));
         if is_gone {
@@ -514,8 +515,7 @@ impl Engine {
         if reaches && is_recorded && current.devices == devices && is_settled {
             return self.end_run(Ok(()), out);
         }
-        let al_slots = replica.superblock.current().al_slots;
-        let Some(layout) = Layout::for_volume(size, al_slots) else {
+        let Some(layout) = Layout::for_volume(size, current.options) else {
             return self.end_run(Err(DiskError::NoSpace), out);
         };
         let most = u32::try_from(Self::META_PAGES_MAX).expect("a few hundred");
@@ -551,6 +551,7 @@ impl Engine {
         {
             replica.bitmap.grow(layout);
             replica.activity_log.grow(layout);
+            self.grow_integrity(layout);
         }
         // Both copies must have the new size before a view counts on it. If one could not be read later, and no other
         // node had reported the size yet, the old size would be written over the newer copy.

@@ -3,6 +3,7 @@
 use super::arrival::KnownReplicas;
 use super::resync_orders::ResyncOrder;
 use super::verify::VerifyOrder;
+use crate::meta::MetaOptions;
 use crate::protocol::Message;
 use crate::types::{
     Activation, AddId, AheadTerms, BlockCount, ByteLen, ByteOffset, CommittedView, DeviceIdentity,
@@ -234,6 +235,8 @@ pub struct AttachRequest {
     pub filled: bool,
     /// Length of the metadata area in bytes.
     pub meta_len: ByteLen,
+    /// The configured options. Metadata that have others are converted, if their area has room.
+    pub options: MetaOptions,
     /// Random id of this boot.
     pub boot_id: u128,
     /// The voter store says that this replica failed earlier (R23). The worse of the two records counts.

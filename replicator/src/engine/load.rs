@@ -13,7 +13,7 @@ use super::output::{Action, AttachError, Event, MetaPage, Outbox};
 use super::tracking::Replica;
 use super::volumes::recorded_row;
 use super::{AttachRequest, Engine, OtherDevice};
-use crate::meta::{MetaError, Recovered, ReplicaState};
+use crate::meta::{Conversion, MetaError, Recovered, ReplicaState, Superblock};
 use crate::types::{BlockCount, DeviceIdentity, VolumeRow};
 
 /// What the metadata and disks of an attach turned out to be.
@@ -57,15 +57,17 @@ impl Engine {
         let Some(Attaching { request, stage }) = self.attaching.take() else {
             return;
         };
-        let mut found = match stage {
+        let (mut found, conversion) = match stage {
             AttachStage::Loading(loader) => match loader.finish() {
                 Ok(mut found) => {
                     keep_age_visible(&request, &mut found);
-                    Box::new(found)
+                    let conversion = conversion(&found, &request, out);
+                    (Box::new(found), conversion)
                 }
                 Err(error) => return self.refuse_attach(attach_error(error), out),
             },
-            AttachStage::Marking(found) => found,
+            AttachStage::Marking(found) => (found, None),
+            AttachStage::Converting(found, conversion) => (found, Some(conversion)),
         };
         let judged = match self.judge(&found, &request) {
             Ok(judged) => judged,
@@ -73,6 +75,19 @@ impl Engine {
         };
         if judged.put_back && request.known.only_copy {
             return self.refuse_put_back(found.superblock, request.known.written, out);
+        }
+        // The age of such metadata is in question, and each record changes what it seems to be.
+        let is_plain = !judged.is_doubted() && !judged.one_copy && !found.pages_lost;
+        if let Some(mut conversion) = conversion.filter(|_| is_plain) {
+            if let Some(page) = conversion.next_page(&mut found) {
+                self.counters.superblock_writes += 1;
+                self.meta_write(vec![page], MetaThen::LoadedMarks, out);
+                let stage = AttachStage::Converting(found, conversion);
+                self.attaching = Some(Attaching { request, stage });
+                return;
+            }
+            crate::rare!("metadata get other options");
+            conversion.finish(&mut found);
         }
         if let Some(pages) = self.early_pages(&mut found, judged.put_back) {
             self.meta_write(pages, MetaThen::LoadedMarks, out);
@@ -206,6 +221,9 @@ impl Engine {
             Arrival::Successor | Arrival::OnlyCopy => false,
             Arrival::Returned => true,
         };
+        let may_differ =
+            doubted || failed || judged.one_copy || request.filled || request.reverting;
+        let incarnation = self.config.incarnation;
         let then = match judged.one_copy {
             true => MetaThen::Nothing,
             false => MetaThen::Attached,
@@ -237,6 +255,10 @@ impl Engine {
                 if !doubted {
                     superblock.devices = judged.recorded;
                 }
+                if superblock.options.integrity && (may_differ || !is_map_believed(superblock)) {
+                    // A sequence alone may come again, once the copy that had it is lost.
+                    superblock.map_era = incarnation ^ (u128::from(superblock.sequence) << 64);
+                }
             },
             then,
             out,
@@ -247,4 +269,23 @@ impl Engine {
             self.record(|_| {}, MetaThen::Attached, out);
         }
     }
+}
+
+/// The change of the metadata to the configured options; `None` if they have them, or have no room for them.
+fn conversion(found: &Recovered, request: &AttachRequest, out: &mut Outbox) -> Option<Conversion> {
+    let conversion = Conversion::of(found, request.options)?;
+    let needs = conversion.needs();
+    if needs > request.meta_len {
+        // No reason to do without the replica.
+        out.push(Action::Event(Event::NoRoomForOptions { needs }));
+        return None;
+    }
+    Some(conversion)
+}
+
+/// Whether the metadata give no reason to think that blocks have changed without their checksums. If they have, good
+/// data would be refused.
+fn is_map_believed(superblock: &Superblock) -> bool {
+    let is_failed = superblock.state == ReplicaState::Failed;
+    superblock.map_era != 0 && !superblock.full_sync_needed && !is_failed && !superblock.is_new()
 }

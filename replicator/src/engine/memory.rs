@@ -40,6 +40,8 @@ pub struct Memory {
     pub resync_requests: usize,
     /// Such requests of the peer.
     pub resync_reads: usize,
+    /// Pages of the integrity map.
+    pub map_pages: usize,
 }
 
 impl Engine {
@@ -56,6 +58,7 @@ impl Engine {
             deferred: session.map_or(0, |it| it.deferred.len()),
             resync_requests: self.target_requests.len().max(self.own_copies()),
             resync_reads: self.source_reads.len(),
+            map_pages: self.map_pages(),
             ..Memory::default()
         };
         let held = self.queues.held.iter().chain(self.queues.zeroing.held());

@@ -19,6 +19,7 @@
 //! | | `flush`, `shared_flush` | rounds that flush both replicas; one flush of a disk at a time |
 //! | | `read` | reads, from this disk or from the peer |
 //! | | `repair` | repair of blocks that only the peer can read |
+//! | | `integrity` | checksums of blocks, for disks that return wrong data |
 //! | | `zeroing` | zeroes over any length, a few parts at a time |
 //! | | `trim` | trims: on both replicas, or on none |
 //! | | `suspend`, `no_quorum` | writes wait for a snapshot; guests get errors without a quorum |
@@ -68,6 +69,7 @@ mod grow;
 mod guest;
 pub mod handshake;
 pub mod input;
+mod integrity;
 mod invalidate;
 mod leave;
 mod lineage;
@@ -171,6 +173,8 @@ pub struct EngineConfig {
     pub guest_latency_target: Duration,
     /// Guests get errors while there is no quorum; otherwise they wait.
     pub error_without_quorum: bool,
+    /// Pages of the integrity map in memory: [`Engine::MAP_PAGES_MAX`], or a few where volumes are tiny.
+    pub map_pages_max: usize,
     /// Random id of this boot.
     pub boot_id: u128,
     /// Random id of this process.
@@ -219,6 +223,8 @@ pub struct Engine {
     local: LocalDisk,
     attaching: Option<Attaching>,
     replica: Option<Replica>,
+    /// It outlives its replica until the next attach, since operations under way use it.
+    integrity: Option<Box<integrity::Integrity>>,
     /// The replica whose disk may have lost its cache, until it is attached again. The metadata and the voter store may
     /// both have been unable to record that yet.
     lost_cache: Option<ReplicaId>,
@@ -408,6 +414,7 @@ impl Engine {
             local: LocalDisk::Diskless,
             attaching: None,
             replica: None,
+            integrity: None,
             lost_cache: None,
             marked_failed: None,
             coarse: false,
@@ -497,8 +504,7 @@ impl Engine {
             Input::GuestGone(request) => self.forget_guest(request, out),
             Input::DiskDone { op, result } => self.handle_disk_done(op, result, out),
             Input::MetaDone { op, result } => {
-                let ended = result.as_ref().map(|_| ()).map_err(|error| *error);
-                self.handle_meta_done(op, result, out);
+                let ended = self.handle_meta_done(op, result, out);
                 self.prove_shared_flush(ended, out);
             }
             // Nothing here depends on the result: the superblock holds the same record.
@@ -544,6 +550,7 @@ impl Engine {
             self.no_quorum_deadline(),
             self.congestion_deadline(),
             self.stall_deadline(),
+            self.integrity_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -607,6 +614,7 @@ impl Engine {
             return;
         };
         self.disk_ops -= 1;
+        let result = self.checked(op, result, out);
         if what.only_compares() {
             self.comparing_ops -= 1;
         } else {
@@ -662,6 +670,7 @@ impl Engine {
             DiskOp::DigestRead(key) => self.on_digest_read(key, data(result), out),
             DiskOp::GrowZeroes(run) => self.on_grow_zeroes(run, done(result), out),
             DiskOp::GrowFlush(run) => self.on_grow_flush(run, done(result), out),
+            DiskOp::MapFlush => self.on_map_flush(done(result), out),
             DiskOp::DetachFlush => self.on_detach_flush(done(result), out),
         }
     }
@@ -695,6 +704,7 @@ impl Engine {
         self.pump_throttle(out);
         self.pump_verify(out);
         self.pump_repair(out);
+        self.tick_integrity(out);
         self.tick_session(out);
         self.tick_target(out);
         self.pump_own_resync(out);

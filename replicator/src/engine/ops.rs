@@ -48,6 +48,8 @@ pub(super) enum DiskOp {
     GrowZeroes(u64),
     /// The flush after the new blocks were zeroed, with the number of the growth run.
     GrowFlush(u64),
+    /// The flush before checksums are written to the integrity map.
+    MapFlush,
     /// The flush before the device is closed.
     DetachFlush,
     /// Given up: nothing waits for the result, but the operation counts until the disk reports its end (R14).
@@ -79,6 +81,7 @@ impl DiskOp {
                 | Self::PeerWriteFlush(_)
                 | Self::PeerFlush
                 | Self::GrowFlush(_)
+                | Self::MapFlush
                 | Self::DetachFlush
         )
     }
@@ -117,10 +120,7 @@ impl Engine {
         } else {
             self.watch_disk_op(key, &command, on);
         }
-        out.push(Action::Disk {
-            op: OpId(key.to_u64()),
-            command,
-        });
+        self.submit_checked(key, command, out);
     }
 
     /// Number of operations under way, without the reads of an online verify: those change nothing, and only the

@@ -188,6 +188,13 @@ pub enum Event {
     /// The metadata are older than those last used here, so the disks were restored with them from a backup or a
     /// snapshot. Their content is not trusted, and everything must be compared.
     PutBack,
+    /// The metadata keep their options, because those that are configured need a longer area.
+    NoRoomForOptions {
+        /// Length that the area needs.
+        needs: ByteLen,
+    },
+    /// The disk returned other data for this block than were written. It counts as a block that cannot be read.
+    BlockCorrupt(BlockIndex),
     /// Answer to `AdminRequest::Detach`: the device is closed.
     Detached,
     /// The local device failed, or an operator takes it from this Primary. A Primary now needs a Leave; a Secondary can
@@ -406,8 +413,10 @@ pub struct Counters {
     pub activity_log_writes: u64,
     pub bitmap_writes: u64,
     pub superblock_writes: u64,
+    pub integrity_writes: u64,
     pub io_errors: u64,
     pub read_errors: u64,
+    pub checksum_errors: u64,
     pub mended_blocks: u64,
     pub discarded_bytes: u64,
 }

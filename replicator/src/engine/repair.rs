@@ -104,7 +104,10 @@ impl Engine {
 
 /// Whether writing the block again may help.
 pub(super) fn is_bad_sector(error: DiskError) -> bool {
-    matches!(error, DiskError::Io | DiskError::Other(_))
+    matches!(
+        error,
+        DiskError::Io | DiskError::Corrupt | DiskError::Other(_)
+    )
 }
 
 /// Outcome for a block that was to be repaired.

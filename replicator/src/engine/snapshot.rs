@@ -375,6 +375,7 @@ fn is_stranger(view: &View, node: NodeId, superblock: &Superblock) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::meta::MetaOptions;
     use crate::meta::NewReplica;
     use crate::types::{
         DataGeneration, InSync, ReplicaId, ResourceId, ViewCause, VolumeId, VoterSet,
@@ -403,7 +404,7 @@ mod tests {
             node: NodeId::A,
             replica: ReplicaId(1),
             size: BlockCount(8),
-            al_slots: 0,
+            options: MetaOptions::with_slots(0),
             zero_proven: false,
         });
         old.data_generation = Some(DataGeneration(3));

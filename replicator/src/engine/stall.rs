@@ -477,7 +477,7 @@ impl Engine {
                 Some(Op::Disk { what, .. }) if *what != DiskOp::Late && !what.only_compares() => {
                     waiting.push(core::mem::replace(what, DiskOp::Late));
                 }
-                Some(Op::Meta { then, .. }) if *then != MetaThen::Invalidated => {
+                Some(Op::Meta { then, .. }) if then.may_be_given_up() => {
                     *then = MetaThen::Nothing;
                 }
                 Some(_) | None => {}

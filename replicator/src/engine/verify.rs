@@ -469,6 +469,10 @@ impl Engine {
             {
                 Some(RepairReason::UnreadableInVerify(number, block))
             }
+            // The peer's own checksum says which copy is the bad one.
+            (Some(Ok(_)), Some(Err(DiskError::Corrupt))) if !assumed => {
+                Some(RepairReason::Differs(number))
+            }
             // Only a block that can be read here can be copied from here.
             (Some(Ok(_)), _) if report.repair => Some(RepairReason::Differs(number)),
             _ => None,

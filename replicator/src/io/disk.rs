@@ -308,6 +308,16 @@ impl Disk {
         }
     }
 
+    /// Like [`Self::lengthen`], and [`Self::len`] is the new length afterwards.
+    ///
+    /// # Errors
+    /// The kernel's error.
+    pub fn grow_to(&mut self, len: ByteLen) -> Result<(), Errno> {
+        self.lengthen(len)?;
+        self.len = self.measure()?;
+        Ok(())
+    }
+
     fn has_space_for(&self, len: ByteLen) -> Result<bool, Errno> {
         /// Bytes in a unit of `st_blocks`.
         const UNIT: u64 = 512;

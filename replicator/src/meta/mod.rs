@@ -1,14 +1,16 @@
 //! On-disk structures as values: bytes in, bytes out. No files.
 //!
-//! A replica's metadata area holds two superblock copies, the activity-log ring and the bitmap ([`Layout`];
-//! byte for byte in `docs/on-disk-format.md`). The one invariant: after a crash, when only some sectors of the
+//! A replica's metadata area holds two superblock copies, the activity-log ring, the bitmap and, if wanted, the
+//! integrity map ([`Layout`]; byte for byte in `docs/on-disk-format.md`). The one invariant: after a crash, when only some sectors of the
 //! pages being written have arrived and one is torn, opening the area ([`Loader`]) yields the old or the new
 //! state, and marks at least every block that may differ (promises 4 and 7).
 
 pub mod activity_log;
 pub mod bitmap;
 pub mod inspect;
+pub mod integrity;
 pub mod layout;
+mod options;
 pub mod page;
 mod put_back;
 pub mod recovery;
@@ -18,6 +20,7 @@ pub use activity_log::{Acquire, ActivityLog, Begin, Transaction};
 pub use bitmap::{BITS_PER_PAGE, Bitmap, BitmapChunk, BitmapPageNr, ChunkError};
 pub use inspect::{Inspection, Inspector};
 pub use layout::Layout;
+pub use options::{Conversion, Granularity, MetaOptions};
 pub use page::{MetaPage, PAGE_LEN};
 pub use put_back::{go_on_with_older_data, note_undone_resync};
 pub use recovery::{FormatPlan, Loader, MetaError, Recovered, format, probe};
@@ -26,7 +29,7 @@ pub use superblock::{Features, NewReplica, ReplicaState, Superblock, SuperblockW
 use crate::types::fixed::FieldLayout;
 
 /// The fixed layouts of the format, by name: `docs/on-disk-format.md` is checked against them.
-pub const FIXED_LAYOUTS: [(&str, &[FieldLayout]); 4] = [
+pub const FIXED_LAYOUTS: [(&str, &[FieldLayout]); 5] = [
     ("superblock", superblock::RawSuperblock::FIELDS),
     ("devices", superblock::RawDevices::FIELDS),
     (
@@ -34,4 +37,5 @@ pub const FIXED_LAYOUTS: [(&str, &[FieldLayout]); 4] = [
         activity_log::RawTransaction::FIELDS,
     ),
     ("bitmap page header", bitmap::RawHeader::FIELDS),
+    ("integrity page header", integrity::RawMapHeader::FIELDS),
 ];

@@ -7,6 +7,7 @@ use super::bitmap::{self, Bitmap, BitmapPageNr};
 use super::layout::{
     ACTIVITY_LOG_OFFSET, BITMAP_OFFSET, Layout, SUPERBLOCK_OFFSETS, VOLUME_BLOCKS_MAX,
 };
+use super::options::Granularity;
 use super::page::{MetaPage, PAGE_LEN, PageBytes, ZERO_PAGE};
 use super::superblock::{
     ChooseError, CopyIndex, Features, Superblock, SuperblockWriter, choose, unreadable_page,
@@ -38,7 +39,7 @@ pub struct FormatPlan {
 pub fn format(superblock: &Superblock) -> Result<FormatPlan, FormatError> {
     let layout = superblock.layout().ok_or(FormatError {
         size_blocks: superblock.size.0,
-        al_slots: superblock.al_slots,
+        al_slots: superblock.options.al_slots,
     })?;
     let zero = ByteRange::new(ByteOffset(0), layout.total());
     Ok(FormatPlan {
@@ -295,9 +296,9 @@ impl Loader {
                 (ACTIVITY_LOG_OFFSET, opening.layout.activity_log_len().0)
             }
             Stage::Bitmap { opening, next_page } => {
-                let offset = opening.layout.bitmap_page(BitmapPageNr(*next_page));
-                let rest = u64::from(opening.layout.bitmap_pages() - next_page) * PAGE;
-                (offset, rest.min(READ_LEN_MAX))
+                let (layout, page) = (opening.layout, BitmapPageNr(*next_page));
+                let run = u64::from(layout.bitmap_run(page)) * PAGE;
+                (layout.bitmap_page(page), run.min(READ_LEN_MAX))
             }
             Stage::Refused(_) => return None,
         };
@@ -420,7 +421,7 @@ impl Opening {
                 // The unreadable copy was being written when power failed, or it is the newer one.
                 copy_unreadable: unreadable,
                 one_copy: is_one_lost(first, second),
-                activity_log: ActivityLog::new(layout, superblock.al_slots, replica),
+                activity_log: ActivityLog::new(layout, superblock.options.al_slots, replica),
                 bitmap: Bitmap::new(layout, replica),
                 superblock: SuperblockWriter::new(superblock, copy),
                 replayed: Vec::new(),
@@ -433,7 +434,8 @@ impl Opening {
 
     fn load_activity_log(&mut self, ring: &[u8]) {
         let superblock = self.recovered.superblock.current();
-        match activity_log::replay(self.layout, superblock.al_slots, superblock.replica, ring) {
+        let slots = superblock.options.al_slots;
+        match activity_log::replay(self.layout, slots, superblock.replica, ring) {
             Ok((log, listed)) => {
                 self.recovered.activity_log = log;
                 self.recovered.replayed = listed;
@@ -474,6 +476,8 @@ impl Opening {
             recovered.copy_unreadable || pages_lost || recovered.activity_log_repair.is_some();
         let everything = counts_as_all_marked(superblock, lost);
         recovered.pages_lost = pages_lost;
+        let is_rounded =
+            layout.options().granularity != Granularity::BLOCK && !recovered.bitmap.is_empty();
         if everything {
             recovered.bitmap.set_all();
         }
@@ -481,7 +485,8 @@ impl Opening {
             let blocks: BlockRange = extent.blocks(layout.size());
             recovered.bitmap.set(blocks);
         }
-        if everything || !recovered.replayed.is_empty() || recovered.damaged_bitmap_pages > 0 {
+        let is_damaged = recovered.damaged_bitmap_pages > 0;
+        if everything || !recovered.replayed.is_empty() || is_damaged || is_rounded {
             recovered.superblock.note_bits_coarse();
         }
         recovered
@@ -491,6 +496,6 @@ impl Opening {
 /// Whether every block counts as marked when this replica is opened, regardless of its bitmap. `lost`: the
 /// activity log or a bitmap page was lost, or a superblock copy that may have been newer.
 pub(super) fn counts_as_all_marked(superblock: &Superblock, lost: bool) -> bool {
-    let no_log = superblock.al_slots == 0 && superblock.open;
+    let no_log = superblock.options.al_slots == 0 && superblock.open;
     superblock.full_sync_needed || lost || no_log
 }

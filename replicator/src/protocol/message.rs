@@ -408,6 +408,7 @@ impl From<DiskError> for DiskErrorCode {
             DiskError::ReadOnly => 4,
             DiskError::Short => 5,
             DiskError::Timeout => 6,
+            DiskError::Corrupt => 7,
             DiskError::Other(_) => 0,
         })
     }
@@ -421,6 +422,7 @@ impl From<DiskErrorCode> for DiskError {
             4 => Self::ReadOnly,
             5 => Self::Short,
             6 => Self::Timeout,
+            7 => Self::Corrupt,
             _ => Self::Io,
         }
     }

@@ -25,6 +25,9 @@ pub enum DiskError {
     /// No completion within the disk timeout; the operation may still land (R14).
     #[error("no answer within the disk timeout")]
     Timeout,
+    /// The disk returned other data than were written: the integrity map says so.
+    #[error("the data do not match their checksum")]
+    Corrupt,
     /// Any other errno.
     #[error("errno {0}")]
     Other(i32),

@@ -305,6 +305,10 @@ impl Families {
                 counts.discarded_bytes,
             ),
             ("twinblk_volume_mended_blocks_total", counts.mended_blocks),
+            (
+                "twinblk_volume_checksum_errors_total",
+                counts.checksum_errors,
+            ),
         ];
         for (name, value) in all {
             self.count(name, &labels, value);
@@ -325,6 +329,7 @@ impl Families {
             ("activity_log", counts.activity_log_writes),
             ("bitmap", counts.bitmap_writes),
             ("superblock", counts.superblock_writes),
+            ("integrity", counts.integrity_writes),
         ];
         for (kind, value) in kinds {
             let labels = [

@@ -94,6 +94,14 @@ impl Shard {
                 let (name, byte) = (&resource.setup.name, block.0 * BLOCK_LEN);
                 tracing::warn!(resource = %name, byte, "a block that could not be read is written again");
             }
+            Event::BlockCorrupt(block) => {
+                let (name, byte) = (&resource.setup.name, block.0 * BLOCK_LEN);
+                tracing::warn!(resource = %name, byte, "the disk returned other data than were written");
+            }
+            Event::NoRoomForOptions { needs } => {
+                let (name, needs) = (&resource.setup.name, needs.0);
+                tracing::warn!(resource = %name, needs, "its metadata is too small for the configured options");
+            }
             Event::BlockUnreadable(block) => {
                 let (name, byte) = (&resource.setup.name, block.0 * BLOCK_LEN);
                 tracing::warn!(

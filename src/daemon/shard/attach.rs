@@ -12,6 +12,7 @@ use std::sync::Arc;
 use nix::errno::Errno;
 use replicator::engine::{AdminRequest, AttachRequest, Input};
 use replicator::io::{Disk, DiskQueue, MetaQueue, OpenError};
+use replicator::meta::{Layout, MetaOptions, Superblock};
 use replicator::types::slab::Key;
 use replicator::types::{BLOCK_LEN, ByteLen, ByteOffset, DiskState, ResourceId, VolumeRow};
 
@@ -59,6 +60,7 @@ struct Opening {
     opener: Opener,
     disks: Vec<PathBuf>,
     meta: PathBuf,
+    options: MetaOptions,
     /// The resource's NBD socket.
     socket: PathBuf,
     expected: Expected,
@@ -68,7 +70,7 @@ impl Opening {
     /// Opens the devices, and checks that they belong to the resource. May block.
     fn open(&self) -> Result<Box<(Devices, Identified)>, OpenError> {
         let (disks, meta) = (&self.disks, &self.meta);
-        let devices = (self.opener)(disks, meta)
+        let mut devices = (self.opener)(disks, meta)
             .inspect_err(|error| self.expected.note_writer(error, disks, meta))?;
         let mut identified = disk_identity::of_all(devices.0.iter().map(Disk::file));
         let own = self
@@ -77,11 +79,20 @@ impl Opening {
         if let Some(own) = &own {
             self.expected
                 .note_past_writes(own, (disks, meta), &devices, &self.socket)?;
+            make_room(&mut devices.1, own, self.options);
         }
         identified.filled = own.is_some_and(|own| {
             is_filled(&own, &devices.0) || may_be_written(&self.socket, &own, &devices.0)
         });
         Ok(Box::new((devices, identified)))
+    }
+}
+
+/// Makes a metadata file long enough for other options. If that fails, the engine reports that it has no room.
+fn make_room(meta: &mut Disk, own: &Superblock, options: MetaOptions) {
+    let layout = Layout::for_volume(own.size, options).filter(|_| options != own.options);
+    if let Some(Err(error)) = layout.map(|it| meta.grow_to(it.total())) {
+        tracing::warn!(%error, "making a metadata file longer");
     }
 }
 
@@ -149,6 +160,7 @@ impl Shard {
             opener: Arc::clone(&self.opener),
             disks: setup.disks.clone(),
             meta: setup.meta.clone(),
+            options: setup.options,
             socket: resource.setup.nbd_socket.clone(),
             expected: Expected {
                 node: self.setup.node,
@@ -341,6 +353,7 @@ impl Shard {
             reverting: identified.reverting,
             filled: identified.filled,
             meta_len: meta.len(),
+            options: setup.options,
             boot_id: self.setup.boot_id,
             marked_failed: setup.stored.failed,
             known: setup.stored.known,

@@ -121,6 +121,7 @@ pub(super) fn config(shard: &ShardSetup, resource: &ResourceSetup) -> EngineConf
         resync_rate: resource.resync_rate,
         guest_latency_target: resource.guest_latency_target,
         error_without_quorum: resource.error_without_quorum,
+        map_pages_max: replicator::engine::Engine::MAP_PAGES_MAX,
         boot_id: shard.boot_id,
         incarnation: shard.incarnation,
     }

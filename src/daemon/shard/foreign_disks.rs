@@ -241,6 +241,7 @@ fn check_empty(
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use std::fs;
 
     use replicator::meta::NewReplica;
@@ -279,7 +280,7 @@ mod tests {
                 node: NodeId::A,
                 replica: ReplicaId(9),
                 size: BlockCount(64),
-                al_slots: 0,
+                options: MetaOptions::with_slots(0),
                 zero_proven: false,
             })
         }

@@ -21,7 +21,7 @@ use replicator::engine::{
     Action, AdminRequest, AttachRequest, DiskCommand, Engine, EngineConfig, GuestKind,
     GuestRequest, Input, KnownReplicas,
 };
-use replicator::meta::{NewReplica, PAGE_LEN, ReplicaState, Superblock, format};
+use replicator::meta::{MetaOptions, NewReplica, PAGE_LEN, ReplicaState, Superblock, format};
 use replicator::protocol::{Decoded, Hello, Message, ReplicaClaim, WriteId, decode};
 use replicator::types::{
     Activation, AheadTerms, Ballot, BlockCount, BlockIndex, BlockRange, ByteLen, ByteOffset,
@@ -185,7 +185,7 @@ impl Host {
                 node: NodeId::A,
                 replica: ReplicaId(1),
                 size: BlockCount(BLOCKS),
-                al_slots: 4,
+                options: MetaOptions::with_slots(4),
                 zero_proven: false,
             })
         };
@@ -202,6 +202,7 @@ impl Host {
             protocol,
             ahead: AheadTerms::default(),
             error_without_quorum: false,
+            map_pages_max: Engine::MAP_PAGES_MAX,
             checksum_first: marked,
             resync_rate: ResyncRate::Unlimited,
             guest_latency_target: Duration::from_millis(10),
@@ -237,6 +238,7 @@ impl Host {
             filled: false,
             device_len: BlockCount(BLOCKS).bytes(),
             meta_len: self.disks.meta_len,
+            options: MetaOptions::with_slots(4),
             boot_id: 1,
             marked_failed: false,
             known: KnownReplicas::of(NodeId::A, Some(ReplicaId(1)), Some(&view)),

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use replicator::meta::{Bitmap, Layout};
+use replicator::meta::{Bitmap, Layout, MetaOptions};
 use replicator::types::{BlockCount, BlockIndex, BlockRange, ReplicaId};
 
 /// More than one page of the bitmap.
@@ -15,7 +15,8 @@ const STEP_LEN: usize = 6;
 
 /// Fuzzes the bitmap: steps of six bytes.
 pub fn bitmap(data: &[u8]) {
-    let layout = Layout::for_volume(BlockCount(SIZE), 4).expect("a valid size");
+    let layout =
+        Layout::for_volume(BlockCount(SIZE), MetaOptions::with_slots(4)).expect("a valid size");
     let mut bitmap = Bitmap::new(layout, ReplicaId(1));
     let mut model = Model::new();
     for step in data.chunks_exact(STEP_LEN) {

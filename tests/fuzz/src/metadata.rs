@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use replicator::meta::{
-    ActivityLog, Begin, Bitmap, BitmapPageNr, Loader, MetaPage, NewReplica, PAGE_LEN, Recovered,
-    Superblock, format,
+    ActivityLog, Begin, Bitmap, BitmapPageNr, Loader, MetaOptions, MetaPage, NewReplica, PAGE_LEN,
+    Recovered, Superblock, format,
 };
 use replicator::types::{
     BlockCount, BlockIndex, BlockRange, ByteLen, EXTENT_BLOCKS, NodeId, ReplicaId, ResourceId,
@@ -152,7 +152,7 @@ fn base() -> Area {
             node: NodeId::A,
             replica: REPLICA,
             size: SIZE,
-            al_slots: 67,
+            options: MetaOptions::with_slots(67),
             zero_proven: false,
         })
     };
@@ -161,7 +161,7 @@ fn base() -> Area {
     for page in format(&superblock).expect("a valid size").pages {
         write(&mut area, &page);
     }
-    let mut log = ActivityLog::new(layout, superblock.al_slots, REPLICA);
+    let mut log = ActivityLog::new(layout, superblock.options.al_slots, REPLICA);
     for extent in [5, 9, 2] {
         let range = BlockRange::new(BlockIndex(extent * EXTENT_BLOCKS), BlockCount(1));
         if let Begin::Transaction(begun) = log.begin_transaction([range]) {

@@ -14,6 +14,7 @@ mod haste;
 mod lasting;
 mod load;
 mod long_flush;
+mod metadata;
 mod mischief;
 mod moments;
 mod narrow;
@@ -53,6 +54,8 @@ use lasting::draw_lasting;
 use load::draw_load;
 pub use load::{COMPLETE_FROM, LOAD_FROM, is_under_load};
 use long_flush::draw_long_flush;
+use metadata::draw_metadata;
+pub use metadata::{Choice, OPTIONS_FROM};
 pub use mischief::{Flaw, Mischief, Program};
 use mischief::{draw_datagrams, draw_mischief};
 use moments::{chase, gather};
@@ -126,6 +129,9 @@ pub struct Options {
     pub hot_blocks: Vec<u64>,
     /// Slots of the activity log, in extents; small ones force evictions.
     pub al_slots: u16,
+    /// How the metadata differ from the usual ones: each attach takes the next of these. Empty: they never do.
+    #[serde(default)]
+    pub metadata: Vec<Choice>,
     /// Clients.
     pub clients: u64,
     /// Requests one client has in flight at most.
@@ -312,6 +318,7 @@ impl Plan {
         }
         stories::draw_story(seed, &options, &mut ops, &mut faults);
         draw_load(seed, &mut options, &mut ops, &faults);
+        options.metadata = draw_metadata(seed, &faults);
         Self {
             seed,
             options,
@@ -359,6 +366,7 @@ fn draw_options(seed: u64) -> Options {
         device_blocks: volume_blocks,
         hot_blocks,
         al_slots: rng.pick(&[2, 3, 4, 16]),
+        metadata: Vec::new(),
         clients: rng.between(1, 3),
         depth: rng.log_between(1, 16),
         safety: draw_safety(seed, SimTime(rng.between(4, 12) * SECS)),

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Layout;
+use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen, NodeId, ReplicaId, ResourceId, VolumeId};
 use twinblk::config::size_text;
 
@@ -24,7 +25,7 @@ pub(super) struct Wanted {
     pub(super) node_name: String,
     /// In the order of their numbers; never empty.
     pub(super) volumes: Vec<WantedVolume>,
-    pub(super) al_slots: u16,
+    pub(super) options: MetaOptions,
     pub(super) meta: PathBuf,
 }
 
@@ -162,7 +163,7 @@ pub(super) fn sizes(wanted: &Wanted, disks: &[DiskFacts]) -> Result<Sizes, Error
         let own = volume_size(wanted, volume, disk)?;
         volumes = BlockCount(volumes.0.saturating_add(own.0));
     }
-    match Layout::for_volume(volumes, wanted.al_slots) {
+    match Layout::for_volume(volumes, wanted.options) {
         Some(layout) => Ok(Sizes {
             volumes,
             meta: layout.total(),
@@ -468,7 +469,7 @@ mod tests {
                 disk: "/x/a.img".into(),
                 size: size.map(ByteLen),
             }],
-            al_slots: 1024,
+            options: MetaOptions::default(),
             meta: "/x/a.md".into(),
         }
     }
@@ -522,7 +523,9 @@ mod tests {
         assert_eq!(recipe.size.bytes().0, 64 * MIB);
         assert_eq!(
             recipe.needed,
-            Layout::for_volume(recipe.size, 1024).unwrap().total()
+            Layout::for_volume(recipe.size, MetaOptions::with_slots(1024))
+                .unwrap()
+                .total()
         );
     }
 

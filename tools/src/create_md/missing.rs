@@ -22,7 +22,7 @@ pub(super) fn commands<'w>(
             .map(|it| &it.disk)
             .zip(sizes)
             .collect();
-        volumes.push((&wanted.meta, Some(metadata_len(all, wanted.al_slots))));
+        volumes.push((&wanted.meta, Some(metadata_len(all, wanted.options))));
         volumes.retain(|(path, _)| !exists(path));
         let made = volumes.into_iter();
         made.filter_map(|(path, len)| lvcreate(&path.display().to_string(), len))
@@ -49,6 +49,7 @@ pub(super) fn refusal(node: &str, commands: &[String]) -> ErrorReport {
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use replicator::types::{ByteLen, NodeId, ResourceId, VolumeId};
 
     use super::super::decide::WantedVolume;
@@ -67,7 +68,7 @@ mod tests {
             label: name.to_owned(),
             node_name: "kvm-b".to_owned(),
             volumes: sizes.iter().enumerate().map(volume).collect(),
-            al_slots: 1024,
+            options: MetaOptions::default(),
             meta: format!("/dev/vg0/{name}.md").into(),
         }
     }

@@ -195,7 +195,7 @@ fn wanted_of<'c>(
             label: local::label(resource),
             node_name: config.node_name(node).to_owned(),
             volumes: resource.volumes.iter().map(volume).collect(),
-            al_slots: first.al_extents,
+            options: first.options,
             meta: first.replica(node).meta.clone(),
         };
         To {

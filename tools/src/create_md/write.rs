@@ -54,7 +54,7 @@ fn superblock(wanted: &Wanted, recipe: &Recipe, replica: ReplicaId) -> Superbloc
         node: wanted.node,
         replica,
         size: recipe.size,
-        al_slots: wanted.al_slots,
+        options: wanted.options,
         zero_proven: recipe.zero_proven,
     });
     match recipe.same {

@@ -143,7 +143,7 @@ const FATES: &[(&str, &[&str], Fate)] = &[
     (
         "disk",
         &["al-updates"],
-        Dropped("the activity log is always written; a larger `al-extents` makes that rare"),
+        Mapped("`no` is `al-extents = 0` beside volume 0"),
     ),
     (
         "disk",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use replicator::meta::MetaOptions;
 use replicator::meta::activity_log::{SLOTS_DEFAULT, SLOTS_MAX, SLOTS_MIN};
 use twinblk::config::canonical::{Value, key_text, toml_text};
 use twinblk::config::{FileKind, SourceFile, duration_text, parse, size_text};
@@ -219,6 +220,10 @@ impl OnPair<'_> {
             .value("disk", &["al-extents"])
             .and_then(|text| text.parse::<u16>().ok());
         let al_slots = al_slots.map(|slots| slots.clamp(SLOTS_MIN, SLOTS_MAX));
+        let is_off = self
+            .value("disk", &["al-updates"])
+            .is_some_and(|it| it == "no");
+        let al_slots = is_off.then_some(0).or(al_slots);
         let total = volumes
             .iter()
             .map(|volume| volume.size)
@@ -233,7 +238,7 @@ impl OnPair<'_> {
                 &self.resource.name.text,
                 disk,
                 total,
-                al_slots.unwrap_or(SLOTS_DEFAULT),
+                MetaOptions::with_slots(al_slots.unwrap_or(SLOTS_DEFAULT)),
             )
         });
         let mut text = line(

@@ -317,6 +317,7 @@ fn view_words(wanted: &Wanted, superblock: &Superblock, view: Option<&View>) -> 
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use replicator::meta::inspect::{BitmapContent, Choice};
     use replicator::meta::{Layout, NewReplica};
     use replicator::types::{
@@ -345,14 +346,14 @@ mod tests {
                 node: NodeId::A,
                 replica: ReplicaId(1),
                 size,
-                al_slots: 64,
+                options: MetaOptions::with_slots(64),
                 zero_proven: false,
             })
         };
         let mut contents = Contents {
             superblock,
             choice: Choice::Same,
-            layout: Layout::for_volume(size, 64).unwrap(),
+            layout: Layout::for_volume(size, MetaOptions::with_slots(64)).unwrap(),
             activity_log: LogContent::Whole {
                 newest: 0,
                 listed: Vec::new(),

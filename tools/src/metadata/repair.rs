@@ -255,6 +255,7 @@ pub(super) fn write(file: &File, page: &MetaPage) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use replicator::meta::{NewReplica, format};
     use replicator::types::{BlockCount, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
 
@@ -269,7 +270,7 @@ mod tests {
             node: NodeId::A,
             replica: ReplicaId(2),
             size: BlockCount(100),
-            al_slots: 1024,
+            options: MetaOptions::with_slots(1024),
             zero_proven: false,
         });
         superblock.state = state;

@@ -4,14 +4,11 @@
 //! digits, sizes bytes, places offsets in the area.
 
 use replicator::admin::{ErrorId, ErrorReport};
-use replicator::meta::bitmap::BITS_PER_PAGE;
 use replicator::meta::inspect::{Choice, Contents, CopyContent, LogContent};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::superblock::{CopyIndex, FORMAT_VERSION, SuperblockError};
 use replicator::meta::{Features, Inspection, MetaError, ReplicaState, Superblock};
-use replicator::types::{
-    BLOCK_LEN, BlockCount, EXTENT_LEN, ExtentNr, NodeId, ResourceId, VolumeId,
-};
+use replicator::types::{BlockCount, EXTENT_LEN, ExtentNr, NodeId, ResourceId, VolumeId};
 use serde::Serialize;
 
 use crate::create_md::after_begin_zeroed;
@@ -98,6 +95,8 @@ pub(super) struct Replica {
     pub(super) needed_bytes: u64,
     pub(super) flags: Flags,
     pub(super) features: FeatureBits,
+    /// `off` or `crc32c`.
+    pub(super) integrity: &'static str,
     /// In the order of the volumes.
     pub(super) disks: Vec<Disk>,
 }
@@ -267,7 +266,12 @@ impl Replica {
                 may_be_behind: it.may_be_behind,
                 put_back: it.put_back,
             },
-            features: FeatureBits::new(it.features),
+            features: FeatureBits::new(it.all_features()),
+            integrity: if it.options.integrity {
+                "crc32c"
+            } else {
+                "off"
+            },
             disks: Disk::all(it),
         }
     }
@@ -331,7 +335,7 @@ impl Log {
         Self {
             content,
             why,
-            slots: contents.superblock.al_slots,
+            slots: contents.superblock.options.al_slots,
             slots_used: newest.map(|_| used),
             pages: contents.layout.ring_pages(),
             newest,
@@ -367,8 +371,8 @@ impl Bitmap {
             damaged: it.damaged,
             missing: it.missing,
             damaged_pages: it.damaged_pages.iter().map(|page| page.0).collect(),
-            block_bytes: BLOCK_LEN,
-            blocks_per_page: BITS_PER_PAGE,
+            block_bytes: contents.layout.options().granularity.bytes().0,
+            blocks_per_page: contents.layout.blocks_per_bitmap_page().0,
             marked_on_disk_blocks: it.marked_on_disk.0,
             marked_on_disk_bytes: bytes(it.marked_on_disk),
             marked_blocks: it.marked.0,

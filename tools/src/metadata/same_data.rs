@@ -147,7 +147,7 @@ fn again(new: &Superblock, lost: &Standing) -> Superblock {
             node: new.node,
             replica: lost.replica,
             size: new.size,
-            al_slots: new.al_slots,
+            options: new.options,
             zero_proven: false,
         })
     }
@@ -160,6 +160,7 @@ fn disks(wanted: &Wanted) -> String {
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use replicator::types::{
         BlockCount, DataGeneration, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId,
     };
@@ -176,7 +177,7 @@ mod tests {
             node: NodeId::A,
             replica: ReplicaId(2),
             size: BlockCount(100),
-            al_slots: 1024,
+            options: MetaOptions::with_slots(1024),
             zero_proven: false,
         });
         superblock.state = ReplicaState::InSync {

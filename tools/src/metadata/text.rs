@@ -88,8 +88,8 @@ fn replica_lines(it: &Replica) -> String {
             yes(flags.put_back)
         ),
         format!(
-            "features compat:{} ro-compat:{} incompat:{}",
-            features.compat, features.ro_compat, features.incompat
+            "features compat:{} ro-compat:{} incompat:{} integrity:{}",
+            features.compat, features.ro_compat, features.incompat, it.integrity
         ),
     ]
     .map(|line| line + "\n")

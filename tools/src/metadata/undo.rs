@@ -164,6 +164,7 @@ fn stand(contents: &Contents) -> Stand {
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use replicator::meta::superblock::NewReplica;
     use replicator::meta::{Superblock, format};
     use replicator::types::{BlockCount, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
@@ -197,7 +198,7 @@ mod tests {
                 node: NodeId::B,
                 replica: ReplicaId(2),
                 size: BlockCount(100),
-                al_slots: 1024,
+                options: MetaOptions::with_slots(1024),
                 zero_proven: false,
             });
             superblock.state = ReplicaState::SyncTarget;

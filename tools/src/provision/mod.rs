@@ -24,7 +24,7 @@ use replicator::admin::{
     ErrorId, ErrorReport, NodePath, PartOrder, PartReport, PartStep, Request, ResourceStatus,
     Response, Verb,
 };
-use replicator::meta::activity_log::SLOTS_DEFAULT;
+use replicator::meta::MetaOptions;
 use twinblk::config::Config;
 
 use crate::beside::place;
@@ -50,7 +50,7 @@ const SOON: Duration = Duration::from_secs(5);
 fn metas(order: &PartOrder, size: u64) -> [PathBuf; 2] {
     let name = &order.resource;
     let metas = order.disks.each_ref();
-    let metas = metas.map(|disk| place(name, &disk.path, Some(size), SLOTS_DEFAULT).path);
+    let metas = metas.map(|disk| place(name, &disk.path, Some(size), MetaOptions::default()).path);
     let [a, b] = &order.disks;
     if metas[0] != metas[1] || a.path == b.path {
         return metas.map(PathBuf::from);

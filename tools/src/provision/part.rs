@@ -19,7 +19,7 @@ use replicator::admin::{
     ResourceStatus, Response, Verb, exit,
 };
 use replicator::meta::Layout;
-use replicator::meta::activity_log::SLOTS_DEFAULT;
+use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen, NodeId};
 use twinblk::config::{Config, size_text};
 
@@ -436,7 +436,7 @@ fn check_raw(path: &Path) -> Result<(), ErrorReport> {
 /// Length in bytes of the metadata for a volume of `size` bytes.
 pub(super) fn meta_len(size: u64) -> Result<u64, ErrorReport> {
     let blocks = BlockCount::whole_blocks_in(ByteLen(size));
-    let layout = Layout::for_volume(blocks, SLOTS_DEFAULT);
+    let layout = Layout::for_volume(blocks, MetaOptions::default());
     match layout.filter(|_| blocks.bytes().0 == size && size > 0) {
         Some(layout) => Ok(layout.total().0),
         None => {

@@ -497,6 +497,7 @@ fn forget(context: &Context, name: &str) -> Result<Vec<String>, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use std::fs::File;
     use std::os::unix::fs::FileExt;
 
@@ -620,7 +621,7 @@ mod tests {
             node: NodeId::A,
             replica: ReplicaId(1),
             size: BlockCount(128),
-            al_slots: 0,
+            options: MetaOptions::with_slots(0),
             zero_proven: false,
         });
         superblock.row = Some(row);

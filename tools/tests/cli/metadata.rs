@@ -125,7 +125,7 @@ fn dump_md_shows_new_metadata_and_changes_nothing() {
         "generation data:none bitmap-base:zeroes ",
         "size bytes:4194304 metadata:528384\n",
         "flags open:no full-sync-needed:no bits-coarse:no zero-proven:yes unwritten-bits-set:no may-be-ahead:no may-be-behind:no put-back:no\n",
-        "features compat:0x0 ro-compat:0x0 incompat:0x0\n",
+        "features compat:0x0 ro-compat:0x0 incompat:0x0 integrity:off\n",
         "activity-log content:whole slots:1024 used:0 pages:8 newest:0\n",
         "bitmap pages:1 written:0 unwritten:1 damaged:0 missing:0 block:4096\n",
         "marked blocks:0 bytes:0 all:no\n",

@@ -76,6 +76,7 @@ impl Pair {
             filled: state.filled,
             device_len: BlockCount(self.shape.blocks[node.index()]).bytes(),
             meta_len: state.meta.len,
+            options: self.shape.options(),
             boot_id: state.boot_id,
             marked_failed: state.marked_failed,
             known,

@@ -5,7 +5,7 @@ use super::pair::{Pending, Shape};
 use super::*;
 use crate::meta::layout::{BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
 use crate::meta::superblock::unreadable_page;
-use crate::meta::{BITS_PER_PAGE, Superblock};
+use crate::meta::{BITS_PER_PAGE, MetaOptions, Superblock};
 use crate::types::{BlockCount, DiskError};
 
 /// Metadata writes that waited behind a failed one were dropped, and must not reach the disk in any other way.
@@ -57,7 +57,8 @@ fn marks_that_are_not_on_disk_are_relative_to_nobody() {
 /// marked.
 #[test]
 fn one_sector_that_cannot_be_read_does_not_cost_the_replica() {
-    let layout = crate::meta::Layout::for_volume(BlockCount(4096), 67).unwrap();
+    let layout =
+        crate::meta::Layout::for_volume(BlockCount(4096), MetaOptions::with_slots(67)).unwrap();
     let places = [
         ("a superblock copy", 0),
         ("the other one", 508 << 10),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::disk::{Area, Disk};
 use crate::engine::*;
-use crate::meta::{NewReplica, Superblock, format};
+use crate::meta::{Granularity, MetaOptions, NewReplica, Superblock, format};
 use crate::protocol::Message;
 use crate::types::{
     Activation, AddId, AheadTerms, Ballot, BlockCount, ByteLen, ByteOffset, CommittedView,
@@ -80,6 +80,10 @@ pub(super) struct Shape {
     /// Sizes of the two devices, in blocks.
     pub(super) blocks: [u64; 2],
     pub(super) al_slots: u16,
+    /// Whether the replicas have an integrity map.
+    pub(super) integrity: bool,
+    pub(super) map_pages_max: usize,
+    pub(super) granularity: Granularity,
     /// Whether the devices are known to be full of zeroes.
     pub(super) zero_proven: bool,
     pub(super) protocol: ReplicationProtocol,
@@ -101,6 +105,9 @@ impl Shape {
     pub(super) const SMALL: Self = Self {
         blocks: [4096; 2],
         al_slots: 67,
+        integrity: false,
+        granularity: Granularity::BLOCK,
+        map_pages_max: Engine::MAP_PAGES_MAX,
         zero_proven: true,
         protocol: ReplicationProtocol::C,
         ahead: AHEAD,
@@ -108,6 +115,14 @@ impl Shape {
         second_at: 0,
         error_without_quorum: false,
     };
+
+    pub(super) fn options(&self) -> MetaOptions {
+        MetaOptions {
+            al_slots: self.al_slots,
+            granularity: self.granularity,
+            integrity: self.integrity,
+        }
+    }
 
     fn row(&self) -> VolumeRow {
         match self.second_at {
@@ -157,6 +172,7 @@ pub(super) fn config(node: NodeId, boot_id: u128, shape: &Shape) -> EngineConfig
         resync_rate: shape.resync_rate,
         guest_latency_target: Duration::from_millis(10),
         error_without_quorum: shape.error_without_quorum,
+        map_pages_max: shape.map_pages_max,
         boot_id,
         incarnation: u128::from(node.raw()) + 1,
     }
@@ -173,7 +189,7 @@ pub(super) fn new_superblock(node: NodeId, replica: u128, shape: &Shape) -> Supe
         node,
         replica: ReplicaId(replica),
         size: BlockCount(shape.blocks[node.index()]),
-        al_slots: shape.al_slots,
+        options: shape.options(),
         zero_proven: shape.zero_proven,
     })
 }

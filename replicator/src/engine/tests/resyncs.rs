@@ -341,6 +341,7 @@ fn a_device_smaller_than_the_volume_is_refused() {
             filled: false,
             device_len: ByteLen(4095 * BLOCK),
             meta_len: ByteLen(1 << 20),
+            options: pair.shape.options(),
             boot_id: meta,
             marked_failed: false,
             known: KnownReplicas::default(),

@@ -293,6 +293,7 @@ fn a_node_that_is_not_primary_answers_nobody() {
         resync_rate: ResyncRate::Unlimited,
         guest_latency_target: Duration::from_millis(10),
         error_without_quorum: false,
+        map_pages_max: Engine::MAP_PAGES_MAX,
         boot_id: 1,
         incarnation: 1,
     });

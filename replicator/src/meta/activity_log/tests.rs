@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
+use crate::meta::MetaOptions;
 use crate::meta::page::{PAGE_LEN, ZERO_PAGE};
 use crate::types::{BlockCount, BlockIndex, EXTENT_BLOCKS};
 
@@ -10,7 +11,11 @@ const REPLICA: ReplicaId = ReplicaId(9);
 const EXTENTS: u32 = 40;
 
 fn layout(slots: u16) -> Layout {
-    Layout::for_volume(BlockCount(u64::from(EXTENTS) * EXTENT_BLOCKS), slots).unwrap()
+    Layout::for_volume(
+        BlockCount(u64::from(EXTENTS) * EXTENT_BLOCKS),
+        MetaOptions::with_slots(slots),
+    )
+    .unwrap()
 }
 
 /// The blocks of `count` extents from `first` on.
@@ -349,7 +354,7 @@ fn the_whole_table_survives_rings_full_of_other_transactions() {
     // overwritten several times with changes of other slots.
     let slots = 2000;
     let size = BlockCount(100_000 * EXTENT_BLOCKS);
-    let layout = Layout::for_volume(size, slots).unwrap();
+    let layout = Layout::for_volume(size, MetaOptions::with_slots(slots)).unwrap();
     let mut log = ActivityLog::new(layout, slots, REPLICA);
     let mut ring = Ring::new(layout);
     let one = |nr: u32| BlockRange::new(BlockIndex(u64::from(nr) * EXTENT_BLOCKS), BlockCount(1));

@@ -14,6 +14,9 @@
 //!
 //! What goes to disk is marked | unsettled | settling, so a page may be written at any moment.
 //! In memory a page costs nothing while its bits are all alike.
+//!
+//! On the disk a bit may stand for several blocks ([`Granularity`]): it is set if any of them is. Memory stays exact, so
+//! that costs nothing until the bitmap is read again.
 
 mod page;
 mod sparse;
@@ -29,6 +32,7 @@ use thiserror::Error;
 
 use self::sparse::SparseBits;
 use super::layout::Layout;
+use super::options::Granularity;
 use super::page::{MetaPage, PageBytes};
 use crate::types::{BlockCount, BlockIndex, BlockRange, Payload, ReplicaId};
 
@@ -139,12 +143,25 @@ impl Bitmap {
     pub fn set(&mut self, range: BlockRange) {
         let range = self.in_volume(range);
         for piece in page::pieces(range) {
+            let shares_bit = self.shares_set_bit(piece);
             // A block whose clearing has not settled is still marked on disk.
             let on_disk = self.unsettled.remove(piece) + self.settling.remove(piece);
-            if self.marked.insert(piece) > on_disk {
-                self.note_grown(page::page_of(piece));
+            if self.marked.insert(piece) > on_disk && !shares_bit {
+                self.note_grown(self.layout.bitmap_page_of(piece.start()));
             }
         }
+    }
+
+    fn granularity(&self) -> Granularity {
+        self.layout.options().granularity
+    }
+
+    /// Whether one bit on the disk stands for all of `piece`, and for another block that has set it already.
+    fn shares_set_bit(&self, piece: BlockRange) -> bool {
+        let blocks = self.granularity().blocks();
+        let bit = BlockRange::new(BlockIndex(piece.start().0 / blocks.0 * blocks.0), blocks);
+        let maps = [&self.marked, &self.unsettled, &self.settling];
+        blocks.0 > 1 && bit.contains(piece) && maps.iter().any(|it| it.any_in(self.in_volume(bit)))
     }
 
     fn note_grown(&mut self, page: BitmapPageNr) {
@@ -227,6 +244,7 @@ impl Bitmap {
     /// their pages may be written.
     pub fn end_settle(&mut self) {
         for page in self.settling.pages_with_bits() {
+            let page = self.layout.bitmap_page_of(page.blocks().start());
             let dirt = &mut self.dirt[page.index()];
             self.dirty_count += usize::from(!dirt.is_dirty());
             dirt.shrunk = true;
@@ -250,9 +268,11 @@ impl Bitmap {
 
     /// Like [`Bitmap::grown_pages`], but only the pages that hold bits of `range`.
     pub fn grown_pages_in(&self, range: BlockRange) -> impl Iterator<Item = BitmapPageNr> + '_ {
-        page::pieces(self.in_volume(range))
-            .map(page::page_of)
-            .filter(|page| self.dirt[page.index()].grown)
+        let range = self.in_volume(range);
+        let page_of = |block: u64| self.layout.bitmap_page_of(BlockIndex(block)).0;
+        let pages =
+            (!range.is_empty()).then(|| page_of(range.start().0)..=page_of(range.end().0 - 1));
+        (pages.into_iter().flatten().map(BitmapPageNr)).filter(|page| self.dirt[page.index()].grown)
     }
 
     /// Pages that differ from the disk in any way: grown ones, and those with settled clearings.
@@ -296,31 +316,40 @@ impl Bitmap {
     /// The bytes that the page would have if it were written now.
     #[must_use]
     pub fn page_bytes(&self, page: BitmapPageNr) -> PageBytes {
-        let words = self.marked.words(page);
-        let unsettled = self.unsettled.words(page);
-        let settling = self.settling.words(page);
-        let on_disk = |at: usize| words[at] | unsettled[at] | settling[at];
+        let (blocks, granularity) = (self.layout.blocks_of(page), self.granularity());
+        let maps = [&self.marked, &self.unsettled, &self.settling];
+        let [marked, unsettled, settling] = maps.map(|map| map.rounded(blocks, granularity));
+        let on_disk = |at: usize| marked[at] | unsettled[at] | settling[at];
         page::encode(page, self.sequence, self.replica, on_disk)
     }
 
     /// Takes over a page read from disk (see [`decode`]).
     pub(crate) fn load_page(&mut self, page: BitmapPageNr, loaded: Loaded) {
-        let range = self.in_volume(page.blocks());
+        let range = self.layout.blocks_of(page);
         self.dirt[page.index()].written = !matches!(loaded, Loaded::Unwritten { .. });
         match loaded {
             Loaded::Unwritten { set: false } => {}
-            Loaded::Unwritten { set: true } => {
-                self.marked.insert(range);
-            }
+            Loaded::Unwritten { set: true } => self.marked.insert_all(range),
             Loaded::Bits { words, sequence } => {
-                self.marked.load_words(page, words);
+                self.marked.load_rounded(range, self.granularity(), words);
                 self.sequence = self.sequence.max(sequence);
             }
             Loaded::Damaged => {
-                self.marked.insert(range);
+                self.marked.insert_all(range);
                 self.note_grown(page);
             }
         }
+    }
+
+    /// Keeps the marks in another layout of the same volume. None of its pages is on the disk yet.
+    pub(crate) fn move_to(&mut self, layout: Layout) {
+        let unwritten = Dirt {
+            grown: true,
+            ..Dirt::default()
+        };
+        self.dirt = vec![unwritten; usize::try_from(layout.bitmap_pages()).expect("32 bits fit")];
+        self.dirty_count = self.dirt.len();
+        self.layout = layout;
     }
 
     // --- A larger volume -------------------------------------------------------------------
@@ -329,8 +358,7 @@ impl Bitmap {
     /// written before a superblock has the new size.
     #[must_use]
     pub fn first_growth_page(&self) -> BitmapPageNr {
-        let last = BlockIndex(self.size().0 - 1);
-        page::page_of(BlockRange::new(last, BlockCount(1)))
+        self.layout.bitmap_page_of(BlockIndex(self.size().0 - 1))
     }
 
     /// Returns the page as it must be on disk before the volume gets the size of `layout`: none of the new

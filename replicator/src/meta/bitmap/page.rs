@@ -44,7 +44,7 @@ impl BitmapPageNr {
         usize::try_from(self.0).expect("32 bits fit")
     }
 
-    /// The blocks whose bits it holds, not cut at the volume's end.
+    /// The blocks whose bits it holds if each block has one, as in memory; not cut at the volume's end.
     #[must_use]
     pub fn blocks(self) -> BlockRange {
         let first = u64::from(self.0) * BITS_PER_PAGE;

@@ -3,6 +3,7 @@
 use core::fmt;
 
 use super::page::{BITS_PER_PAGE, BitmapPageNr, WORDS_PER_PAGE, page_of, pieces};
+use crate::meta::Granularity;
 use crate::types::{BlockCount, BlockIndex, BlockRange};
 
 type Words = [u64; WORDS_PER_PAGE];
@@ -48,6 +49,13 @@ impl SparseBits {
         self.change(piece, |word, mask| word | mask)
     }
 
+    /// Adds any range inside the volume.
+    pub(super) fn insert_all(&mut self, range: BlockRange) {
+        for piece in pieces(range) {
+            self.insert(piece);
+        }
+    }
+
     /// Takes a range inside one page out; returns how many blocks were in.
     pub(super) fn remove(&mut self, piece: BlockRange) -> u64 {
         self.change(piece, |word, mask| word & !mask)
@@ -77,8 +85,52 @@ impl SparseBits {
         }
     }
 
+    /// The bits of the page on the disk that stands for `blocks`: each is set if any of its blocks is in the set.
+    pub(super) fn rounded(&self, blocks: BlockRange, granularity: Granularity) -> Box<Words> {
+        if granularity == Granularity::BLOCK {
+            return self.words(page_of(blocks));
+        }
+        let mut words = Box::new([0; WORDS_PER_PAGE]);
+        let (first, shift) = (blocks.start().0, granularity.shift());
+        let mut from = self.find_before(blocks.start(), blocks.end(), true);
+        while from < blocks.end() {
+            let to = self.find_before(from, blocks.end(), false);
+            let end = (to.0 - first).div_ceil(1 << shift);
+            let bits = BlockRange::between(BlockIndex((from.0 - first) >> shift), BlockIndex(end));
+            for word in masks(bits) {
+                words[word.at] |= word.mask;
+            }
+            let next = BlockIndex(first + (end << shift)).min(blocks.end());
+            from = self.find_before(next, blocks.end(), true);
+        }
+        words
+    }
+
+    /// Adds all that the bits of the page on the disk for `blocks` stand for. None of `blocks` is in the set yet.
+    pub(super) fn load_rounded(
+        &mut self,
+        blocks: BlockRange,
+        granularity: Granularity,
+        words: Box<Words>,
+    ) {
+        if granularity == Granularity::BLOCK {
+            return self.load_words(page_of(blocks), words);
+        }
+        let block = |bit: u64| {
+            BlockIndex(blocks.start().0 + (bit << granularity.shift())).min(blocks.end())
+        };
+        for (base, word) in (0..).step_by(64).zip(words.iter()) {
+            for (at, len) in runs_of(*word) {
+                self.insert_all(BlockRange::between(
+                    block(base + at),
+                    block(base + at + len),
+                ));
+            }
+        }
+    }
+
     /// Fills an empty page with the bits read from disk, except those beyond the volume.
-    pub(super) fn load_words(&mut self, page: BitmapPageNr, mut words: Box<Words>) {
+    fn load_words(&mut self, page: BitmapPageNr, mut words: Box<Words>) {
         let part = self.volume_part(page);
         let whole_words = usize::try_from(part.count().0 / 64).expect("at most a page's words");
         if let Some((last, beyond)) = words[whole_words..].split_first_mut() {

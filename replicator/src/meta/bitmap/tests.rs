@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::meta::MetaOptions;
 use crate::meta::page::{PAGE_LEN, ZERO_PAGE};
 
 const REPLICA: ReplicaId = ReplicaId(77);
@@ -8,7 +9,7 @@ const REPLICA: ReplicaId = ReplicaId(77);
 const SIZE: u64 = BITS_PER_PAGE + 203;
 
 fn layout() -> Layout {
-    Layout::for_volume(BlockCount(SIZE), 67).unwrap()
+    Layout::for_volume(BlockCount(SIZE), MetaOptions::with_slots(67)).unwrap()
 }
 
 fn blocks(start: u64, count: u64) -> BlockRange {
@@ -240,6 +241,52 @@ proptest! {
         }
     }
 
+    /// Whatever was cleared, each marked block is found again, and nothing but the rest of its bit.
+    #[test]
+    fn a_coarse_bitmap_on_the_disk_has_the_marks_rounded_outward(
+        shift in 1..=8_u8,
+        ops in prop::collection::vec(ops(), 1..40),
+    ) {
+        // Three pages with the finest of these, and the last bit is not whole.
+        let size = BlockCount(4 * SIZE + 1);
+        let granularity = Granularity::from_shift(shift).unwrap();
+        let layout = Layout::for_volume(size, MetaOptions { granularity, ..MetaOptions::default() }).unwrap();
+        let mut bitmap = Bitmap::new(layout, REPLICA);
+        let mut disk = vec![ZERO_PAGE; 3];
+        let mut write = |bitmap: &mut Bitmap, pages: Vec<BitmapPageNr>| {
+            for nr in pages {
+                disk[nr.index()].copy_from_slice(&bitmap.write_page(nr).bytes);
+            }
+            let mut found = Bitmap::new(layout, REPLICA);
+            for nr in (0..layout.bitmap_pages()).map(BitmapPageNr) {
+                found.load_page(nr, decode(&disk[nr.index()], nr, REPLICA, false));
+            }
+            found
+        };
+        let spread = |range: BlockRange| blocks(range.start().0 * 4, range.count().0);
+        for op in ops {
+            match op {
+                Op::Set(range) => bitmap.set(spread(range)),
+                Op::Clear(range) => bitmap.clear(spread(range)),
+                Op::BeginSettle => drop(bitmap.begin_settle()),
+                Op::EndSettle => bitmap.end_settle(),
+                Op::UnsettleAll => bitmap.unsettle_all(),
+                Op::WriteGrown | Op::WriteAll | Op::Crash => {
+                    let grown = bitmap.grown_pages_in(blocks(0, size.0)).collect();
+                    let found = write(&mut bitmap, grown);
+                    let mut needed = bitmap.clone();
+                    needed.unsettle_all();
+                    prop_assert!(marked_blocks(&needed).into_iter().all(|nr| found.is_set(BlockIndex(nr))));
+                }
+            }
+        }
+        bitmap.unsettle_all();
+        let dirty = pages_of(&bitmap);
+        let found = write(&mut bitmap, dirty);
+        let has_bit = |nr: &u64| bitmap.any_in(blocks(nr >> shift << shift, 1 << shift));
+        prop_assert_eq!(marked_blocks(&found), (0..size.0).filter(has_bit).collect::<Vec<_>>());
+    }
+
     #[test]
     fn a_bitmap_sent_in_chunks_arrives_whole(sets in prop::collection::vec(ranges(), 0..12)) {
         let mut source = Bitmap::new(layout(), REPLICA);
@@ -320,7 +367,9 @@ fn a_larger_volume_has_the_old_marks_and_no_new_ones_on_disk_and_in_memory() {
         for new in [old, old + 1, old + 200, old + 2 * BITS_PER_PAGE] {
             for unwritten_set in [false, true] {
                 for marked in marks {
-                    let layout = |size| Layout::for_volume(BlockCount(size), 67).unwrap();
+                    let layout = |size| {
+                        Layout::for_volume(BlockCount(size), MetaOptions::with_slots(67)).unwrap()
+                    };
                     let mut bitmap = Bitmap::new(layout(old), REPLICA);
                     marked(old).into_iter().for_each(|range| bitmap.set(range));
                     let before = marked_blocks(&bitmap);
@@ -393,7 +442,7 @@ fn a_page_in_the_wrong_place_or_of_another_replica_counts_as_all_marked() {
 
 #[test]
 fn a_tebibyte_all_marked_costs_no_page_of_memory_and_is_found_at_once() {
-    let layout = Layout::for_volume(BlockCount(1 << 28), 1024).unwrap();
+    let layout = Layout::for_volume(BlockCount(1 << 28), MetaOptions::with_slots(1024)).unwrap();
     let mut bitmap = Bitmap::new(layout, REPLICA);
     bitmap.set_all();
     assert_eq!(bitmap.count(), BlockCount(1 << 28));

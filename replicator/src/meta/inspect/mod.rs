@@ -8,8 +8,10 @@
 mod tests;
 
 use super::activity_log::{self, ReplayError};
-use super::bitmap::{self, BITS_PER_PAGE, BitmapPageNr, Loaded, WORDS_PER_PAGE};
+use super::bitmap::{self, BitmapPageNr, Loaded, WORDS_PER_PAGE};
+use super::integrity;
 use super::layout::{ACTIVITY_LOG_OFFSET, BITMAP_OFFSET, Layout, SUPERBLOCK_OFFSETS};
+use super::options::Granularity;
 use super::page::{PAGE_LEN, PageBytes, ZERO_PAGE};
 use super::recovery::{MetaError, READ_LEN_MAX, counts_as_all_marked};
 use super::superblock::{
@@ -193,10 +195,11 @@ impl Inspector {
             Step::FirstCopy => (SUPERBLOCK_OFFSETS[0], PAGE),
             Step::SecondCopy => (SUPERBLOCK_OFFSETS[1], PAGE),
             Step::ActivityLog => (ACTIVITY_LOG_OFFSET, layout?.activity_log_len().0),
-            Step::Bitmap { next_page, end } => (
-                layout?.bitmap_page(BitmapPageNr(next_page)),
-                (u64::from(end - next_page) * PAGE).min(READ_LEN_MAX),
-            ),
+            Step::Bitmap { next_page, end } => {
+                let page = BitmapPageNr(next_page);
+                let run = u64::from(layout?.bitmap_run(page).min(end - next_page)) * PAGE;
+                (layout?.bitmap_page(page), run.min(READ_LEN_MAX))
+            }
             Step::Done => return None,
         };
         ByteRange::new(offset, ByteLen(len)).filter(|range| !range.is_empty())
@@ -325,9 +328,10 @@ impl Inspector {
         let Some(contents) = &mut self.inspection.contents else {
             return;
         };
-        let Superblock {
-            al_slots, replica, ..
-        } = contents.superblock;
+        let (al_slots, replica) = (
+            contents.superblock.options.al_slots,
+            contents.superblock.replica,
+        );
         contents.activity_log = match activity_log::replay(contents.layout, al_slots, replica, ring)
         {
             Ok(_) if al_slots == 0 => LogContent::Absent,
@@ -355,13 +359,12 @@ impl Inspector {
             |page: &Option<Box<PageBytes>>| page.as_deref() == Some(&unreadable_page());
         let lost = lost || self.pages.iter().any(unreadable);
         contents.all_marked = counts_as_all_marked(&contents.superblock, lost);
-        let pages = contents.layout.bitmap_pages();
-        let there = area.saturating_sub(BITMAP_OFFSET.0) / PAGE;
-        let end = u32::try_from(there).map_or(pages, |there| pages.min(there));
+        let (layout, pages) = (contents.layout, contents.layout.bitmap_pages());
+        let is_there = |page: &u32| layout.bitmap_page(BitmapPageNr(*page)).0 + PAGE <= area;
+        let end = (0..pages).rfind(is_there).map_or(0, |last| last + 1);
         contents.bitmap.missing = pages - end;
         for page in end..pages {
-            let blocks = in_volume(BitmapPageNr(page), contents.layout.size());
-            contents.bitmap.marked.0 += blocks.count().0;
+            contents.bitmap.marked.0 += layout.blocks_of(BitmapPageNr(page)).count().0;
         }
         self.step = Step::Bitmap { next_page: 0, end };
         self.end_bitmap();
@@ -407,22 +410,19 @@ impl Inspector {
                 Box::new([u64::MAX; WORDS_PER_PAGE])
             }
         };
-        let size = contents.layout.size();
-        let blocks = in_volume(page, size);
-        bitmap.marked_on_disk.0 += count_in(&words, page, blocks);
+        let (size, blocks) = (contents.layout.size(), contents.layout.blocks_of(page));
+        let page = PageBits {
+            blocks,
+            granularity: contents.layout.options().granularity,
+        };
+        bitmap.marked_on_disk.0 += page.count(&words);
         if let LogContent::Whole { listed, .. } = &contents.activity_log {
             for extent in overlapping(listed, blocks, size) {
-                fill(&mut words, page, extent);
+                page.fill(&mut words, extent);
             }
         }
-        bitmap.marked.0 += count_in(&words, page, blocks);
+        bitmap.marked.0 += page.count(&words);
     }
-}
-
-/// The page's blocks, cut at the volume's end.
-fn in_volume(page: BitmapPageNr, size: BlockCount) -> BlockRange {
-    let blocks = page.blocks();
-    cut(blocks, BlockRange::new(BlockIndex(0), size))
 }
 
 fn cut(range: BlockRange, by: BlockRange) -> BlockRange {
@@ -443,40 +443,56 @@ fn overlapping(
         .take_while(|range| !range.is_empty())
 }
 
-/// For each word that `blocks` touch: its index in the page, and the touched bits.
-fn words_of(page: BitmapPageNr, blocks: BlockRange) -> impl Iterator<Item = (usize, u64)> {
-    let base = u64::from(page.0) * BITS_PER_PAGE;
-    let (start, end) = (blocks.start().0 - base, blocks.end().0 - base);
-    (start / 64..end.div_ceil(64)).map(move |word| {
-        let from = start.max(word * 64) - word * 64;
-        let to = end.min((word + 1) * 64) - word * 64;
-        let below = |bits: u64| {
-            if bits == 64 {
-                u64::MAX
-            } else {
-                (1 << bits) - 1
-            }
+/// What the bits of a page stand for.
+#[derive(Clone, Copy)]
+struct PageBits {
+    blocks: BlockRange,
+    granularity: Granularity,
+}
+
+impl PageBits {
+    /// For each word that `blocks` touch: its index in the page, and the touched bits.
+    fn words_of(self, blocks: BlockRange) -> impl Iterator<Item = (usize, u64)> {
+        let (base, per_bit) = (self.blocks.start().0, self.granularity.blocks().0);
+        let start = (blocks.start().0 - base) / per_bit;
+        let end = (blocks.end().0 - base).div_ceil(per_bit);
+        (start / 64..end.div_ceil(64)).map(move |word| {
+            let from = start.max(word * 64) - word * 64;
+            let to = end.min((word + 1) * 64) - word * 64;
+            let below = |bits: u64| {
+                if bits == 64 {
+                    u64::MAX
+                } else {
+                    (1 << bits) - 1
+                }
+            };
+            let at = usize::try_from(word).expect("below a page's words");
+            (at, below(to) & !below(from))
+        })
+    }
+
+    /// The blocks that are marked. The volume may end among those of its last bit.
+    fn count(self, words: &[u64; WORDS_PER_PAGE]) -> u64 {
+        let set_in = |blocks| -> u64 {
+            let set = |(at, bits): (usize, u64)| u64::from((words[at] & bits).count_ones());
+            self.words_of(blocks).map(set).sum()
         };
-        let at = usize::try_from(word).expect("below a page's words");
-        (at, below(to) & !below(from))
-    })
-}
+        let (end, per_bit) = (self.blocks.end(), self.granularity.blocks().0);
+        let last = BlockRange::between(BlockIndex(end.0 - 1), end);
+        let beyond = end.0.next_multiple_of(per_bit) - end.0;
+        set_in(self.blocks) * per_bit - set_in(last) * beyond
+    }
 
-fn count_in(words: &[u64; WORDS_PER_PAGE], page: BitmapPageNr, blocks: BlockRange) -> u64 {
-    words_of(page, blocks)
-        .map(|(at, bits)| u64::from((words[at] & bits).count_ones()))
-        .sum()
-}
-
-fn fill(words: &mut [u64; WORDS_PER_PAGE], page: BitmapPageNr, blocks: BlockRange) {
-    for (at, bits) in words_of(page, blocks) {
-        words[at] |= bits;
+    fn fill(self, words: &mut [u64; WORDS_PER_PAGE], blocks: BlockRange) {
+        for (at, bits) in self.words_of(blocks) {
+            words[at] |= bits;
+        }
     }
 }
 
-/// Whether a page begins like a page of an activity log or of a bitmap, whole or not. Such pages are left when
+/// Whether a page begins like a page of an activity log, a bitmap or an integrity map, whole or not. Such pages are left when
 /// an area was erased only in part.
 #[must_use]
 pub fn is_log_or_bitmap(page: &PageBytes) -> bool {
-    activity_log::has_magic(page) || bitmap::has_magic(page)
+    activity_log::has_magic(page) || bitmap::has_magic(page) || integrity::has_magic(page)
 }

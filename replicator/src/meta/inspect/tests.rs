@@ -2,7 +2,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::meta::superblock::NewReplica;
-use crate::meta::{Begin, Loader, MetaPage, Recovered, SuperblockWriter, format};
+use crate::meta::{
+    BITS_PER_PAGE, Begin, Loader, MetaOptions, MetaPage, Recovered, SuperblockWriter, format,
+};
 use crate::types::{NodeId, ReplicaId, ResourceId, VolumeId};
 
 /// Two bitmap pages and a bit: extents straddle the pages' edges, the last word is not full.
@@ -63,7 +65,7 @@ fn superblock(al_slots: u16) -> Superblock {
         node: NodeId::A,
         replica: ReplicaId(77),
         size: BlockCount(SIZE),
-        al_slots,
+        options: MetaOptions::with_slots(al_slots),
         zero_proven: true,
     })
 }
@@ -230,6 +232,8 @@ proptest! {
     #[test]
     fn it_counts_what_an_opening_marks(
         slots in prop_oneof![Just(0_u16), Just(67)],
+        shift in prop_oneof![Just(0_u8), 1..=8_u8],
+        integrity: bool,
         unwritten_bits_set: bool,
         full_sync_needed: bool,
         listed in prop::collection::vec((0..SIZE).prop_map(|at| blocks(at, 1)), 0..20),
@@ -237,6 +241,8 @@ proptest! {
         rot in prop::collection::vec((0_u32..24, 0_u64..4096), 0..4),
     ) {
         let mut made = superblock(slots);
+        made.options.granularity = Granularity::from_shift(shift).unwrap();
+        made.options.integrity = integrity;
         made.unwritten_bits_set = unwritten_bits_set;
         made.full_sync_needed = full_sync_needed && unwritten_bits_set;
         let mut area = Area::made(&made);

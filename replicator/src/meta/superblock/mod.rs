@@ -8,15 +8,15 @@ mod devices;
 mod fresh;
 #[cfg(test)]
 mod tests;
-
-use std::collections::VecDeque;
+mod writer;
 
 use thiserror::Error;
 use zerocopy::little_endian::{U16, U32, U64, U128};
 use zerocopy::{FromBytes, IntoBytes};
 
 use crate::meta::layout::{Layout, SUPERBLOCK_OFFSETS};
-use crate::meta::page::{MetaPage, PageBytes, ZERO_PAGE, is_sealed, seal};
+use crate::meta::options::{Granularity, MetaOptions};
+use crate::meta::page::{PageBytes, ZERO_PAGE, is_sealed, seal};
 use crate::types::fixed::fixed_layout;
 use crate::types::{
     BlockCount, BlockIndex, DataGeneration, DeviceIdentity, NodeId, ReplicaId, ResourceId,
@@ -25,6 +25,7 @@ use crate::types::{
 
 pub(crate) use devices::RawDevices;
 pub use devices::trim as trim_devices;
+pub use writer::SuperblockWriter;
 
 /// First bytes of every superblock copy.
 pub const MAGIC: [u8; 8] = *b"twinblk\x01";
@@ -63,11 +64,15 @@ pub struct Features {
     pub incompat: u64,
 }
 
-/// The `ro_compat` and `incompat` bits this code knows: none yet.
+/// A bit stands for more than a block: `granularity` is not 0.
+const INCOMPAT_GRANULARITY: u64 = 1 << 0;
+/// There is an integrity map, between the pages of the bitmap.
+const INCOMPAT_INTEGRITY: u64 = 1 << 1;
+/// The `ro_compat` and `incompat` bits this code knows. They follow from the options.
 const KNOWN_FEATURES: Features = Features {
     compat: 0,
     ro_compat: 0,
-    incompat: 0,
+    incompat: INCOMPAT_GRANULARITY | INCOMPAT_INTEGRITY,
 };
 
 /// Content of a superblock.
@@ -89,8 +94,10 @@ pub struct Superblock {
     pub data_generation: Option<DataGeneration>,
     /// Size of all volumes together.
     pub size: BlockCount,
-    /// Slots of the activity log; 0 = no activity log, so a crash while open dirties everything.
-    pub al_slots: u16,
+    /// What the rest of the area holds.
+    pub options: MetaOptions,
+    /// Only pages of the integrity map with this number count; 0: none does yet.
+    pub map_era: u128,
     /// State of the replica.
     pub state: ReplicaState,
     /// Every block read as zero when the metadata was made, and the bitmap is still relative to that.
@@ -134,7 +141,7 @@ pub struct Superblock {
     /// The devices that the replica was last used with, in the order of the volumes. Unknown ones at the end
     /// are left out.
     pub devices: Vec<DeviceIdentity>,
-    /// Feature bits, kept as found.
+    /// Feature bits that this version does not know, kept as found.
     pub features: Features,
 }
 
@@ -151,8 +158,8 @@ pub struct NewReplica {
     pub replica: ReplicaId,
     /// Size of all volumes together.
     pub size: BlockCount,
-    /// Slots of the activity log; 0 = none.
-    pub al_slots: u16,
+    /// What the rest of the area holds.
+    pub options: MetaOptions,
     /// Every block of its device reads as zero.
     pub zero_proven: bool,
 }
@@ -170,7 +177,8 @@ impl Superblock {
             replica: new.replica,
             data_generation: None,
             size: new.size,
-            al_slots: new.al_slots,
+            options: new.options,
+            map_era: 0,
             state: ReplicaState::Blank,
             zero_proven: new.zero_proven,
             bitmap_base: None,
@@ -337,7 +345,8 @@ fixed_layout! {
         last_view: U64,
         in_sync_from: U64,
         al_slots: U16,
-        reserved_2: U16,
+        granularity: u8,
+        reserved_2: u8,
         al_pages: U32,
         al_offset: U64,
         bitmap_offset: U64,
@@ -347,6 +356,7 @@ fixed_layout! {
         volume_starts: [U64; VolumeRow::VOLUMES_MAX],
         bitmap_pages_written: U32,
         only_copy_in: U64,
+        map_era: U128,
     }
 }
 
@@ -375,7 +385,20 @@ impl Superblock {
     /// The layout of this replica's metadata; `None` if size or slots are out of range.
     #[must_use]
     pub fn layout(&self) -> Option<Layout> {
-        Layout::for_volume(self.size, self.al_slots)
+        Layout::for_volume(self.size, self.options)
+    }
+
+    /// The feature bits as they are on the disk.
+    #[must_use]
+    pub fn all_features(&self) -> Features {
+        let bit = |set: bool, bit: u64| if set { bit } else { 0 };
+        let is_coarse = self.options.granularity != Granularity::BLOCK;
+        let known =
+            bit(is_coarse, INCOMPAT_GRANULARITY) | bit(self.options.integrity, INCOMPAT_INTEGRITY);
+        Features {
+            incompat: self.features.incompat | known,
+            ..self.features
+        }
     }
 
     /// Encodes the superblock as a page of 4096 bytes.
@@ -404,7 +427,7 @@ impl Superblock {
             sequence: self.sequence.into(),
             features_compat: self.features.compat.into(),
             features_ro_compat: self.features.ro_compat.into(),
-            features_incompat: self.features.incompat.into(),
+            features_incompat: self.all_features().incompat.into(),
             resource: self.resource.0.into(),
             volume: self.volume.0.into(),
             node: self.node.raw(),
@@ -428,8 +451,9 @@ impl Superblock {
             in_sync_since: in_sync_since.0.into(),
             last_view: self.last_view.0.into(),
             in_sync_from: self.in_sync_from.unwrap_or(ViewNumber::NONE).0.into(),
-            al_slots: self.al_slots.into(),
-            reserved_2: 0.into(),
+            al_slots: self.options.al_slots.into(),
+            granularity: self.options.granularity.shift(),
+            reserved_2: 0,
             al_pages: layout.ring_pages().into(),
             al_offset: crate::meta::layout::ACTIVITY_LOG_OFFSET.0.into(),
             bitmap_offset: crate::meta::layout::BITMAP_OFFSET.0.into(),
@@ -439,6 +463,7 @@ impl Superblock {
             volume_starts,
             bitmap_pages_written: self.bitmap_pages_written.into(),
             only_copy_in: self.only_copy_in.unwrap_or(ViewNumber::NONE).0.into(),
+            map_era: self.map_era.into(),
         };
         let mut page = ZERO_PAGE;
         page[..size_of::<RawSuperblock>()].copy_from_slice(raw.as_bytes());
@@ -502,7 +527,8 @@ impl Superblock {
             replica: some_unless_zero(raw.replica.get()).map(ReplicaId)?,
             data_generation: some_unless_zero(raw.data_generation.get()).map(DataGeneration),
             size: BlockCount(raw.size_blocks.get()),
-            al_slots: raw.al_slots.get(),
+            options: options_of(raw)?,
+            map_era: raw.map_era.get(),
             state: decode_state(raw.state, ViewNumber::from_raw(raw.in_sync_since.get())?)?,
             zero_proven: flags & FLAG_ZERO_PROVEN != 0,
             bitmap_base: some_unless_zero(raw.bitmap_base.get()).map(ReplicaId),
@@ -523,7 +549,10 @@ impl Superblock {
             put_back: flags & FLAG_PUT_BACK != 0,
             failed_new: flags & FLAG_FAILED_NEW != 0,
             devices: Vec::new(),
-            features,
+            features: Features {
+                incompat: features.incompat & !KNOWN_FEATURES.incompat,
+                ..features
+            },
         };
         let layout = superblock.layout()?;
         // No superblock is written that often. A forged sequence must not make the next write overflow.
@@ -572,6 +601,21 @@ fn lost_its_first_sector(page: &PageBytes) -> bool {
         }
     }
     zero + others <= 1 || (others == 0 && ours > 0)
+}
+
+/// The recorded options; `None` if they are out of range.
+fn options_of(raw: &RawSuperblock) -> Option<MetaOptions> {
+    let has = |bit: u64| raw.features_incompat.get() & bit != 0;
+    let shift = if has(INCOMPAT_GRANULARITY) {
+        raw.granularity
+    } else {
+        0
+    };
+    Some(MetaOptions {
+        al_slots: raw.al_slots.get(),
+        granularity: Granularity::from_shift(shift)?,
+        integrity: has(INCOMPAT_INTEGRITY),
+    })
 }
 
 /// The recorded row of volumes. `Some(None)`: none is recorded; `None`: the record is not a valid row.
@@ -678,100 +722,6 @@ fn choose_of_two(a: Superblock, b: Superblock) -> Result<(Superblock, CopyIndex)
         () if mixed => Err(ChooseError::Damaged),
         () if b.sequence > a.sequence => Ok((b, CopyIndex::Second)),
         () => Ok((a, CopyIndex::First)),
-    }
-}
-
-/// The superblock in use, and the place to write it to next.
-///
-/// It also remembers what is durable. When a write fails, its change, and those of the writes behind it, must
-/// not reach the disk with a later write; and the copy that counts must never be overwritten.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SuperblockWriter {
-    current: Superblock,
-    newest: CopyIndex,
-    /// The newest content that is known to be on disk.
-    durable: Superblock,
-    durable_at: CopyIndex,
-    /// Contents handed out for writing that are not known to be on disk yet, oldest first.
-    on_the_way: VecDeque<Superblock>,
-}
-
-impl SuperblockWriter {
-    /// A writer that starts from what [`choose`] found.
-    #[must_use]
-    pub fn new(current: Superblock, newest: CopyIndex) -> Self {
-        Self {
-            durable: current.clone(),
-            durable_at: newest,
-            on_the_way: VecDeque::new(),
-            current,
-            newest,
-        }
-    }
-
-    /// The newest content, written or being written.
-    #[must_use]
-    pub fn current(&self) -> &Superblock {
-        &self.current
-    }
-
-    /// Sequence of the newest content that is known to be on disk, which counts the writes.
-    #[must_use]
-    pub fn written(&self) -> u64 {
-        self.durable.sequence
-    }
-
-    /// Applies a change and returns the page that makes it durable. The page goes to the *other* copy's place,
-    /// with a sequence that is one greater, or more if the change itself raised it. The page must be durable,
-    /// or the replica given up, before the next one is written: else a crash could tear both copies. It is
-    /// enough to carry out metadata writes one after the other, each made durable.
-    pub fn next_write(&mut self, change: impl FnOnce(&mut Superblock)) -> MetaPage {
-        let sequence = self.current.sequence;
-        change(&mut self.current);
-        self.current.sequence = self.current.sequence.max(sequence) + 1;
-        self.newest = self.newest.other();
-        self.on_the_way.push_back(self.current.clone());
-        MetaPage::new(self.newest.offset(), &self.current.encode())
-    }
-
-    /// Makes the next page replace the newest copy, so that a crash in that write leaves the older one. Only for
-    /// metadata that are not believed any more, and before anything is written.
-    pub(crate) fn replace_newest(&mut self) {
-        self.newest = self.newest.other();
-        self.durable_at = self.newest;
-    }
-
-    /// Notes that the oldest page handed out is durable.
-    pub fn end_write(&mut self) {
-        if let Some(written) = self.on_the_way.pop_front() {
-            self.durable = written;
-            self.durable_at = self.durable_at.other();
-        }
-    }
-
-    /// Returns to the durable content after a metadata write failed and those behind it were dropped. The next
-    /// page goes to the place that the failed write may have torn, with a sequence that was never used.
-    pub fn fall_back(&mut self) {
-        let sequence = self.current.sequence;
-        self.on_the_way.clear();
-        self.current = Superblock {
-            sequence,
-            ..self.durable.clone()
-        };
-        self.newest = self.durable_at;
-    }
-
-    /// Notes that this opening marked blocks that may be equal. It reaches the disk with the next write.
-    pub(crate) fn note_bits_coarse(&mut self) {
-        self.current.bits_coarse = true;
-        self.durable.bits_coarse = true;
-    }
-
-    /// Both copies with the same content, for `create-md`.
-    #[must_use]
-    pub(crate) fn both_copies(superblock: &Superblock) -> [MetaPage; 2] {
-        let page = superblock.encode();
-        [CopyIndex::Second, CopyIndex::First].map(|copy| MetaPage::new(copy.offset(), &page))
     }
 }
 

@@ -1,6 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::meta::MetaOptions;
 use crate::meta::page::PAGE_LEN;
 use crate::meta::recovery::choose_with_care;
 
@@ -14,7 +15,8 @@ fn superblock() -> Superblock {
         replica: ReplicaId(2),
         data_generation: Some(DataGeneration(3)),
         size: BlockCount(4096),
-        al_slots: 67,
+        options: MetaOptions::with_slots(67),
+        map_era: 0,
         state: ReplicaState::InSync {
             since: ViewNumber(4),
         },
@@ -75,6 +77,7 @@ prop_compose! {
         bits in any::<[bool; 10]>(),
         size in 1..=1_u64 << 38,
         al_slots in 0..=65_534_u16,
+        options in (0..=8_u8, any::<bool>(), any::<u128>()),
         compat in any::<u64>(),
         sizes in prop::collection::vec(1..1_u64 << 30, 0..=VolumeRow::VOLUMES_MAX),
         devices in devices(),
@@ -90,7 +93,12 @@ prop_compose! {
             replica: ReplicaId(ids.2.max(1)),
             data_generation: some(ids.3).map(DataGeneration),
             size: BlockCount(size),
-            al_slots,
+            options: MetaOptions {
+                al_slots,
+                granularity: Granularity::from_shift(options.0).unwrap(),
+                integrity: options.1,
+            },
+            map_era: options.2,
             state,
             zero_proven: bits[0],
             bitmap_base: some(ids.4).map(ReplicaId),
@@ -217,7 +225,7 @@ fn only_unknown_compat_features_are_harmless() {
             ..none
         },
         Features {
-            incompat: 1,
+            incompat: 1 << 2,
             ..none
         },
     ] {

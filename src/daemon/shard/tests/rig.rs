@@ -18,7 +18,7 @@ use nbd_frontend::proto::reply::ReplyStyle;
 use nbd_frontend::{Client, ClientCommand, ClientError, ClientReply};
 use replicator::engine::{AdminRequest, Event, Input, Snapshot};
 use replicator::io::{Backend, clock};
-use replicator::meta::{NewReplica, Superblock, format};
+use replicator::meta::{MetaOptions, NewReplica, Superblock, format};
 use replicator::types::{
     Activation, Ballot, BlockCount, CommittedView, DataGeneration, InSync, Instant, NodeId,
     QuorumEvidence, ReplicaId, ReplicationProtocol, ResourceId, ResyncRate, View, ViewCause,
@@ -276,7 +276,7 @@ impl Node {
             node: self.id,
             replica: ReplicaId(100 + u128::from(self.id.raw())),
             size: BlockCount(SIZE / 4096),
-            al_slots: 67,
+            options: MetaOptions::with_slots(67),
             zero_proven: true,
         });
         let plan = format(&superblock).unwrap();
@@ -322,6 +322,7 @@ impl Node {
         let setup = AttachSetup {
             disks: self.images(),
             meta: self.file("md"),
+            options: MetaOptions::with_slots(67),
             stored: StoredMarks::default(),
             neighbours: Vec::new(),
         };

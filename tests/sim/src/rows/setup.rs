@@ -181,6 +181,7 @@ impl Setup {
             device_blocks: DEVICE_BLOCKS,
             hot_blocks: (0..32).map(|nr| 3 * nr + rng.below(3)).collect(),
             al_slots: rng.pick(&[2, 16]),
+            metadata: Vec::new(),
             clients: rng.between(1, 3),
             depth: rng.log_between(if is_behind { 16 } else { 1 }, 16),
             safety: NEVER,

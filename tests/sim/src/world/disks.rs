@@ -517,6 +517,7 @@ impl World {
         let is_lost = |at| copies.iter().any(|copy| SUPERBLOCK_OFFSETS[*copy] == at);
         let failed =
             failed || matches!(request, MetaRequest::Read { offset, .. } if is_lost(offset));
+        let is_write = matches!(request, MetaRequest::Write(_));
         let result = match request {
             _ if failed => {
                 for (page, content) in meta_pages(&request) {
@@ -542,7 +543,9 @@ impl World {
         if let (_, Err(error)) = ended[0] {
             target.note_loss();
             // As in production: what waits behind a failed write fails with it.
-            ended.extend(target.meta_queue.drain(..).map(|job| (job.op, Err(error))));
+            if is_write {
+                ended.extend(target.meta_queue.drain(..).map(|job| (job.op, Err(error))));
+            }
         }
         if !target.meta_queue.is_empty() {
             self.begin_meta(node);

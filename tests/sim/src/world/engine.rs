@@ -4,6 +4,7 @@ use replicator::engine::{
     Action, AdminRequest, AttachRequest, Engine, EngineConfig, Event as EngineEvent, GuestError,
     GuestReply, Input, KnownReplicas, ReplicaMark,
 };
+use replicator::meta::Layout;
 use replicator::protocol::Message;
 use replicator::types::time::Duration;
 use replicator::types::{BlockCount, ByteLen, NodeId, OpId, Places, RequestId, ResyncRate};
@@ -22,6 +23,9 @@ use super::node::Arrival;
 /// How long a snapshot of a disk takes.
 const SNAPSHOT_TAKES: [u64; 2] = [MILLIS, 300 * MILLIS];
 
+/// Pages of the integrity map in memory: few, so that they are dropped and read again.
+const MAP_PAGES_MAX: usize = 3;
+
 impl World {
     pub(super) fn new_engine(&self, node: NodeId) -> Engine {
         let target = &self.nodes[node.index()];
@@ -37,6 +41,7 @@ impl World {
             volume: target.row.first(),
             row: target.row.clone(),
             error_without_quorum: self.plan.options.errors,
+            map_pages_max: MAP_PAGES_MAX,
             boot_id: target.boot_id,
             incarnation: incarnation.clone().next_id(),
             timeout: self.peer_timeout(),
@@ -89,12 +94,14 @@ impl World {
         self.look_for_record(node);
         let target = self.node(node);
         let record = target.record();
+        let turn = node.index() + target.life as usize;
         let request = AttachRequest {
             devices: self.identities(node),
             reverting: false,
             filled: false,
             device_len: self.device_len(node),
             meta_len: self.meta_len(),
+            options: self.plan.options.meta_options(turn),
             boot_id: self.node(node).boot_id,
             marked_failed: record.replica_failed,
             known: KnownReplicas {
@@ -127,7 +134,11 @@ impl World {
     }
 
     pub(super) fn meta_len(&self) -> ByteLen {
-        self.meta_layout().total()
+        let options = &self.plan.options;
+        let layout = |turn| Layout::for_volume(self.device_blocks(), options.meta_options(turn));
+        let layouts = (0..=options.metadata.len()).filter_map(layout);
+        let longest = layouts.map(|it| it.total()).max();
+        longest.expect("plans have volumes of sane size")
     }
 
     /// One turn of the shard: the newest lease first, then the input.
@@ -268,6 +279,11 @@ impl World {
                 let taken = self.draw(Whose::Node(node), Stream::Disk, SNAPSHOT_TAKES);
                 let done = Input::Admin(AdminRequest::SnapshotDone { asked });
                 self.send_to(node, taken, Arrival::Engine(done));
+            }
+            // No crash, and no error that a disk reports, makes a checksum wrong.
+            EngineEvent::BlockCorrupt(block) if !self.node(node).exchanged.is_foreign => {
+                let detail = format!("{node:?} takes {block:?} for corrupt");
+                self.fail(Violation::new("checksums are true", detail));
             }
             EngineEvent::Verified(report) => self.watch_verified(node, &report),
             EngineEvent::Attached(Err(error)) => {

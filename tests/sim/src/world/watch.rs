@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use replicator::engine::{AttachError, GuestError, GuestReply, Suspension};
-use replicator::meta::{Layout, Loader, NewReplica, Recovered, ReplicaState, Superblock, format};
+use replicator::meta::{Loader, NewReplica, Recovered, ReplicaState, Superblock, format};
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, DiskState, InSync, Instant, NodeId, ReplicationProtocol,
     ReplicationState, Role, View, ViewCause, ViewNumber,
@@ -696,11 +696,6 @@ impl World {
 
     // --- The beginning ----------------------------------------------------------------------
 
-    pub(super) fn meta_layout(&self) -> Layout {
-        Layout::for_volume(self.device_blocks(), self.plan.options.al_slots)
-            .expect("plans have volumes of sane size")
-    }
-
     /// `create-md` on both data nodes.
     pub(super) fn create_metadata(&mut self) {
         for node in DATA_NODES {
@@ -721,7 +716,7 @@ impl World {
             node,
             replica: self.node(node).replica,
             size,
-            al_slots: self.plan.options.al_slots,
+            options: self.plan.options.meta_options(node.index()),
             zero_proven,
         });
         superblock.devices = self.identities(node);

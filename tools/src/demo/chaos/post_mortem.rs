@@ -115,6 +115,7 @@ fn unread(error: io::Error) -> DemoError {
 
 #[cfg(test)]
 mod tests {
+    use replicator::meta::MetaOptions;
     use replicator::meta::{BitmapPageNr, MetaPage, NewReplica, format};
     use replicator::types::{BlockCount, BlockRange, NodeId, ReplicaId, ResourceId, VolumeId};
 
@@ -139,7 +140,7 @@ mod tests {
                 node: NodeId::A,
                 replica: ReplicaId(own),
                 size: BlockCount(BLOCKS as u64),
-                al_slots: 64,
+                options: MetaOptions::with_slots(64),
                 zero_proven: true,
             })
         };

@@ -1,0 +1,152 @@
+//! What an administrator chooses about a replica's metadata, and how an area changes from one choice to another.
+//!
+//! Each replica has its own options: nothing that the peer is told depends on them.
+
+use super::activity_log::{ActivityLog, SLOTS_DEFAULT};
+use super::layout::Layout;
+use super::page::{MetaPage, ZERO_PAGE};
+use super::recovery::Recovered;
+use crate::types::{BLOCK_LEN, BlockCount, ByteLen};
+
+/// The options of a metadata area.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct MetaOptions {
+    /// Slots of the activity log; 0 = no activity log, so after a crash every block is marked.
+    pub al_slots: u16,
+    /// What a bit of the bitmap stands for on the disk.
+    pub granularity: Granularity,
+    /// Whether there is a checksum of each block ([`super::integrity`]).
+    pub integrity: bool,
+}
+
+impl MetaOptions {
+    /// A bit for each block, no checksums, and an activity log of this size.
+    #[must_use]
+    pub const fn with_slots(al_slots: u16) -> Self {
+        Self {
+            al_slots,
+            granularity: Granularity::BLOCK,
+            integrity: false,
+        }
+    }
+}
+
+impl Default for MetaOptions {
+    fn default() -> Self {
+        Self::with_slots(SLOTS_DEFAULT)
+    }
+}
+
+/// The blocks that one bit stands for on the disk: a power of two, from 4 KiB to 1 MiB.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Granularity {
+    shift: u8,
+}
+
+impl Granularity {
+    /// The finest: 4 KiB.
+    pub const BLOCK: Self = Self { shift: 0 };
+    /// The coarsest: 1 MiB.
+    pub const MAX: Self = Self { shift: 8 };
+
+    /// A bit for 2^`shift` blocks; `None` if that is too many.
+    #[must_use]
+    pub fn from_shift(shift: u8) -> Option<Self> {
+        (shift <= Self::MAX.shift).then_some(Self { shift })
+    }
+
+    /// A bit for `len` bytes; `None` if there is no such granularity.
+    #[must_use]
+    pub fn of(len: ByteLen) -> Option<Self> {
+        let mut all = (0..=Self::MAX.shift).map(|shift| Self { shift });
+        all.find(|it| it.bytes() == len)
+    }
+
+    /// Logarithm of [`Self::blocks`] to the base 2.
+    #[must_use]
+    pub fn shift(self) -> u8 {
+        self.shift
+    }
+
+    /// Blocks of a bit.
+    #[must_use]
+    pub fn blocks(self) -> BlockCount {
+        BlockCount(1 << self.shift)
+    }
+
+    /// Bytes of a bit.
+    #[must_use]
+    pub fn bytes(self) -> ByteLen {
+        ByteLen(BLOCK_LEN << self.shift)
+    }
+}
+
+/// A change of an opened area to other options, with all its marks.
+///
+/// ```text
+///   both superblock copies say "every block is marked", with the old options      `next_page`
+///   the bitmap in its new places, and an empty ring                               as after a crash
+///   a superblock with the new options, in which the marks count again             the record of the attach
+/// ```
+/// So whatever a crash leaves in between is not believed, and costs one comparison with the peer.
+#[derive(Clone, Debug)]
+pub struct Conversion {
+    to: MetaOptions,
+    layout: Layout,
+    /// Superblock copies that do not say yet that every block is marked.
+    copies_left: u8,
+    /// Whether the superblock said so before.
+    was_all_marked: bool,
+}
+
+impl Conversion {
+    /// The change of `found` to the options `to`, which need an area of [`Self::needs`] bytes. `None`: it has them.
+    #[must_use]
+    pub fn of(found: &Recovered, to: MetaOptions) -> Option<Self> {
+        let superblock = found.superblock.current();
+        let layout = Layout::for_volume(superblock.size, to)?;
+        (superblock.options != to).then_some(Self {
+            to,
+            layout,
+            copies_left: 2,
+            was_all_marked: superblock.full_sync_needed,
+        })
+    }
+
+    /// Length of the area with the new options.
+    #[must_use]
+    pub fn needs(&self) -> ByteLen {
+        self.layout.total()
+    }
+
+    /// The next page to make durable, before anything else is written. `None`: [`Self::finish`] is next.
+    pub fn next_page(&mut self, found: &mut Recovered) -> Option<MetaPage> {
+        self.copies_left = self.copies_left.checked_sub(1)?;
+        let page = found.superblock.next_write(|it| it.full_sync_needed = true);
+        // If the page does not become durable, the caller goes no further.
+        found.superblock.end_write();
+        Some(page)
+    }
+
+    /// Gives `found` the new options in memory. Its dirty bitmap pages and `activity_log_repair` must be durable before
+    /// its superblock is written again.
+    pub fn finish(self, found: &mut Recovered) {
+        let superblock = found.superblock.current();
+        let longer_ring = [superblock.layout(), Some(self.layout)]
+            .into_iter()
+            .flatten()
+            .max_by_key(Layout::ring_pages)
+            .unwrap_or(self.layout);
+        let ring = (0..u64::from(longer_ring.ring_pages()))
+            .map(|place| MetaPage::new(longer_ring.activity_log_page(place), &ZERO_PAGE));
+        found.activity_log_repair = Some(ring.collect());
+        found.activity_log = ActivityLog::new(self.layout, self.to.al_slots, superblock.replica);
+        found.bitmap.move_to(self.layout);
+        found.superblock.amend(|superblock| {
+            superblock.options = self.to;
+            superblock.full_sync_needed = self.was_all_marked;
+            // No map that was ever written counts.
+            superblock.map_era = 0;
+        });
+    }
+}
