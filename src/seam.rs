@@ -40,8 +40,8 @@ pub fn report_of(event: &Event) -> Option<EngineReport> {
         },
         Event::AddAborted { attempt } => EngineReport::AddAborted { attempt },
         Event::LeavePrepared { view } => EngineReport::LeavePrepared { view },
-        Event::GrowPrepared { view, size_blocks } => {
-            EngineReport::GrowPrepared { view, size_blocks }
+        Event::ResizePrepared { view, size_blocks } => {
+            EngineReport::ResizePrepared { view, size_blocks }
         }
         Event::Drained { seal, ok } => EngineReport::Drained { seal, ok },
         Event::Quiesced(order) => EngineReport::Quiesced(order),
@@ -50,6 +50,7 @@ pub fn report_of(event: &Event) -> Option<EngineReport> {
         | Event::Verified(_)
         | Event::BlockRepaired(_)
         | Event::BlockCorrupt(_)
+        | Event::VolumeClosed
         | Event::NoRoomForOptions { .. }
         | Event::BlockUnreadable(_)
         | Event::Attached(_)

@@ -233,7 +233,7 @@ pub enum EngineReport {
         view: ViewNumber,
     },
     /// Both replicas durably have the blocks of a larger volume: the new size may be proposed as this view.
-    GrowPrepared {
+    ResizePrepared {
         /// The view for which it is prepared.
         view: ViewNumber,
         /// Size of the larger volume in blocks.

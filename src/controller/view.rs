@@ -250,9 +250,9 @@ pub enum Abort {
         /// Number of the view that the register holds.
         view: ViewNumber,
     },
-    /// The volume is as large already, and it never gets smaller.
-    #[error("the volume of view {view} is as large already")]
-    NotLarger {
+    /// The resource has that size already, or would have none.
+    #[error("the resource of view {view} keeps its size")]
+    SameSize {
         /// Number of the view that the register holds.
         view: ViewNumber,
     },
@@ -609,8 +609,8 @@ fn dismiss_voter(view: &View, node: NodeId, voter: NodeId, id: VoterId) -> Resul
 }
 
 /// The view of a larger volume, or one without the last volume. Both replicas must be in sync and have the blocks,
-/// since either may be promoted later. Either node may propose the removal of a volume, but only while no node serves
-/// the resource: no guest ever sees its volume shrink.
+/// since either may be promoted later. The Primary proposes it, whose engine has prepared that. While no node
+/// serves, either may propose the removal of a volume.
 fn resize(view: &View, node: NodeId, size_blocks: u64, number: ViewNumber) -> Result<View, Abort> {
     if view.held && (1..view.size_blocks).contains(&size_blocks) {
         if view.in_sync != InSync::BOTH {
@@ -630,8 +630,8 @@ fn resize(view: &View, node: NodeId, size_blocks: u64, number: ViewNumber) -> Re
         return Err(Abort::PeerNotInSync { view: view.number });
     }
     require_number(view, number)?;
-    if size_blocks <= view.size_blocks {
-        return Err(Abort::NotLarger { view: view.number });
+    if [0, view.size_blocks].contains(&size_blocks) {
+        return Err(Abort::SameSize { view: view.number });
     }
     Ok(View {
         size_blocks,

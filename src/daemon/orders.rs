@@ -91,9 +91,10 @@ impl Node {
             return Ok((Some(wanted), request));
         }
         let elsewhere = match &request.verb {
-            Verb::Verify { .. } | Verb::Resize { .. } | Verb::VolumeAdd { .. } => {
-                self.primary_elsewhere(&request, asker)
-            }
+            Verb::Verify { .. }
+            | Verb::Resize { .. }
+            | Verb::VolumeAdd { .. }
+            | Verb::VolumeDel { .. } => self.primary_elsewhere(&request, asker),
             Verb::ResyncFirst { .. } => self.target_elsewhere(&request, asker),
             _ => self.invalidate_remote(&request, asker),
         };

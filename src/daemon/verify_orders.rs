@@ -229,11 +229,16 @@ impl Node {
     ) -> Result<Option<Request>, ErrorReport> {
         let (Verb::Verify { resource, .. }
         | Verb::Resize { resource, .. }
-        | Verb::VolumeAdd { resource, .. }) = &request.verb
+        | Verb::VolumeAdd { resource, .. }
+        | Verb::VolumeDel { resource, .. }) = &request.verb
         else {
             return Ok(None);
         };
         let resource = self.resource(resource)?;
+        if matches!(request.verb, Verb::VolumeDel { volume, .. } if self.has_left(&resource, volume))
+        {
+            return Ok(None);
+        }
         let elsewhere = self.engine(&resource, |it| {
             it.role != Role::Primary && it.peer_role == Role::Primary
         });

@@ -1,4 +1,4 @@
-//! `volume del`: the last volume leaves its resource while no node serves that (ADR 0073).
+//! `volume del`: the last volume leaves its resource, while the others are served or while none is (ADR 0073).
 //!
 //! The voters decide a view that ends where the volume begins. From then on the volume waits, like one that has not
 //! joined yet: no client can open it, and each node releases its disk once its files do not define the volume any more
@@ -10,9 +10,9 @@
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb, VolumeUse};
-use replicator::engine::Snapshot;
+use replicator::engine::{AdminRequest, Snapshot};
 use replicator::io::clock;
-use replicator::types::{BlockCount, ConnectionState, DiskState, NodeId, View, VolumeId};
+use replicator::types::{BlockCount, ConnectionState, DiskState, NodeId, Role, View, VolumeId};
 
 use super::control_socket::{Answers, Asker};
 use super::lifecycle::Claim;
@@ -69,13 +69,16 @@ impl Node {
         let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
         let claim = Claim::take(self, resource, timeout)?;
         self.check_attached(resource)?;
-        // Read before the nodes are asked which guests have the volume: if a guest is served meanwhile, there is a
-        // newer view, and the order fails.
+        // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
+        // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
         let view = self.view_known(resource)?;
         let is_in = leaving.is_in(Some(view.size_blocks));
         if is_in {
             self.check_may_leave(&leaving, &view, asker)?;
-            self.shorten(&leaving, &view, timeout, answers)?;
+            match view.held {
+                true => self.shorten(&leaving, &view, timeout, answers)?,
+                false => self.shorten_served(&leaving, &view, timeout)?,
+            }
         }
         let was_named = self.await_records(&leaving, asker)?;
         // `adjust` takes it again.
@@ -101,6 +104,13 @@ impl Node {
                 named.join(" and ")
             ),
         )
+    }
+
+    /// Whether the volume is in the files here, but in no view any more. What remains to be done needs no Primary, whose
+    /// files may have forgotten the volume already.
+    pub(super) fn has_left(&self, resource: &ResourceConfig, volume: u16) -> bool {
+        let leaving = self.leaving(resource, volume);
+        leaving.is_ok_and(|leaving| self.engine(resource, |it| !leaving.is_in(it.size_blocks)))
     }
 
     /// The volume, if it is one that can leave.
@@ -180,7 +190,7 @@ impl Node {
 
     // --- Before it leaves --------------------------------------------------------------------
 
-    /// Refuses unless no node serves the resource, both replicas are up to date, and no known guest has the volume.
+    /// Refuses unless this node serves the resource or none may, both replicas are up to date, and no known guest has the volume.
     fn check_may_leave(
         &self,
         leaving: &Leaving<'_>,
@@ -190,12 +200,11 @@ impl Node {
         let (resource, name) = (leaving.resource, &leaving.resource.name);
         let node = self.config.node_name(view.primary);
         let peer = self.config.node_name(self.node.peer());
-        if !view.held {
-            let why = format!("{node} serves {name}, or may begin to");
+        if !view.held && self.snapshot_of(resource)?.role != Role::Primary {
+            let why = format!("{node} may serve {name}, and does not answer for it now");
             let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), why);
             return Err(report
-                .next("shut down the guests that use it")
-                .next(format!("twinadm secondary {name} --node {node}"))
+                .next(format!("twinadm status {name}"))
                 .next(leaving.again()));
         }
         let is_connected = |it: &Snapshot| {
@@ -215,6 +224,9 @@ impl Node {
                 engine.disk, engine.peer_disk
             );
             let report = ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why);
+            if !view.held {
+                return Err(self.until_in_sync(report, resource, &engine));
+            }
             let node = self.config.node_name(source_of(view));
             return Err(report
                 .next(format!(
@@ -239,7 +251,7 @@ impl Node {
         }
         let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), users.join("; "));
         Err(report
-            .next("if a guest runs with it: shut that guest down")
+            .next("if a guest runs with it: virsh detach-disk GUEST TARGET --persistent, or shut it down")
             .next(format!(
                 "if a process is named that no longer uses it: remove .{name}.guests beside the NBD socket there"
             ))
@@ -361,7 +373,18 @@ impl Node {
             let why = words::guest_fault(&it);
             format!("libvirt does not say which guests have it ({why})")
         });
-        processes.chain(known).chain(fault).collect()
+        let clients = self.board.read(|board| {
+            let clients = board
+                .shard_state(resource.id())
+                .map(|it| &it.nbd_clients[..]);
+            clients
+                .unwrap_or_default()
+                .iter()
+                .filter(|it| it.place == place)
+                .count()
+        });
+        let clients = (clients > 0).then(|| format!("it has connections of clients ({clients})"));
+        processes.chain(known).chain(fault).chain(clients).collect()
     }
 
     // --- It leaves ---------------------------------------------------------------------------
@@ -398,6 +421,39 @@ impl Node {
             next,
             ..report
         })
+    }
+
+    /// Has the engine close the volume, and propose the view without it.
+    fn shorten_served(
+        &self,
+        leaving: &Leaving<'_>,
+        view: &View,
+        timeout: Duration,
+    ) -> Result<(), ErrorReport> {
+        let resource = leaving.resource;
+        let before = self.snapshot_of(resource)?.shortenings;
+        let (to, view) = (leaving.before, view.number);
+        self.admin(resource, AdminRequest::Shorten { to, view });
+        let has_ended = self.wait_engine(resource, timeout, |it| it.shortenings > before);
+        let engine = self.snapshot_of(resource)?;
+        if !leaving.is_in(engine.size_blocks) {
+            return Ok(());
+        }
+        let report = match has_ended && engine.role == Role::Primary {
+            true => {
+                let why =
+                    "meanwhile a client has opened it, the view has changed, or the peer was lost";
+                ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why)
+            }
+            false => {
+                let what = format!("{} may still be removed", leaving.label);
+                let why = "its last requests have not ended, or the voters have not decided yet";
+                ErrorReport::new(ErrorId::TimedOut, what, why)
+            }
+        };
+        Err(report
+            .next(format!("twinadm status {}", resource.name))
+            .next(leaving.again()))
     }
 
     /// Waits until both nodes have recorded a view without the volume. Returns the names of the nodes whose

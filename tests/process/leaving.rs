@@ -10,6 +10,7 @@ use crate::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::joining::{LOG_LEN, bytes, forget_log, log_disk, name_log};
 use crate::nbd::Nbd;
 use crate::tools::{have, wait_for};
+use crate::verifying::while_guests_write;
 
 const LIMIT: Duration = Duration::from_secs(10);
 
@@ -57,11 +58,6 @@ fn log_is_kept(cluster: &Cluster) {
 #[test]
 fn a_volume_leaves_and_nothing_misses_it() {
     let (mut cluster, log) = with_log();
-    let said = refused(&cluster, B, &log, 4);
-    assert!(
-        said.contains("E0486") && said.contains("twinadm secondary"),
-        "{said}"
-    );
     cluster.demote(A);
     let said = cluster.adm(B, &["volume", "del", &log]).exits(4);
     assert!(said.contains("E0422"), "{said}");
@@ -109,6 +105,36 @@ fn a_volume_leaves_and_nothing_misses_it() {
     cluster.adm(A, &["volume", "add", &log]).ok();
     let mut second = Nbd::attach(&cluster.nbd_socket(B), &log, LIMIT).unwrap();
     assert_eq!(second.read(4096, 4096).unwrap(), [0; 4096]);
+}
+
+#[test]
+fn a_volume_leaves_while_a_guest_writes_to_the_other() {
+    let (mut cluster, log) = with_log();
+    let client = Nbd::attach(&cluster.nbd_socket(A), &log, LIMIT).unwrap();
+    let said = refused(&cluster, B, &log, 4);
+    assert!(said.contains("E0486") && said.contains("clients"), "{said}");
+    client.leave().unwrap();
+    cluster.wait_status(A, "it has no client", |it| {
+        it["volumes"][1]["nbd_clients"] == 0
+    });
+    while_guests_write(&cluster, || {
+        assert!(del(&cluster, B, &log).contains("was removed"));
+        assert!(Nbd::attach(&cluster.nbd_socket(A), &log, LIMIT).is_err());
+        forget_log(&cluster);
+        assert!(del(&cluster, B, &log).contains("both nodes have released"));
+        log_is_kept(&cluster);
+        // Another one takes its place.
+        make_disks(&cluster);
+        name_log(&cluster, "64MiB");
+        cluster.adm(A, &["volume", "add", &log]).ok();
+    });
+    cluster.kill(A);
+    cluster.wait_primary(B);
+    let mut second = Nbd::attach(&cluster.nbd_socket(B), &log, LIMIT).unwrap();
+    assert_eq!(second.read(4096, 4096).unwrap(), [0; 4096]);
+    cluster.start(A);
+    cluster.wait_both_up_to_date(B);
+    cluster.kill_and_compare_disks();
 }
 
 /// Story: the log's volume was removed but is still in the files when a third volume is added with `--force`.

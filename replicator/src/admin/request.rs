@@ -149,7 +149,7 @@ pub enum Verb {
         #[serde(default)]
         force: bool,
     },
-    /// Remove the last volume of a resource that no node serves. The volume's disks keep their data.
+    /// Remove the last volume of a resource. The volume's disks keep their data.
     VolumeDel { resource: String, volume: u16 },
     /// Sent by the node that carries out `VolumeDel`: what this node knows about the volume. `may_leave` also asks for
     /// guests that have it, and is refused if the node's files lack it. Answered by [`Response::VolumeUse`].

@@ -94,7 +94,8 @@ impl Engine {
             || !self.next_round.is_empty()
             || self.is_suspended()
             || self.invalidate_is_pending()
-            || self.grow_runs();
+            || self.grow_runs()
+            || self.is_shortening();
         let compares = self.is_verifying() || self.comparing_ops > 0 || self.owes_digests();
         let disk = self.local == LocalDisk::Attached && !self.disk_is_late();
         replicates && serves && disk && !orders && !compares && self.meta_ops == 0

@@ -5,7 +5,7 @@
 //!   Grow{blocks} ────────────────────────────▶ zero them, flush, metadata
 //!   zero them, flush, metadata                      │
 //!   both have them durably  ◀───────── Grown ───────┘
-//!   Event::GrowPrepared ─▶ the view n + 1 has the new size ─▶ guests see it
+//!   Event::ResizePrepared ─▶ the view n + 1 has the new size ─▶ guests see it
 //! ```
 //!
 //! Until that view is committed the volume has its old size, even if a replica has room for more; from then on it has
@@ -144,7 +144,7 @@ struct Order {
     view: ViewNumber,
     here: bool,
     there: bool,
-    /// `Event::GrowPrepared` was sent: the view decides now.
+    /// `Event::ResizePrepared` was sent: the view decides now.
     told: bool,
 }
 
@@ -229,7 +229,7 @@ impl Engine {
             new_blocks: range.count().0,
             end: None,
         });
-        let Some(view) = self.mirrored_view() else {
+        let Some(view) = self.mirrored_view().filter(|_| !self.is_shortening()) else {
             return self.end_report(GrowEnd::NotMirrored, out);
         };
         if range.is_empty() {
@@ -260,12 +260,15 @@ impl Engine {
     }
 
     /// The view of this Primary, if both replicas are in sync and equal.
-    fn mirrored_view(&self) -> Option<ViewNumber> {
-        let active = self.active.as_ref()?;
-        let session = self.session.as_ref()?;
-        let mirrors = matches!(session.phase, Phase::MirrorSource) && session.is_equal();
+    pub(super) fn mirrored_view(&self) -> Option<ViewNumber> {
+        let (active, mirrors) = (self.active.as_ref()?, self.is_mirroring());
         let both = active.view.in_sync == InSync::BOTH && active.add.is_none();
         (active.serving && mirrors && both && self.local_usable()).then_some(active.view.number)
+    }
+
+    pub(super) fn is_mirroring(&self) -> bool {
+        let session = self.session.as_ref();
+        session.is_some_and(|it| matches!(it.phase, Phase::MirrorSource) && it.is_equal())
     }
 
     pub(super) fn on_peer_grown(
@@ -305,7 +308,7 @@ impl Engine {
         }
         order.told = true;
         let (view, size_blocks) = (order.view.next(), order.range.end().0);
-        out.push(Action::Event(Event::GrowPrepared { view, size_blocks }));
+        out.push(Action::Event(Event::ResizePrepared { view, size_blocks }));
     }
 
     /// Ends the order if the view that this Primary has committed decides it.

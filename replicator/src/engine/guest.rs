@@ -280,7 +280,7 @@ impl Engine {
     }
 
     fn in_range(&self, kind: &GuestKind) -> bool {
-        let volume = self.volume_blocks().bytes();
+        let volume = self.offered_blocks().bytes();
         place_of(kind).is_none_or(|(offset, len)| byte_range_within(offset, len, volume))
     }
 }

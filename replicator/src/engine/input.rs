@@ -194,6 +194,14 @@ pub enum AdminRequest {
         /// [`VolumeRow::check`] of the row with the volumes that join; 0: none joins, and the last one grows.
         joins: u32,
     },
+    /// Let the last volume leave the resource that this node serves. `Snapshot::shortenings` grows when that has ended,
+    /// and the size shows how.
+    Shorten {
+        /// Blocks of the volumes that stay.
+        to: BlockCount,
+        /// The view in which no guest had the volume.
+        view: ViewNumber,
+    },
     /// The volumes that the resource is configured with from now on. The devices of further ones are there: these
     /// volumes wait behind the end of the view for [`AdminRequest::Grow`].
     Volumes(VolumeRow),

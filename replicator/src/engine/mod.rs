@@ -39,7 +39,7 @@
 //! | | `before_resync` | a snapshot of the target as a way back |
 //! | | `congestion` | a peer that cannot keep up |
 //! | orders | `switch` | another protocol |
-//! | | `grow` | a larger volume, or a further one |
+//! | | `grow`, `shorten` | a larger volume, or a further one; one volume less |
 //! | | `invalidate`, `assumed` | data given up; disks that were declared equal |
 //! | | `verify`, `digests` | comparing both replicas: the Primary's side, the Secondary's |
 //! | | `slow_compare` | reads of a verify that do not end |
@@ -91,6 +91,7 @@ pub mod resync_orders;
 mod role;
 mod session;
 mod shared_flush;
+mod shorten;
 mod slow_compare;
 mod snapshot;
 mod stall;
@@ -319,6 +320,7 @@ pub struct Engine {
     invalidate: invalidate::Invalidate,
     before_resync: before_resync::BeforeResync,
     grow: grow::Grow,
+    shorten: shorten::Shorten,
     verify: verify::Verify,
     repair: repair::Repair,
     digesting: Slab<digests::Digesting>,
@@ -479,6 +481,7 @@ impl Engine {
             invalidate: invalidate::Invalidate::default(),
             before_resync: before_resync::BeforeResync::default(),
             grow: grow::Grow::default(),
+            shorten: shorten::Shorten::default(),
             verify: verify::Verify::default(),
             repair: repair::Repair::default(),
             digesting: Slab::default(),
@@ -582,6 +585,7 @@ impl Engine {
             AdminRequest::GiveWay => self.give_way(out),
             AdminRequest::Measured { device, meta } => self.note_room(device, meta, out),
             AdminRequest::Grow { to, joins } => self.begin_grow(to, joins, out),
+            AdminRequest::Shorten { to, view } => self.begin_shorten(to, view, out),
             AdminRequest::Volumes(row) => self.set_row(row, out),
             AdminRequest::Devices(devices) => self.note_devices(&devices),
             AdminRequest::Unmaps(places) => self.unmapping.set_own(places),
@@ -711,6 +715,7 @@ impl Engine {
         self.pump_leave(out);
         self.pump_invalidate(out);
         self.pump_grow(out);
+        self.pump_shorten(out);
         self.pump_switch(out);
         self.pump_congestion(out);
         self.pump_detach(out);

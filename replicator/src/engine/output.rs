@@ -277,12 +277,14 @@ pub enum Event {
         /// Whether this replica may be promoted; `false` vetoes the takeover (R10).
         ok: bool,
     },
-    /// Both replicas have the new blocks of a larger volume durably: a view with that size may be
-    /// proposed.
-    GrowPrepared {
+    /// The last volume is about to leave, and takes no requests any more: its clients must go.
+    VolumeClosed,
+    /// Both replicas have the new blocks of a larger volume durably, or nothing uses the volume that leaves: a view with
+    /// that size may be proposed.
+    ResizePrepared {
         /// The view to propose.
         view: ViewNumber,
-        /// Blocks of the larger volume.
+        /// Blocks of all volumes in that view.
         size_blocks: u64,
     },
     /// A verify ended.
@@ -507,6 +509,8 @@ pub struct Snapshot {
     pub room: Option<Room>,
     /// The running or the last order to enlarge the volume.
     pub grow: Option<GrowReport>,
+    /// How many orders to let a volume leave have ended.
+    pub shortenings: u64,
     /// Progress of `suspend-io`; `None`: writes are not suspended.
     pub suspension: Option<Suspension>,
     /// How many suspensions `resume-io` has ended since the engine was made, without another node having served during

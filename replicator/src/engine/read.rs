@@ -18,7 +18,7 @@ use crate::types::{
 pub(super) struct Read {
     request: Key,
     asked: ByteRange,
-    range: BlockRange,
+    pub(super) range: BlockRange,
     ticket: Ticket,
     started: bool,
 }

@@ -40,6 +40,7 @@ impl Engine {
             return;
         }
         self.end_session(CloseReason::RoleChanged, out);
+        self.lose_shorten(out);
         self.forget_suspend();
         self.forget_snapshot();
         self.missed = None;
@@ -191,6 +192,7 @@ impl Engine {
         self.missed = None;
         self.end_verify(VerifyEnd::RoleChanged, out);
         self.end_grow(GrowEnd::RoleChanged, out);
+        self.lose_shorten(out);
         self.forget_repairs();
         self.end_session(CloseReason::RoleChanged, out);
         self.mark_unretired();
@@ -228,6 +230,7 @@ impl Engine {
         let added = counts && !counted;
         active.view = view;
         self.note_view_of_growth(&view, out);
+        self.note_view_of_shortening(&view, out);
         if overtaken.is_some() {
             self.forget_add_round();
             self.void_own_return(out);

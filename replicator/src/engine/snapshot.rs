@@ -75,6 +75,7 @@ impl Engine {
             held: self.held_reason(),
             room: self.room(),
             grow: self.grow_report(),
+            shortenings: self.shortenings(),
             suspension: self.suspension(),
             resumes: self.resumes(),
             size_blocks: Some(self.volume_blocks().0).filter(|blocks| *blocks > 0),

@@ -130,7 +130,7 @@ impl Engine {
             .is_some_and(|session| matches!(session.phase, Phase::MirrorSource));
         // Until the peer has all that was acknowledged, the session still mirrors after this disk failed. Such a disk
         // may have lost its cache: what differs then is no corruption, and no reason to doubt the peer's copy.
-        if !mirrors || !self.local_usable() || self.verify.run.is_some() {
+        if !mirrors || !self.local_usable() || self.verify.run.is_some() || self.is_shortening() {
             return;
         }
         self.verify.begun += 1;

@@ -17,8 +17,8 @@ use super::edge::ZeroParts;
 use super::guest::{Asks, place_of};
 use super::input::{GuestKind, GuestRequest};
 use super::output::{Action, GuestError, Outbox};
-use crate::types::RequestId;
 use crate::types::slab::Key;
+use crate::types::{ByteLen, RequestId};
 
 /// Requests for zeroes that have not begun all their parts, and requests that wait for these.
 #[derive(Clone, Debug, Default)]
@@ -97,6 +97,11 @@ impl Zeroing {
     pub(super) fn unfinished_len(&self) -> usize {
         let is_zeroes = |it: &&Waiting| matches!(it.asked, Asked::Zeroes(_));
         self.queue.iter().filter(is_zeroes).count()
+    }
+
+    /// Whether anything here is about bytes from `end` on.
+    pub(super) fn reaches_beyond(&self, end: ByteLen) -> bool {
+        self.queue.iter().any(|it| it.asked.bytes().end > end.0)
     }
 
     /// The reads and data writes that wait here.

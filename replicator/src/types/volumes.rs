@@ -6,7 +6,7 @@
 //! where guests' requests arrive and where disk operations begin.
 //!
 //! Invariant: where a volume starts never changes. Only the last volume can grow, and a new one joins behind it
-//! (ADR 0040). While no node serves the resource, the last volume can leave it (ADR 0073). The size in the view
+//! (ADR 0040). Only the last volume can leave the resource, too (ADR 0073). The size in the view
 //! therefore says which volumes the resource has: those that start before its end.
 
 use super::ids::{ResourceId, VolumeId};

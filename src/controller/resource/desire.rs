@@ -110,7 +110,6 @@ impl Resource {
         // Not after any other view in between, which may name another replica.
         if let Some((number, size_blocks)) = self.growth
             && number == view.number.next()
-            && size_blocks > view.size_blocks
         {
             return Some(Change::Resize {
                 size_blocks,

@@ -434,7 +434,7 @@ impl Resource {
             } => self.on_add_prepared(attempt, view, replica),
             EngineReport::AddAborted { attempt } => self.on_add_aborted(cx, attempt),
             EngineReport::LeavePrepared { view } => self.leave = Some(view),
-            EngineReport::GrowPrepared { view, size_blocks } => {
+            EngineReport::ResizePrepared { view, size_blocks } => {
                 self.growth = Some((view, size_blocks));
             }
             EngineReport::Drained { seal, ok } => self.on_drained(cx, seal, ok),

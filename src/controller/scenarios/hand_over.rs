@@ -142,7 +142,7 @@ fn nothing_is_handed_over_before_the_next_view_is_known() {
     world.quiesce_takes = ms(50);
     world.order(8, A, Order::HandOver);
     let now = world.view(A);
-    let larger = EngineReport::GrowPrepared {
+    let larger = EngineReport::ResizePrepared {
         view: now.number.next(),
         size_blocks: now.size_blocks + 1,
     };

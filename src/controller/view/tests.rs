@@ -205,11 +205,11 @@ fn a_volume_in_use_only_grows_and_only_as_both_replicas_were_prepared() {
         ),
         (
             A,
-            resize(larger - 1, 5),
+            resize(view.size_blocks, 5),
             view,
-            Abort::NotLarger { view: number },
+            Abort::SameSize { view: number },
         ),
-        (A, resize(0, 5), view, Abort::NotLarger { view: number }),
+        (A, resize(0, 5), view, Abort::SameSize { view: number }),
     ] {
         assert_eq!(propose(node, change, &view), Err(reason));
     }
@@ -229,16 +229,16 @@ fn a_volume_in_use_only_grows_and_only_as_both_replicas_were_prepared() {
 }
 
 #[test]
-fn a_volume_leaves_only_while_nobody_serves_and_both_replicas_count() {
+fn a_volume_leaves_only_by_the_primary_or_while_nobody_serves_and_if_both_replicas_count() {
     let end_at = |size_blocks, number| Change::Resize {
         size_blocks,
         number: ViewNumber(number),
     };
     let served = both();
     let smaller = served.size_blocks - 1;
-    let refused = propose(A, end_at(smaller, 5), &served);
-    let number = served.number;
-    assert_eq!(refused, Err(Abort::NotLarger { view: number }));
+    let next = propose(A, end_at(smaller, 5), &served).unwrap();
+    assert_eq!((next.size_blocks, next.held), (smaller, false));
+    assert!(propose(B, end_at(smaller, 5), &served).is_err());
 
     let held = propose(A, HOLD, &served).unwrap();
     for node in [A, B] {
@@ -253,7 +253,7 @@ fn a_volume_leaves_only_while_nobody_serves_and_both_replicas_count() {
         assert_eq!(late, Err(Abort::WrongNumber { view: held.number }));
     }
     let nothing = propose(A, end_at(0, 6), &held);
-    assert_eq!(nothing, Err(Abort::NotLarger { view: held.number }));
+    assert_eq!(nothing, Err(Abort::SameSize { view: held.number }));
     let alone = View {
         in_sync: InSync::only(A),
         ..held

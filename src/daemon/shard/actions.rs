@@ -3,9 +3,11 @@
 use replicator::engine::{Action, Event, Input};
 use replicator::io::{Completion, DiskQueue};
 use replicator::types::slab::Key;
-use replicator::types::{BLOCK_LEN, DiskError};
+use replicator::types::{BLOCK_LEN, BlockCount, DiskError};
 
 use super::Shard;
+use super::client::Client;
+use super::exports::still_has;
 use super::token::Place;
 use crate::daemon::shard_api::{AttachFailure, ShardEvent};
 
@@ -113,8 +115,36 @@ impl Shard {
             _ => {}
         }
         let resource = resource.setup.resource;
+        if event == Event::VolumeClosed {
+            self.drop_clients_of_closed(key);
+        }
         self.put_up_offer(key);
         self.sink.tell(ShardEvent::Engine { resource, event });
+    }
+
+    /// Whether a client has the volume that begins at block `start`.
+    pub(super) fn has_client_from(&self, key: Key, start: BlockCount) -> bool {
+        let Some(row) = self.resources.get(key).map(|it| &it.setup.row) else {
+            return false;
+        };
+        let has_it = |it: &Client| {
+            let place = it.identity.place;
+            it.resource == Some(key) && place < row.count() && row.start(place).0 == start.0
+        };
+        self.clients.iter().any(|(_, client)| has_it(client))
+    }
+
+    /// Disconnects the clients of a volume that is leaving. They came in the very turn in which it was closed, and must
+    /// not be there when another volume gets its blocks.
+    fn drop_clients_of_closed(&mut self, key: Key) {
+        let Some(resource) = self.resources.get(key) else {
+            return;
+        };
+        let is_closed =
+            |it: &Client| it.resource == Some(key) && !still_has(resource, it.identity.place, 1);
+        for client in self.clients.keys_where(is_closed) {
+            self.drop_client(client);
+        }
     }
 
     /// The resource at `place`; `None` if the completion belongs to an earlier one there.

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use replicator::engine::{AdminRequest, Input};
 use replicator::io::Socket;
 use replicator::types::slab::Key;
-use replicator::types::{NodeId, ResourceId};
+use replicator::types::{NodeId, ResourceId, ViewNumber};
 
 use super::resource::{Accept, Dial, Resource};
 use super::{Shard, nbd};
@@ -62,10 +62,16 @@ impl Shard {
     }
 
     /// Gives an input to a resource's engine. If the resource was just removed, the input is too late and is dropped.
-    fn input_for(&mut self, resource: ResourceId, input: Input) {
+    fn input_for(&mut self, resource: ResourceId, mut input: Input) {
         let Some(&key) = self.by_id.get(&resource) else {
             return;
         };
+        // Only here is it certain whether a client has come since the order looked. In no view, the order ends at once.
+        if let Input::Admin(AdminRequest::Shorten { to, view }) = &mut input
+            && self.has_client_from(key, *to)
+        {
+            *view = ViewNumber::NONE;
+        }
         if let Input::Learned(view) = &input {
             self.note_view(key, view);
         }

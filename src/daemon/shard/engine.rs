@@ -39,6 +39,14 @@ pub trait ReplicationEngine {
         let _ = row;
         true
     }
+    /// See [`Engine::offered_blocks`].
+    fn offered_blocks(&self) -> BlockCount {
+        BlockCount(self.snapshot().size_blocks.unwrap_or(0))
+    }
+    /// See [`Engine::checks_integrity`].
+    fn checks_integrity(&self) -> bool {
+        false
+    }
     /// See [`Engine::marks`].
     fn marks(&self, range: BlockRange, count_max: usize) -> Option<Vec<MarkRun>> {
         let _ = (range, count_max);
@@ -90,6 +98,14 @@ impl ReplicationEngine for Engine {
 
     fn may_take_row(&self, row: &VolumeRow) -> bool {
         Engine::may_take_row(self, row)
+    }
+
+    fn offered_blocks(&self) -> BlockCount {
+        Engine::offered_blocks(self)
+    }
+
+    fn checks_integrity(&self) -> bool {
+        Engine::checks_integrity(self)
     }
 
     fn marks(&self, range: BlockRange, count_max: usize) -> Option<Vec<MarkRun>> {

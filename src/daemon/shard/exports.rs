@@ -1,7 +1,7 @@
 //! The NBD exports of a resource: its volumes, by name.
 
 use nbd_frontend::{Export, Refusal};
-use replicator::types::{BlockCount, VolumeId};
+use replicator::types::VolumeId;
 
 use super::resource::Resource;
 use crate::daemon::shard_api::READ_ONLY_SUFFIX;
@@ -12,7 +12,7 @@ pub(super) const READ_ONLY: &str = ", read-only";
 /// The exports of a resource, each with the place of its volume. The volumes come in order, each followed by its
 /// read-only export if that is configured; the first export is the default.
 pub(super) fn exports(resource: &Resource, refusal: Option<Refusal>) -> Vec<(Export, usize)> {
-    let total = BlockCount(resource.snapshot().size_blocks.unwrap_or(0));
+    let total = resource.offered_blocks();
     let row = &resource.setup.row;
     let named = |name: &String| format!("{name}{READ_ONLY_SUFFIX}");
     let mut offered = Vec::new();
@@ -36,12 +36,11 @@ pub(super) fn exports(resource: &Resource, refusal: Option<Refusal>) -> Vec<(Exp
     offered
 }
 
-/// Whether the resource still has a volume that was offered with `len` bytes. While nobody is served, all volumes but
-/// the first may leave, and others may get their place or their blocks.
+/// Whether the resource still has a volume that was offered with `len` bytes. All volumes but the first
+/// may leave, and others may get their place or their blocks.
 pub(super) fn still_has(resource: &Resource, place: usize, len: u64) -> bool {
     let row = &resource.setup.row;
-    let total = || BlockCount(resource.snapshot().size_blocks.unwrap_or(0));
-    place == 0 || place < row.count() && row.blocks(place, total()).len().0 >= len
+    place == 0 || place < row.count() && row.blocks(place, resource.offered_blocks()).len().0 >= len
 }
 
 /// The first volume is listed under the resource's name, each other one as `RESOURCE/NUMBER`.

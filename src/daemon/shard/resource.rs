@@ -352,6 +352,10 @@ impl Resource {
     }
 
     /// Whether the engine can take over this row of volumes now.
+    pub(super) fn offered_blocks(&self) -> BlockCount {
+        self.engine.offered_blocks()
+    }
+
     pub(super) fn may_take_row(&self, row: &VolumeRow) -> bool {
         self.engine.may_take_row(row)
     }

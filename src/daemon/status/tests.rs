@@ -113,6 +113,7 @@ pub(in crate::daemon) fn known_to_the_controller(up: bool) -> controller::Resour
 pub(in crate::daemon) fn serving() -> ShardSnapshot {
     ShardSnapshot {
         engine: Snapshot {
+            shortenings: 0,
             role: Role::Primary,
             disk: DiskState::UpToDate,
             connection: ConnectionState::Connected,

@@ -14,9 +14,9 @@ pub enum VolumeVerb {
     /// the volume is served as RES/VOL, and fails over with the others. Can be run on any node. If anything
     /// fails, the resource is either unchanged or has the volume, and you can run the command again.
     Add(VolumeAdd),
-    /// Remove the last volume of a resource that no node serves
+    /// Remove the last volume of a resource, while guests use the others
     ///
-    /// First run `twinadm secondary RES`, with both nodes up and in sync. This is refused while a guest of
+    /// Both nodes must be up and in sync, and the volume must have no client. This is refused while a guest of
     /// either host has the volume or is defined with it. The disks keep their data. Then delete the volume
     /// from the files of both nodes, and run the command again: both nodes release its disks. Can be run on
     /// any node.

@@ -44,7 +44,7 @@ fn is_prepared(pair: &Pair, node: NodeId) -> bool {
     let next = pair.view.unwrap().number.next();
     pair.saw(
         node,
-        |event| matches!(event, Event::GrowPrepared { view, size_blocks: NEW } if *view == next),
+        |event| matches!(event, Event::ResizePrepared { view, size_blocks: NEW } if *view == next),
     )
 }
 

@@ -5,8 +5,8 @@ use crate::protocol::Message;
 use crate::types::{BlockCount, BlockIndex, ConnectionState, DeviceIdentity, VolumeId, VolumeRow};
 
 /// Where the first volume ends.
-const FIRST: u64 = 4096;
-const BOTH: u64 = 5000;
+pub(super) const FIRST: u64 = 4096;
+pub(super) const BOTH: u64 = 5000;
 
 fn row(second: u16, at: u64) -> VolumeRow {
     let second = (VolumeId(second), BlockIndex(at));
@@ -56,9 +56,9 @@ fn order_meaning(pair: &mut Pair, joins: u32) {
     pair.run();
 }
 
-fn is_prepared(pair: &Pair) -> bool {
+pub(super) fn is_prepared(pair: &Pair) -> bool {
     let next = pair.view.unwrap().number.next();
-    let told = |event: &Event| matches!(event, Event::GrowPrepared { view, .. } if *view == next);
+    let told = |event: &Event| matches!(event, Event::ResizePrepared { view, .. } if *view == next);
     pair.saw(A, told)
 }
 

@@ -38,6 +38,7 @@ mod random;
 mod repairing;
 mod resync_orders;
 mod resyncs;
+mod shortening;
 mod stalling;
 mod suspending;
 mod switching;

@@ -26,7 +26,7 @@ use crate::test_dir::TestDir;
 pub(super) struct Pair {
     pub(super) a: Node,
     pub(super) b: Node,
-    register: Register,
+    pub(super) register: Register,
     pub(super) address: SocketAddr,
 }
 

@@ -9,10 +9,12 @@ use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::sync_channel;
 
 use nbd_frontend::{ClientCommand, ClientError};
-use replicator::engine::{Event, HeldReason, Input};
+use replicator::engine::{AdminRequest, Event, HeldReason, Input};
 use replicator::io::Disk;
 use replicator::protocol::Refusal;
-use replicator::types::{BLOCK_LEN, BlockIndex, DiskState, NodeId, Role, VolumeId, VolumeRow};
+use replicator::types::{
+    BLOCK_LEN, BlockCount, BlockIndex, DiskState, NodeId, Role, VolumeId, VolumeRow,
+};
 
 use super::clients::{POLICY, asked, greeted, pattern};
 use super::faulty::Faults;
@@ -204,6 +206,24 @@ fn replicas_with_other_volumes_refuse_each_other() {
             node.wait_engine(|state| state.refused == Some(Refusal::Foreign));
         }
     }
+}
+
+/// Story: a disk was plugged into a guest after `volume del` had looked for clients.
+#[test]
+fn a_volume_that_has_a_client_is_not_closed() {
+    let prepare = |node: &mut Node| node.split_at(START);
+    let mut pair = Pair::prepared(backends()[0], [None, None], prepare);
+    pair.add_b();
+    let (to, view) = (BlockCount(START / BLOCK_LEN), pair.register.view().number);
+    let shorten = || Input::Admin(AdminRequest::Shorten { to, view });
+    let mut log = Guest::connect_to(&pair.a.socket(), "r0/5").unwrap();
+    pair.a.input(shorten());
+    pair.a.wait_engine(|state| state.shortenings == 1);
+    log.write(0, &pattern(4096, 1));
+    log.leave();
+    pair.a.wait_state(|state| state.nbd_clients.is_empty());
+    pair.a.input(shorten());
+    pair.a.wait_event(|event| *event == Event::VolumeClosed);
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub enum Cue {
     /// Its engine has prepared an Add, which the voters are asked to decide next.
     AddPrepared,
     /// Its engine has prepared a larger size, which the voters are asked to decide next.
-    GrowPrepared,
+    ResizePrepared,
     /// Its own voter is about to record a vote for a view that makes it Primary, or leaves it that.
     Votes,
     /// Its disk has failed, which is about to be recorded in the voter store (R23).
@@ -210,7 +210,7 @@ impl Scene {
     fn closing(&self, rng: &mut Rng, options: &Options) -> Vec<Fault> {
         let grows = options.device_blocks > options.volume_blocks;
         let cue = match grows && rng.chance(600) {
-            true => Cue::GrowPrepared,
+            true => Cue::ResizePrepared,
             false => Cue::Votes,
         };
         let extra = rng.log_between(5 * MILLIS, 150 * MILLIS);

@@ -149,7 +149,7 @@ pub(super) fn draw_story(seed: u64, options: &Options, ops: &mut Vec<Op>, faults
         Story::Metadata => teller.restore(&[node], |_| Restored::Metadata(node)),
         Story::Data => teller.old_data(node),
         Story::Arbitrator => teller.old_arbitrator(node),
-        Story::Removal => teller.removal(node),
+        Story::Removal => teller.removal(node, seed),
         Story::Limit(limit) => teller.limit(limit, node, ops),
         Story::DeadDisk => teller.dead_disk(node),
         Story::LongPause => teller.long_pause(options),
@@ -268,11 +268,14 @@ impl Teller<'_> {
         }
     }
 
-    /// `secondary`, `volume del` and `primary`. Mostly a node or the link fails while the voters decide.
-    fn removal(&mut self, asked: NodeId) {
+    /// `secondary`, `volume del` and `primary`, or `volume del` alone. Mostly a node or the link fails while the voters
+    /// decide.
+    fn removal(&mut self, asked: NodeId, seed: u64) {
         let (from, to) = (NodeId::A, self.rng.pick(&DATA_NODES));
         let (held_at, held_for) = (self.within(4000, 6000), self.within(1100, 4000));
-        self.add(held_at, held_for, FaultWhat::Move { from, to });
+        if seed < super::OPTIONS_FROM || self.rng.chance(300) {
+            self.add(held_at, held_for, FaultWhat::Move { from, to });
+        }
         let at = held_at + SECS;
         let edits_after = self.rng.log_between(50 * MILLIS, 6 * SECS);
         self.add(at, edits_after, FaultWhat::RemoveVolume(asked));

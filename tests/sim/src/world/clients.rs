@@ -236,9 +236,11 @@ impl World {
     fn is_beyond(&mut self, node: NodeId, op: &Op) -> bool {
         let engine = self.nodes[node.index()].engine();
         let size = engine.map_or(0, |engine| engine.volume_blocks().0);
-        if size > 0 {
+        let is_offered = engine.is_some_and(|engine| engine.offered_blocks().0 == size);
+        if size > 0 && is_offered {
             self.watch_size(node, size);
         }
+        let size = self.detached_from().map_or(size, |end| end.min(size));
         op.first_cell + op.cells > size * CELLS_PER_BLOCK && op.kind != OpKind::Flush
     }
 

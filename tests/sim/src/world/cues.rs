@@ -38,7 +38,7 @@ impl World {
     pub(super) fn note_event(&mut self, node: NodeId, event: &EngineEvent) {
         match event {
             EngineEvent::AddPrepared { .. } => self.note_cue(node, Cue::AddPrepared),
-            EngineEvent::GrowPrepared { .. } => self.note_cue(node, Cue::GrowPrepared),
+            EngineEvent::ResizePrepared { .. } => self.note_cue(node, Cue::ResizePrepared),
             _ => {}
         }
     }

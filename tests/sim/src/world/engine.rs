@@ -258,7 +258,7 @@ impl World {
         if let Some(report) = seam::report_of(&event) {
             self.tell_controller(node, ControllerInput::Engine { resource, report });
         }
-        if let EngineEvent::GrowPrepared { .. } = event {
+        if let EngineEvent::ResizePrepared { .. } = event {
             self.figures.grown += 1;
         }
         if let EngineEvent::BlockRepaired(_) = event {

@@ -1,20 +1,25 @@
-//! `volume del`: the last volume leaves a resource that is held (ADR 0073).
+//! `volume del`: the last volume leaves a resource that is held, or whose other volumes are in use (ADR 0073).
 //!
 //! Once a view without it is decided, no guest is shown it again. The other checkers see to it that the other volumes
 //! keep their data, and that no node is refused, whether its file still names the volume or not.
 
-use replicator::types::{BlockCount, ConnectionState, DiskState, InSync, NodeId};
+use replicator::engine::AdminRequest;
+use replicator::types::{BlockCount, ConnectionState, DiskState, InSync, NodeId, View};
 use twinblk::controller::Order;
 
 use crate::checkers::Violation;
+use crate::clock::MICROS;
+use crate::plan::{Fault, FaultWhat, OPTIONS_FROM};
 use crate::stamp::CELLS_PER_BLOCK;
 
 use super::World;
 
 const DATA_NODES: [NodeId; 2] = [NodeId::A, NodeId::B];
+/// Longer than a request takes from its guest to the engine.
+const DETACHED_FOR: u64 = 100 * MICROS;
 
 impl World {
-    /// Gives the order, if the daemon would: the resource is held, and both nodes are connected and up to date.
+    /// Gives the order, if the daemon would: both nodes are connected and up to date.
     pub(super) fn remove_volume(&mut self, node: NodeId) {
         let is_ready = |node: NodeId| {
             let shown = self.nodes[node.index()].engine().map(|it| it.snapshot());
@@ -28,11 +33,32 @@ impl World {
             .writer
             .newest()
             .filter(|_| can_be && !self.has_joined());
-        if let Some(view) = newest.filter(|it| it.held && it.in_sync == InSync::BOTH) {
-            let (blocks, about) = (row.start(row.last_place()).0, view.number);
-            self.removed_from = Some(blocks);
+        let may_leave =
+            |it: &&View| it.in_sync == InSync::BOTH && (it.held || self.plan.seed >= OPTIONS_FROM);
+        let Some(view) = newest.filter(may_leave) else {
+            return;
+        };
+        let (blocks, about) = (row.start(row.last_place()).0, view.number);
+        self.removed_from = Some(blocks);
+        if view.held {
             self.order(node, Order::Shorten { blocks, about });
+        } else {
+            let (to, primary, view) = (BlockCount(blocks), view.primary, about);
+            self.admin(primary, AdminRequest::Shorten { to, view });
         }
+    }
+
+    /// The first block that guests do not ask for any more, since its volume is about to leave. What they asked for a
+    /// moment ago may still be under way then.
+    pub(super) fn detached_from(&self) -> Option<u64> {
+        let is_near = |it: &Fault| {
+            matches!(it.what, FaultWhat::RemoveVolume(_)) && it.at <= self.now.plus(DETACHED_FOR)
+        };
+        let row = &self.plan.options.row;
+        let is_detached = self.plan.seed >= OPTIONS_FROM
+            && row.is_several()
+            && self.plan.faults.iter().any(is_near);
+        is_detached.then(|| row.start(row.last_place()).0)
     }
 
     /// Where the resource ends, if a volume has left it.
@@ -77,7 +103,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{COMPLETE_FROM, FaultWhat, Plan};
+    use crate::plan::{COMPLETE_FROM, Plan};
 
     #[test]
     fn a_volume_leaves_the_view_and_the_files_and_may_not_be_shown_again() {
