@@ -14,8 +14,9 @@ use crate::systems::{Children, System, free_port};
 /// The name of its system in the tables, its own name, its protocol, and whether the peer has it.
 type Resource = (&'static str, &'static str, &'static str, bool);
 
-const RESOURCES: [Resource; 5] = [
+const RESOURCES: [Resource; 6] = [
     ("twinblk C", "vol-c", "C", true),
+    ("twinblk C, with checksums", CHECKED, "C", true),
     ("twinblk B", "vol-b", "B", true),
     ("twinblk A", "vol-a", "A", true),
     ("twinblk, one replica", "alone", "C", false),
@@ -24,6 +25,8 @@ const RESOURCES: [Resource; 5] = [
 
 /// The resource that never gets a loop device. In memory it has the portable backend.
 const PLAIN: &str = "plain";
+/// The resource with an integrity map.
+const CHECKED: &str = "checked";
 
 /// The programs of one build.
 #[derive(Debug)]
@@ -76,7 +79,10 @@ impl Build {
 
 /// Starts the pair in the directory of `setup`, which nothing else uses.
 pub(crate) fn start(setup: &Setup<'_>, build: &Build) -> Result<Vec<System>> {
-    start_with(&RESOURCES, setup, build)
+    // An older build may not know the key.
+    let is_known = |it: &Resource| it.1 != CHECKED || build.label.is_none();
+    let resources: Vec<_> = RESOURCES.into_iter().filter(is_known).collect();
+    start_with(&resources, setup, build)
 }
 
 /// Like [`start`], but only with the resource of protocol C.
@@ -145,9 +151,14 @@ fn configure(resources: &[Resource], setup: &Setup<'_>, config: &Path) -> Result
         let disk_b = disks.devices.get(1).unwrap_or(&none).display();
         // Under protocol A a takeover could lose acknowledged writes, so an operator must order it.
         let failover = if protocol == "A" { "manual" } else { "auto" };
+        let integrity = if resource == CHECKED {
+            "integrity = \"crc32c\"\n"
+        } else {
+            ""
+        };
         let text = format!(
             "[resource.{resource}]\nprotocol = \"{protocol}\"\nfailover = \"{failover}\"\n\
-             [[resource.{resource}.volume]]\nid = 0\n\
+             [[resource.{resource}.volume]]\nid = 0\n{integrity}\
              disk = {{ a = \"{disk_a}\", b = \"{disk_b}\" }}\n\
              meta = {{ a = \"{0}/{resource}-a.md\", b = \"{0}/{resource}-b.md\" }}\n",
             setup.dir.display()

@@ -503,6 +503,7 @@ pub struct OpenDevices {
 pub struct PathTraffic {
     pub sent: u64,
     pub received: u64,
+    pub invalid_frames: u64,
 }
 
 /// State of one volume of a resource that has several.

@@ -319,6 +319,7 @@ fn volume_status(
         export_read_only: (up && resource.read_only_export)
             .then(|| unix_uri(&format!("{export}{READ_ONLY_SUFFIX}"), &socket)),
         export_tcp: nbd_tcp_uri(context, &export).filter(|_| up),
+        integrity: shard.is_some_and(|it| it.engine.integrity),
         nbd_clients: shard.map_or(0, |it| u32::try_from(clients(it)).unwrap_or(u32::MAX)),
         inflight_requests: shard
             .filter(|_| nr == 0)
@@ -512,6 +513,7 @@ fn paths(
             used: used == Some(nr),
             sent_bytes: traffic.sent,
             received_bytes: traffic.received,
+            invalid_frames: traffic.invalid_frames,
         }
     });
     each.collect()

@@ -294,6 +294,8 @@ catalogue! {
     SocketNotForQemu = "W0223", exit::DEGRADED, [
         "give the nbd directory QEMU's group and the set-group-ID bit, then twinadm reexec (docs/guests.md)",
     ];
+    /// A resource has no activity log, so all of it is compared after each crash.
+    NoActivityLog = "W0227", exit::OK, ["remove `al-extents`, unless the volume is small, or such a wait is acceptable"];
     /// Under protocol A guests' flushes do not wait for the peer.
     FlushHereOnly = "W0157", exit::OK, ["remove `flush-sync`, unless you accept that loss"];
     /// Degraded: the peer could not keep up with the guests' writes, so they continue without it for now.

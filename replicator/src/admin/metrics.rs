@@ -139,6 +139,8 @@ metrics! {
         = "drbd_peerdevice_sent_bytes";
     twinblk_peer_received_bytes_total Counter ["resource,peer,path"] "Bytes received from the peer by this path."
         = "drbd_peerdevice_received_bytes";
+    twinblk_peer_invalid_frames_total Counter ["resource,peer,path"]
+        "Frames that came damaged by this path; each has ended a connection.";
     twinblk_peer_disk_state Gauge ["resource,volume,peer,state"] "State of the peer's replica.";
     twinblk_peer_replication_state Gauge ["resource,volume,peer,state"] "Replication state between the two replicas.";
     twinblk_peer_out_of_sync_bytes Gauge ["resource,volume,peer"]

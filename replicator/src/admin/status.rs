@@ -372,6 +372,9 @@ pub struct VolumeStatus {
     /// URI for NBD clients on other machines. `None` unless up and served over TCP.
     #[serde(default)]
     pub export_tcp: Option<String>,
+    /// Whether reads of this node's disk are checked against checksums (`integrity`).
+    #[serde(default)]
+    pub integrity: bool,
     /// Number of connected NBD clients.
     pub nbd_clients: u32,
     /// Requests of guests without an answer yet. If there are several volumes, the first one has the number for
@@ -484,6 +487,9 @@ pub struct PathStatus {
     /// Bytes received by this path for this resource, since it came up.
     #[serde(default)]
     pub received_bytes: u64,
+    /// Frames that came damaged by this path, since the resource came up. Each has ended a connection.
+    #[serde(default)]
+    pub invalid_frames: u64,
 }
 
 /// How one volume is replicated to the peer.

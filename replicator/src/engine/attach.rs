@@ -16,9 +16,7 @@ use crate::meta::recovery::note_lost_cache;
 use crate::meta::{Conversion, Loader, Recovered, ReplicaState, Superblock};
 use crate::protocol::{Message, ReplicaClaim, WriteId};
 use crate::types::slab::Key;
-use crate::types::{
-    DiskError, Instant, OpId, ReplicaId, ReplicationProtocol, SessionId, ViewNumber,
-};
+use crate::types::{DiskError, OpId, ReplicaId, ReplicationProtocol, SessionId, ViewNumber};
 
 /// What follows when a metadata operation has succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +71,8 @@ pub(super) enum MetaThen {
     MapRead(Run),
     /// Pages of the integrity map are zeroed: their blocks may be written.
     MapOpened,
+    /// Pages of the integrity map have their checksums back.
+    MapClosed,
 }
 
 impl MetaThen {
@@ -280,6 +280,11 @@ impl Engine {
         if matches!(then, MetaThen::MapRead(_)) && result.is_err() {
             // A bad sector in the map costs only its checksums, and the requests behind a read go on.
             crate::rare!("a page of the integrity map cannot be read");
+            tracing::warn!(
+                "a part of the integrity map cannot be read, and its checksums are lost"
+            );
+            self.counters.io_errors += 1;
+            self.counters.read_errors += 1;
             (result, ended) = (Ok(DiskReply::Done), Ok(()));
         }
         self.meta_ops -= 1;
@@ -388,6 +393,7 @@ impl Engine {
             MetaThen::Closed => self.on_close_recorded(out),
             MetaThen::MapRead(run) => self.on_map_read(run, reply, out),
             MetaThen::MapOpened => self.on_map_opened(Ok(()), out),
+            MetaThen::MapClosed => self.close_next_pages(out),
         }
     }
 
@@ -735,7 +741,7 @@ impl Engine {
         self.persist_bitmap(out);
         let clean = result.is_ok();
         if clean && !self.detach_failed {
-            self.close_pages(Instant::NEVER, out);
+            self.close_all_pages(out);
         }
         // This flush does not bring back writes that an earlier boot lost, or an earlier flush of this detach.
         let cached = self.replica.as_ref().is_some_and(|it| !it.lost_volatile);

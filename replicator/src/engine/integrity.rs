@@ -17,7 +17,7 @@ use super::{Engine, LocalDisk, MetaThen};
 use crate::meta::Layout;
 use crate::meta::integrity::MapOwner;
 use crate::types::slab::Key;
-use crate::types::{BlockIndex, DiskError, Instant, OpId};
+use crate::types::{BlockCount, BlockIndex, DiskError, Instant};
 
 /// The map of the replica that was attached last, and what is under way for it.
 #[derive(Clone, Debug)]
@@ -27,7 +27,7 @@ pub(super) struct Integrity {
     reading: usize,
     /// When to look for pages that rest; `None` while the disk lacks no checksum.
     due: Option<Instant>,
-    /// A flush is under way, after which the pages are closed that last changed before this time.
+    /// The pages that last changed before this time are being closed: first a flush, then a few of them at a time.
     closing: Option<Instant>,
     /// The block that was reported last: its repair reads it again.
     told: Option<BlockIndex>,
@@ -39,6 +39,10 @@ impl Engine {
     pub const MAP_PAGES_MAX: usize = 8192;
     /// Reads of the map under way. The activity log waits behind them.
     const MAP_READS_MAX: usize = 16;
+    /// Pages that are closed at a time. Other metadata, and the guests that need them, wait for no more than these.
+    const MAP_WRITES_MAX: usize = 32;
+    /// Longest zeroes that a peer may ask for: their pages are in memory together. It asks for 4 MiB at a time.
+    pub(super) const MAP_ZEROES_MAX: BlockCount = BlockCount(1 << 14);
     /// A page is closed when it has not changed for this long, or for twice as long. The next write to one of its
     /// blocks then waits for the metadata.
     pub const MAP_REST: Duration = Duration::from_secs(5);
@@ -67,6 +71,12 @@ impl Engine {
         }
     }
 
+    /// Whether reads of the attached replica are checked against a map.
+    #[must_use]
+    pub fn checks_integrity(&self) -> bool {
+        self.integrity.is_some() && self.replica.is_some()
+    }
+
     /// Pages of the map in memory.
     pub(super) fn map_pages(&self) -> usize {
         self.integrity.as_ref().map_or(0, |it| it.map.len())
@@ -74,15 +84,33 @@ impl Engine {
 
     // --- Operations on data ------------------------------------------------------------------
 
-    /// Gives a read or write to the disk, as soon as the map is ready for it.
-    pub(super) fn submit_checked(&mut self, op: Key, command: DiskCommand, out: &mut Outbox) {
+    /// Returns the read or write if it may go to the disk now. Otherwise it does as soon as the map is ready for it.
+    pub(super) fn admit_to_map(
+        &mut self,
+        op: Key,
+        command: DiskCommand,
+        out: &mut Outbox,
+    ) -> Option<DiskCommand> {
         let Some(integrity) = &mut self.integrity else {
-            return submit(op, command, out);
+            return Some(command);
         };
-        match integrity.map.admit(op, command) {
-            Some(command) => submit(op, command, out),
-            None => self.request_pages(out),
+        if let DiskCommand::Write { range, .. } | DiskCommand::Zeroes { range, .. } = &command {
+            integrity
+                .told
+                .take_if(|block| (range.start()..range.end()).contains(block));
         }
+        let ready = integrity.map.admit(op, command);
+        if ready.is_none() {
+            self.request_pages(out);
+        }
+        ready
+    }
+
+    /// Whether an operation on data waits for the metadata.
+    pub(super) fn waits_for_map(&self) -> bool {
+        self.integrity
+            .as_ref()
+            .is_some_and(|it| it.map.has_waiting())
     }
 
     /// The result of an operation after the map has seen it.
@@ -133,7 +161,7 @@ impl Engine {
         // Pages come into memory here, so here room is made for them. That never holds up the ones that wait.
         let may_close = self.integrity.as_ref().filter(|it| it.closing.is_none());
         if let Some(time) = may_close.and_then(|it| it.map.crowded_until()) {
-            self.begin_closing(time.min(self.now), out);
+            self.begin_closing(time, out);
         }
     }
 
@@ -167,11 +195,11 @@ impl Engine {
         let ready = self.integrity.as_mut().map(|it| it.map.take_ready());
         for (op, command) in ready.into_iter().flatten() {
             match self.ops.get(op) {
-                // Its blocks are not locked any more.
-                Some(Op::Disk {
-                    what: DiskOp::Late, ..
-                }) => self.end_disk_op(op, Err(DiskError::Timeout), out),
-                _ => submit(op, command, out),
+                Some(&Op::Disk { what, on, .. }) if what != DiskOp::Late => {
+                    self.submit(op, (what, on), command, out)
+                }
+                // It was given up, so its blocks are not locked any more.
+                _ => self.end_disk_op(op, Err(DiskError::Timeout), out),
             }
         }
         self.request_pages(out);
@@ -179,27 +207,36 @@ impl Engine {
 
     // --- Checksums go back to the disk -------------------------------------------------------
 
+    /// Whether pages may be closed now. Not during a takeover, which waits for every operation.
+    fn may_close_pages(&self) -> bool {
+        let takes_over =
+            self.draining.is_some() || self.active.as_ref().is_some_and(|it| !it.serving);
+        self.local == LocalDisk::Attached && !takes_over
+    }
+
     pub(super) fn integrity_deadline(&self) -> Option<Instant> {
         let integrity = self.integrity.as_ref()?;
-        let may_close = integrity.closing.is_none() && self.local == LocalDisk::Attached;
-        integrity.due.filter(|_| may_close)
+        integrity
+            .due
+            .filter(|_| integrity.closing.is_none() && self.may_close_pages())
     }
 
     /// Begins to close the pages that rest.
     pub(super) fn tick_integrity(&mut self, out: &mut Outbox) {
-        let (now, is_due) = (self.now, |due| due <= self.now);
-        if self.integrity_deadline().is_some_and(is_due)
+        let now = self.now;
+        if self.integrity_deadline().is_some_and(|due| due <= now)
             && let Some(integrity) = &mut self.integrity
         {
             integrity.due = (integrity.map.has_changes()).then(|| now.plus(Self::MAP_REST));
-            let rest = Instant::ZERO.plus(Self::MAP_REST);
-            self.begin_closing(Instant(now.0.saturating_sub(rest.0) + 1).min(now), out);
+            let age = now.since(Instant::ZERO.plus(Self::MAP_REST));
+            self.begin_closing(Instant::ZERO.plus(age + Duration::from_nanos(1)), out);
         }
     }
 
-    /// Flushes for the pages that last changed before `time`, which is not in the future.
+    /// Flushes for the pages that last changed before `time`.
     fn begin_closing(&mut self, time: Instant, out: &mut Outbox) {
-        if self.local == LocalDisk::Attached
+        let time = time.min(self.now);
+        if self.may_close_pages()
             && let Some(integrity) = &mut self.integrity
             && integrity.map.has_changes_before(time)
         {
@@ -209,28 +246,37 @@ impl Engine {
     }
 
     pub(super) fn on_map_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
-        let closing = self.integrity.as_mut().and_then(|it| it.closing.take());
         if let Err(error) = result {
             // The disk tells only this flush that it has lost its cache (promise 6).
-            return self.fail_local_disk(error, out);
+            self.fail_local_disk(error, out);
         }
-        if let Some(time) = closing.filter(|_| self.local == LocalDisk::Attached) {
-            self.close_pages(time, out);
+        self.close_next_pages(out);
+    }
+
+    /// Writes some more of the pages that the last flush was for, or ends that.
+    pub(super) fn close_next_pages(&mut self, out: &mut Outbox) {
+        let may_close = self.may_close_pages();
+        let Some(integrity) = &mut self.integrity else {
+            return;
+        };
+        let time = integrity.closing.filter(|_| may_close);
+        let pages = time.map_or_else(Vec::new, |time| {
+            integrity.map.close(time, Self::MAP_WRITES_MAX)
+        });
+        if pages.is_empty() {
+            integrity.closing = None;
+        } else {
+            self.counters.integrity_writes += pages.len() as u64;
+            self.meta_write(pages, MetaThen::MapClosed, out);
         }
     }
 
-    /// Writes the pages that last changed before `time`. A flush that began after those changes has succeeded, and no
-    /// operation of this disk has failed before.
-    pub(super) fn close_pages(&mut self, time: Instant, out: &mut Outbox) {
-        let pages = self.integrity.as_mut().map(|it| it.map.close(time));
+    /// Writes all pages, after the last flush of a detach has succeeded.
+    pub(super) fn close_all_pages(&mut self, out: &mut Outbox) {
+        let pages = (self.integrity.as_mut()).map(|it| it.map.close(Instant::NEVER, usize::MAX));
         if let Some(pages) = pages.filter(|it| !it.is_empty()) {
             self.counters.integrity_writes += pages.len() as u64;
             self.meta_write(pages, MetaThen::Nothing, out);
         }
     }
-}
-
-fn submit(op: Key, command: DiskCommand, out: &mut Outbox) {
-    let op = OpId(op.to_u64());
-    out.push(Action::Disk { op, command });
 }

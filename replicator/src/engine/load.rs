@@ -78,6 +78,9 @@ impl Engine {
         }
         // The age of such metadata is in question, and each record changes what it seems to be.
         let is_plain = !judged.is_doubted() && !judged.one_copy && !found.pages_lost;
+        if conversion.is_some() && !is_plain {
+            tracing::warn!("the metadata is in doubt, and keeps its options until the next attach");
+        }
         if let Some(mut conversion) = conversion.filter(|_| is_plain) {
             if let Some(page) = conversion.next_page(&mut found) {
                 self.counters.superblock_writes += 1;
@@ -221,8 +224,7 @@ impl Engine {
             Arrival::Successor | Arrival::OnlyCopy => false,
             Arrival::Returned => true,
         };
-        let may_differ =
-            doubted || failed || judged.one_copy || request.filled || request.reverting;
+        let may_differ = doubted || judged.unvouched || request.filled || request.reverting;
         let incarnation = self.config.incarnation;
         let then = match judged.one_copy {
             true => MetaThen::Nothing,
@@ -287,5 +289,5 @@ fn conversion(found: &Recovered, request: &AttachRequest, out: &mut Outbox) -> O
 /// data would be refused.
 fn is_map_believed(superblock: &Superblock) -> bool {
     let is_failed = superblock.state == ReplicaState::Failed;
-    superblock.map_era != 0 && !superblock.full_sync_needed && !is_failed && !superblock.is_new()
+    superblock.map_era != 0 && !is_failed && !superblock.is_new()
 }

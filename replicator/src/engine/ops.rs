@@ -115,12 +115,25 @@ impl Engine {
         if matches!(command, DiskCommand::Flush) {
             return self.flush_disk(key, out);
         }
-        if what.only_compares() {
-            self.comparing_ops += 1;
-        } else {
+        self.comparing_ops += usize::from(what.only_compares());
+        if let Some(command) = self.admit_to_map(key, command, out) {
+            self.submit(key, (what, on), command, out);
+        }
+    }
+
+    /// Gives a read or write to the disk, whose time for it begins now.
+    pub(super) fn submit(
+        &mut self,
+        key: Key,
+        (what, on): (DiskOp, Devices),
+        command: DiskCommand,
+        out: &mut Outbox,
+    ) {
+        if !what.only_compares() {
             self.watch_disk_op(key, &command, on);
         }
-        self.submit_checked(key, command, out);
+        let op = OpId(key.to_u64());
+        out.push(Action::Disk { op, command });
     }
 
     /// Number of operations under way, without the reads of an online verify: those change nothing, and only the

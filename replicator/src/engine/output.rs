@@ -511,6 +511,8 @@ pub struct Snapshot {
     pub grow: Option<GrowReport>,
     /// How many orders to let a volume leave have ended.
     pub shortenings: u64,
+    /// Whether reads of the attached replica are checked against an integrity map.
+    pub integrity: bool,
     /// Progress of `suspend-io`; `None`: writes are not suspended.
     pub suspension: Option<Suspension>,
     /// How many suspensions `resume-io` has ended since the engine was made, without another node having served during

@@ -137,7 +137,9 @@ impl Engine {
     ) {
         let fits = match &kind {
             DataKind::Write(payload) => payload.len() as u64 == range.len().0,
-            DataKind::Zeroes { .. } => true,
+            DataKind::Zeroes { .. } => {
+                range.count() <= Self::MAP_ZEROES_MAX || !self.checks_integrity()
+            }
         };
         let inside = !range.is_empty() && range.end().0 <= self.replica_blocks().0;
         if !fits || !inside || self.peer_work.len() >= Self::PEER_WORK_MAX {

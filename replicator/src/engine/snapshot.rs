@@ -76,6 +76,7 @@ impl Engine {
             room: self.room(),
             grow: self.grow_report(),
             shortenings: self.shortenings(),
+            integrity: self.checks_integrity(),
             suspension: self.suspension(),
             resumes: self.resumes(),
             size_blocks: Some(self.volume_blocks().0).filter(|blocks| *blocks > 0),

@@ -313,6 +313,9 @@ impl Engine {
         let meta = &self.stall.meta;
         match self.local {
             LocalDisk::Attached => earliest(of_data, meta.silent_at(long)),
+            LocalDisk::Failed | LocalDisk::LettingGo if self.waits_for_map() => {
+                earliest(of_data, meta.silent_at(short))
+            }
             LocalDisk::Failed | LocalDisk::LettingGo => of_data,
             LocalDisk::Diskless | LocalDisk::Attaching | LocalDisk::Detaching => None,
         }

@@ -143,10 +143,12 @@ impl Conversion {
         found.activity_log = ActivityLog::new(self.layout, self.to.al_slots, superblock.replica);
         found.bitmap.move_to(self.layout);
         found.superblock.amend(|superblock| {
+            // The pages of a map stay where they are, unless the bitmap takes their place.
+            if !self.to.integrity {
+                superblock.forget_checksums();
+            }
             superblock.options = self.to;
             superblock.full_sync_needed = self.was_all_marked;
-            // No map that was ever written counts.
-            superblock.map_era = 0;
         });
     }
 }

@@ -92,6 +92,10 @@ pub fn choose_with_care(
         // lost one and was interrupted.
         superblock.only_copy_in = None;
     }
+    if is_one_lost(first, second) {
+        // The other copy may have had a newer era of the integrity map.
+        superblock.forget_checksums();
+    }
     Ok((superblock, copy))
 }
 
@@ -100,6 +104,7 @@ pub fn choose_with_care(
 /// compares everything with the peer.
 pub(crate) fn note_lost_cache(superblock: &mut Superblock) {
     superblock.forget_boot();
+    superblock.forget_checksums();
     superblock.full_sync_needed = true;
 }
 

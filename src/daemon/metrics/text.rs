@@ -377,6 +377,11 @@ impl Families {
                 &labels,
                 path.received_bytes,
             );
+            self.count(
+                "twinblk_peer_invalid_frames_total",
+                &labels,
+                path.invalid_frames,
+            );
         }
         for volume in &peer.volumes {
             self.of_peer_volume(resource, &peer.node, volume);

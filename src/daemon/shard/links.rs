@@ -237,6 +237,11 @@ impl Shard {
                 },
                 Err(error) => {
                     tracing::warn!(%error, "the peer sent an invalid frame");
+                    let path = link.path;
+                    if let Some(resource) = link.resource.and_then(|it| self.resources.get_mut(it))
+                    {
+                        resource.path_traffic(path).invalid_frames += 1;
+                    }
                     self.lose_link(key);
                     return;
                 }

@@ -114,6 +114,7 @@ pub(in crate::daemon) fn serving() -> ShardSnapshot {
     ShardSnapshot {
         engine: Snapshot {
             shortenings: 0,
+            integrity: false,
             role: Role::Primary,
             disk: DiskState::UpToDate,
             connection: ConnectionState::Connected,

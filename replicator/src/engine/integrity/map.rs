@@ -19,6 +19,8 @@ use crate::types::{BlockIndex, BlockRange, ByteLen, ByteOffset, Instant};
 
 /// Most pages in one read of the map: 256 KiB, for a trim that needs many.
 const RUN_PAGES_MAX: u16 = 64;
+/// Most pages that one search for a page to drop looks at. If it finds none, a later one drops two.
+const SEARCH_MAX: usize = 256;
 
 /// The pages in memory.
 #[derive(Clone, Debug)]
@@ -144,6 +146,10 @@ impl IntegrityMap {
         ready
     }
 
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// The writes that wait. They are not carried out, but must be [ended](Self::end).
     pub(super) fn take_waiting_writes(&mut self) -> Vec<Key> {
         let writes = (self.waiting).extract_if(.., |(_, it)| !matches!(it, DiskCommand::Read(_)));
@@ -240,21 +246,21 @@ impl IntegrityMap {
         }
     }
 
-    /// Drops a page that is not in use; `false` if there is none. If the disk flushes too slowly, it may have to be one
+    /// Drops a page that is not in use; `false` if there is none among the next few. If the disk flushes too slowly, it may have to be one
     /// that has changed: what the disk lacks of it is unknown again.
     fn drop_one(&mut self) -> bool {
         let is_full_of_changes = self.changed >= self.pages_max;
         let may_go = |page: &Page| page.is_idle() && (page.changed.is_none() || is_full_of_changes);
-        let mut round = self
+        let round = self
             .pages
             .range(self.hand..)
             .chain(self.pages.range(..self.hand));
-        let Some((&nr, page)) = round.find(|(_, page)| may_go(page)) else {
+        let mut looked_at = round.take(SEARCH_MAX).inspect(|(nr, _)| self.hand = **nr);
+        let Some((&nr, page)) = looked_at.find(|(_, page)| may_go(page)) else {
             return false;
         };
         self.changed -= usize::from(page.changed.is_some());
         self.pages.remove(&nr);
-        self.hand = nr;
         true
     }
 
@@ -333,10 +339,14 @@ impl IntegrityMap {
 
     /// Returns the pages to write that last changed before `time`. A flush that began then or later must have succeeded.
     /// Requests for metadata end in order, so a page can be dropped or opened again at once.
-    pub(super) fn close(&mut self, time: Instant) -> Vec<MetaPage> {
+    pub(super) fn close(&mut self, time: Instant, count_max: usize) -> Vec<MetaPage> {
         let mut closed = Vec::new();
-        for (nr, page) in &mut self.pages {
-            if let Some(sums) = page.sums.as_ref().filter(|_| page.rests_since(time)) {
+        let resting = self
+            .pages
+            .iter_mut()
+            .filter(|(_, page)| page.rests_since(time));
+        for (nr, page) in resting.take(count_max) {
+            if let Some(sums) = &page.sums {
                 let bytes = integrity::encode(*nr, self.owner, sums);
                 closed.push(MetaPage::new(self.layout.map_page(*nr), &bytes));
                 (page.on_disk, page.changed) = (OnDisk::Closed, None);

@@ -59,7 +59,7 @@ fn place_of(pair: &Pair, nr: u64) -> u64 {
 
 const CORRUPT: Option<GuestError> = Some(GuestError::Io(DiskError::Corrupt));
 
-/// Bit rot leaves anything, a lost write the old content, and a misdirected one both (reliability F23 to F25).
+/// Bit rot leaves anything, a lost write the old content, and a misdirected one both.
 #[test]
 fn wrong_data_are_served_by_the_peer_and_written_again() {
     for wrong in [0xbd, 1, 0] {
@@ -279,4 +279,50 @@ fn memory_is_bounded_and_every_wrong_block_is_found() {
         spoil(&mut pair, A, nr, 0xff);
         assert_eq!(read_error(&mut pair, nr), CORRUPT, "block {nr}");
     }
+}
+
+/// Closing many pages must not take the metadata's disk from guests, nor hold up a takeover.
+#[test]
+fn pages_are_closed_a_few_at_a_time_and_not_during_a_takeover() {
+    let mut pair = Pair::in_sync_shaped(Shape {
+        blocks: [200 * SUMS_PER_PAGE; 2],
+        ..CHECKED
+    });
+    for page in 0..200 {
+        pair.written(A, page * SUMS_PER_PAGE, 1);
+    }
+    pair.state(B).meta_held = true;
+    pair.live(RESTED);
+    let written = |pair: &Pair| pair.snapshot(B).counters.integrity_writes;
+    let before = written(&pair);
+    assert!(pair.meta_ops(B) == 1 && before <= 32, "{before}");
+    pair.crash(A);
+    let seal = pair.view.unwrap().number;
+    pair.input(B, Input::Drain { seal });
+    pair.end_meta_op(B);
+    assert!(pair.saw(B, |it| *it == Event::Drained { seal, ok: true }));
+    assert_eq!(written(&pair), before);
+}
+
+/// Metadata get four times as long as data, for the map as for the activity log.
+#[test]
+fn a_write_that_waits_for_the_map_is_no_sign_of_a_disk_that_hangs() {
+    let mut pair = Pair::in_sync_shaped(CHECKED);
+    pair.written(A, 3, 1);
+    pair.live(RESTED);
+    pair.state(A).meta_held = true;
+    let write = pair.write(A, 3, 2);
+    pair.live(2 * pair::DISK_TIMEOUT);
+    assert_eq!(
+        (pair.answer(write), pair.snapshot(A).disk),
+        (None, DiskState::UpToDate)
+    );
+    pair.live(3 * pair::DISK_TIMEOUT);
+    assert_eq!(pair.snapshot(A).disk, DiskState::Failed);
+    pair.leave(A);
+    pair.run();
+    assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
+    pair.state(A).meta_held = false;
+    pair.run();
+    assert_eq!(pair.disk(A, 3), block(1), "it was given up");
 }

@@ -219,10 +219,16 @@ impl Superblock {
         self.boot_id = 0;
     }
 
+    /// Records that blocks may have changed without their checksums: otherwise good data would be refused.
+    pub fn forget_checksums(&mut self) {
+        self.map_era = 0;
+    }
+
     /// Records that others wrote to the disk while it was not attached: no mark says what differs since. A new
     /// replica is [protected](Self::protected), and no longer counts as zeroed or as equal to the other one.
     /// `is_only_copy`: the newest view counts on no other replica.
     pub fn note_outside_writes(&mut self, is_only_copy: bool) {
+        self.forget_checksums();
         if self.is_new() {
             self.bitmap_base = Some(self.replica);
             self.zero_proven = false;

@@ -17,6 +17,7 @@ use super::clients::pattern;
 use super::rig::{
     Guest, MakeBackend, NBD_CONNECTIONS_MAX, Node, PATIENCE, RESOURCE, Register, SIZE, backends,
 };
+use super::tap::Tap;
 use crate::daemon::security::Security;
 use crate::daemon::shard::client::GUEST_BYTES_MAX;
 use crate::daemon::shard_api::ShardCommand;
@@ -116,6 +117,22 @@ impl Pair {
         self.a
             .wait_engine(|state| state.peer_disk == DiskState::UpToDate);
     }
+}
+
+#[test]
+fn what_is_no_frame_is_counted_and_costs_only_the_connection() {
+    let mut tap = None;
+    let route = |[a, _]: [_; 2]| [tap.insert(Tap::before(a)).address; 2];
+    let mut pair = Pair::routed(backends()[0], [None, None], |_| {}, route);
+    pair.add_b();
+    let calls = tap.as_ref().unwrap().calls();
+    calls.last().unwrap().to_caller.send(&[0x55; 256]);
+    pair.b.wait_state(|state| {
+        let counted = state.by_path.iter().map(|it| it.invalid_frames);
+        counted.sum::<u64>() == 1
+    });
+    pair.a.client().write(0, &pattern(4096, 1));
+    pair.wait_equal();
 }
 
 #[test]

@@ -62,6 +62,7 @@ fn loaded(mut status: Status) -> Model {
             used,
             sent_bytes: 0,
             received_bytes: 0,
+            invalid_frames: 0,
         };
         web.peers[0].paths = vec![
             path("10.9.0.2:7790", true),
