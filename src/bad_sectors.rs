@@ -4,7 +4,6 @@
 //! Metadata and the voter store are made for a sector that is lost: such a page counts as damaged, and the others are
 //! used.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
@@ -16,7 +15,7 @@ use replicator::meta::superblock::unreadable_page;
 ///
 /// # Errors
 /// Any other error.
-pub fn read(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+pub fn read(file: &impl FileExt, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     read_by(buffer, offset, |part, at| file.read_exact_at(part, at))
 }
 

@@ -17,6 +17,8 @@ pub mod disk_users;
 pub mod explorer;
 pub mod guests;
 pub mod identity;
+#[cfg(feature = "identity")]
+pub mod meta_area;
 pub mod seam;
 #[cfg(test)]
 #[cfg(feature = "daemon")]

@@ -122,6 +122,7 @@ const ARROWS: &[Arrow] = &[
             "explorer",
             "guests",
             "identity",
+            "meta_area",
             "voter_store",
         ],
     ),

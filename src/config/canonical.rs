@@ -16,6 +16,7 @@ use replicator::types::{Failback, Failover, NodeId};
 use super::ahead::{congestion_entries, flush_entry};
 use super::failback::failback_text;
 use super::guest::ON_DEMOTE;
+use super::meta_place::INTERNAL;
 use super::nbd::tls_dir_default;
 use super::schedule::schedule_text;
 use super::shape::{
@@ -399,7 +400,9 @@ impl Config {
             &integrity(false),
         ));
         entries.push(required("disk", disk));
-        let meta = self.path_value(volume, |paths| &paths.meta);
+        let meta = self.path_value(volume, |paths| {
+            paths.meta.as_deref().unwrap_or(INTERNAL.as_ref())
+        });
         entries.push(required("meta", meta));
         entries
     }

@@ -161,6 +161,7 @@ impl ResourceConfig {
         // Of several volumes only the last can grow: the others end where the next one begins.
         if let (Some(last), Some(known)) = (mixed.volumes.last_mut(), new.volumes.last())
             && last.id == known.id
+            && !(self.has_internal_meta() && self.volumes.len() == 1)
         {
             last.size = known.size;
         }
@@ -177,18 +178,26 @@ impl ResourceConfig {
                 volume.replicas[node.index()].clone_from(&known.replicas[node.index()]);
             }
         }
+        // Metadata that become internal are found by `size`, which may have been written together with them.
+        if let ([only], [known]) = (&mut mixed.volumes[..], &new.volumes[..])
+            && !self.has_internal_meta()
+            && only.replica(node).meta.is_none()
+        {
+            only.size = known.size;
+        }
         mixed
     }
 
     /// This configuration with the live values of `new` and its further volumes. `None` unless `new` has the same
     /// volumes and others behind them. Only the `size` of the present last one may differ: the view knows where it
-    /// ends.
+    /// ends. Not so if internal metadata lie behind it.
     #[must_use]
     pub fn with_further_volumes_of(&self, new: &Self) -> Option<Self> {
         let (known, further) = new.volumes.split_at_checked(self.volumes.len())?;
         let last = self.volumes.len().checked_sub(1)?;
         let is_same = |(nr, old): (usize, &VolumeConfig)| {
-            let size = if nr == last { known[nr].size } else { old.size };
+            let is_free = nr == last && (nr > 0 || !self.has_internal_meta());
+            let size = if is_free { known[nr].size } else { old.size };
             let old = VolumeConfig {
                 size,
                 ..old.clone()
@@ -231,7 +240,7 @@ impl ResourceConfig {
         let paths = self.volumes.get(nr)?.replica(node);
         match own {
             "disk" => Some(&paths.disk),
-            "meta" => Some(&paths.meta),
+            "meta" => paths.meta.as_deref(),
             _ => None,
         }
     }
@@ -254,7 +263,8 @@ impl ResourceConfig {
         };
         let id = |of: &Self| of.volumes.get(nr).map(|volume| volume.id);
         let last = self.volumes.len().max(new.volumes.len()).saturating_sub(1);
-        id(self) != id(new) || key == "size" && nr < last
+        let is_followed = nr < last || (nr == 0 && self.has_internal_meta());
+        id(self) != id(new) || key == "size" && is_followed
     }
 
     /// Whether a key is the `size` of a volume, which counts when the metadata are created: a change resizes nothing.
@@ -291,7 +301,7 @@ pub fn device_used_twice(resources: &[ResourceConfig], node: NodeId) -> Option<U
             // One metadata area serves all volumes of a resource.
             for path in [&paths.disk]
                 .into_iter()
-                .chain(is_first.then_some(&paths.meta))
+                .chain(paths.meta.as_ref().filter(|_| is_first))
             {
                 if let Some(first) = seen.insert(path, &resource.name) {
                     return Some(UsedTwice {

@@ -9,6 +9,7 @@ use replicator::types::{Failover, NodeId, ReplicationProtocol, ResourceId};
 
 use super::ahead;
 use super::diagnostic::Findings;
+use super::meta_place::INTERNAL;
 use super::nbd;
 use super::reader::{PerNode, bad_value, shown};
 use super::shape::{
@@ -279,7 +280,8 @@ fn resolve(
     let prefer = draft
         .prefer
         .and_then(|name| data_node(&name, nodes, "prefer", found));
-    let volumes = volumes::resolve(&draft.name.value, draft.volumes, nodes, devices, found);
+    let resource = (draft.name.value.as_str(), draft.resync_snapshot);
+    let volumes = volumes::resolve(resource, draft.volumes, nodes, devices, found);
     Some(ResourceConfig {
         name: draft.name.value,
         prefer,
@@ -356,17 +358,17 @@ pub(super) fn paths(
     }
 }
 
-/// An absolute path, without `.` and doubled slashes, so that equal devices compare equal.
+/// An absolute path, without `.` and doubled slashes, so that equal devices compare equal. `meta` may be [`INTERNAL`].
 pub(super) fn path(
     text: &Located<&str>,
     key: &str,
     found: &mut Findings,
 ) -> Option<Located<PathBuf>> {
-    let hint = if text.value == "internal" {
-        let message = "this version does not support internal metadata";
-        let label = "write the path of a separate device or file";
-        found.at(ErrorId::NotInThisVersion, text.span, message, label);
-        return None;
+    let hint = if key == "meta" && text.value == INTERNAL {
+        return Some(Located {
+            value: INTERNAL.into(),
+            span: text.span,
+        });
     } else if !text.value.starts_with('/') {
         "write an absolute path: the daemon runs in another directory"
     } else if text.value.contains('\0') {

@@ -702,6 +702,11 @@ fn read_meta_options(section: &mut Section<'_>, found: &mut Findings) -> MetaOpt
         let hint = format!("write at least {SLOTS_MIN}, or 0 for no activity log");
         bad_value(found, "al-extents", &few.value.to_string(), few.span, hint);
     }
+    if let Some(none) = slots.as_ref().filter(|it| it.value == 0) {
+        let message = "no activity log: after each crash of a host the whole resource is compared";
+        let label = "until that has ended there is only one good copy";
+        found.at(ErrorId::NoActivityLog, none.span, message, label);
+    }
     let parse = |text: &str| {
         let hint = || "write a power of two from \"4KiB\" to \"1MiB\"".to_owned();
         Granularity::of(ByteLen(parse_size(text)?)).ok_or_else(hint)

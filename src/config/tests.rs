@@ -51,8 +51,8 @@ fn the_example_is_accepted_whole_and_means_what_it_says() {
     assert_eq!(web.prefer, Some(NodeId::A));
     assert_eq!(web.volumes[0].size.unwrap().0, 40 << 30);
     assert_eq!(
-        web.volumes[0].replica(NodeId::B).meta,
-        Path::new("/dev/vg0/vm-web.md")
+        web.meta(NodeId::B),
+        MetaPlace::external("/dev/vg0/vm-web.md")
     );
     assert!(warnings.iter().all(|warning| warning.id.is_warning()));
     assert_eq!(config.net.tls, Tls::Required);

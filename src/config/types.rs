@@ -324,8 +324,8 @@ pub struct VolumeConfig {
 pub struct ReplicaPaths {
     /// The data.
     pub disk: PathBuf,
-    /// The metadata, external: one area for all volumes of a resource.
-    pub meta: PathBuf,
+    /// The metadata, one area for all volumes of a resource; `None`: internal. See [`ResourceConfig::meta`].
+    pub meta: Option<PathBuf>,
 }
 
 /// `[resource.NAME.guest]`

@@ -1,6 +1,6 @@
 //! Checks the volumes of a resource, which make one replica together.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::ErrorId;
@@ -8,11 +8,12 @@ use replicator::meta::MetaOptions;
 use replicator::types::{BLOCK_LEN, ByteLen, NodeId, VolumeId, VolumeRow};
 
 use super::diagnostic::Findings;
+use super::meta_place::INTERNAL;
 use super::reader::bad_value;
 use super::rules::{Devices, paths};
 use super::shape::DraftVolume;
 use super::source::{Located, Span};
-use super::types::{NodeConfig, ReplicaPaths, VolumeConfig};
+use super::types::{NodeConfig, ReplicaPaths, ResyncSnapshot, VolumeConfig};
 use super::units::size_text;
 
 /// Largest size of all volumes of a resource together, in bytes. The bitmap is held in memory with one bit for 4 KiB:
@@ -33,7 +34,7 @@ struct Read {
 
 /// Checks the volumes and sorts them by number. `None` if one of them is unusable.
 pub(super) fn resolve(
-    resource: &str,
+    (resource, snapshot): (&str, ResyncSnapshot),
     drafts: Vec<DraftVolume<'_>>,
     nodes: &[NodeConfig],
     devices: &mut Devices,
@@ -54,9 +55,14 @@ pub(super) fn resolve(
     // All volumes share one metadata area, so that what may differ between the nodes is recorded in one order.
     let meta = volumes.iter().find_map(|volume| volume.meta.clone())?;
     for node in [NodeId::A, NodeId::B] {
-        devices.note(node, format!("meta of {resource}"), &meta[node.index()]);
+        if !is_internal(&meta[node.index()]) {
+            devices.note(node, format!("meta of {resource}"), &meta[node.index()]);
+        }
     }
-    let meta = meta.map(|path| path.value);
+    if let Some(internal) = meta.iter().find(|it| is_internal(it)) {
+        check_internal(resource, &volumes[0], snapshot, internal.span, found);
+    }
+    let meta = meta.map(|path| (!is_internal(&path)).then_some(path.value));
     let volumes = volumes.into_iter().map(|volume| VolumeConfig {
         id: volume.id,
         size: volume.size.map(|size| ByteLen(size.value)),
@@ -159,6 +165,32 @@ fn check_sizes(resource: &str, volumes: &[Read], found: &mut Findings) {
             let hint = "all volumes of a resource together can have at most 64TiB";
             return bad_value(found, "size", &text, size.span, hint);
         }
+    }
+}
+
+fn is_internal(meta: &Located<PathBuf>) -> bool {
+    meta.value == Path::new(INTERNAL)
+}
+
+/// Checks what internal metadata need of their resource; `at`: where they are asked for.
+fn check_internal(
+    resource: &str,
+    first: &Read,
+    snapshot: ResyncSnapshot,
+    at: Span,
+    found: &mut Findings,
+) {
+    if first.size.is_none() {
+        let message =
+            format!("the metadata of {resource} is internal, but its volume has no `size`");
+        let label = "it begins where the volume ends: add a size, such as size = \"40GiB\"";
+        found.at(ErrorId::MissingKey, at, message, label);
+    }
+    if snapshot == ResyncSnapshot::Lvm {
+        let message =
+            format!("{resource} cannot have both internal metadata and `resync-snapshot`");
+        let label = "going back to a snapshot would take the metadata back, too";
+        found.at(ErrorId::NotInThisVersion, at, message, label);
     }
 }
 

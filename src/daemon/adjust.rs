@@ -462,6 +462,9 @@ fn of_device(old: &ResourceConfig, plan: &Plan<'_>, key: &str, node: &Node) -> C
         return ChangeEffect::WaitsForDown;
     };
     let taken = plan.with_free_paths(old, new, node.node);
+    if key.ends_with(".meta") && taken.meta(node.node) == new.meta(node.node) {
+        return ChangeEffect::Live;
+    }
     match new.device(key, node.node) {
         // Only the peer's path has changed, or no disk is attached here.
         Some(gets) if taken.device(key, node.node) == Some(gets) => ChangeEffect::Live,

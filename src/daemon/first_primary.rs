@@ -7,7 +7,7 @@
 //! A peer that is alive but does not say what it has is not away: somebody there can find out why (`Said`).
 
 use core::time::Duration;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::mpsc;
 
 use replicator::admin::{ErrorId, ErrorReport, NewDisk, Response, Verb};
@@ -22,6 +22,7 @@ use super::node::Node;
 use super::orders::{Outcome, done};
 use super::running::timing;
 use super::unattached::change_superblock;
+use crate::config::MetaPlace;
 use crate::config::{ResourceConfig, size_text};
 use crate::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
 
@@ -217,15 +218,15 @@ impl Node {
     /// Lets the data of the peer, which becomes the first Primary, be copied over those on this node's new disks.
     pub(super) fn give_way(&self, resource: &ResourceConfig) -> Outcome {
         let (name, node) = (&resource.name, self.name());
-        match resource.volumes.first().map(|it| it.replica(self.node)) {
-            Some(replica) if self.presence(resource) == Presence::Away => {
+        match self.presence(resource) {
+            Presence::Away => {
                 let names = resource.replica_ids();
                 let change = |it: &mut Superblock| {
                     if it.node == self.node && names.contains(&it.resource) {
                         it.give_way();
                     }
                 };
-                change_superblock(&replica.meta, change).map_err(|error| {
+                change_superblock(&resource.meta(self.node), change).map_err(|error| {
                     let what = format!("the metadata of {name} on {node} cannot be changed");
                     ErrorReport::new(ErrorId::DeviceFailed, what, error.to_string())
                 })?;
@@ -264,11 +265,9 @@ impl Node {
     /// What is on this node's disks of a new resource. Empty if the replica is not new or was declared equal; `None`
     /// if a disk does not answer in time.
     pub(super) fn new_disks(&self, resource: &ResourceConfig) -> Option<Vec<NewDisk>> {
-        let replicas = || resource.volumes.iter().map(|it| it.replica(self.node));
-        let Some(meta) = replicas().next().map(|it| it.meta.clone()) else {
-            return Some(Vec::new());
-        };
-        let disks: Vec<_> = replicas().map(|it| it.disk.clone()).collect();
+        let replicas = resource.volumes.iter().map(|it| it.replica(self.node));
+        let meta = resource.meta(self.node);
+        let disks: Vec<_> = replicas.map(|it| it.disk.clone()).collect();
         let (found, told) = mpsc::channel();
         // Fails if the caller has given up waiting for a disk that hung.
         let look = move || found.send(look_at(&meta, &disks)).unwrap_or_default();
@@ -352,7 +351,7 @@ impl Node {
     }
 }
 
-fn look_at(meta: &Path, disks: &[PathBuf]) -> Vec<NewDisk> {
+fn look_at(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
     let own = superblock_in(meta);
     let own = own.filter(|it| it.is_new() && !it.assumed_equal);
     let Some(own) = own else {
@@ -369,9 +368,9 @@ fn look_at(meta: &Path, disks: &[PathBuf]) -> Vec<NewDisk> {
                 own.is_protected().then(|| "data".to_owned())
             }
         },
-        likeness: likeness_of(disk).ok(),
+        likeness: likeness_of(disk, meta.before(disk)).ok(),
         // Counts as written to only if a block is certainly not zero: the attach has examined the disk, too.
-        still_zeroes: zero_proven.then(|| is_still_zero(disk).unwrap_or(true)),
+        still_zeroes: zero_proven.then(|| is_still_zero(disk, meta.before(disk)).unwrap_or(true)),
         volume_bytes: volume_len(&own, place).0,
     };
     disks.iter().enumerate().map(disk).collect()
@@ -547,7 +546,7 @@ mod tests {
         for page in plan.pages {
             file.write_all_at(&page.bytes, page.offset.0).unwrap();
         }
-        let there = look_at(&meta, &[image]);
+        let there = look_at(&MetaPlace::external(meta), &[image]);
         // Everything will be copied, so it does not matter what the disk held when it was made.
         assert_eq!(there[0].still_zeroes, None);
         let here = disk(None, Some(true));

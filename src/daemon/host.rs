@@ -36,11 +36,7 @@ impl Node {
         for resource in self.resources.all().iter().filter(|_| self.node.is_data()) {
             for volume in &resource.volumes {
                 let replica = volume.replica(self.node);
-                disks.extend(
-                    [&replica.disk, &replica.meta]
-                        .into_iter()
-                        .flat_map(|it| disks_of(it)),
-                );
+                disks.extend(replica.all().flat_map(|it| disks_of(it)));
             }
         }
         let unflushed = disks

@@ -527,7 +527,7 @@ impl Node {
             resource: id,
             setup: Box::new(AttachSetup {
                 disks: resource.volumes.iter().map(disk).collect(),
-                meta: first.replica(self.node).meta.clone(),
+                meta: resource.meta(self.node),
                 options: first.options,
                 stored: self.marks(id),
                 neighbours: neighbours(others.iter().map(|it| &**it), self.node, &resource.name),

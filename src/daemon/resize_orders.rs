@@ -91,6 +91,12 @@ pub(super) fn growing(
         }
         Some(_) | None => {}
     }
+    if resource.has_internal_meta() && !row.is_several() {
+        let what = format!("{name} stays as large as it is");
+        let why = "its metadata is internal, and lies behind it";
+        let next = "make it external first, one node after the other: docs/metadata.md, \"Internal metadata\"";
+        return Err(ErrorReport::new(ErrorId::NotTheLast, what, why).next(next));
+    }
     Ok(Growing {
         resource,
         volume: last,
@@ -343,7 +349,7 @@ impl Node {
         Ok(RoomReport {
             disk: paths.map_or_else(String::new, |it| path(&it.disk)),
             disk_bytes: room.device.0.saturating_sub(before),
-            meta: paths.map_or_else(String::new, |it| path(&it.meta)),
+            meta: resource.meta(self.node).to_string(),
             meta_bytes: room.meta.0,
             meta_needed_bytes: needed,
             volumes: row.check(resource.id()),

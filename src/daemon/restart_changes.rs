@@ -69,7 +69,8 @@ pub(super) fn harms(
                         let is_other = has != gets && !is_in_use(old, key, gets);
                         is_other.then(|| of_disk(resource, key, (has, gets), name))
                     }
-                    _ => of_volumes(old, new, key, runs.blocks),
+                    _ => of_internal(old, new, node)
+                        .or_else(|| of_volumes(old, new, key, runs.blocks)),
                 };
                 disks.or_else(|| {
                     let guest = old.guest.as_ref().filter(|_| runs.guest)?;
@@ -129,6 +130,15 @@ fn of_disk(name: &str, key: &str, (has, gets): (&Path, &Path), node: &str) -> Ha
             }
         },
     }
+}
+
+/// The harm if metadata are or become internal, and would be looked for at another place of their disk.
+fn of_internal(old: &ResourceConfig, new: &ResourceConfig, node: NodeId) -> Option<Harm> {
+    let (name, has, gets) = (&old.name, old.meta(node), new.meta(node));
+    (has.origin != gets.origin).then(|| Harm {
+        why: format!("{name} would look for its metadata at another place, and not be attached"),
+        next: format!("restore the old `size` and `meta` of {name} in its file"),
+    })
 }
 
 /// The harm if volumes have moved: a replica is attached only if its volumes are where the files have them, as far
@@ -229,6 +239,17 @@ domain = "web"
         assert!(next.contains("node drain kvm-a"), "{next}");
         let next = only("resource.web", "resource.mail");
         assert!(next.contains("twinadm down web"), "{next}");
+    }
+
+    #[test]
+    fn another_size_would_hide_internal_metadata() {
+        let with = |size: &str| {
+            let internal = format!("\"internal\"\nsize = \"{size}\"");
+            config(&BASE.replace("\"/dev/a/web.md\"", &internal))
+        };
+        let (old, new) = (with("1GiB"), with("2GiB"));
+        let found = harms(&old, &new, NodeId::A, |_| ALL, |_, _, _| false);
+        assert!(found[0].why.contains("at another place"), "{found:?}");
     }
 
     /// Story: kvm-a burnt, and the machine that replaced it was called kvm-c. kvm-b, which had the only data, was

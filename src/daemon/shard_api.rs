@@ -34,6 +34,7 @@ use super::incoming_calls::IncomingCall;
 use super::security::Security;
 use super::shard::{Devices, Moved};
 use super::wire::Wire;
+use crate::config::MetaPlace;
 use crate::config::NbdAllow;
 use crate::controller::VoterRecord;
 use crate::disk_identity::Identified;
@@ -181,8 +182,8 @@ pub struct ResourceSetup {
 pub struct AttachSetup {
     /// The data devices or files, one for each volume.
     pub disks: Vec<PathBuf>,
-    /// The metadata device or file.
-    pub meta: PathBuf,
+    /// The metadata area.
+    pub meta: MetaPlace,
     /// The configured options of the metadata.
     pub options: MetaOptions,
     /// What the voter store remembers of the replica.

@@ -3,14 +3,15 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use replicator::io::Disk;
 use replicator::meta::recovery::choose_with_care;
 use replicator::meta::superblock::unreadable_page;
 use replicator::meta::{Superblock, SuperblockWriter};
 
+use crate::config::MetaPlace;
 use crate::disk_owner::superblock_copies;
+use crate::meta_area::MetaArea;
 
 /// Applies `change` to the superblock of the metadata at `meta`; durable when this returns. Writes nothing if the
 /// change has been made before. May block.
@@ -18,11 +19,11 @@ use crate::disk_owner::superblock_copies;
 /// # Errors
 /// If the metadata are in use, are no metadata of this version, or cannot be read or written.
 pub(super) fn change_superblock(
-    meta: &Path,
+    meta: &MetaPlace,
     change: impl FnOnce(&mut Superblock),
 ) -> io::Result<()> {
     // No engine may have the metadata until they are written.
-    let _lock = Disk::open(meta).map_err(io::Error::other)?;
+    let _lock = Disk::open(&meta.path).map_err(io::Error::other)?;
     change_locked(meta, change)
 }
 
@@ -30,8 +31,12 @@ pub(super) fn change_superblock(
 ///
 /// # Errors
 /// If they are no metadata of this version, or cannot be read or written.
-pub(super) fn change_locked(meta: &Path, change: impl FnOnce(&mut Superblock)) -> io::Result<()> {
-    let file = File::options().read(true).write(true).open(meta)?;
+pub(super) fn change_locked(
+    meta: &MetaPlace,
+    change: impl FnOnce(&mut Superblock),
+) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(&meta.path)?;
+    let file = MetaArea::new(file, meta.origin);
     // What is read may only be in the disk's cache, if a process was killed before it flushed. A power cut could tear
     // it together with the copy that is written here.
     file.sync_all()?;
@@ -83,6 +88,7 @@ mod tests {
             let directory = TestDir::new("unattached");
             let meta = directory.join("meta");
             let file = File::create(&meta).unwrap();
+            let meta = MetaPlace::external(meta);
             file.set_len(1 << 20).unwrap();
             let place = |nr: usize| SUPERBLOCK_OFFSETS[nr].0;
             file.write_all_at(&unreadable_page(), place(lost)).unwrap();

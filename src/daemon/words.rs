@@ -249,7 +249,7 @@ fn attach_failure_id(failure: &AttachFailure, resource: &ResourceConfig, node: N
         resource
             .volumes
             .iter()
-            .any(|volume| volume.replica(node).meta == path)
+            .any(|volume| volume.replica(node).meta.as_deref() == Some(path))
     };
     match failure {
         AttachFailure::Open(OpenError::InUse { .. } | OpenError::WrittenTo { .. }) => {
@@ -321,6 +321,10 @@ fn steps_after_attach(
             MORE_ABOUT_DISKS.to_owned(),
         ],
         ErrorId::LastGoodCopy => vec![format!("twinadm secondary {name}")],
+        ErrorId::NoMetadata if resource.has_internal_meta() => vec![
+            "internal metadata are found by `size`: if that was changed, write it as it was".to_owned(),
+            format!("if this replica is new: twinadm create-md {name}"),
+        ],
         ErrorId::NoMetadata => vec![format!("twinadm create-md {name}")],
         ErrorId::MetadataDamaged => vec![
             format!("if its volumes were created again: twinadm create-md {name} --force"),

@@ -9,6 +9,7 @@ use crc32c::{crc32c, crc32c_append};
 use nix::errno::Errno;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::unistd::{Whence, lseek};
+use replicator::types::ByteLen;
 
 /// This much is read at both ends, where all known formats have their marks, and less at some places between.
 const END_LEN: usize = 2 << 20;
@@ -67,9 +68,22 @@ const ZFS_MARK: &[u8] = b"\x0c\xb1\xba\x00";
 /// # Errors
 /// If it cannot be read: then nothing is known of it.
 pub fn content_of(disk: &Path) -> io::Result<Content> {
+    content_before(disk, ByteLen::ALL)
+}
+
+/// The disk, its length up to `end`, and a buffer for one of its ends.
+fn open(disk: &Path, end: ByteLen) -> io::Result<(File, u64, Vec<u8>)> {
     let file = File::open(disk)?;
-    let len = Seek::seek(&mut &file, SeekFrom::End(0))?;
-    let mut buffer = vec![0; END_LEN];
+    let len = Seek::seek(&mut &file, SeekFrom::End(0))?.min(end.0);
+    Ok((file, len, vec![0; at_most(END_LEN, end.0)]))
+}
+
+fn at_most(len: usize, limit: u64) -> usize {
+    usize::try_from(limit).map_or(len, |limit| limit.min(len))
+}
+
+fn content_before(disk: &Path, end: ByteLen) -> io::Result<Content> {
+    let (file, len, mut buffer) = open(disk, end)?;
     let begin = read(&file, &mut buffer, 0)?;
     if let Some(what) = recognised(begin) {
         return Ok(Content::Known(what));
@@ -82,39 +96,37 @@ pub fn content_of(disk: &Path) -> io::Result<Content> {
         return Ok(Content::Unknown);
     }
     for nr in 1..PLACES {
-        if !is_zero(read(&file, &mut buffer[..PLACE_LEN], len / PLACES * nr)?) {
+        if !is_zero(read_place(&file, &mut buffer, len, nr)?) {
             return Ok(Content::Unknown);
         }
     }
     Ok(Content::Nothing)
 }
 
-/// A checksum of some places of a disk. If it is the same for two disks of one length, they seem to hold the same.
+/// A checksum of some places of a disk before `end`. If it is the same for two disks of one length, they seem to hold the same.
 /// Mounting a filesystem in the first partition changes it. May block, like any read.
 ///
 /// # Errors
 /// If it cannot be read.
-pub fn likeness_of(disk: &Path) -> io::Result<u32> {
-    let file = File::open(disk)?;
-    let len = Seek::seek(&mut &file, SeekFrom::End(0))?;
-    let mut buffer = vec![0; END_LEN];
+pub fn likeness_of(disk: &Path, end: ByteLen) -> io::Result<u32> {
+    let (file, len, mut buffer) = open(disk, end)?;
     let mut likeness = crc32c(read(&file, &mut buffer, 0)?);
     for nr in 1..PLACES {
-        let place = read(&file, &mut buffer[..PLACE_LEN], len / PLACES * nr)?;
+        let place = read_place(&file, &mut buffer, len, nr)?;
         likeness = crc32c_append(likeness, place);
     }
     Ok(likeness)
 }
 
-/// Whether a disk that was all zeroes still is; `None`: a short look cannot tell, or it cannot be read. May block,
+/// Whether a disk that was all zeroes before `end` still is; `None`: a short look cannot tell, or it cannot be read. May block,
 /// like any read.
 ///
 /// Of a device only some places are read. Of a file, everything is read that the filesystem calls data. That alone
 /// does not prove a write: space that `fallocate` has reserved becomes data, too, when somebody reads it.
 #[must_use]
-pub fn is_still_zero(disk: &Path) -> Option<bool> {
+pub fn is_still_zero(disk: &Path, end: ByteLen) -> Option<bool> {
     if !disk.is_file() {
-        return Some(content_of(disk).ok()? == Content::Nothing);
+        return Some(content_before(disk, end).ok()? == Content::Nothing);
     }
     let file = File::open(disk).ok()?;
     // Without read-ahead, which would turn reserved space into data before the next `lseek`.
@@ -127,7 +139,16 @@ pub fn is_still_zero(disk: &Path) -> Option<bool> {
             Err(Errno::ENXIO) => return Some(true),
             Err(_) => return None,
         };
-        let bytes = read(&file, &mut buffer, u64::try_from(at).ok()?).ok()?;
+        let offset = u64::try_from(at).ok()?;
+        if offset >= end.0 {
+            return Some(true);
+        }
+        let bytes = read(
+            &file,
+            &mut buffer[..at_most(END_LEN, end.0 - offset)],
+            offset,
+        )
+        .ok()?;
         if !is_zero(bytes) {
             return Some(false);
         }
@@ -145,6 +166,12 @@ fn recognised(begin: &[u8]) -> Option<&'static str> {
         let is_zfs = places.any(|at| has(at, ZFS_MARK));
         is_zfs.then_some("a part of a ZFS pool")
     })
+}
+
+/// Reads place `nr` of a disk of `len` bytes.
+fn read_place<'b>(file: &File, buffer: &'b mut [u8], len: u64, nr: u64) -> io::Result<&'b [u8]> {
+    let at = len / PLACES * nr;
+    read(file, &mut buffer[..at_most(PLACE_LEN, len - at)], at)
 }
 
 /// Reads until `buffer` is full or the file ends.
@@ -199,14 +226,14 @@ mod tests {
         if fallocate(&file, FallocateFlags::empty(), 0, 8 << 20).is_err() {
             file.set_len(8 << 20).unwrap();
         }
-        assert_eq!(is_still_zero(&path), Some(true));
+        assert_eq!(is_still_zero(&path, ByteLen::ALL), Some(true));
         // Reads the file, as `file` and `blkid` do.
         assert_eq!(content_of(&path).unwrap(), Content::Nothing);
-        assert_eq!(is_still_zero(&path), Some(true));
+        assert_eq!(is_still_zero(&path, ByteLen::ALL), Some(true));
         file.write_all_at(&[1], 5 << 20).unwrap();
-        assert_eq!(is_still_zero(&path), Some(false));
+        assert_eq!(is_still_zero(&path, ByteLen::ALL), Some(false));
         std::fs::remove_file(&path).unwrap();
-        assert_eq!(is_still_zero(&path), None);
+        assert_eq!(is_still_zero(&path, ByteLen::ALL), None);
     }
 
     #[test]

@@ -11,9 +11,10 @@ use replicator::meta::{PAGE_LEN, Superblock, probe};
 use replicator::types::{DeviceIdentity, NodeId, ResourceId, VolumeRow};
 
 use crate::bad_sectors::read_by;
-use crate::config::ResourceConfig;
+use crate::config::{MetaPlace, ResourceConfig};
 use crate::disk_identity;
 use crate::disk_users::is_same;
+use crate::meta_area::MetaArea;
 
 /// Another resource with its devices on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,8 +23,8 @@ pub struct Neighbour {
     pub name: String,
     /// Paths of its disks, as configured, in the order of its volumes.
     pub disks: Vec<PathBuf>,
-    /// Path of its metadata, as configured.
-    pub meta: PathBuf,
+    /// Its metadata, as configured.
+    pub meta: MetaPlace,
 }
 
 /// All `resources` but the one called `own`, with their devices on `node`.
@@ -35,13 +36,13 @@ pub fn neighbours<'c>(
     let others = resources.into_iter().filter(|it| it.name != own);
     let neighbour = |it: &ResourceConfig| {
         let replicas = it.volumes.iter().map(|volume| volume.replica(node));
-        Some(Neighbour {
+        Neighbour {
             name: it.name.clone(),
-            meta: it.volumes.first()?.replica(node).meta.clone(),
+            meta: it.meta(node),
             disks: replicas.map(|it| it.disk.clone()).collect(),
-        })
+        }
     };
-    others.filter_map(neighbour).collect()
+    others.map(neighbour).collect()
 }
 
 /// Name of the neighbour whose metadata know `device`, which was found at `path`. May block, like any read.
@@ -70,7 +71,7 @@ pub fn owner_among<'n>(
 /// All ids by which the replica whose metadata are in `meta` may know `resource`: those of the configured volumes,
 /// and the one in the metadata if these also name volumes that never joined and are not configured any more.
 #[must_use]
-pub fn replica_ids_in(resource: &ResourceConfig, meta: &Path) -> Vec<ResourceId> {
+pub fn replica_ids_in(resource: &ResourceConfig, meta: &MetaPlace) -> Vec<ResourceId> {
     let superblock = superblock_in(meta);
     let longer = superblock.filter(|it| is_longer(it, resource.id(), &resource.row()));
     let mut ids = resource.replica_ids();
@@ -88,13 +89,14 @@ fn is_longer(superblock: &Superblock, resource: ResourceId, row: &VolumeRow) -> 
 
 /// Reads the superblock of a metadata area. `None` if it cannot be read: another process may be writing it.
 #[must_use]
-pub fn superblock_in(meta: &Path) -> Option<Superblock> {
-    let kind = std::fs::metadata(meta).ok()?.file_type();
+pub fn superblock_in(meta: &MetaPlace) -> Option<Superblock> {
+    let kind = std::fs::metadata(&meta.path).ok()?.file_type();
     // To open a FIFO would wait for a writer, perhaps for ever.
     if !kind.is_file() && !kind.is_block_device() {
         return None;
     }
-    let [first, second] = superblock_copies(&File::open(meta).ok()?).ok()?;
+    let area = MetaArea::new(File::open(&meta.path).ok()?, meta.origin);
+    let [first, second] = superblock_copies(&area).ok()?;
     probe(&first, &second).ok()
 }
 
@@ -103,7 +105,7 @@ pub fn superblock_in(meta: &Path) -> Option<Superblock> {
 ///
 /// # Errors
 /// If the area is too short, or cannot be read at all.
-pub fn superblock_copies(meta: &File) -> io::Result<[[u8; PAGE_LEN]; 2]> {
+pub fn superblock_copies(meta: &MetaArea) -> io::Result<[[u8; PAGE_LEN]; 2]> {
     copies_by(|page, at| meta.read_exact_at(page, at))
 }
 

@@ -41,6 +41,7 @@ mod leaving;
 mod libvirt;
 mod looking;
 mod lossy;
+mod meta_options;
 mod metadata;
 mod metrics;
 mod migrating;

@@ -21,12 +21,7 @@ fn metadata_is_shown_while_a_guest_writes_and_after_its_daemon_died() {
         let ran = cluster.adm(A, &["dump-md", RES]);
         assert!(ran.stderr.contains("may be changing"), "{ran:?}");
         let shown = ran.ok();
-        for part in [
-            " in-use:yes\n",
-            "\nstate InSync ",
-            " ours:yes\n",
-            "open:yes",
-        ] {
+        for part in [" in-use:yes ", "\nstate InSync ", " ours:yes\n", "open:yes"] {
             assert!(shown.contains(part), "{part:?} not in\n{shown}");
         }
     }
@@ -43,7 +38,7 @@ fn metadata_is_shown_while_a_guest_writes_and_after_its_daemon_died() {
     cluster.kill(A);
     let shown = wait_for("the lock is let go", PATIENCE, || {
         let shown = cluster.adm(A, &["dump-md", RES]).ok();
-        shown.contains(" in-use:no\n").then_some(shown)
+        shown.contains(" in-use:no ").then_some(shown)
     });
     assert!(shown.contains("\nextents first:0 "), "{shown}");
     assert!(!shown.contains("\nmarked blocks:0 "), "{shown}");

@@ -7,7 +7,8 @@ use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Response, Verb};
 use replicator::types::{
-    BLOCK_LEN, ByteLen, DataGeneration, InSync, NodeId, ReplicaId, View, ViewNumber, VolumeRow,
+    BLOCK_LEN, BlockCount, ByteLen, DataGeneration, InSync, NodeId, ReplicaId, View, ViewNumber,
+    VolumeRow,
 };
 use twinblk::config::{Config, ResourceConfig};
 use twinblk::voter_store::VoterStore;
@@ -124,13 +125,21 @@ pub(crate) fn is_founded(
     (resource, node): (&ResourceConfig, NodeId),
 ) -> bool {
     // A daemon that has just started knows no view yet, but its store does.
-    if status_of(context, &resource.name).is_some_and(|it| it.view.is_some()) {
-        return true;
-    }
+    status_of(context, &resource.name).is_some_and(|it| it.view.is_some())
+        || stored_size(state_dir, config, (resource, node)).is_some()
+}
+
+/// Size of all volumes together in the newest view that this node's voter has stored.
+pub(crate) fn stored_size(
+    state_dir: &Path,
+    config: &Config,
+    (resource, node): (&ResourceConfig, NodeId),
+) -> Option<ByteLen> {
     let name = config.node_name(node);
     let store = VoterStore::look(state_dir, (&config.cluster, name), resource.id());
-    let record = store.ok().flatten();
-    record.is_some_and(|it| it.newest().is_some_and(|view| !view.is_end()))
+    let record = store.ok().flatten()?;
+    let view = record.newest().filter(|view| !view.is_end())?;
+    Some(BlockCount(view.size_blocks).bytes())
 }
 
 /// Size of all volumes together, if the resource was served before and this node's daemon knows it.

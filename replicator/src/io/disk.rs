@@ -22,7 +22,7 @@ use super::buffer::{BUFFER_ALIGN, BufferPool};
 use super::op::{FileRoute, IoFile};
 use super::unmapping::{self, Unmapping};
 use super::{BackendKind, sys};
-use crate::types::{BLOCK_LEN, ByteLen, DeviceIdentity, DiskError};
+use crate::types::{BLOCK_LEN, ByteLen, ByteOffset, DeviceIdentity, DiskError};
 
 /// Magic of ramfs; nix has no name for it (linux/magic.h).
 const RAMFS_MAGIC: i64 = 0x8584_58f6;
@@ -198,6 +198,9 @@ pub struct Disk {
     number: DiskNumber,
     kind: DiskKind,
     len: ByteLen,
+    /// The part of the device that this is about: all of it, unless it was [split](Self::split_off).
+    origin: ByteOffset,
+    limit: ByteLen,
     unmapping: Unmapping,
 }
 
@@ -247,8 +250,30 @@ impl Disk {
             number,
             kind,
             len: ByteLen(len),
+            origin: ByteOffset(0),
+            limit: ByteLen::ALL,
             unmapping,
         })
+    }
+
+    /// Makes this only the first `at` bytes of the device, and returns the rest, which grows with the device. Both hold
+    /// the lock.
+    #[must_use]
+    pub fn split_off(&mut self, at: ByteOffset) -> Self {
+        let rest = Self {
+            len: ByteLen(self.len.0.saturating_sub(at.0)),
+            origin: at,
+            ..self.clone()
+        };
+        self.limit = ByteLen(at.0);
+        self.len = self.len.min(self.limit);
+        rest
+    }
+
+    /// Where it begins in its [file](Self::file).
+    #[must_use]
+    pub fn origin(&self) -> ByteOffset {
+        self.origin
     }
 
     /// Length in bytes when it was opened.
@@ -269,7 +294,7 @@ impl Disk {
                 u64::try_from(len).map_err(|_| Errno::EOVERFLOW)?
             }
         };
-        Ok(ByteLen(len))
+        Ok(ByteLen(len.saturating_sub(self.origin.0)).min(self.limit))
     }
 
     /// Makes a regular file at least `len` bytes long and reserves space for all of it, so that no write inside
@@ -283,21 +308,29 @@ impl Disk {
             return Ok(());
         }
         let before = self.measure()?;
-        let new = i64::try_from(len.0).map_err(|_| Errno::EFBIG)?;
+        let signed = |bytes: u64| i64::try_from(bytes).map_err(|_| Errno::EFBIG);
+        let (origin, new) = (
+            signed(self.origin.0)?,
+            signed(self.origin.0.saturating_add(len.0))?,
+        );
+        let old = fstat(&self.file)?.st_size;
         // Checked first, because filesystems use up all their free space before they report that it was not enough.
         if !self.has_space_for(len)? {
             return Err(Errno::ENOSPC);
         }
-        let reserved = fallocate(&self.file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, new);
+        let reserved = fallocate(
+            &self.file,
+            FallocateFlags::FALLOC_FL_KEEP_SIZE,
+            origin,
+            new - origin,
+        );
         match reserved {
             // This filesystem cannot reserve space. The file is long enough already, and its creator is
             // responsible for its space.
             Err(Errno::EOPNOTSUPP) if before >= len => return Ok(()),
             Err(errno) => {
                 // Frees the space that was reserved beyond the end of the file.
-                if let Ok(old) = i64::try_from(before.0) {
-                    ftruncate(&self.file, old).ok();
-                }
+                ftruncate(&self.file, old).ok();
                 return Err(errno);
             }
             Ok(()) => {}
@@ -325,6 +358,8 @@ impl Disk {
         let unit = u64::try_from(filesystem.block_size()).unwrap_or(0);
         let free = filesystem.blocks_available().saturating_mul(unit);
         let own = u64::try_from(fstat(&self.file)?.st_blocks).unwrap_or(0) * UNIT;
+        // With internal metadata most of the file's blocks are the volume's.
+        let own = own.min(self.measure()?.0);
         Ok(len.0.saturating_sub(own) <= free)
     }
 
@@ -538,6 +573,23 @@ mod tests {
         // No filesystem has that much space, though a sparse file would fit.
         disk.lengthen(ByteLen(8 << 40)).unwrap_err();
         assert_eq!(disk.measure(), Ok(ByteLen(2 << 20)));
+    }
+
+    #[test]
+    fn only_the_end_of_a_split_file_grows_and_gets_space() {
+        let scratch = Scratch::on_disk();
+        let path = scratch.file("a.img", 9 << 20);
+        let mut data = Disk::open(&path).unwrap();
+        let mut end = data.split_off(ByteOffset(8 << 20));
+        assert_eq!((data.len().0, end.len().0), (8 << 20, 1 << 20));
+        end.grow_to(ByteLen(2 << 20)).unwrap();
+        assert_eq!(
+            (data.measure(), end.len()),
+            (Ok(data.len()), ByteLen(2 << 20))
+        );
+        assert!(std::fs::metadata(&path).unwrap().blocks() * 512 < 3 << 20);
+        drop(data);
+        assert!(Disk::open(&path).unwrap_err().is_transient());
     }
 
     #[test]

@@ -82,6 +82,11 @@ pub struct BlockIndex(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockCount(pub u64);
 
+impl ByteLen {
+    /// As a limit: none.
+    pub const ALL: Self = Self(u64::MAX);
+}
+
 impl BlockCount {
     /// Length in bytes (saturating: no volume is 2^64 bytes).
     #[must_use]

@@ -6,7 +6,7 @@
 
 use core::time::Duration;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use nix::errno::Errno;
@@ -14,13 +14,14 @@ use replicator::engine::{AdminRequest, AttachRequest, Input};
 use replicator::io::{Disk, DiskQueue, MetaQueue, OpenError};
 use replicator::meta::{Layout, MetaOptions, Superblock};
 use replicator::types::slab::Key;
-use replicator::types::{BLOCK_LEN, ByteLen, ByteOffset, DiskState, ResourceId, VolumeRow};
+use replicator::types::{BLOCK_LEN, ByteLen, DiskState, ResourceId, VolumeRow};
 
 use super::Shard;
 use super::foreign_disks::{Expected, is_filled};
 use super::past_writes::may_be_written;
 use super::resource::Attaching;
 use super::token::{Owner, Place};
+use crate::config::MetaPlace;
 use crate::daemon::shard_api::{AttachFailure, AttachSetup, ShardCommand, ShardEvent, ShardHandle};
 use crate::disk_identity::{self, Identified};
 use crate::disk_users;
@@ -29,7 +30,7 @@ use crate::disk_users;
 pub type Devices = (Vec<Disk>, Disk);
 
 /// Opens the data disks and the metadata area at these paths; may block.
-pub type Opener = Arc<dyn Fn(&[PathBuf], &Path) -> Result<Devices, OpenError> + Send + Sync>;
+pub type Opener = Arc<dyn Fn(&[PathBuf], &MetaPlace) -> Result<Devices, OpenError> + Send + Sync>;
 
 /// Devices in use are tried again this often, and given up after [`ATTACH_WAIT`].
 const ATTACH_PAUSE: Duration = Duration::from_millis(100);
@@ -38,11 +39,15 @@ const ATTACH_PAUSE: Duration = Duration::from_millis(100);
 /// look.
 const ATTACH_WAIT: Duration = Duration::from_secs(10);
 
-pub(super) fn open_devices(disks: &[PathBuf], meta: &Path) -> Result<Devices, OpenError> {
+pub(super) fn open_devices(disks: &[PathBuf], meta: &MetaPlace) -> Result<Devices, OpenError> {
     let opened: Result<Vec<_>, _> = disks.iter().map(|disk| Disk::open(disk)).collect();
-    let opened = opened.and_then(|disks| Disk::open(meta).map(|meta| (disks, meta)))?;
-    check_no_writer(&[disks, &[meta.to_owned()]].concat())?;
-    Ok(opened)
+    let mut opened = opened?;
+    let area = match opened.first_mut().filter(|_| meta.is_internal()) {
+        Some(first) => first.split_off(meta.origin),
+        None => Disk::open(&meta.path)?,
+    };
+    check_no_writer(&[disks, std::slice::from_ref(&meta.path)].concat())?;
+    Ok((opened, area))
 }
 
 /// Refuses disks that a guest writes to directly, because its definition still names the disk and it was started with
@@ -59,7 +64,7 @@ fn check_no_writer(disks: &[PathBuf]) -> Result<(), OpenError> {
 struct Opening {
     opener: Opener,
     disks: Vec<PathBuf>,
-    meta: PathBuf,
+    meta: MetaPlace,
     options: MetaOptions,
     /// The resource's NBD socket.
     socket: PathBuf,
@@ -373,12 +378,8 @@ impl Shard {
         }
         let queue = DiskQueue::new(row, disks, self.pool.clone(), disk_tokens);
         resource.disk = Some(queue);
-        resource.meta = Some(MetaQueue::new(
-            meta,
-            ByteOffset(0),
-            self.pool.clone(),
-            meta_tokens,
-        ));
+        let origin = meta.origin();
+        resource.meta = Some(MetaQueue::new(meta, origin, self.pool.clone(), meta_tokens));
         // Before the attach, since the handshake that follows it tells the peer.
         self.tell_unmapping(key);
         self.inputs

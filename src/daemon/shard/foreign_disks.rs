@@ -22,6 +22,7 @@ use replicator::types::{BlockCount, DeviceIdentity, DiskError, NodeId, ResourceI
 
 use super::attach::Devices;
 use super::past_writes::first_written;
+use crate::config::MetaPlace;
 use crate::daemon::unattached::{change_locked, change_superblock};
 use crate::disk_identity::{self, path_of};
 use crate::disk_owner::{Content, Neighbour, content_of, is_still_zero, owner_among};
@@ -39,15 +40,15 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    /// Checks opened devices, which are configured as `paths` and `meta_path`. `found`: identities of the disks
+    /// Checks opened devices, which are configured as `paths` and `place`. `found`: identities of the disks
     /// according to the system. Returns the superblock; `None` if the engine will refuse the metadata, and say why.
     pub(super) fn check(
         &self,
-        (paths, meta_path): (&[PathBuf], &Path),
+        (paths, place): (&[PathBuf], &MetaPlace),
         (disks, meta): &Devices,
         found: &[DeviceIdentity],
     ) -> Result<Option<Superblock>, OpenError> {
-        let Some(own) = own_superblock(meta_path, meta)? else {
+        let Some(own) = own_superblock(&place.path, meta)? else {
             return Ok(None);
         };
         let places = paths.iter().zip(disks).zip(found).enumerate();
@@ -66,7 +67,7 @@ impl Expected {
 
     /// Records that a guest or a loop device has a disk of this replica, if that is why the configured `disks` cannot
     /// be opened. Otherwise the replica would count as whole afterwards, and nothing would say what was written.
-    pub(super) fn note_writer(&self, why: &OpenError, disks: &[PathBuf], meta: &Path) {
+    pub(super) fn note_writer(&self, why: &OpenError, disks: &[PathBuf], meta: &MetaPlace) {
         let OpenError::WrittenTo { path, by } = why else {
             return;
         };
@@ -82,26 +83,30 @@ impl Expected {
     }
 
     /// Records that others wrote to the disks since the replica with the superblock `own` ended, if the kernel has
-    /// counted such writes. The devices, which are configured as `paths` and `meta_path`, are locked. `socket`: the
+    /// counted such writes. The devices, which are configured as `paths` and `place`, are locked. `socket`: the
     /// resource's NBD socket.
     pub(super) fn note_past_writes(
         &self,
         own: &Superblock,
-        (paths, meta_path): (&[PathBuf], &Path),
+        (paths, place): (&[PathBuf], &MetaPlace),
         (disks, meta): &Devices,
         socket: &Path,
     ) -> Result<(), OpenError> {
         let joined = self.joined(own).min(disks.len());
-        let place = first_written(socket, own, &disks[..joined]);
-        let Some(disk) = place.and_then(|place| paths.get(place)) else {
+        let written = first_written(socket, own, &disks[..joined]);
+        let Some(disk) = written.and_then(|nr| paths.get(nr)) else {
             return Ok(());
         };
         let disk = disk.display();
         tracing::warn!("somebody wrote to {disk} while its resource was down");
         let is_only_copy = self.known.only_copy && self.alone;
         let note = |own: &mut Superblock| own.note_outside_writes(is_only_copy);
-        change_locked(&path_of(meta.file()), note).map_err(|error| OpenError::Os {
-            path: meta_path.to_path_buf(),
+        let opened = MetaPlace {
+            path: path_of(meta.file()),
+            origin: meta.origin(),
+        };
+        change_locked(&opened, note).map_err(|error| OpenError::Os {
+            path: place.path.clone(),
             errno: errno_of(&error),
         })
     }
@@ -172,7 +177,7 @@ fn own_superblock(path: &Path, meta: &Disk) -> Result<Option<Superblock>, OpenEr
     let mut buffer = BufferPool::new().take(PAGE_LEN);
     let copies = file.and_then(|file| {
         copies_by(|copy, at| {
-            file.read_exact_at(buffer.as_mut(), at)?;
+            file.read_exact_at(buffer.as_mut(), meta.origin().0 + at)?;
             copy.copy_from_slice(buffer.as_ref());
             Ok(())
         })
@@ -215,8 +220,8 @@ fn errno_of(error: &io::Error) -> Errno {
 /// zeroes. Otherwise the zeroes of the other node would count as equal, and nothing would be copied.
 pub(super) fn is_filled(own: &Superblock, disks: &[Disk]) -> bool {
     let is_proven = own.state == ReplicaState::Blank && own.zero_proven;
-    let mut disks = disks.iter().map(|disk| path_of(disk.file()));
-    is_proven && disks.any(|disk| is_still_zero(&disk) != Some(true))
+    let is_zero = |disk: &Disk| is_still_zero(&path_of(disk.file()), disk.len()) == Some(true);
+    is_proven && !disks.iter().all(is_zero)
 }
 
 fn check_empty(
@@ -309,9 +314,9 @@ mod tests {
         // The node remembers the copy that is lost.
         expected.known.written = 2;
         let devices = (vec![Disk::open(&disk).unwrap()], Disk::open(&meta).unwrap());
-        let paths = [disk];
+        let (paths, meta) = ([disk], MetaPlace::external(meta));
         let check = |expected: &Expected, found| {
-            let refused = expected.check((&paths[..], meta.as_path()), &devices, &[lv(found)]);
+            let refused = expected.check((&paths[..], &meta), &devices, &[lv(found)]);
             refused.err()
         };
         assert_eq!(check(&expected, "web"), None);
@@ -320,7 +325,7 @@ mod tests {
         expected.neighbours.push(Neighbour {
             name: "vm-mail".to_owned(),
             disks: Vec::new(),
-            meta: other,
+            meta: MetaPlace::external(other),
         });
         let refused = check(&expected, "mail");
         assert!(matches!(refused, Some(OpenError::OfOther { .. })));

@@ -476,11 +476,17 @@ impl Resource {
             && disk.is_some_and(|queue| queue.zeroes_are_fast(place, may_unmap))
     }
 
+    /// Whether guests may be told where the disk has holes. With an integrity map they must read there, too: a hole may
+    /// be a write that the disk has lost.
+    fn believes_holes(&self) -> bool {
+        self.engine.reads_are_local() && !self.engine.checks_integrity()
+    }
+
     /// The file that guests of the volume at `place` read now; `None` if that is no file, or on the peer.
     pub(super) fn file_of_guests(&self, place: usize) -> Option<&IoFile> {
         let disk = self.disk.as_ref().filter(|_| !self.letting_go)?;
         let disk = disk.disk(place)?;
-        let knows_holes = disk.kind() == DiskKind::File && self.engine.reads_are_local();
+        let knows_holes = disk.kind() == DiskKind::File && self.believes_holes();
         knows_holes.then(|| disk.file())
     }
 
@@ -493,7 +499,7 @@ impl Resource {
         count_max: usize,
     ) -> Vec<KnownExtent> {
         let queue = self.disk.as_ref().filter(|_| !self.letting_go);
-        let queue = queue.filter(|_| self.engine.reads_are_local());
+        let queue = queue.filter(|_| self.believes_holes());
         queue.map_or_else(Vec::new, |queue| {
             queue.known_extents(place, offset, len, count_max)
         })

@@ -6,7 +6,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen, NodeId, ReplicaId, ResourceId, VolumeId};
-use twinblk::config::size_text;
+use twinblk::config::{MetaPlace, size_text};
 
 use crate::drbd::metadata::DataState;
 use replicator::admin::text::size;
@@ -26,7 +26,7 @@ pub(super) struct Wanted {
     /// In the order of their numbers; never empty.
     pub(super) volumes: Vec<WantedVolume>,
     pub(super) options: MetaOptions,
-    pub(super) meta: PathBuf,
+    pub(super) meta: MetaPlace,
 }
 
 /// One volume of the replica.
@@ -180,6 +180,11 @@ pub(super) fn check_founded(
     founded: Option<ByteLen>,
 ) -> Result<(), ErrorReport> {
     let has = sizes.volumes.bytes();
+    // Volumes that wait to join are in the files and not in the view, so with several the files may have more.
+    let is_moved = |it: &ByteLen| *it > has || *it < has && wanted.volumes.len() == 1;
+    if let Some(present) = founded.filter(|it| wanted.meta.is_internal() && is_moved(it)) {
+        return Err(moves_internal(wanted, has, present));
+    }
     let Some(needed) = founded.filter(|it| *it > has) else {
         return Ok(());
     };
@@ -204,6 +209,22 @@ pub(super) fn check_founded(
         Some(disk) => report.next(format!("truncate -s +{missing} {}", disk.display())),
         None => report,
     })
+}
+
+/// Internal metadata are found by `size`. With another one they would be made in the guest's data, or behind the old
+/// ones.
+fn moves_internal(wanted: &Wanted, listed: ByteLen, present: ByteLen) -> ErrorReport {
+    let (label, present) = (&wanted.label, size_text(present.0));
+    let what = format!("the internal metadata of {label} would be at the wrong place");
+    let why = format!(
+        "it has {present}, but its file says {}",
+        size_text(listed.0)
+    );
+    ErrorReport::new(ErrorId::DeviceUnusable, what, why)
+        .next("write `size` as it was, on every node")
+        .next(
+            "to let it grow: move its metadata out first (docs/metadata.md, \"Internal metadata\")",
+        )
 }
 
 /// Decides what to do, or why it must not be done.
@@ -293,12 +314,18 @@ fn check_drbd(
                 "to copy the other node's data over it: wipefs -a -t drbd {path}"
             )));
     }
+    let what = format!("{path} on {node} ends with DRBD's metadata");
+    if wanted.meta.is_internal() && wanted.meta.path == volume.disk {
+        let why = "internal metadata would overwrite them, and with them the way back";
+        return Err(ErrorReport::new(ErrorId::DrbdMetadata, what, why)
+            .next("to keep the data: write the path of another device or file as `meta`")
+            .next(wipe));
+    }
     let size = volume.size.unwrap_or(whole.bytes());
     if size == drbd.device {
         return Ok(());
     }
     let (has, wants) = (size_text(drbd.device.0), size_text(size.0));
-    let what = format!("{path} on {node} ends with DRBD's metadata");
     let why = format!("DRBD's device uses {has} of it, but the volume would have {wants}");
     Err(ErrorReport::new(ErrorId::DrbdMetadata, what, why)
         .next(format!(
@@ -314,7 +341,7 @@ fn check_content(
     may_forget: Forget,
 ) -> Result<bool, ErrorReport> {
     let own = (wanted.volume, wanted.node);
-    let path = wanted.meta.display();
+    let path = &wanted.meta;
     let keep_or_force = |what: String, why: &str| {
         ErrorReport::new(ErrorId::MetadataExists, what, why)
             .next(format!(
@@ -386,7 +413,7 @@ fn check_content(
 /// replaced since.
 fn begin_zeroed(wanted: &Wanted) -> ErrorReport {
     let resource = resource_of(wanted);
-    let what = format!("{} holds the rest of older metadata", wanted.meta.display());
+    let what = format!("{} holds the rest of older metadata", wanted.meta);
     let why =
         "its beginning was zeroed, as lvcreate does: the rest may describe other disks than these";
     after_begin_zeroed(resource).into_iter().fold(
@@ -406,15 +433,16 @@ pub(crate) fn after_begin_zeroed(resource: &str) -> [String; 2] {
 }
 
 fn area_too_small(wanted: &Wanted, len: ByteLen, needed: ByteLen) -> ErrorReport {
-    let path = &wanted.meta;
-    let what = format!("{} is too small for the metadata", path.display());
+    let meta = &wanted.meta;
+    let what = format!("{meta} is too small for the metadata");
     let why = format!(
         "it has {} bytes and {} are needed ({})",
         len.0,
         needed.0,
         size(needed.0)
     );
-    ErrorReport::new(ErrorId::MetadataTooSmall, what, why).next(enlarge(path, needed.0))
+    ErrorReport::new(ErrorId::MetadataTooSmall, what, why)
+        .next(enlarge(&meta.path, meta.origin.0 + needed.0))
 }
 
 fn too_large(wanted: &Wanted, size: BlockCount) -> ErrorReport {
@@ -434,8 +462,13 @@ fn enlarge(path: &Path, bytes: u64) -> String {
     }
 }
 
-fn wipe(path: &Path) -> String {
-    if is_device(path) {
+fn wipe(meta: &MetaPlace) -> String {
+    let (path, origin) = (&meta.path, meta.origin.0);
+    if meta.is_internal() && is_device(path) {
+        format!("blkdiscard -z -o {origin} {}", path.display())
+    } else if meta.is_internal() {
+        format!("truncate -s {origin} {}", path.display())
+    } else if is_device(path) {
         format!("blkdiscard -z {}", path.display())
     } else {
         format!("rm {}", path.display())
@@ -470,7 +503,7 @@ mod tests {
                 size: size.map(ByteLen),
             }],
             options: MetaOptions::default(),
-            meta: "/x/a.md".into(),
+            meta: MetaPlace::external("/x/a.md"),
         }
     }
 

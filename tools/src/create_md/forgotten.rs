@@ -1,9 +1,8 @@
 //! Which replica `create-md --force` forgets, and whether another node has its data.
 
-use std::path::Path;
-
 use replicator::admin::ErrorReport;
 use replicator::types::{NodeId, ReplicaId, ResourceId};
+use twinblk::config::MetaPlace;
 use twinblk::config::{Config, ResourceConfig};
 use twinblk::disk_owner::replica_ids_in;
 
@@ -49,9 +48,7 @@ impl<'c> Forgotten<'c> {
                 replica: None,
             };
         };
-        let first = wanted.volumes.first();
-        let meta = first.map_or(Path::new(""), |it| &it.replica(node).meta);
-        let owner = owner(config, resource, meta);
+        let owner = owner(config, resource, &wanted.meta(node));
         Self {
             resource: owner,
             is_here: made_for == node,
@@ -95,7 +92,7 @@ impl<'c> Forgotten<'c> {
 }
 
 /// The configured resource that the metadata in `meta` call `id`.
-fn owner<'c>(config: &'c Config, id: ResourceId, meta: &Path) -> Option<&'c ResourceConfig> {
+fn owner<'c>(config: &'c Config, id: ResourceId, meta: &MetaPlace) -> Option<&'c ResourceConfig> {
     let mut resources = config.resources.iter();
     resources.find(|it| replica_ids_in(it, meta).contains(&id))
 }

@@ -22,7 +22,11 @@ pub(super) fn commands<'w>(
             .map(|it| &it.disk)
             .zip(sizes)
             .collect();
-        volumes.push((&wanted.meta, Some(metadata_len(all, wanted.options))));
+        let meta_len = metadata_len(all, wanted.options);
+        match volumes.first_mut().filter(|_| wanted.meta.is_internal()) {
+            Some((_, len)) => *len = Some(wanted.meta.origin.0 + meta_len),
+            None => volumes.push((&wanted.meta.path, Some(meta_len))),
+        }
         volumes.retain(|(path, _)| !exists(path));
         let made = volumes.into_iter();
         made.filter_map(|(path, len)| lvcreate(&path.display().to_string(), len))
@@ -69,7 +73,7 @@ mod tests {
             node_name: "kvm-b".to_owned(),
             volumes: sizes.iter().enumerate().map(volume).collect(),
             options: MetaOptions::default(),
-            meta: format!("/dev/vg0/{name}.md").into(),
+            meta: twinblk::config::MetaPlace::external(format!("/dev/vg0/{name}.md")),
         }
     }
 

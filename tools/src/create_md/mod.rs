@@ -33,7 +33,7 @@ use crate::standing::founded_size;
 use replicator::admin::text::size;
 
 pub(crate) use decide::{Forget, after_begin_zeroed, is_device};
-pub(crate) use probe::{data_len, failed, first_byte, open_locked};
+pub(crate) use probe::{data_len, failed, first_byte, lock_area, open_locked};
 pub(crate) use twinblk::disk_users::is_same;
 pub(crate) use users::{check_no_user, check_no_writer};
 pub(crate) use write::write_over;
@@ -148,7 +148,7 @@ pub(crate) fn judge(
         } = &to;
         let facts = |volume: &WantedVolume| {
             let held = held.iter().any(|disk| is_same(disk, &volume.disk));
-            probe::facts_of(&volume.disk, held)
+            probe::facts_of(&volume.disk, wanted.meta.before(&volume.disk), held)
         };
         let facts: Vec<_> = wanted.volumes.iter().map(facts).collect::<Result<_, _>>()?;
         let sizes = sizes(wanted, &facts)?;
@@ -189,14 +189,14 @@ fn wanted_of<'c>(
         } = replica;
         let wanted = Wanted {
             resource: resource.replica_id(),
-            names: replica_ids_in(resource, &first.replica(node).meta),
+            names: replica_ids_in(resource, &resource.meta(node)),
             volume: first.id,
             node,
             label: local::label(resource),
             node_name: config.node_name(node).to_owned(),
             volumes: resource.volumes.iter().map(volume).collect(),
             options: first.options,
-            meta: first.replica(node).meta.clone(),
+            meta: resource.meta(node),
         };
         To {
             config,
@@ -213,7 +213,7 @@ fn wanted_of<'c>(
 
 fn create_one(context: &Context, to: &To<'_>, terms: Terms<'_>) -> Result<u8, Failure> {
     let wanted = &to.wanted;
-    let found = Found::look(context, to)?;
+    let found = Found::look(context, to, terms)?;
     if to.further && terms.may_forget != Forget::Nothing && found.area.has_ours() {
         return Err(covers_all(&wanted.label).into());
     }
@@ -268,7 +268,7 @@ fn put_done(
             &json!({
                 "volume": wanted.label,
                 "node": wanted.node_name,
-                "meta": wanted.meta,
+                "meta": wanted.meta.path,
                 "meta_bytes": recipe.needed.0,
                 "size_bytes": recipe.size.bytes().0,
                 "zero_proven": recipe.zero_proven,
@@ -296,7 +296,7 @@ fn would(wanted: &Wanted, recipe: &Recipe) -> String {
         "{} on {}: {how} {} ({}) for {} of {}{forget}",
         wanted.label,
         wanted.node_name,
-        wanted.meta.display(),
+        wanted.meta,
         size(recipe.needed.0),
         volumes(wanted),
         size(recipe.size.bytes().0),
@@ -321,7 +321,7 @@ fn did(wanted: &Wanted, recipe: &Recipe, fate: Fate) -> String {
         "{} on {}: metadata created in {} ({}), for {} of {}; {zero}",
         wanted.label,
         wanted.node_name,
-        wanted.meta.display(),
+        wanted.meta,
         size(recipe.needed.0),
         volumes(wanted),
         size(recipe.size.bytes().0),

@@ -154,6 +154,25 @@ pub(super) fn holds_data(
     Ok(holds)
 }
 
+/// Refuses internal metadata on a disk that has data. They may reach to its end, even if that is all zeroes so far.
+pub(super) fn check_new_if_internal(wanted: &Wanted) -> Result<(), ErrorReport> {
+    let disk = &wanted.meta.path;
+    let content = wanted
+        .meta
+        .is_internal()
+        .then(|| content_of(disk))
+        .transpose();
+    let Some(Content::Known(content)) = content.map_err(|error| failed(disk, &error))? else {
+        return Ok(());
+    };
+    let path = disk.display();
+    let what = format!("{path} cannot have internal metadata");
+    let why = format!("{content} is on it, which may need the end of the disk");
+    Err(ErrorReport::new(ErrorId::DiskNotEmpty, what, why)
+        .next("to keep the data: write the path of another device or file as `meta`")
+        .next(format!("if you need nothing on the disk: wipefs -a {path}")))
+}
+
 /// Advice for a disk whose metadata are lost: nothing distinguishes it from a stranger's, and it may be the last good
 /// copy.
 fn its_own(name: &str) -> String {

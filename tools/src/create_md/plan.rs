@@ -5,11 +5,11 @@ use replicator::admin::ErrorReport;
 
 use super::decide::{DiskFacts, MetaFacts, Recipe, Sizes, check_founded, decide, sizes};
 use super::forgotten::Forgotten;
-use super::overwritten::{Fate, check_disks, holds_data};
+use super::overwritten::{Fate, check_disks, check_new_if_internal, holds_data};
 use super::probe::{Disk, Meta};
 use super::{Holds, Terms, To, same};
 use crate::context::Context;
-use crate::standing::{Standing, founded_size, is_founded};
+use crate::standing::{Standing, founded_size, is_founded, stored_size};
 
 /// The disks of a replica and its metadata area. They stay locked while this exists.
 pub(super) struct Found {
@@ -21,16 +21,27 @@ pub(super) struct Found {
 }
 
 impl Found {
-    pub(super) fn look(context: &Context, to: &To<'_>) -> Result<Self, ErrorReport> {
+    pub(super) fn look(
+        context: &Context,
+        to: &To<'_>,
+        terms: Terms<'_>,
+    ) -> Result<Self, ErrorReport> {
         let wanted = &to.wanted;
         let disks = wanted.volumes.iter();
         let disks: Vec<_> = disks
-            .map(|volume| Disk::open(&volume.disk))
+            .map(|volume| Disk::open(&volume.disk, wanted.meta.before(&volume.disk)))
             .collect::<Result<_, _>>()?;
         let meta = Meta::open(&wanted.meta)?;
         let facts: Vec<_> = disks.iter().map(Disk::facts).collect();
         let sizes = sizes(wanted, &facts)?;
-        check_founded(wanted, sizes, founded_size(context, &to.resource.name))?;
+        // Internal metadata at the wrong place would lie in the guest's data, so a stopped daemon is no excuse.
+        let stored = || {
+            let typed = terms.typed.filter(|_| wanted.meta.is_internal())?;
+            let replica = (to.resource, wanted.node);
+            stored_size(&typed.state_dir.state_dir, to.config, replica)
+        };
+        let founded = founded_size(context, &to.resource.name).or_else(stored);
+        check_founded(wanted, sizes, founded)?;
         let area = meta.facts(sizes.meta)?;
         Ok(Self {
             disks,
@@ -62,6 +73,13 @@ impl<'c> Plan<'c> {
         let Found {
             disks, facts, area, ..
         } = found;
+        // Before `decide`, whose advice for an area that is not empty is to erase it.
+        if let Some(typed) = terms.typed.filter(|_| !area.has_ours()) {
+            let replica = (resource, wanted.node);
+            if !is_founded(context, &typed.state_dir.state_dir, config, replica) {
+                check_new_if_internal(wanted)?;
+            }
+        }
         let mut recipe = decide(wanted, found.sizes, facts, area, terms.may_forget)?;
         let forgotten = recipe
             .forget

@@ -13,7 +13,9 @@ use replicator::meta::layout::{ACTIVITY_LOG_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::superblock::{ChooseError, ReplicaState};
 use replicator::meta::{PAGE_LEN, Superblock, probe as probe_superblocks};
 use replicator::types::{ByteLen, DeviceIdentity};
+use twinblk::config::MetaPlace;
 use twinblk::disk_identity;
+use twinblk::meta_area::MetaArea;
 
 use super::decide::{Content, DiskFacts, DrbdFacts, MetaFacts, is_device};
 use super::users::{check_no_writer, taken};
@@ -32,11 +34,11 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Opens and locks the disk.
-    pub(super) fn open(path: &Path) -> Result<Self, ErrorReport> {
+    /// Opens and locks the disk. From `end` on it has internal metadata.
+    pub(super) fn open(path: &Path, end: ByteLen) -> Result<Self, ErrorReport> {
         let lock = open_locked(path, false)?.ok_or_else(|| missing(path))?;
         check_no_writer(path, None)?;
-        let facts = disk_facts(&lock).map_err(|error| failed(path, &error))?;
+        let facts = disk_facts(&lock, end).map_err(|error| failed(path, &error))?;
         Ok(Self { lock, facts })
     }
 
@@ -65,22 +67,23 @@ impl Disk {
     }
 }
 
-fn disk_facts(mut file: &File) -> io::Result<DiskFacts> {
-    let len = ByteLen(file.seek(SeekFrom::End(0))?);
-    let zero = proves_zero(file, len)?;
+fn disk_facts(mut file: &File, end: ByteLen) -> io::Result<DiskFacts> {
+    let whole = ByteLen(file.seek(SeekFrom::End(0))?);
+    let len = whole.min(end);
     Ok(DiskFacts {
         len,
-        zero,
-        drbd: if zero { None } else { drbd_facts(file, len)? },
+        zero: proves_zero(file, len)?,
+        // At the real end: before internal metadata there is only what a guest wrote, which may be DRBD's.
+        drbd: drbd_facts(file, whole)?,
     })
 }
 
 /// Examines a disk that will be used. With `held`, this node's daemon has locked it for the same replica.
-pub(super) fn facts_of(path: &Path, held: bool) -> Result<DiskFacts, ErrorReport> {
+pub(super) fn facts_of(path: &Path, end: ByteLen, held: bool) -> Result<DiskFacts, ErrorReport> {
     if !held {
-        return Ok(Disk::open(path)?.facts());
+        return Ok(Disk::open(path, end)?.facts());
     }
-    let look = || disk_facts(&File::open(path)?);
+    let look = || disk_facts(&File::open(path)?, end);
     look().map_err(|error| failed(path, &error))
 }
 
@@ -133,14 +136,20 @@ pub(super) enum Meta {
     /// There is none; a file can be made there.
     Missing,
     /// There is one.
-    Existing(Flock<File>),
+    Existing(MetaArea),
 }
 
 impl Meta {
-    /// Opens and locks the area, if it exists.
-    pub(super) fn open(path: &Path) -> Result<Self, ErrorReport> {
-        match open_locked(path, true)? {
-            Some(lock) => Ok(Self::Existing(lock)),
+    /// Opens and locks the area, if it exists. An internal one has the lock of its [`Disk`].
+    pub(super) fn open(place: &MetaPlace) -> Result<Self, ErrorReport> {
+        let path = &place.path;
+        if place.is_internal() {
+            let file = OpenOptions::new().read(true).write(true).open(path);
+            let file = file.map_err(|error| failed(path, &error))?;
+            return Ok(Self::Existing(MetaArea::new(file, place.origin)));
+        }
+        match lock_area(place, true)? {
+            Some(area) => Ok(Self::Existing(area)),
             // A file in /dev would be lost at the next boot: the path must mean a volume that is missing.
             None if is_device(path) => Err(missing(path)),
             None => Ok(Self::Missing),
@@ -148,11 +157,12 @@ impl Meta {
     }
 
     /// Examines an area that an attached replica may have locked.
-    pub(super) fn look(path: &Path, needed: ByteLen) -> Result<MetaFacts, ErrorReport> {
-        match Self::open(path) {
+    pub(super) fn look(place: &MetaPlace, needed: ByteLen) -> Result<MetaFacts, ErrorReport> {
+        let path = &place.path;
+        match Self::open(place) {
             Ok(meta) => meta.facts(needed),
             Err(report) if report.id == ErrorId::DeviceInUse.code() => {
-                let look = || meta_facts(&File::open(path)?, needed);
+                let look = || meta_facts(&MetaArea::new(File::open(path)?, place.origin), needed);
                 look().map_err(|error| failed(path, &error))
             }
             Err(report) => Err(report),
@@ -172,14 +182,14 @@ impl Meta {
     }
 }
 
-fn meta_facts(mut file: &File, needed: ByteLen) -> io::Result<MetaFacts> {
-    let len = ByteLen(file.seek(SeekFrom::End(0))?);
+fn meta_facts(area: &MetaArea, needed: ByteLen) -> io::Result<MetaFacts> {
+    let (file, origin, len) = (area.file(), area.origin().0, area.measure()?);
     let looked_at = if file.metadata()?.is_file() {
         len
     } else {
         len.min(needed)
     };
-    let content = match superblock(file, len)? {
+    let content = match superblock(area, len)? {
         Some(Ok(found)) => Content::Ours {
             resource: found.resource,
             volume: found.volume,
@@ -189,9 +199,11 @@ fn meta_facts(mut file: &File, needed: ByteLen) -> io::Result<MetaFacts> {
         },
         Some(Err(ChooseError::Damaged | ChooseError::TooNew { .. })) => Content::OursUnreadable,
         Some(Err(ChooseError::BeginZeroed)) => Content::BeginZeroed,
-        _ => match first_byte(file, 0, looked_at)? {
+        _ => match first_byte(file, origin, ByteLen(origin + looked_at.0))? {
             None => Content::Zeroes,
-            Some(offset) if offset >= ACTIVITY_LOG_OFFSET.0 && is_rest(file, looked_at.0)? => {
+            Some(offset)
+                if offset >= origin + ACTIVITY_LOG_OFFSET.0 && is_rest(area, looked_at.0)? =>
+            {
                 Content::Rest
             }
             Some(offset) => Content::Foreign { offset },
@@ -201,7 +213,10 @@ fn meta_facts(mut file: &File, needed: ByteLen) -> io::Result<MetaFacts> {
 }
 
 /// What the two copies of the superblock hold; `None` if the area ends before them.
-fn superblock(file: &File, len: ByteLen) -> io::Result<Option<Result<Superblock, ChooseError>>> {
+fn superblock(
+    file: &MetaArea,
+    len: ByteLen,
+) -> io::Result<Option<Result<Superblock, ChooseError>>> {
     let mut pages = [[0; PAGE_LEN]; 2];
     for (page, offset) in pages.iter_mut().zip(SUPERBLOCK_OFFSETS) {
         let end = offset.0 + u64::try_from(PAGE_LEN).unwrap_or(u64::MAX);
@@ -275,6 +290,12 @@ pub(crate) fn open_locked(path: &Path, write: bool) -> Result<Option<Flock<File>
         .open(path)
         .map_err(|error| failed(path, &error))?;
     lock(file, path).map(Some)
+}
+
+/// Like [`open_locked`], for a metadata area.
+pub(crate) fn lock_area(place: &MetaPlace, write: bool) -> Result<Option<MetaArea>, ErrorReport> {
+    let lock = open_locked(&place.path, write)?;
+    Ok(lock.map(|lock| MetaArea::locked(lock, place.origin)))
 }
 
 /// Takes the lock that an attached replica holds.

@@ -11,7 +11,8 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{FormatPlan, NewReplica, PAGE_LEN, Superblock, format};
-use replicator::types::{DeviceIdentity, ReplicaId};
+use replicator::types::{ByteOffset, DeviceIdentity, ReplicaId};
+use twinblk::meta_area::MetaArea;
 
 use super::decide::{Recipe, Wanted};
 use super::probe::{Meta, failed, lock};
@@ -26,7 +27,7 @@ pub(super) fn write(
     devices: Vec<DeviceIdentity>,
     meta: Meta,
 ) -> Result<ReplicaId, ErrorReport> {
-    let path = &wanted.meta;
+    let path = &wanted.meta.path;
     let failed = |error: io::Error| failed(path, &error);
     let replica = random_replica().map_err(failed)?;
     let superblock = Superblock {
@@ -76,8 +77,8 @@ fn write_new(path: &Path, recipe: &Recipe, plan: &FormatPlan) -> Result<(), Erro
             io::ErrorKind::NotFound => no_directory(path),
             _ => failed(error),
         })?;
-    let file = lock(file, path)?;
-    let written = reserve(&file, recipe.needed.0).and_then(|()| {
+    let file = MetaArea::locked(lock(file, path)?, ByteOffset(0));
+    let written = reserve(file.file(), recipe.needed.0).and_then(|()| {
         file.sync_all()?;
         write_pages(&file, plan)
     });
@@ -114,7 +115,7 @@ fn reserve(file: &File, len: u64) -> io::Result<()> {
 
 /// Overwrites an existing area, beginning with both copies of the superblock. If an old copy were left beside
 /// a zeroed activity log, a crash would leave an old replica that had forgotten what it must resync.
-pub(crate) fn write_over(file: &File, plan: &FormatPlan) -> io::Result<()> {
+pub(crate) fn write_over(file: &MetaArea, plan: &FormatPlan) -> io::Result<()> {
     for offset in SUPERBLOCK_OFFSETS {
         file.write_all_at(&ZEROES[..PAGE_LEN], offset.0)?;
     }
@@ -131,7 +132,7 @@ pub(crate) fn write_over(file: &File, plan: &FormatPlan) -> io::Result<()> {
     write_pages(file, plan)
 }
 
-fn write_pages(file: &File, plan: &FormatPlan) -> io::Result<()> {
+fn write_pages(file: &MetaArea, plan: &FormatPlan) -> io::Result<()> {
     for page in &plan.pages {
         file.write_all_at(&page.bytes, page.offset.0)?;
     }

@@ -88,7 +88,7 @@ pub(super) fn must_be_free(
     }
     for resource in &config.resources {
         let replicas = resource.volumes.iter().flat_map(|it| &it.replicas);
-        let mut paths = replicas.flat_map(|it| [&it.disk, &it.meta]);
+        let mut paths = replicas.flat_map(|it| it.all());
         if paths.any(|theirs| theirs == path || is_same(theirs, path)) {
             let why = format!(
                 "{} is configured as a disk of {}",

@@ -1,7 +1,7 @@
 //! A metadata area that is opened for reading only, so that nothing of it can change.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Seek, SeekFrom};
+use std::fs::OpenOptions;
+use std::io;
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -9,8 +9,9 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::{Inspection, Inspector};
-use replicator::types::ByteLen;
 pub(crate) use twinblk::bad_sectors::read;
+use twinblk::config::MetaPlace;
+use twinblk::meta_area::MetaArea;
 
 use crate::create_md::{failed, is_device};
 
@@ -26,13 +27,14 @@ pub(super) struct Seen {
 
 /// An open area.
 pub(super) struct Area {
-    file: File,
+    area: MetaArea,
     path: PathBuf,
 }
 
 impl Area {
     /// Opens the area without a lock, so it can be read while it is in use, and keeps no other program out.
-    pub(super) fn open(path: &Path) -> Result<Self, ErrorReport> {
+    pub(super) fn open(place: &MetaPlace) -> Result<Self, ErrorReport> {
+        let path = &place.path;
         let refuse = |error: &io::Error| match error.kind() {
             io::ErrorKind::NotFound => missing(path),
             _ => failed(path, error),
@@ -46,7 +48,7 @@ impl Area {
             .map_err(|error| refuse(&error))?;
         check_kind(path, &file.metadata().map_err(|e| refuse(&e))?)?;
         Ok(Self {
-            file,
+            area: MetaArea::new(file, place.origin),
             path: path.to_owned(),
         })
     }
@@ -66,13 +68,13 @@ impl Area {
     }
 
     fn inspect(&self) -> io::Result<Inspection> {
-        inspect(&self.file)
+        inspect(&self.area)
     }
 
     /// Whether an attached replica, or a program that changes the area, holds its lock. The shared lock that this
     /// takes is released at once; a program that needs the exclusive lock at that moment tries again.
     fn is_locked(&self) -> bool {
-        let Ok(again) = self.file.try_clone() else {
+        let Ok(again) = self.area.file().try_clone() else {
             return false;
         };
         match Flock::lock(again, FlockArg::LockSharedNonblock) {
@@ -95,9 +97,8 @@ impl Area {
 }
 
 /// Reads the whole area once.
-pub(super) fn inspect(mut file: &File) -> io::Result<Inspection> {
-    let len = file.seek(SeekFrom::End(0))?;
-    let mut inspector = Inspector::new(ByteLen(len));
+pub(super) fn inspect(file: &MetaArea) -> io::Result<Inspection> {
+    let mut inspector = Inspector::new(file.measure()?);
     let mut buffer = Vec::new();
     while let Some(range) = inspector.next_read() {
         buffer.resize(usize::try_from(range.len().0).unwrap_or(0), 0);

@@ -86,7 +86,7 @@ impl Generations {
             schema: SCHEMA,
             volume: wanted.label(),
             node: wanted.node_name.clone(),
-            meta: wanted.path.display().to_string(),
+            meta: wanted.place.path.display().to_string(),
             in_use: around.in_use,
             replica: Replica::new(wanted, contents),
             explanation: explanation(

@@ -23,7 +23,7 @@ use twinblk::disk_owner::replica_ids_in;
 
 use crate::cli;
 use crate::context::{Context, Failure, Output};
-use crate::create_md::{failed, is_device, open_locked};
+use crate::create_md::{failed, is_device, lock_area};
 use crate::local::{self, Replica};
 use crate::orders::{first_failure, put_plan};
 use crate::selector::Selector;
@@ -44,7 +44,7 @@ pub(crate) use self::wipe::is_rest;
 /// If the configuration or a selector is wrong, or nobody reads the output.
 pub(crate) fn dump_md(context: &Context, arguments: &cli::Volumes) -> Result<u8, Failure> {
     for_each(context, "dump-md", &arguments.volumes, |_, wanted| {
-        let seen = Area::open(&wanted.path)?.look()?;
+        let seen = Area::open(&wanted.place)?.look()?;
         let metadata = Metadata::new(wanted, &seen.inspection, seen.in_use);
         match context.output {
             Output::Plain => context.put(&text::text(&metadata))?,
@@ -67,7 +67,7 @@ pub(crate) fn dump_md(context: &Context, arguments: &cli::Volumes) -> Result<u8,
 /// If the configuration or a selector is wrong, or nobody reads the output.
 pub(crate) fn show_gi(context: &Context, arguments: &cli::Volumes) -> Result<u8, Failure> {
     for_each(context, "show-gi", &arguments.volumes, |_, wanted| {
-        let seen = Area::open(&wanted.path)?.look()?;
+        let seen = Area::open(&wanted.place)?.look()?;
         let problem = report::problem(wanted, &seen.inspection);
         if let Some(contents) = &seen.inspection.contents {
             let status = status_of(context, &wanted.resource_name);
@@ -109,8 +109,8 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
         }
         let status = status_of(context, &wanted.resource_name);
         wipe::check_down(wanted, status.as_ref())?;
-        let path = &wanted.path;
-        let Some(lock) = open_locked(path, !context.dry_run)? else {
+        let path = &wanted.place.path;
+        let Some(lock) = lock_area(&wanted.place, !context.dry_run)? else {
             return nothing_to_wipe(context, wanted);
         };
         let failed = |error: io::Error| failed(path, &error);
@@ -119,7 +119,7 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
         let Some(plan) = wipe::plan(wanted, &seen, leftovers)? else {
             return nothing_to_wipe(context, wanted);
         };
-        let (label, node, shown) = (wanted.label(), &wanted.node_name, path.display());
+        let (label, node, shown) = (wanted.label(), &wanted.node_name, &wanted.place);
         if let Some(standing) = standing_of(context, &arguments.state_dir, config, wanted) {
             let name = &wanted.resource_name;
             let replica = seen.contents.as_ref().map(|it| it.superblock.replica);
@@ -156,17 +156,17 @@ pub(crate) fn erase_replica(
     node: NodeId,
 ) -> Result<Option<String>, ErrorReport> {
     let wanted = wanted_of(config, resource, node)?;
-    let path = &wanted.path;
+    let path = &wanted.place.path;
     let failed = |error: io::Error| failed(path, &error);
     if !path.try_exists().map_err(failed)? {
         return Ok(None);
     }
-    let Some(lock) = open_locked(path, true)? else {
+    let Some(lock) = lock_area(&wanted.place, true)? else {
         return Ok(None);
     };
     let seen = area::inspect(&lock).map_err(failed)?;
     let leftovers = wipe::has_leftovers(&lock, &seen).map_err(failed)?;
-    let shown = path.display();
+    let shown = &wanted.place;
     match wipe::plan(&wanted, &seen, leftovers) {
         Ok(Some(plan)) => {
             wipe::erase(&lock, seen.area.0, &plan).map_err(failed)?;
@@ -196,8 +196,8 @@ fn repair_one(
     config: &Config,
     wanted: &Wanted,
 ) -> Result<u8, Failure> {
-    let path = &wanted.path;
-    let lock = open_locked(path, !context.dry_run)?.ok_or_else(|| area::missing(path))?;
+    let path = &wanted.place.path;
+    let lock = lock_area(&wanted.place, !context.dry_run)?.ok_or_else(|| area::missing(path))?;
     let failed = |error: io::Error| failed(path, &error);
     let seen = area::inspect(&lock).map_err(failed)?;
     let mut steps = repair::plan(wanted, &seen)?;
@@ -238,7 +238,7 @@ fn put_repaired(context: &Context, wanted: &Wanted, steps: &[String]) -> Result<
         let done = json!({
             "volume": label,
             "node": node,
-            "meta": wanted.path,
+            "meta": wanted.place.path,
             "repaired": steps,
         });
         context.put_json(&done, true)?;
@@ -265,7 +265,7 @@ pub(crate) fn worth(
     node: &str,
 ) -> Result<Option<Worth>, ErrorReport> {
     let wanted = wanted_of(config, resource, local::data_node(config, node)?)?;
-    let Ok(seen) = Area::open(&wanted.path).and_then(|area| area.look()) else {
+    let Ok(seen) = Area::open(&wanted.place).and_then(|area| area.look()) else {
         return Ok(None);
     };
     let contents = seen.inspection.contents.as_ref();
@@ -280,8 +280,9 @@ pub(crate) fn worth(
 }
 
 fn nothing_to_wipe(context: &Context, wanted: &Wanted) -> Result<u8, Failure> {
-    if is_device(&wanted.path) && !wanted.path.exists() {
-        return Err(area::missing(&wanted.path).into());
+    let path = &wanted.place.path;
+    if is_device(path) && !path.exists() {
+        return Err(area::missing(path).into());
     }
     if context.dry_run {
         return put_plan(context, &[]);
@@ -301,7 +302,7 @@ fn put_wiped(
         let done = json!({
             "volume": wanted.label(),
             "node": wanted.node_name,
-            "meta": wanted.path,
+            "meta": wanted.place.path,
             "erased_bytes": erased,
             "lost": lost,
         });
@@ -375,13 +376,13 @@ fn wanted(config: &Config, replica: &Replica<'_>, node: NodeId) -> Wanted {
     } = replica;
     Wanted {
         further: *further,
-        resource: replica_ids_in(resource, &first.replica(node).meta),
+        resource: replica_ids_in(resource, &resource.meta(node)),
         resource_name: resource.name.clone(),
         label: local::label(resource),
         volume: first.id,
         node,
         node_name: config.node_name(node).to_owned(),
-        path: first.replica(node).meta.clone(),
+        place: resource.meta(node),
         disks: resource
             .volumes
             .iter()

@@ -2,7 +2,6 @@
 //! other one, and every block that a damaged page or ring may have listed is marked. An attach does the same; this
 //! verb does it at once, and says what it did.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -17,6 +16,7 @@ use replicator::meta::{
 use replicator::types::DeviceIdentity;
 use twinblk::config::Config;
 use twinblk::disk_identity;
+use twinblk::meta_area::MetaArea;
 
 use super::area;
 use super::report::{self, Wanted};
@@ -30,7 +30,7 @@ use replicator::admin::text::size;
 /// # Errors
 /// If the metadata are not this replica's, or nothing safe can be said about what was lost.
 pub(super) fn plan(wanted: &Wanted, seen: &Inspection) -> Result<Vec<String>, ErrorReport> {
-    let what = || format!("{} is not repaired", wanted.path.display());
+    let what = || format!("{} is not repaired", wanted.place);
     if seen.refusal.is_some() && !is_begin_zeroed(seen) {
         let problem = report::problem(wanted, seen);
         let why = problem.map(|it| ErrorReport { what: what(), ..it });
@@ -66,7 +66,7 @@ pub(super) fn check_confirmed(
 ) -> Result<(), ErrorReport> {
     let (label, node) = (wanted.label(), &wanted.node_name);
     if is_begin_zeroed(seen) && !yes {
-        let what = format!("{} is not repaired without --yes", wanted.path.display());
+        let what = format!("{} is not repaired without --yes", wanted.place);
         let why = "its beginning was zeroed, as lvcreate does: if its volumes were created again, the rest describes \
                    disks that do not exist any more";
         return Err(ErrorReport::new(ErrorId::NeedsYes, what, why));
@@ -144,6 +144,7 @@ fn other_disk(wanted: &Wanted, seen: &Inspection) -> Option<OtherDisk> {
 fn take_disks(superblock: &mut Superblock, is_only_copy: bool) {
     // The next attach records the new disks.
     superblock.devices.clear();
+    superblock.forget_checksums();
     if is_only_copy {
         // The other node may be Primary, and remember what its own disk lacks of the one before (ADR 0075). This tells
         // it not to rely on that.
@@ -190,7 +191,7 @@ fn steps(seen: &Inspection) -> Vec<String> {
 /// only while the other one is whole: a crash at any moment leaves metadata that can be opened, with the same marks.
 /// `is_only_copy`: the newest view counts on no other replica.
 pub(super) fn repair(
-    file: &File,
+    file: &MetaArea,
     wanted: &Wanted,
     seen: &Inspection,
     is_only_copy: bool,
@@ -225,6 +226,9 @@ pub(super) fn repair(
         superblock.bitmap_pages_written = written;
         // What was lost may be newer than this, and may have said that a peer was to be added.
         superblock.only_copy_in = None;
+        if is_begin_zeroed(seen) {
+            superblock.forget_checksums();
+        }
         if other {
             take_disks(superblock, is_only_copy);
         }
@@ -236,7 +240,7 @@ pub(super) fn repair(
     file.sync_all()
 }
 
-pub(super) fn open(file: &File, seen: &Inspection) -> io::Result<Recovered> {
+pub(super) fn open(file: &MetaArea, seen: &Inspection) -> io::Result<Recovered> {
     let mut loader = Loader::new(seen.area);
     let mut buffer = Vec::new();
     while let Some(range) = loader.next_read() {
@@ -249,12 +253,14 @@ pub(super) fn open(file: &File, seen: &Inspection) -> io::Result<Recovered> {
         .map_err(|error: MetaError| io::Error::other(error))
 }
 
-pub(super) fn write(file: &File, page: &MetaPage) -> io::Result<()> {
+pub(super) fn write(file: &MetaArea, page: &MetaPage) -> io::Result<()> {
     file.write_all_at(&page.bytes, page.offset.0)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use replicator::meta::MetaOptions;
     use replicator::meta::{NewReplica, format};
     use replicator::types::{BlockCount, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
@@ -335,6 +341,7 @@ mod tests {
             let file = File::options().read(true).write(true).open(&path).unwrap();
             let plan = format(&old).unwrap();
             file.set_len(plan.zero.len().0).unwrap();
+            let file = MetaArea::new(file, replicator::types::ByteOffset(0));
             plan.pages.iter().for_each(|it| write(&file, it).unwrap());
             if !put_back {
                 let [first, _] = SUPERBLOCK_OFFSETS;

@@ -10,6 +10,7 @@ use replicator::meta::superblock::{CopyIndex, FORMAT_VERSION, SuperblockError};
 use replicator::meta::{Features, Inspection, MetaError, ReplicaState, Superblock};
 use replicator::types::{BlockCount, EXTENT_LEN, ExtentNr, NodeId, ResourceId, VolumeId};
 use serde::Serialize;
+use twinblk::config::MetaPlace;
 
 use crate::create_md::after_begin_zeroed;
 
@@ -31,7 +32,7 @@ pub(super) struct Wanted {
     pub(super) further: bool,
     pub(super) node: NodeId,
     pub(super) node_name: String,
-    pub(super) path: std::path::PathBuf,
+    pub(super) place: MetaPlace,
     /// The disks of its volumes, in the order of their numbers.
     pub(super) disks: Vec<std::path::PathBuf>,
 }
@@ -55,6 +56,7 @@ pub(super) struct Metadata {
     pub(super) volume: String,
     pub(super) node: String,
     pub(super) meta: String,
+    pub(super) offset: u64,
     pub(super) area_bytes: u64,
     pub(super) in_use: bool,
     pub(super) superblocks: [CopyReport; 2],
@@ -175,7 +177,8 @@ impl Metadata {
             schema: SCHEMA,
             volume: wanted.label(),
             node: wanted.node_name.clone(),
-            meta: wanted.path.display().to_string(),
+            meta: wanted.place.path.display().to_string(),
+            offset: wanted.place.origin.0,
             area_bytes: seen.area.0,
             in_use,
             superblocks: [copy(0), copy(1)],
@@ -389,7 +392,7 @@ pub(super) fn id_text(id: u128) -> String {
 
 /// What is wrong with the metadata; `None` if they are whole and belong to this replica.
 pub(super) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
-    let path = wanted.path.display();
+    let path = &wanted.place;
     let report = |id, what: String, why: String| Some(ErrorReport::new(id, what, why));
     match seen.refusal {
         Some(MetaError::NoMetadata) => report(
@@ -453,10 +456,7 @@ fn belonging(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
     );
     note(superblock.volume != wanted.volume, "volume");
     note(superblock.node != wanted.node, "node");
-    let what = format!(
-        "{} holds the metadata of another replica",
-        wanted.path.display()
-    );
+    let what = format!("{} holds the metadata of another replica", wanted.place);
     let why = format!("it belongs to another {}", differs.join(" and "));
     Some(ErrorReport::new(ErrorId::MetadataForeign, what, why))
 }

@@ -4,13 +4,13 @@
 //! For what its metadata knew and the view does not, the worst is assumed: every block may differ from the other
 //! node's, and writes may be missing as after a power cut (R17). Only people can say that it is the old disk.
 
-use std::fs::File;
 use std::io;
 
 use replicator::admin::{ErrorId, ErrorReport, text};
 use replicator::meta::inspect::Contents;
 use replicator::meta::{Inspection, NewReplica, ReplicaState, Superblock, format};
 use replicator::types::BLOCK_LEN;
+use twinblk::meta_area::MetaArea;
 
 use super::repair::count_on;
 use super::report::Wanted;
@@ -123,7 +123,7 @@ pub(super) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
 }
 
 /// Writes metadata that make this the replica which `lost` describes. A crash leaves no replica at all, or this one.
-pub(super) fn take_back(file: &File, new: &Superblock, lost: &Standing) -> io::Result<()> {
+pub(super) fn take_back(file: &MetaArea, new: &Superblock, lost: &Standing) -> io::Result<()> {
     let mut again = again(new, lost);
     count_on(&mut again);
     let plan = format(&again).map_err(io::Error::other)?;

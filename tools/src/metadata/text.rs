@@ -7,12 +7,13 @@ use super::report::{Bitmap, CopyReport, Disk, Log, Metadata, Replica, Run};
 /// The output of `dump-md`.
 pub(super) fn text(metadata: &Metadata) -> String {
     let mut text = format!(
-        "{} node:{} meta:{} area:{} in-use:{}\n",
+        "{} node:{} meta:{} area:{} in-use:{} offset:{}\n",
         metadata.volume,
         metadata.node,
         metadata.meta,
         metadata.area_bytes,
-        yes(metadata.in_use)
+        yes(metadata.in_use),
+        metadata.offset
     );
     for copy in &metadata.superblocks {
         text += &superblock(copy, metadata.choice);

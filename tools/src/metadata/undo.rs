@@ -4,26 +4,25 @@
 //! resync has cleared marks of blocks that will be old again. The area stays locked from the first record to
 //! the last. Otherwise a resync could begin meanwhile and break off, and the replica would count as whole.
 
-use std::fs::File;
 use std::io;
 
-use nix::fcntl::Flock;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::inspect::Contents;
 use replicator::meta::{Inspection, ReplicaState, note_undone_resync};
 use twinblk::config::Config;
+use twinblk::meta_area::MetaArea;
 
 use super::area::{self, Area};
 use super::repair::{open, write};
 use super::report::Wanted;
 use super::wipe::check_copies;
-use crate::create_md::{failed, open_locked};
+use crate::create_md::{failed, lock_area};
 use crate::local;
 
 /// The metadata of a replica that is being restored. They are locked against all others while this exists.
 pub(crate) struct Undo {
     wanted: Wanted,
-    lock: Flock<File>,
+    lock: MetaArea,
 }
 
 /// What the metadata say about restoring a replica to its state before a resync.
@@ -47,7 +46,7 @@ enum Stand {
 /// If the replica is not the target of a resync, or its metadata cannot be read.
 pub(crate) fn goes_back(config: &Config, resource: &str, node: &str) -> Result<bool, ErrorReport> {
     let wanted = wanted(config, resource, node)?;
-    let seen = Area::open(&wanted.path)?.look()?.inspection;
+    let seen = Area::open(&wanted.place)?.look()?.inspection;
     has_begun(&wanted, &seen)
 }
 
@@ -61,8 +60,8 @@ impl Undo {
     }
 
     fn of(wanted: Wanted) -> Result<Self, ErrorReport> {
-        let path = &wanted.path;
-        let lock = open_locked(path, true)?.ok_or_else(|| area::missing(path))?;
+        let path = &wanted.place.path;
+        let lock = lock_area(&wanted.place, true)?.ok_or_else(|| area::missing(path))?;
         let undo = Self { wanted, lock };
         undo.look()?;
         Ok(undo)
@@ -96,7 +95,7 @@ impl Undo {
         let seen = area::inspect(&self.lock);
         has_begun(
             &self.wanted,
-            &seen.map_err(|error| failed(&self.wanted.path, &error))?,
+            &seen.map_err(|error| failed(&self.wanted.place.path, &error))?,
         )
     }
 
@@ -111,7 +110,7 @@ impl Undo {
             write(&self.lock, &page)?;
             self.lock.sync_all()
         };
-        note().map_err(|error| failed(&self.wanted.path, &error))
+        note().map_err(|error| failed(&self.wanted.place.path, &error))
     }
 }
 
@@ -164,6 +163,8 @@ fn stand(contents: &Contents) -> Stand {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use replicator::meta::MetaOptions;
     use replicator::meta::superblock::NewReplica;
     use replicator::meta::{Superblock, format};
@@ -189,7 +190,7 @@ mod tests {
                 further: false,
                 node: NodeId::B,
                 node_name: "kvm-b".to_owned(),
-                path: dir.join("meta"),
+                place: twinblk::config::MetaPlace::external(dir.join("meta")),
                 disks: Vec::new(),
             };
             let mut superblock = Superblock::blank(NewReplica {
@@ -206,8 +207,9 @@ mod tests {
             superblock.unwritten_bits_set = true;
             change(&mut superblock);
             let plan = format(&superblock).unwrap();
-            let file = File::create(&wanted.path).unwrap();
+            let file = File::create(&wanted.place.path).unwrap();
             file.set_len(plan.zero.len().0).unwrap();
+            let file = MetaArea::new(file, wanted.place.origin);
             plan.pages.iter().for_each(|it| write(&file, it).unwrap());
             Self { wanted, _dir: dir }
         }

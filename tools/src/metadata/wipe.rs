@@ -3,7 +3,6 @@
 //! Both superblock copies are erased first, durably: from then on there is no replica in the area, whatever a
 //! crash leaves of the rest. The next `wipe-md` recognises that rest and erases it.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
@@ -12,6 +11,7 @@ use replicator::meta::inspect::{CopyContent, is_log_or_bitmap};
 use replicator::meta::layout::{ACTIVITY_LOG_OFFSET, BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::superblock::SuperblockError;
 use replicator::meta::{Inspection, MetaError, PAGE_LEN};
+use twinblk::meta_area::MetaArea;
 
 use super::area;
 use super::report::{self, Wanted};
@@ -75,12 +75,12 @@ pub(super) fn check_copies(wanted: &Wanted, seen: &Inspection) -> Result<(), Err
     for copy in &seen.copies {
         match copy {
             CopyContent::Not(SuperblockError::Foreign) => {
-                let what = format!("{} is not erased", wanted.path.display());
+                let what = format!("{} is not erased", wanted.place);
                 let why = "there is something else in the place of one superblock copy";
                 return Err(ErrorReport::new(ErrorId::ForeignSignature, what, why));
             }
             CopyContent::Whole(superblock) if !wanted.fits(superblock) => {
-                let what = format!("{} is not erased", wanted.path.display());
+                let what = format!("{} is not erased", wanted.place);
                 let why = "it holds the metadata of another replica (resource, volume or node)";
                 return Err(ErrorReport::new(ErrorId::MetadataForeign, what, why));
             }
@@ -91,7 +91,7 @@ pub(super) fn check_copies(wanted: &Wanted, seen: &Inspection) -> Result<(), Err
 }
 
 fn not_ours(wanted: &Wanted, seen: &Inspection) -> ErrorReport {
-    let path = wanted.path.display();
+    let path = &wanted.place;
     let what = format!("{path} is not erased");
     match report::problem(wanted, seen) {
         Some(problem) => ErrorReport { what, ..problem },
@@ -142,7 +142,7 @@ pub(super) fn check_down(
 
 /// Whether an area without a superblock holds the rest of our metadata, and nothing else in the place of the
 /// activity log.
-pub(super) fn has_leftovers(file: &File, seen: &Inspection) -> io::Result<bool> {
+pub(super) fn has_leftovers(file: &MetaArea, seen: &Inspection) -> io::Result<bool> {
     if seen.refusal != Some(MetaError::NoMetadata) {
         return Ok(false);
     }
@@ -162,7 +162,7 @@ pub(super) fn has_leftovers(file: &File, seen: &Inspection) -> io::Result<bool> 
 ///
 /// # Errors
 /// If the area cannot be read.
-pub(crate) fn is_rest(file: &File, len: u64) -> io::Result<bool> {
+pub(crate) fn is_rest(file: &MetaArea, len: u64) -> io::Result<bool> {
     let mut is_ours = false;
     visit(file, len, |page, _| {
         is_ours = is_log_or_bitmap(page);
@@ -175,7 +175,7 @@ pub(crate) fn is_rest(file: &File, len: u64) -> io::Result<bool> {
 }
 
 /// Erases the metadata; returns how many bytes were overwritten, since they were not zero.
-pub(super) fn erase(file: &File, len: u64, plan: &Plan) -> io::Result<u64> {
+pub(super) fn erase(file: &MetaArea, len: u64, plan: &Plan) -> io::Result<u64> {
     let mut erased = 0;
     let mut page = ZERO_PAGE;
     for offset in SUPERBLOCK_OFFSETS {
@@ -216,7 +216,7 @@ enum Visit {
 /// Calls `each` for every page behind the first superblock, up to `end`, that is not zero. A partial page at
 /// the end is skipped, since it cannot be ours.
 fn visit(
-    file: &File,
+    file: &MetaArea,
     end: u64,
     mut each: impl FnMut(&[u8; PAGE_LEN], u64) -> io::Result<Visit>,
 ) -> io::Result<()> {
@@ -254,7 +254,7 @@ pub(super) mod tests {
             further: false,
             node: NodeId::A,
             node_name: "kvm-a".to_owned(),
-            path: "/x/a.md".into(),
+            place: twinblk::config::MetaPlace::external("/x/a.md"),
             disks: Vec::new(),
         }
     }

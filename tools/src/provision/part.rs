@@ -261,7 +261,7 @@ impl Part<'_> {
         let others = config.resources.iter();
         for other in others.filter(|it| it.name != self.order.resource) {
             let replicas = other.volumes.iter().map(|it| it.replica(node));
-            let mut paths = replicas.flat_map(|it| [&it.disk, &it.meta]);
+            let mut paths = replicas.flat_map(|it| it.all());
             let own = [&self.disk.path, &self.meta.path];
             if let Some(path) = paths.find(|theirs| own.iter().any(|own| is_same(own, theirs))) {
                 let what = format!("{} belongs to {}", path.display(), other.name);

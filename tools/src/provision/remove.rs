@@ -381,7 +381,7 @@ fn remove_part(
 fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
     let replicas = resource.volumes.iter().map(|it| it.replica(node));
     let paths: BTreeSet<&Path> = replicas
-        .flat_map(|it| [it.disk.as_path(), it.meta.as_path()])
+        .flat_map(|it| it.all().map(AsRef::as_ref))
         .collect();
     let (volumes, others): (Vec<_>, Vec<_>) = paths
         .into_iter()
@@ -443,10 +443,7 @@ pub(crate) fn run_remove_part(
 /// Whether the disks of this node may hold data that no other disk has, according to their metadata: a guest wrote to
 /// them directly, or they had data when the resource was new, and nobody has said that these may be lost.
 fn may_be_newest(resource: &ResourceConfig, node: NodeId) -> bool {
-    let Some(first) = resource.volumes.first() else {
-        return false;
-    };
-    let meta = &first.replica(node).meta;
+    let meta = &resource.meta(node);
     // The metadata may still name volumes that have left the resource.
     let names = replica_ids_in(resource, meta);
     let own = superblock_in(meta).filter(|it| it.node == node && names.contains(&it.resource));
@@ -612,7 +609,7 @@ mod tests {
         let dir = TestDir::new("left");
         let path = dir.join("meta");
         let first = &mut resource.volumes[0];
-        first.replicas[NodeId::A.index()].meta.clone_from(&path);
+        first.replicas[NodeId::A.index()].meta = Some(path.clone());
         let sizes = [(first.id, BlockCount(64)), (VolumeId(9), BlockCount(64))];
         let row = VolumeRow::new(&sizes).unwrap();
         let mut superblock = Superblock::blank(NewReplica {

@@ -137,7 +137,7 @@ fn dump_md_shows_new_metadata_and_changes_nothing() {
         ran.out
             .lines()
             .next()
-            .is_some_and(|it| it.ends_with(" area:528384 in-use:no"))
+            .is_some_and(|it| it.ends_with(" area:528384 in-use:no offset:0"))
     );
     assert_eq!(fs::read(scratch.path("a.md")).unwrap(), before);
 }

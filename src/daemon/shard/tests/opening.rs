@@ -14,6 +14,7 @@ use replicator::io::{OpenError, clock};
 use replicator::types::DiskState;
 
 use super::rig::Node;
+use crate::config::MetaPlace;
 use crate::daemon::shard::attach::open_devices;
 use crate::daemon::shard::{Surroundings, engines};
 use crate::daemon::shard_api::ShardEvent;
@@ -132,7 +133,7 @@ fn a_disk_that_a_guest_writes_to_is_not_opened_until_it_is_gone() {
         let out = guest.stdout.take().unwrap();
         BufReader::new(out).read_line(&mut line).unwrap();
         assert_eq!(line, "open\n");
-        match open_devices(std::slice::from_ref(&disk), &meta) {
+        match open_devices(std::slice::from_ref(&disk), &MetaPlace::external(&meta)) {
             Err(error @ OpenError::WrittenTo { .. }) if is_refused => {
                 assert!(error.is_transient());
                 assert!(
@@ -144,7 +145,7 @@ fn a_disk_that_a_guest_writes_to_is_not_opened_until_it_is_gone() {
         }
         drop(guest.stdin.take());
         guest.wait().unwrap();
-        open_devices(std::slice::from_ref(&disk), &meta).unwrap();
+        open_devices(std::slice::from_ref(&disk), &MetaPlace::external(&meta)).unwrap();
     }
 }
 
@@ -166,7 +167,7 @@ fn a_file_that_a_loop_device_can_write_to_is_not_opened_until_it_is_gone() {
             eprintln!("skipped: no loop device can be made");
             return;
         };
-        let opened = open_devices(std::slice::from_ref(&disk), &meta);
+        let opened = open_devices(std::slice::from_ref(&disk), &MetaPlace::external(&meta));
         losetup(&["--detach", &device]).expect("it is detached");
         match opened {
             Err(OpenError::WrittenTo { path, by }) if is_refused => {
@@ -176,7 +177,9 @@ fn a_file_that_a_loop_device_can_write_to_is_not_opened_until_it_is_gone() {
         }
         // It is only gone when nobody examines the device any more, as udev does.
         let deadline = clock::now().plus(Duration::from_secs(10));
-        while let Err(error) = open_devices(std::slice::from_ref(&disk), &meta) {
+        while let Err(error) =
+            open_devices(std::slice::from_ref(&disk), &MetaPlace::external(&meta))
+        {
             assert!(error.is_transient() && clock::now() < deadline, "{error}");
             std::thread::yield_now();
         }

@@ -1,0 +1,95 @@
+//! Where the metadata of a replica are.
+
+use core::fmt;
+use std::path::{Path, PathBuf};
+
+use replicator::types::{ByteLen, ByteOffset, NodeId};
+
+use super::types::{ReplicaPaths, ResourceConfig};
+
+/// The value of `meta` that puts the metadata on the disk of volume 0, behind its `size`.
+pub(super) const INTERNAL: &str = "internal";
+
+/// A metadata area: it begins at `origin` of a file or device, and reaches to its end.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MetaPlace {
+    /// The file or device.
+    pub path: PathBuf,
+    /// 0, unless the metadata are internal: then the volume's data lie before this.
+    pub origin: ByteOffset,
+}
+
+impl MetaPlace {
+    /// A file or device of its own.
+    #[must_use]
+    pub fn external(path: impl Into<PathBuf>) -> Self {
+        Self {
+            path: path.into(),
+            origin: ByteOffset(0),
+        }
+    }
+
+    /// Whether it is the end of a volume's disk.
+    #[must_use]
+    pub fn is_internal(&self) -> bool {
+        self.origin.0 > 0
+    }
+
+    /// How much of `disk` is not metadata, at most.
+    #[must_use]
+    pub fn before(&self, disk: &Path) -> ByteLen {
+        match self.is_internal() && self.path == disk {
+            true => ByteLen(self.origin.0),
+            false => ByteLen::ALL,
+        }
+    }
+}
+
+/// Names the area in a sentence.
+impl fmt::Display for MetaPlace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let part = if self.is_internal() {
+            "the end of "
+        } else {
+            ""
+        };
+        write!(f, "{part}{}", self.path.display())
+    }
+}
+
+impl ResourceConfig {
+    /// The metadata area on a data node.
+    #[must_use]
+    pub fn meta(&self, node: NodeId) -> MetaPlace {
+        let Some(first) = self.volumes.first() else {
+            return MetaPlace::default();
+        };
+        let paths = first.replica(node);
+        match &paths.meta {
+            Some(path) => MetaPlace::external(path),
+            None => MetaPlace {
+                path: paths.disk.clone(),
+                // The checks demand a size. Without one the area is empty, and never the volume's data.
+                origin: ByteOffset(
+                    first
+                        .size
+                        .map_or(i64::MAX.unsigned_abs() / 2, |size| size.0),
+                ),
+            },
+        }
+    }
+
+    /// Whether the metadata of either node are internal. Then the `size` of volume 0 says where they are.
+    #[must_use]
+    pub fn has_internal_meta(&self) -> bool {
+        let mut replicas = self.volumes.iter().take(1).flat_map(|it| &it.replicas);
+        replicas.any(|it| it.meta.is_none())
+    }
+}
+
+impl ReplicaPaths {
+    /// The disk, and the metadata if they are external.
+    pub fn all(&self) -> impl Iterator<Item = &PathBuf> {
+        core::iter::once(&self.disk).chain(&self.meta)
+    }
+}
