@@ -279,7 +279,10 @@ impl World {
     fn carry_on_stage(&mut self, node: NodeId, action: &Action) -> bool {
         match action {
             Action::Send { to, datagram } => {
-                let accepts = (datagram.parts.iter()).any(|it| matches!(it, Part::Accept { .. }));
+                let accepts = datagram
+                    .parts
+                    .iter()
+                    .any(|it| asks_for_vote(it, &datagram.parts));
                 let holds = |act| matches!(act, Act::HoldAccepts(at) if at == node);
                 let is_held = accepts && self.stage.has(holds);
                 if is_held {
@@ -332,4 +335,12 @@ impl World {
             answer: None,
         })
     }
+}
+
+/// Whether `part` is the Accept of a round under way. Beacons repeat that of a view that is decided, beside the view.
+fn asks_for_vote(part: &Part, all: &[Part]) -> bool {
+    let &Part::Accept { resource, view, .. } = part else {
+        return false;
+    };
+    !all.contains(&Part::Learned { resource, view })
 }
