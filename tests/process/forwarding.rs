@@ -251,7 +251,9 @@ fn whoever_was_passed_on_when_writes_were_lost_does_not_get_the_volume_here_eith
     cluster.adm(A, &["move", RES, NAMES[B]]).ok();
     cluster.wait_primary(B);
     assert!(old.attach().is_err());
-    assert!(cluster.logs().contains("lost acknowledged writes"));
+    wait_for("the log says why", PATIENCE, || {
+        cluster.logs().find("lost acknowledged writes")
+    });
     Carrier::new(&cluster, B).attach().unwrap();
 }
 

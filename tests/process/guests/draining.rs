@@ -41,6 +41,12 @@ fn the_guests_of_a_drained_host_run_on_the_other_and_it_stays_their_replica() {
     };
     wait_writes(1);
     hosts.cluster.adm(A, &["wait-sync", OTHER]).ok();
+    // It first looked before the guest was defined there.
+    wait_for("kvm-b knows the guest", LIMIT, || {
+        let said = hosts.cluster.adm(B, &["status", OTHER, "--json"]).stdout;
+        let said: serde_json::Value = serde_json::from_str(&said).ok()?;
+        (said["resources"][0]["guest"]["can_start"] == true).then_some(())
+    });
 
     let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(0);
     assert!(drained.contains("2 moved to kvm-b"), "{drained}");

@@ -220,8 +220,7 @@ fn a_volume_that_has_a_client_is_not_closed() {
     pair.a.input(shorten());
     pair.a.wait_engine(|state| state.shortenings == 1);
     log.write(0, &pattern(4096, 1));
-    log.leave();
-    pair.a.wait_state(|state| state.nbd_clients.is_empty());
+    log.disconnect();
     pair.a.input(shorten());
     pair.a.wait_event(|event| *event == Event::VolumeClosed);
 }
