@@ -122,14 +122,15 @@ impl Shard {
         self.sink.tell(ShardEvent::Engine { resource, event });
     }
 
-    /// Whether a client has the volume that begins at block `start`.
+    /// Whether a client has the volume that begins at block `start`. One whose session is over has not.
     pub(super) fn has_client_from(&self, key: Key, start: BlockCount) -> bool {
         let Some(row) = self.resources.get(key).map(|it| &it.setup.row) else {
             return false;
         };
         let has_it = |it: &Client| {
             let place = it.identity.place;
-            it.resource == Some(key) && place < row.count() && row.start(place).0 == start.0
+            let is_there = it.resource == Some(key) && it.lingering.is_none();
+            is_there && place < row.count() && row.start(place).0 == start.0
         };
         self.clients.iter().any(|(_, client)| has_it(client))
     }
