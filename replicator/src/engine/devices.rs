@@ -171,14 +171,13 @@ impl Engine {
     pub(super) fn exchanged_in(&self, view: &View) -> Option<OtherDevice> {
         match self.is_doubted() {
             true => None,
-            false => self.device_unknown_in(view),
+            false => self.device_unknown_up_to(BlockCount(view.size_blocks)),
         }
     }
 
-    /// A disk of `view` that is not the one the metadata know.
-    fn device_unknown_in(&self, view: &View) -> Option<OtherDevice> {
+    /// A disk of the volumes that begin before block `reaches` that is not the one the metadata know.
+    fn device_unknown_up_to(&self, reaches: BlockCount) -> Option<OtherDevice> {
         let replica = self.replica.as_ref()?;
-        let reaches = BlockCount(view.size_blocks);
         let volumes = self.config.row.up_to(reaches).count();
         let known = &replica.superblock.current().devices;
         exchanged(known, &replica.devices, volumes)
@@ -193,8 +192,10 @@ impl Engine {
         if self.is_doubted() && self.is_only_in_sync() {
             // The peer's disk failed, and this node died before it heard that its own is the only one left.
             crate::rare!("a doubted replica hears that no other one counts");
+            // An attach that knew no view has also doubted the disks of volumes that turn out not to have joined.
+            let judged = self.replica.as_ref().map_or(0, |it| it.reaches.0);
             let error = self
-                .device_unknown_in(view)
+                .device_unknown_up_to(BlockCount(judged.max(view.size_blocks)))
                 .map_or(AttachError::PutBack, |device| AttachError::OtherDevice {
                     device,
                     blank: false,

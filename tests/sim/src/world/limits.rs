@@ -235,8 +235,10 @@ impl World {
         if !self.limits.forced.is_some_and(is_due) || !self.is_last_alive(node) {
             return;
         }
-        let is_forced = self.writer.newest().is_some_and(|it| it.forced);
-        if !is_forced || !self.sight_of(node).serves {
+        // A Primary that had left its peer behind needs nobody, and no force.
+        let is_alone = |it: &View| it.primary == node && !it.in_sync.contains(node.peer());
+        let is_decided = (self.writer.newest()).is_some_and(|it| it.forced || is_alone(it));
+        if !is_decided || !self.sight_of(node).serves {
             let detail = format!("{node:?} does not: {}", self.who_waits());
             self.fail(Violation::new("a force without voters serves", detail));
         } else if let Some((cell, write)) = self.missing_on(node).first()

@@ -532,10 +532,25 @@ impl World {
         {
             // The voter store was full from the arrival of a new replica until a crash. It must be replaced again.
             self.exceed_budget([node]);
+        } else if self.doubts_a_waiting_disk(node, error) {
+            // Safe, but it takes a `repair-md`.
+            self.exceed_budget([node]);
         } else if !known && !self.lacks_a_volume(node, error) {
             let detail = format!("{node:?} cannot attach: {error:?}");
             self.fail(Violation::new("metadata is atomic", detail));
         }
+    }
+
+    /// Whether the disk of a volume that has not joined is another one, and a node without its voter store could not
+    /// know that no guest has that volume.
+    fn doubts_a_waiting_disk(&self, node: NodeId, error: &AttachError) -> bool {
+        let AttachError::OtherDevice { device, .. } = error else {
+            return false;
+        };
+        let target = &self.nodes[node.index()];
+        let side = target.process.as_ref().and_then(|it| it.engine.as_ref());
+        side.is_some_and(|it| it.attached_blindly)
+            && !self.is_inside(target.row.start(device.place).0)
     }
 
     // --- Crashes ----------------------------------------------------------------------------
