@@ -100,8 +100,8 @@ catalogue! {
     DeviceTooSmall = "E0117", exit::CONFIG, ["enlarge the device, or write a smaller `size`"];
     /// Two resource names have the same internal id.
     ResourceIdClash = "E0118", exit::CONFIG, ["rename one of the two resources"];
-    /// The value is valid, but this version does not support it.
-    NotInThisVersion = "E0119", exit::CONFIG, ["write the value that the message names"];
+    /// Each of two settings is valid, but this version does not support them together.
+    NotInThisVersion = "E0119", exit::CONFIG, ["change one of those that the message names"];
     /// An automatic takeover could lose acknowledged writes.
     ProtocolALossy = "E0121", exit::CONFIG, ["protocol = \"C\""];
     /// The keys of this node are damaged, or belong to another node, to another cluster or to an earlier `init`.
@@ -384,9 +384,11 @@ catalogue! {
         "bring the old disk back: name it in `disk` and `meta` again, then: twinadm up RES",
         "if it is lost permanently, see on the other node what force would lose: twinadm primary RES --force",
     ];
-    /// A resource cannot be removed while a node serves it or may start to serve it automatically.
+    /// A resource cannot be removed while a node serves it or may start to serve it automatically, nor a volume while a
+    /// guest has it.
     StillServed = "E0486", exit::REFUSED, [
         "shut down what uses it, then: twinadm secondary RES, and run the command again",
+        "for a volume: detach it from its guest, and run the command again",
     ];
     /// No backing device is attached.
     NotAttached = "E0417", exit::REFUSED, ["fix the disk, then: twinadm attach RES"];
