@@ -1,14 +1,16 @@
 //! A server of nothing but the pure session and some memory: no engine, no event loop, no disk.
 
 use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
-use std::thread;
+use std::sync::{Arc, Mutex, Weak};
+use std::thread::{self, JoinHandle};
 
 use nbd_frontend::{
     BlockStatus, BufferPool, Completion, Export, ExportList, Outbox, Output, RequestKind, Session,
 };
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 const LEN: usize = 80 << 20;
 
@@ -27,14 +29,38 @@ pub(super) fn serve(socket: &Path) {
     let listener = UnixListener::bind(socket).unwrap();
     let volume = Arc::new(Mutex::new(vec![0; LEN]));
     thread::spawn(move || {
+        let mut earlier = Vec::<Conversation>::new();
         for client in listener.incoming().flatten() {
-            let volume = Arc::clone(&volume);
-            thread::spawn(move || converse(client, &volume));
+            // A session knows one connection. That nobody overtakes what a closed one left behind is the task of the
+            // server around it (ADR 0065).
+            for over in earlier.extract_if(.., |it| it.has_client_left()) {
+                over.thread.join().unwrap().ok();
+            }
+            let (client, volume) = (Arc::new(client), Arc::clone(&volume));
+            earlier.push(Conversation {
+                client: Arc::downgrade(&client),
+                thread: thread::spawn(move || converse(&client, &volume)),
+            });
         }
     });
 }
 
-fn converse(mut client: UnixStream, volume: &Mutex<Vec<u8>>) -> io::Result<()> {
+struct Conversation {
+    /// Weak, so that the socket is closed when the thread ends.
+    client: Weak<UnixStream>,
+    thread: JoinHandle<io::Result<()>>,
+}
+
+impl Conversation {
+    fn has_client_left(&self) -> bool {
+        self.client.upgrade().is_none_or(|client| {
+            let mut hang_up = [PollFd::new(client.as_fd(), PollFlags::POLLHUP)];
+            poll(&mut hang_up, PollTimeout::ZERO) == Ok(1)
+        })
+    }
+}
+
+fn converse(mut client: &UnixStream, volume: &Mutex<Vec<u8>>) -> io::Result<()> {
     let exports = ExportList::new(vec![Export::new("bare", LEN as u64)]).unwrap();
     let mut out = Outbox::<Vec<u8>, Arc<[u8]>>::new();
     let mut session = Session::new(exports, &mut out);
