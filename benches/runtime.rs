@@ -130,7 +130,7 @@ fn own_loop(path: &Path, options: &Options) -> Result<u64> {
         let op = Op::Write {
             file: disk.file().clone(),
             offset: offsets.next(),
-            payload: payload.bytes().clone(),
+            payload: payload.clone(),
             durable: false,
         };
         backend.submit(Token(0), op);
@@ -160,7 +160,7 @@ struct Block(Payload);
 // owns one.
 unsafe impl tokio_uring::buf::IoBuf for Block {
     fn stable_ptr(&self) -> *const u8 {
-        self.0.bytes().as_ptr()
+        self.0.as_ptr()
     }
 
     fn bytes_init(&self) -> usize {

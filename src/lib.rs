@@ -1,6 +1,9 @@
 //! The daemon and the arbitrator of twinblk: configuration, the pure controller (who may be
 //! Primary), and, with the default feature `daemon`, the wiring of all that to sockets and disks.
 
+#[cfg(all(test, feature = "daemon"))]
+#[path = "../tests/common/allocations.rs"]
+mod allocations;
 #[cfg(feature = "identity")]
 pub mod bad_sectors;
 pub mod bridge;

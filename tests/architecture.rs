@@ -155,10 +155,9 @@ const BINCODE: &[&str] = &["replicator/src/protocol/hello.rs"];
 /// The only files with `unsafe` code.
 const UNSAFE: &[&str] = &[
     "benches/runtime.rs",
-    "replicator/src/io/buffer.rs",
     "replicator/src/io/ring.rs",
     "replicator/src/io/sys.rs",
-    "replicator/tests/write_path.rs",
+    "tests/common/allocations.rs",
 ];
 
 /// The only file of the daemon that reads clocks.
@@ -171,7 +170,6 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         &[
             "replicator",
             "nbd-frontend",
-            "bytes",
             "crc32c",
             "nix",
             "rcgen",

@@ -46,7 +46,7 @@ fn helper_that_writes_and_waits_for_ever() {
     let write = Op::Write {
         file: disk.file().clone(),
         offset: 0,
-        payload: BufferPool::new().copy_of(&[0x77; 4096]).bytes().clone(),
+        payload: BufferPool::new().copy_of(&[0x77; 4096]),
         durable: false,
     };
     backend.submit(Token(1), write);

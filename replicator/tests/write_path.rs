@@ -7,8 +7,9 @@
 #![allow(missing_docs, reason = "a test")]
 #![allow(clippy::unwrap_used, reason = "a test")]
 
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
+#[path = "../../tests/common/allocations.rs"]
+mod allocations;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -29,44 +30,6 @@ const BLOCKS: BlockCount = BlockCount(1 << 16);
 const WARM_UP: u64 = 3_000;
 const MEASURED: u64 = 4_000;
 
-/// Counts the allocations of a thread while the thread asks for it.
-struct Counting;
-
-thread_local! {
-    static COUNTED: Cell<u64> = const { Cell::new(0) };
-    static COUNTING: Cell<bool> = const { Cell::new(false) };
-}
-
-#[global_allocator]
-static ALLOCATOR: Counting = Counting;
-
-fn note() {
-    if COUNTING.get() {
-        COUNTED.set(COUNTED.get() + 1);
-    }
-}
-
-#[allow(unsafe_code, reason = "an allocator that counts")]
-// SAFETY: everything is passed on to the system's allocator as it came.
-unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note();
-        // SAFETY: the caller's promise, passed on.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promise, passed on.
-        unsafe { System.dealloc(pointer, layout) }
-    }
-
-    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        note();
-        // SAFETY: the caller's promise, passed on.
-        unsafe { System.realloc(pointer, layout, new_size) }
-    }
-}
-
 enum Pending {
     Disk(OpId),
     Meta(OpId, MetaRequest),
@@ -81,6 +44,7 @@ struct Pair {
     out: Outbox,
     now: Instant,
     answered: u64,
+    allocations: u64,
 }
 
 fn superblock(node: NodeId) -> Superblock {
@@ -135,6 +99,7 @@ impl Pair {
             out: Outbox::new(),
             now: Instant(1_000_000_000),
             answered: 0,
+            allocations: 0,
         };
         for at in 0..2 {
             let request = AttachRequest {
@@ -182,9 +147,9 @@ impl Pair {
 
     fn input(&mut self, at: usize, input: Input) {
         let mut out = std::mem::take(&mut self.out);
-        COUNTING.set(true);
+        let before = allocations::count();
         self.engines[at].handle(self.now, input, &mut out);
-        COUNTING.set(false);
+        self.allocations += allocations::count() - before;
         for action in out.drain(..) {
             match action {
                 Action::Disk { op, .. } => self.queue.push_back((at, Pending::Disk(op))),
@@ -267,12 +232,12 @@ impl Pair {
     /// Allocations of both engines for each write, once nothing grows any more.
     fn cost(&mut self, depth: u64) -> f64 {
         self.write(WARM_UP, depth);
-        COUNTED.set(0);
+        self.allocations = 0;
         let before = self.answered;
         self.write(MEASURED, depth);
         let answered = self.answered - before;
         assert_eq!(answered, MEASURED / depth * depth, "each is answered");
-        let counted = u32::try_from(COUNTED.get()).unwrap();
+        let counted = u32::try_from(self.allocations).unwrap();
         f64::from(counted) / f64::from(u32::try_from(answered).unwrap())
     }
 }

@@ -8,11 +8,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout};
 
 use crate::engine::Engine;
-use crate::types::Payload;
+use crate::types::{Loan, Payload};
 
 /// Alignment of every buffer: a page, at least what any O_DIRECT device asks for.
 pub const BUFFER_ALIGN: usize = 4096;
@@ -47,11 +46,20 @@ pub struct BufferPool {
 
 #[derive(Default)]
 struct Shared {
-    /// Idle buffers by class. A `Vec` and not a box: memory that the kernel writes into must not
-    /// be claimed to be unaliased when its owner moves.
-    idle: Mutex<[Vec<Vec<Page>>; CLASS_LENS.len()]>,
+    /// Idle buffers by class.
+    idle: Mutex<[Vec<Arc<Memory>>; CLASS_LENS.len()]>,
     /// Changed under the lock only, read without it.
     out_bytes: AtomicUsize,
+}
+
+/// The memory of one buffer.
+struct Memory {
+    /// A `Vec` and not a box: memory that the kernel writes into must not be claimed to be unaliased when its owner
+    /// moves.
+    pages: Vec<Page>,
+    class: Option<usize>,
+    /// The pool that counts it as handed out; `None` while it is idle.
+    lender: Option<Arc<Shared>>,
 }
 
 impl BufferPool {
@@ -69,16 +77,19 @@ impl BufferPool {
     pub fn take(&self, len: usize) -> AlignedBuf {
         let class = CLASS_LENS.iter().position(|&class_len| len <= class_len);
         let bytes = class.map_or_else(|| Self::footprint(len), |class| CLASS_LENS[class]);
-        let pages = self.shared.hand_out(class, bytes).unwrap_or_else(|| {
-            Page::new_vec_zeroed(bytes / BUFFER_ALIGN)
-                .expect("memory for a buffer: allocation failure ends the process anyway")
+        let mut memory = self.shared.hand_out(class, bytes).unwrap_or_else(|| {
+            let pages = Page::new_vec_zeroed(bytes / BUFFER_ALIGN)
+                .expect("memory for a buffer: allocation failure ends the process anyway");
+            let lender = None;
+            Arc::new(Memory {
+                pages,
+                class,
+                lender,
+            })
         });
-        AlignedBuf {
-            pages,
-            len,
-            class,
-            shared: Arc::clone(&self.shared),
-        }
+        only(&mut memory).lender = Some(Arc::clone(&self.shared));
+        let memory = Some(memory);
+        AlignedBuf { memory, len }
     }
 
     /// Bytes that a buffer of `len` takes.
@@ -108,31 +119,58 @@ impl BufferPool {
 
 impl Shared {
     /// Counts a buffer of `bytes` bytes as handed out, and returns an idle one if there is any.
-    fn hand_out(&self, class: Option<usize>, bytes: usize) -> Option<Vec<Page>> {
+    fn hand_out(&self, class: Option<usize>, bytes: usize) -> Option<Arc<Memory>> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let out = self.out_bytes.load(Ordering::Relaxed);
         self.out_bytes.store(out + bytes, Ordering::Relaxed);
         idle[class?].pop()
     }
 
-    fn give_back(&self, class: Option<usize>, pages: Vec<Page>) {
+    /// Counts a buffer of `bytes` bytes as returned, and keeps its `memory` if there is room for it.
+    fn take_back(&self, bytes: usize, memory: Option<Arc<Memory>>) {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let out = self.out_bytes.load(Ordering::Relaxed);
-        let bytes = pages.len() * BUFFER_ALIGN;
         self.out_bytes.store(out - bytes, Ordering::Relaxed);
-        let Some(class) = class else { return };
-        if idle[class].len() < idle_bytes_max(CLASS_LENS[class]) / CLASS_LENS[class] {
-            idle[class].push(pages);
+        if let Some(memory) = memory
+            && let Some(class) = memory.class
+            && (idle[class].len() + 1) * bytes <= idle_bytes_max(bytes)
+        {
+            idle[class].push(memory);
+        }
+    }
+}
+
+/// Memory that has no other handle: it is idle, being filled, or being returned.
+fn only(memory: &mut Arc<Memory>) -> &mut Memory {
+    Arc::get_mut(memory).expect("only payloads share memory")
+}
+
+impl Loan for Memory {
+    fn bytes(&self) -> &[u8] {
+        self.pages.as_bytes()
+    }
+
+    fn end(mut self: Arc<Self>) {
+        if let Some(lender) = only(&mut self).lender.take() {
+            lender.take_back(self.bytes().len(), Some(self));
+        }
+    }
+}
+
+impl Drop for Memory {
+    /// It is still lent if its last two handles were dropped at the same moment.
+    fn drop(&mut self) {
+        if let Some(lender) = &self.lender {
+            lender.take_back(self.bytes().len(), None);
         }
     }
 }
 
 /// A buffer with one owner, to be filled.
 pub struct AlignedBuf {
-    pages: Vec<Page>,
+    /// `None` only while this is frozen or dropped.
+    memory: Option<Arc<Memory>>,
     len: usize,
-    class: Option<usize>,
-    shared: Arc<Shared>,
 }
 
 impl AlignedBuf {
@@ -163,27 +201,31 @@ impl AlignedBuf {
 
     /// Turns it into shared bytes; the memory returns to the pool with the last handle.
     #[must_use]
-    pub fn freeze(self) -> Payload {
-        Payload::from(Bytes::from_owner(self))
+    pub fn freeze(mut self) -> Payload {
+        let lent = |memory| Payload::lent(memory as Arc<Memory>, self.len);
+        self.memory.take().map(lent).unwrap_or_default()
     }
 }
 
 impl AsRef<[u8]> for AlignedBuf {
     fn as_ref(&self) -> &[u8] {
-        &self.pages.as_bytes()[..self.len]
+        let memory = self.memory.as_ref();
+        memory.map_or(&[], |it| &it.bytes()[..self.len])
     }
 }
 
 impl AsMut<[u8]> for AlignedBuf {
     fn as_mut(&mut self) -> &mut [u8] {
-        &mut self.pages.as_mut_bytes()[..self.len]
+        let memory = self.memory.as_mut().map(only);
+        memory.map_or(&mut [], |it| &mut it.pages.as_mut_bytes()[..self.len])
     }
 }
 
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
-        self.shared
-            .give_back(self.class, std::mem::take(&mut self.pages));
+        if let Some(memory) = self.memory.take() {
+            memory.end();
+        }
     }
 }
 
@@ -262,5 +304,25 @@ mod tests {
         let payload = pool.copy_of(&[1; 100]);
         std::thread::spawn(move || drop(payload)).join().unwrap();
         assert_eq!(pool.out_bytes(), 0);
+    }
+
+    /// What happens if the last two handles of a payload are dropped at once, and neither sees that it is the last.
+    #[test]
+    fn memory_that_is_freed_instead_of_returned_no_longer_counts() {
+        let pool = BufferPool::new();
+        drop(pool.take(100).memory.take());
+        assert_eq!(pool.out_bytes(), 0);
+        assert!(pool.shared.idle.lock().unwrap()[0].is_empty());
+    }
+
+    #[test]
+    fn a_pool_ends_with_its_last_handle_and_its_last_buffer() {
+        let pool = BufferPool::new();
+        let shared = Arc::downgrade(&pool.shared);
+        let [first, second] = [1, 2].map(|byte| pool.copy_of(&[byte; 100]));
+        drop((first, pool));
+        assert_eq!(*second.slice(10, 50).slice(38, 40), [2, 2]);
+        drop(second);
+        assert!(shared.upgrade().is_none());
     }
 }

@@ -5,8 +5,6 @@
 //! Only a flush that fails ends with the piece that failed. A disk reports just once that it lost its cache. If
 //! this waited for another disk that hangs, and the process died meanwhile, nobody would ever know (promise 6).
 
-use bytes::Bytes;
-
 use super::Backend;
 use super::buffer::{AlignedBuf, BUFFER_ALIGN, BufferPool};
 use super::disk::{Disk, DiskKind, disk_error, of_flush};
@@ -588,7 +586,7 @@ impl DiskQueue {
             buffer.as_mut().fill(0);
             buffer.freeze()
         });
-        let payload = zeroes.slice(0, as_len(len)).bytes().clone();
+        let payload = zeroes.slice(0, as_len(len));
         let file = self.devices[piece.place].disk.file().clone();
         let write = Op::Write {
             file,
@@ -662,11 +660,11 @@ fn falls_back(errno: nix::errno::Errno) -> bool {
 }
 
 /// The payload in memory that is aligned for O_DIRECT, copied if necessary.
-pub(super) fn aligned(pool: &BufferPool, payload: Payload) -> Bytes {
+pub(super) fn aligned(pool: &BufferPool, payload: Payload) -> Payload {
     if (payload.as_ptr() as usize).is_multiple_of(BUFFER_ALIGN) {
-        payload.into_bytes()
+        payload
     } else {
-        pool.copy_of(&payload).into_bytes()
+        pool.copy_of(&payload)
     }
 }
 

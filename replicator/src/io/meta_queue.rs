@@ -3,8 +3,6 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
-
 use super::Backend;
 use super::buffer::BufferPool;
 use super::disk::{Disk, disk_error};
@@ -224,7 +222,7 @@ fn read_reply(op: Op, count: usize, start: usize, end: usize) -> DiskResult {
 }
 
 /// The pages sorted and joined where they are neighbours. Two pages at one offset: the later wins.
-fn runs(pool: &BufferPool, mut pages: Vec<MetaPage>) -> Vec<(ByteOffset, Bytes)> {
+fn runs(pool: &BufferPool, mut pages: Vec<MetaPage>) -> Vec<(ByteOffset, Payload)> {
     pages.sort_by_key(|page| page.offset);
     let mut runs: Vec<(ByteOffset, Vec<Payload>)> = Vec::new();
     let mut end = ByteOffset(0);
@@ -250,7 +248,7 @@ fn runs(pool: &BufferPool, mut pages: Vec<MetaPage>) -> Vec<(ByteOffset, Bytes)>
         .collect()
 }
 
-fn joined(pool: &BufferPool, mut run: Vec<Payload>) -> Bytes {
+fn joined(pool: &BufferPool, mut run: Vec<Payload>) -> Payload {
     if run.len() == 1 {
         return aligned(pool, run.remove(0));
     }
@@ -261,7 +259,7 @@ fn joined(pool: &BufferPool, mut run: Vec<Payload>) -> Bytes {
         place.copy_from_slice(page);
         free = rest;
     }
-    buffer.freeze().bytes().clone()
+    buffer.freeze()
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, Shutdown, SockaddrStorage, send};
@@ -15,6 +14,7 @@ use super::buffer::AlignedBuf;
 use super::send_batch::SendBatch;
 use super::sys;
 use super::zeroed::KnownExtent;
+use crate::types::Payload;
 use crate::types::slab::Key;
 
 /// The submitter's name for an operation; comes back with its completion.
@@ -180,7 +180,7 @@ pub enum Op {
         /// Position in the file, in bytes.
         offset: u64,
         /// Bytes to write, aligned as the file needs it.
-        payload: Bytes,
+        payload: Payload,
         /// Whether the write must be durable when it completes.
         durable: bool,
     },

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
-use bytes::Bytes;
+use crate::types::Payload;
 
 /// Most pieces in one batch: the kernel's IOV_MAX.
 pub const BATCH_PIECES_MAX: usize = 1024;
@@ -32,7 +32,7 @@ enum Piece {
         start: usize,
         end: usize,
     },
-    Shared(Bytes),
+    Shared(Payload),
 }
 
 impl SendBatch {
@@ -65,7 +65,7 @@ impl SendBatch {
         }
     }
 
-    fn push_shared(&mut self, bytes: Bytes) {
+    fn push_shared(&mut self, bytes: Payload) {
         self.len += bytes.len();
         self.pieces.push(Piece::Shared(bytes));
     }
@@ -130,7 +130,7 @@ impl SendQueue {
     }
 
     /// Appends `bytes`, by handle if that is cheaper.
-    pub fn push_shared(&mut self, bytes: Bytes) {
+    pub fn push_shared(&mut self, bytes: Payload) {
         if bytes.len() <= COPY_LEN_MAX {
             self.push(&bytes);
         } else {
@@ -184,7 +184,7 @@ mod tests {
         queue.push(b"one");
         let first = queue.begin_send().unwrap();
         queue.push(b"two");
-        queue.push_shared(Bytes::from(vec![b'x'; 600]));
+        queue.push_shared(Payload::from(vec![b'x'; 600]));
         queue.push(b"three");
         assert!(queue.begin_send().is_none(), "one send at a time");
         queue.end_send(first);
@@ -205,7 +205,7 @@ mod tests {
         let mut queue = SendQueue::default();
         for _ in 0..3000 {
             queue.push(b"h");
-            queue.push_shared(Bytes::from_static(&[0; 1000]));
+            queue.push_shared(Payload::from(vec![0; 1000]));
         }
         let mut total = 0;
         while let Some(batch) = queue.begin_send() {

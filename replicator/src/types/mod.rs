@@ -27,7 +27,7 @@ pub use ids::{
     ViewNumber, VolumeId, VoterId, WriteEpoch,
 };
 pub use latency::LatencyCounts;
-pub use payload::Payload;
+pub use payload::{Loan, Payload};
 pub use placement::{Failback, Window};
 pub use places::Places;
 pub use replica::{ReplicaFacts, ReplicaMark};

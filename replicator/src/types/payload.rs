@@ -1,26 +1,60 @@
 //! Data of a write or read, as a handle: the engine moves it, never its bytes.
 
 use core::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 /// Reference-counted bytes. In production they live in 4 KiB-aligned pooled buffers
 /// (`io::buffer`); pure code and tests make them from vectors, and the executor copies those into
 /// an aligned buffer when a disk needs it.
-#[derive(Clone, PartialEq, Eq, Default)]
-pub struct Payload(Bytes);
+#[derive(Clone)]
+pub struct Payload(Memory);
+
+#[derive(Clone)]
+enum Memory {
+    Plain(Bytes),
+    /// Not a [`Bytes`], which would allocate its counter anew for each loan: one allocation for each write.
+    Lent {
+        loan: Arc<dyn Loan>,
+        start: u32,
+        end: u32,
+    },
+}
+
+/// Memory that a pool has lent to payloads. The pool keeps the counter with it, for the next loan.
+pub trait Loan: Send + Sync {
+    /// All of the memory.
+    fn bytes(&self) -> &[u8];
+
+    /// Takes what was the last handle.
+    fn end(self: Arc<Self>);
+}
 
 impl Payload {
+    /// The first `len` bytes of lent memory.
+    ///
+    /// # Panics
+    /// If `len` is 4 GiB or more: requests and frames are far shorter.
+    #[must_use]
+    pub fn lent(loan: Arc<dyn Loan>, len: usize) -> Self {
+        let (start, end) = (0, position(len));
+        Self(Memory::Lent { loan, start, end })
+    }
+
     /// Length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len()
+        match &self.0 {
+            Memory::Plain(bytes) => bytes.len(),
+            Memory::Lent { start, end, .. } => (end - start) as usize,
+        }
     }
 
     /// Whether there is no byte.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.len() == 0
     }
 
     /// The bytes `start..end` of it, sharing the same memory.
@@ -29,45 +63,80 @@ impl Payload {
     /// If the range is not inside the payload: callers know its length.
     #[must_use]
     pub fn slice(&self, start: usize, end: usize) -> Self {
-        Self(self.0.slice(start..end))
-    }
-
-    /// The underlying [`Bytes`].
-    #[must_use]
-    pub fn bytes(&self) -> &Bytes {
-        &self.0
-    }
-
-    /// Turns the payload into the underlying [`Bytes`].
-    #[must_use]
-    pub fn into_bytes(self) -> Bytes {
-        self.0
+        let len = self.len();
+        assert!(start <= end && end <= len, "{start}..{end} of {len} bytes");
+        Self(match &self.0 {
+            Memory::Plain(bytes) => Memory::Plain(bytes.slice(start..end)),
+            Memory::Lent {
+                loan, start: first, ..
+            } => Memory::Lent {
+                loan: Arc::clone(loan),
+                start: first + position(start),
+                end: first + position(end),
+            },
+        })
     }
 }
 
+fn position(at: usize) -> u32 {
+    u32::try_from(at).expect("a payload is shorter than 4 GiB")
+}
+
+impl Drop for Payload {
+    /// If two threads drop the last two handles at the same moment, each may see the other's. Then the memory is freed
+    /// instead of being used again.
+    #[inline]
+    fn drop(&mut self) {
+        if matches!(&self.0, Memory::Lent { loan, .. } if Arc::strong_count(loan) == 1)
+            && let Memory::Lent { loan, .. } =
+                core::mem::replace(&mut self.0, Memory::Plain(Bytes::new()))
+        {
+            loan.end();
+        }
+    }
+}
+
+impl Default for Payload {
+    fn default() -> Self {
+        Self(Memory::Plain(Bytes::new()))
+    }
+}
+
+impl PartialEq for Payload {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for Payload {}
+
 impl From<Vec<u8>> for Payload {
     fn from(bytes: Vec<u8>) -> Self {
-        Self(bytes.into())
+        Self(Memory::Plain(bytes.into()))
     }
 }
 
 impl From<Bytes> for Payload {
     fn from(bytes: Bytes) -> Self {
-        Self(bytes)
+        Self(Memory::Plain(bytes))
     }
 }
 
 impl AsRef<[u8]> for Payload {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        self
     }
 }
 
 impl core::ops::Deref for Payload {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
-        &self.0
+        match &self.0 {
+            Memory::Plain(bytes) => bytes,
+            Memory::Lent { loan, start, end } => &loan.bytes()[*start as usize..*end as usize],
+        }
     }
 }
 

@@ -2,12 +2,11 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use nbd_frontend::session::limits::UNSENT_BYTES_MAX;
 use nbd_frontend::{Phase, RequestHandle, Session};
 use replicator::io::{AlignedBuf, BUFFER_ALIGN, BufferPool, SendQueue, Socket};
 use replicator::types::slab::Key;
-use replicator::types::{ByteOffset, Instant};
+use replicator::types::{ByteOffset, Instant, Payload};
 
 use super::counts::Counted;
 use super::delivery::Delivery;
@@ -290,7 +289,7 @@ impl Client {
     }
 
     /// Like [`Self::push`], for shared bytes that need not be copied.
-    pub(super) fn push_shared(&mut self, bytes: Bytes) {
+    pub(super) fn push_shared(&mut self, bytes: Payload) {
         match &mut self.tls {
             None => self.queue.push_shared(bytes),
             Some(tls) => tls.push_shared(bytes),

@@ -145,13 +145,13 @@ impl Link {
             None => {
                 self.queue.push(&encoded.header);
                 if let Some(payload) = encoded.payload {
-                    self.queue.push_shared(payload.into_bytes());
+                    self.queue.push_shared(payload);
                 }
             }
             Some(secure) => {
                 secure.tls.push(&encoded.header);
                 if let Some(payload) = encoded.payload {
-                    secure.tls.push_shared(payload.into_bytes());
+                    secure.tls.push_shared(payload);
                 }
             }
         }

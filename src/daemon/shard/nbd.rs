@@ -481,7 +481,7 @@ impl Shard {
             }
             Output::Send(bytes) => client.push(bytes.as_ref()),
             Output::SendPayload(payload, range) => {
-                client.push_shared(payload.bytes().slice(range));
+                client.push_shared(payload.slice(range.start, range.end));
             }
             Output::Submit(request) => {
                 // `None`: the client chose a volume, sent a request and broke the protocol all at once, and is

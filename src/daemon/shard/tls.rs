@@ -4,15 +4,18 @@
 //! never waits. More is encrypted only when everything encrypted before has been sent, so a client that does not read
 //! costs one round of encrypted bytes; the session limits the plain ones.
 
-use std::collections::VecDeque;
+mod outgoing;
+
 use std::io::{self, BufRead, IoSlice, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use bytes::Bytes;
+use replicator::types::Payload;
 use rustls::Connection;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{ServerConfig, ServerConnection};
+
+use outgoing::Outgoing;
 
 /// Most plain bytes in a TLS record (RFC 8446, section 5.1).
 const RECORD_BYTES_MAX: usize = 16 << 10;
@@ -21,8 +24,8 @@ const RECORD_BYTES_MAX: usize = 16 << 10;
 const ROUND_BYTES_MAX: usize = 15 * RECORD_BYTES_MAX;
 /// [`Tls::open`] stops when it has given this many plain bytes, or up to one record more.
 const OPEN_BYTES_MAX: usize = 64 << 10;
-/// Payloads up to this length in bytes are copied together: a record for each would cost more.
-const COPY_LEN_MAX: usize = 4 << 10;
+/// Most pieces in a record: enough for a full one of the shortest payloads that are not copied, and their headers.
+const RECORD_PIECES_MAX: usize = 2 * RECORD_BYTES_MAX / outgoing::COPY_LEN_MAX + 2;
 
 /// TLS of one connection.
 pub(super) struct Tls {
@@ -200,7 +203,7 @@ impl Tls {
         self.waiting.push(bytes);
     }
 
-    pub(super) fn push_shared(&mut self, bytes: Bytes) {
+    pub(super) fn push_shared(&mut self, bytes: Payload) {
         self.waiting.push_shared(bytes);
     }
 
@@ -242,14 +245,18 @@ impl Tls {
     }
 
     fn seal_record(&mut self) {
-        let record = self.waiting.take(RECORD_BYTES_MAX);
-        let slices: Vec<IoSlice<'_>> = record.iter().map(|it| IoSlice::new(it)).collect();
-        let len: usize = record.iter().map(Bytes::len).sum();
+        let mut pieces = [IoSlice::new(&[]); RECORD_PIECES_MAX];
+        let (mut count, mut len) = (0, 0);
+        for (place, piece) in pieces.iter_mut().zip(self.waiting.front(RECORD_BYTES_MAX)) {
+            *place = IoSlice::new(piece);
+            (count, len) = (count + 1, len + piece.len());
+        }
         // Without a buffer limit it takes everything, and writing to memory cannot fail on a sound connection.
-        match self.connection.writer().write_vectored(&slices) {
+        match self.connection.writer().write_vectored(&pieces[..count]) {
             Ok(written) if written == len => self.under_way += len,
             Ok(_) | Err(_) => self.failed = true,
         }
+        self.waiting.consume(len);
     }
 
     /// Hands everything that is encrypted to `wire`.
@@ -284,57 +291,6 @@ impl<F: FnMut(&[u8])> Write for Sink<'_, F> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-/// Plain bytes that wait to be encrypted, in order: short ones are copied together, long ones shared.
-#[derive(Default)]
-struct Outgoing {
-    pieces: VecDeque<Bytes>,
-    /// Short pieces that come behind `pieces`.
-    copied: Vec<u8>,
-}
-
-impl Outgoing {
-    fn is_empty(&self) -> bool {
-        self.pieces.is_empty() && self.copied.is_empty()
-    }
-
-    fn push(&mut self, bytes: &[u8]) {
-        self.copied.extend_from_slice(bytes);
-    }
-
-    fn push_shared(&mut self, bytes: Bytes) {
-        if bytes.len() <= COPY_LEN_MAX {
-            self.push(&bytes);
-        } else {
-            self.close_copied();
-            self.pieces.push_back(bytes);
-        }
-    }
-
-    fn close_copied(&mut self) {
-        if !self.copied.is_empty() {
-            self.pieces
-                .push_back(Bytes::from(std::mem::take(&mut self.copied)));
-        }
-    }
-
-    /// Takes up to `len` bytes from the front.
-    fn take(&mut self, len: usize) -> Vec<Bytes> {
-        self.close_copied();
-        let mut left = len;
-        let mut taken = Vec::new();
-        while left > 0
-            && let Some(mut piece) = self.pieces.pop_front()
-        {
-            if piece.len() > left {
-                self.pieces.push_front(piece.split_off(left));
-            }
-            left -= piece.len();
-            taken.push(piece);
-        }
-        taken
     }
 }
 

@@ -6,7 +6,6 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::Duration;
 
-use bytes::Bytes;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, socket};
 
@@ -55,7 +54,7 @@ fn run(backend: &mut dyn Backend, op: Op) -> Completion {
 
 fn batch(bytes: &[u8]) -> SendBatch {
     let mut queue = SendQueue::default();
-    queue.push_shared(Bytes::copy_from_slice(bytes));
+    queue.push_shared(bytes.to_vec().into());
     queue.begin_send().unwrap()
 }
 
@@ -96,7 +95,7 @@ fn each_file(test: impl Fn(&mut dyn Backend, &IoFile, &BufferPool)) {
 #[test]
 fn what_was_written_is_read_back_zeroed_and_read_as_zero() {
     each_file(|backend, file, pool| {
-        let payload = pool.copy_of(&[0x5a; 8192]).bytes().clone();
+        let payload = pool.copy_of(&[0x5a; 8192]);
         for durable in [false, true] {
             let offset = if durable { 65_536 } else { 4096 };
             let payload = payload.clone();
@@ -189,7 +188,7 @@ fn zeroes_that_stay_allocated_are_told_from_holes() {
 #[test]
 fn holes_and_data_of_a_file_are_found_in_order() {
     each_file(|backend, file, pool| {
-        let payload = pool.copy_of(&[0x5a; 65_536]).bytes().clone();
+        let payload = pool.copy_of(&[0x5a; 65_536]);
         for offset in [131_072, 524_288] {
             let write = Op::Write {
                 file: file.clone(),
@@ -247,10 +246,7 @@ fn a_read_past_the_end_is_short_and_not_an_error() {
 fn many_operations_at_once_each_complete_once_with_their_own_data() {
     each_file(|backend, file, pool| {
         for nr in 0..200_u64 {
-            let payload = pool
-                .copy_of(&[u8::try_from(nr).unwrap(); 4096])
-                .bytes()
-                .clone();
+            let payload = pool.copy_of(&[u8::try_from(nr).unwrap(); 4096]);
             let offset = nr * 4096;
             backend.submit(
                 Token(nr),
@@ -296,7 +292,7 @@ fn many_operations_at_once_each_complete_once_with_their_own_data() {
 fn a_device_without_space_and_a_read_only_descriptor_give_their_errno() {
     for backend in &mut backends() {
         for route in [FileRoute::Ring, FileRoute::Threads, FileRoute::Inline] {
-            let payload = Bytes::from_static(&[0; 512]);
+            let payload = crate::types::Payload::from(vec![0; 512]);
             let open = |write: bool, path: &str| {
                 let file = std::fs::OpenOptions::new()
                     .read(!write)

@@ -1,4 +1,4 @@
-//! What a replicated write and an idle pair cost in operations and wake-ups. Counts mean the same on
+//! What a replicated write and an idle pair cost in operations, wake-ups and allocations. Counts mean the same on
 //! any machine, times do not.
 //!
 //! An operation is work for the kernel; a wake-up is a system call, and at depth 1 most of the latency. A busy machine
@@ -19,6 +19,7 @@ use replicator::io::{
 
 use super::pair::Pair;
 use super::rig::Guest;
+use crate::allocations;
 
 /// Writes in each stretch: more than are in flight at once, and few enough that some stretch is undisturbed.
 const WRITES: u64 = 64;
@@ -52,6 +53,8 @@ static METERS: Mutex<Vec<Arc<Meter>>> = Mutex::new(Vec::new());
 struct Meter {
     ops: AtomicU64,
     turns: AtomicU64,
+    /// Of the shard's thread, as of the beginning of its last turn.
+    allocations: AtomicU64,
 }
 
 /// The best backend, with its operations and turns counted.
@@ -91,6 +94,7 @@ impl Backend for Metered {
 
     fn turn(&mut self, wait: Wait, done: &mut Vec<Completion>) -> Result<(), Errno> {
         self.meter.turns.fetch_add(1, Ordering::Relaxed);
+        (self.meter.allocations).store(allocations::count(), Ordering::Relaxed);
         self.inner.turn(wait, done)
     }
 
@@ -99,11 +103,12 @@ impl Backend for Metered {
     }
 }
 
-/// Operations and wake-ups of both shards together.
+/// Operations, wake-ups and allocations of both shards together.
 #[derive(Clone, Copy, Debug)]
 struct Cost {
     ops: f64,
     wake_ups: f64,
+    allocations: f64,
 }
 
 fn count() -> Cost {
@@ -115,6 +120,7 @@ fn count() -> Cost {
     Cost {
         ops: sum(|meter| &meter.ops),
         wake_ups: sum(|meter| &meter.turns),
+        allocations: sum(|meter| &meter.allocations),
     }
 }
 
@@ -126,6 +132,7 @@ fn cost(writes: f64, write: impl FnOnce()) -> Cost {
     Cost {
         ops: (after.ops - before.ops) / writes,
         wake_ups: (after.wake_ups - before.wake_ups) / writes,
+        allocations: (after.allocations - before.allocations) / writes,
     }
 }
 
@@ -160,6 +167,7 @@ fn best(guest: &mut Guest, depth: u64, fua: bool) -> Cost {
     Cost {
         ops: least(|cost| cost.ops),
         wake_ups: least(|cost| cost.wake_ups),
+        allocations: least(|cost| cost.allocations),
     }
 }
 
@@ -194,6 +202,10 @@ fn a_write_and_an_idle_second_cost_no_more_than_they_must() {
     assert!(durable[0].ops <= DURABLE_OPS_DEPTH_1, "{found}");
     assert!(durable[1].ops <= DURABLE_OPS_DEPTH_32, "{found}");
     assert!(idle <= WAKE_UPS_IDLE_SECOND, "{found}");
+    // No tolerance: what is done once in thousands of writes, such as a round of flushes, is not in the best stretch.
+    for cost in [one, many, durable[0], durable[1]] {
+        assert!(cost.allocations == 0.0, "{found}");
+    }
     // Without a ring each operation is a system call.
     if open_backend().unwrap().kind() == BackendKind::IoUring {
         assert!(one.wake_ups <= WAKE_UPS_DEPTH_1, "{found}");

@@ -151,7 +151,7 @@ fn what_is_sealed_for_a_known_client_is_opened_by_it_and_back() {
         assert_eq!(pair.tls.peer_certificate(), Some(&der));
         pair.say(&pattern(1 << 20, 1));
         pair.tls.push(b"head");
-        pair.tls.push_shared(Bytes::from(pattern(3 << 20, 2)));
+        pair.tls.push_shared(Payload::from(pattern(3 << 20, 2)));
         pair.tls.push(b"tail");
         pair.settle(usize::MAX).unwrap();
         assert_eq!(pair.at_server, pattern(1 << 20, 1));
@@ -184,7 +184,7 @@ proptest! {
             answered.extend(pattern(answer, !seed));
             pair.tls.push(&pattern(answer / 3, !seed));
             let rest = pattern(answer, !seed).split_off(answer / 3);
-            pair.tls.push_shared(Bytes::from(rest));
+            pair.tls.push_shared(Payload::from(rest));
         }
         pair.settle(cut).unwrap();
         prop_assert!(pair.at_server == said);
@@ -328,7 +328,7 @@ fn only_a_round_is_sealed_at_a_time() {
     let site = Site::new();
     let mut pair = site.meet(Some(&site.client()), &version::TLS13);
     pair.settle(usize::MAX).unwrap();
-    pair.tls.push_shared(Bytes::from(pattern(10 << 20, 1)));
+    pair.tls.push_shared(Payload::from(pattern(10 << 20, 1)));
     let mut sealed = 0;
     pair.tls.seal(|bytes| sealed += bytes.len());
     assert!((ROUND_BYTES_MAX..256 << 10).contains(&sealed), "{sealed}");
@@ -344,7 +344,7 @@ fn records_are_full_however_their_bytes_were_queued() {
     pair.settle(usize::MAX).unwrap();
     let lens = [100, 5_000, 60, 30_000, 70, 9_000];
     for len in lens {
-        pair.tls.push_shared(Bytes::from(pattern(len, 1)));
+        pair.tls.push_shared(Payload::from(pattern(len, 1)));
     }
     let mut sealed = Vec::new();
     pair.tls.seal(|bytes| sealed.extend_from_slice(bytes));
@@ -419,7 +419,7 @@ fn either_side_is_told_of_the_end() {
         pair.settle(usize::MAX).unwrap();
         assert_eq!(pair.at_server, b"bye");
         assert!(pair.tls.has_ended());
-        // Bytes behind the end are taken and ignored.
+        // Payload behind the end are taken and ignored.
         let mut inside = Vec::new();
         assert_eq!(pair.tls.open(b"more", &mut inside).unwrap(), 4);
         assert!(inside.is_empty());
