@@ -1,5 +1,6 @@
 //! The goals for a run. One that is missed is shown as missed.
 
+use crate::relay;
 use crate::report::{Measured, Results};
 use crate::resync::Round;
 
@@ -16,45 +17,94 @@ pub(crate) struct Goal {
 const CPU_US: f64 = 6.0;
 const CPU_OF_MIRROR: f64 = CPU_US / 57.0;
 
-/// Goals that no case of this benchmark measures. They are shown all the same, or they would seem to be met.
-const NOT_MEASURED: [(&str, &str); 2] = [
-    (
-        "CPU time of 50 resources that nobody uses",
-        "≤ 0.1 % of a core",
-    ),
-    ("memory allocations of a write, both servers", "0"),
-];
+/// Names of the systems that are held against the goals. The figures of one that was not measured are NaN.
+pub(crate) struct Contender {
+    /// With two disks under protocol C, and under A.
+    c: &'static str,
+    a: &'static str,
+    /// With one disk, and with one plain file.
+    alone: &'static str,
+    plain: &'static str,
+}
 
-pub(crate) fn all(results: &Results) -> Vec<Goal> {
-    let find = |names: &[&str]| -> Vec<usize> {
-        let found = names.iter().filter_map(|name| results.system(name));
-        found.collect()
-    };
-    let qemu = find(&["QEMU mirror, write-blocking", "QEMU quorum of 2"]);
-    let plain = find(&["qemu-nbd native", "qemu-nbd io_uring"]);
-    let null = find(&["nbdkit null (keeps nothing)"]);
-    let [Some(c), Some(a), Some(alone)] =
-        ["twinblk C", "twinblk A", "twinblk, one replica"].map(|name| results.system(name))
-    else {
-        return Vec::new();
-    };
-    let rate = |row: &Measured| row.writes_a_second;
-    let p50 = |row: &Measured| row.p50_us;
-    let count = |row: &Measured| row.counts.map_or(f64::NAN, |it| it[0]);
-    let faster = |ours, others: &[usize], case| results.ratio(ours, others, case, rate, f64::max);
-    let cpu = results.figure(c, "32", Measured::cpu);
-    let cpu_ratio = results.ratio(c, &qemu[..qemu.len().min(1)], "32", Measured::cpu, f64::min);
-    let large = results.figure(c, "1m", rate) / 1024.0;
-    let large_ratio = faster(c, &qemu, "1m");
-    let beside_mirror = faster(c, &qemu[..qemu.len().min(1)], "1m");
-    let measured = [
+pub(crate) const TWINBLK: Contender = Contender {
+    c: "twinblk C",
+    a: "twinblk A",
+    alone: "twinblk, one replica",
+    plain: "twinblk, one plain file",
+};
+
+pub(crate) const RELAY: Contender = Contender {
+    c: relay::OF_TWO,
+    a: "",
+    alone: relay::OF_ONE,
+    plain: "",
+};
+
+const MIRROR: &[&str] = &["QEMU mirror, write-blocking"];
+const QEMU: &[&str] = &[MIRROR[0], "QEMU quorum of 2"];
+const QEMU_NBD: &[&str] = &["qemu-nbd native", "qemu-nbd io_uring"];
+
+type Figure = fn(&Measured) -> f64;
+const RATE: Figure = |row| row.writes_a_second;
+
+/// Figures by the names of systems.
+struct Named<'a>(&'a Results);
+
+impl Named<'_> {
+    fn figure(&self, name: &str, case: &str, figure: Figure) -> f64 {
+        let system = self.0.system(name);
+        system.map_or(f64::NAN, |it| self.0.figure(it, case, figure))
+    }
+
+    fn ratio(
+        &self,
+        name: &str,
+        others: &[&str],
+        case: &str,
+        figure: Figure,
+        best: fn(f64, f64) -> f64,
+    ) -> f64 {
+        let others: Vec<usize> = others.iter().filter_map(|it| self.0.system(it)).collect();
+        let system = self.0.system(name);
+        system.map_or(f64::NAN, |it| self.0.ratio(it, &others, case, figure, best))
+    }
+
+    /// Writes a second, beside the best of the others.
+    fn faster(&self, name: &str, others: &[&str], case: &str) -> f64 {
+        self.ratio(name, others, case, RATE, f64::max)
+    }
+
+    /// Median time of a write, one at a time, beside the best of the others.
+    fn slower(&self, name: &str, others: &[&str]) -> f64 {
+        self.ratio(name, others, "1", |row| row.p50_us, f64::min)
+    }
+
+    fn syscalls(&self, name: &str, case: &str) -> f64 {
+        self.figure(name, case, |row| row.counts.map_or(f64::NAN, |it| it[0]))
+    }
+}
+
+/// The goals for writes.
+pub(crate) fn of_writes(results: &Results, contender: &Contender) -> [Goal; 13] {
+    let (all, &Contender { c, a, alone, plain }) = (Named(results), contender);
+    let cpu = all.figure(c, "32", Measured::cpu);
+    let cpu_ratio = all.ratio(c, MIRROR, "32", Measured::cpu, f64::min);
+    let large = all.figure(c, "1m", RATE) / 1024.0;
+    let (large_ratio, beside_mirror) = (all.faster(c, QEMU, "1m"), all.faster(c, MIRROR, "1m"));
+    [
         at_least(
             "4 KiB writes to two disks, 32 at a time, beside QEMU's best; one core",
             "≥ 6×",
-            faster(c, &qemu, "1-core-32"),
+            all.faster(c, QEMU, "1-core-32"),
             6.0,
         ),
-        at_least("the same, all cores", "≥ 5×", faster(c, &qemu, "32"), 5.0),
+        at_least(
+            "the same, all cores",
+            "≥ 5×",
+            all.faster(c, QEMU, "32"),
+            5.0,
+        ),
         Goal {
             what: "CPU time of such a write, both servers",
             wanted: "≤ 6.0 µs, or 0.11× QEMU's mirror",
@@ -64,28 +114,28 @@ pub(crate) fn all(results: &Results) -> Vec<Goal> {
         at_most(
             "system calls of such a write, both servers",
             "≤ 0.5",
-            results.figure(c, "32", count),
+            all.syscalls(c, "32"),
             0.5,
             "",
         ),
         at_most(
             "the same, one at a time",
             "≤ 6",
-            results.figure(c, "1", count),
+            all.syscalls(c, "1"),
             6.0,
             "",
         ),
         at_most(
             "time of a 4 KiB write to two disks, one at a time, beside QEMU's best",
             "≤ 0.6×",
-            results.ratio(c, &qemu, "1", p50, f64::min),
+            all.slower(c, QEMU),
             0.6,
             "×",
         ),
         at_least(
             "4 KiB writes to two disks beside our own to one; one core",
             "≥ 0.48×",
-            faster(c, &[alone], "1-core-32"),
+            all.faster(c, &[alone], "1-core-32"),
             0.48,
         ),
         Goal {
@@ -97,50 +147,48 @@ pub(crate) fn all(results: &Results) -> Vec<Goal> {
         at_least(
             "4 KiB writes to one disk, 32 at a time, beside the best qemu-nbd",
             "≥ 3×",
-            faster(alone, &plain, "32"),
+            all.faster(alone, QEMU_NBD, "32"),
             3.0,
         ),
         at_least(
             "the same, beside nbdkit's null plugin, which keeps nothing",
             "≥ 1×",
-            faster(alone, &null, "32"),
+            all.faster(alone, &["nbdkit null (keeps nothing)"], "32"),
             1.0,
         ),
         at_most(
             "time of a 4 KiB write to one disk, one at a time, beside the best qemu-nbd",
             "≤ 1×",
-            results.ratio(alone, &plain, "1", p50, f64::min),
+            all.slower(alone, QEMU_NBD),
             1.0,
             "×",
         ),
         at_most(
             "the same, to a plain file",
             "≤ 1×",
-            results
-                .system("twinblk, one plain file")
-                .map_or(f64::NAN, |ours| {
-                    let theirs = find(&["qemu-nbd native, plain file"]);
-                    results.ratio(ours, &theirs, "1", p50, f64::min)
-                }),
+            all.slower(plain, &["qemu-nbd native, plain file"]),
             1.0,
             "×",
         ),
         at_most(
             "time of a write with protocol A, one at a time, beside our own to one disk",
             "≤ 1.15×",
-            results.ratio(a, &[alone], "1", p50, f64::min),
+            all.slower(a, &[alone]),
             1.15,
             "×",
         ),
-    ];
-    let others = NOT_MEASURED.map(|(what, wanted)| Goal {
-        what,
-        wanted,
-        value: f64::NAN.to_string(),
-        met: false,
-    });
-    let measured = measured.into_iter().chain(of_resyncs(results));
-    measured.chain(others).collect()
+    ]
+}
+
+/// The goal for a daemon that has nothing to do.
+pub(crate) fn of_idle(results: &Results) -> Goal {
+    at_most(
+        "CPU time of a daemon with 50 resources that nobody uses",
+        "≤ 0.1 % of a core",
+        results.idle_percent.unwrap_or(f64::NAN),
+        0.1,
+        " %",
+    )
 }
 
 /// The goals for resyncs of our own build.

@@ -19,10 +19,10 @@ use replicator::types::Histogram;
 pub(crate) const BLOCK: usize = 4096;
 
 /// Bytes of an NBD request without its payload, and of a simple reply.
-const REQUEST_LEN: usize = 28;
-const REPLY_LEN: usize = 16;
+pub(crate) const REQUEST_LEN: usize = 28;
+pub(crate) const REPLY_LEN: usize = 16;
 const REQUEST_MAGIC: u32 = 0x2560_9513;
-const REPLY_MAGIC: u32 = 0x6744_6698;
+pub(crate) const REPLY_MAGIC: u32 = 0x6744_6698;
 
 /// The writes of one case.
 #[derive(Clone, Copy, Debug)]

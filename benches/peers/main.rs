@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! start all systems ─▶ for each pass, for each case, for each system in a new order: measure
-//!                   ─▶ compare every disk with what was written ─▶ resyncs ─▶ report (pure) ─▶ docs
+//!                   ─▶ compare every disk with what was written ─▶ resyncs ─▶ idle ─▶ report (pure) ─▶ docs
 //! ```
 //!
 //! Absolute times on one machine mean little. Disturbances affect all systems of a case alike, since their
@@ -19,10 +19,12 @@
 mod against;
 mod chart;
 mod goals;
+mod idle;
 mod load;
 mod measure;
 mod options;
 mod qemu;
+mod relay;
 mod replicas;
 mod report;
 mod resync;
@@ -123,6 +125,7 @@ pub(crate) const CASES: [Case; 6] = [
 ];
 
 fn main() -> Result<()> {
+    relay::serve_if_ordered()?;
     let options = options::read()?;
     measure::go_first();
     let name = format!("twinblk-bench-{}", std::process::id());
@@ -135,7 +138,7 @@ fn main() -> Result<()> {
     }
     let results = results?;
     let text = match options.against.as_slice() {
-        _ if options.only_resyncs() => report::of_resyncs(&results),
+        _ if options.has_no_writes() => report::without_writes(&results),
         [] => report::markdown(&results),
         _ => against::markdown(&results),
     };
@@ -157,11 +160,11 @@ fn compare(dir: &Path, options: &Options) -> Result<Results> {
     };
     eprintln!("starting the systems");
     let mut systems = match options.against.as_slice() {
-        _ if options.only_resyncs() => Vec::new(),
+        _ if options.has_no_writes() => Vec::new(),
         [] => systems::all(&setup)?,
         others => against::start(&setup, others)?,
     };
-    systems.retain(|system| system.name.contains(&options.only));
+    systems.retain(|system| options.only.split('|').any(|it| system.name.contains(it)));
     let blocks = usize::try_from(options.size)? / BLOCK;
     let mut written: Vec<Written> = systems.iter().map(|_| vec![0; blocks]).collect();
     // Users have volumes in use, not new ones: so every block is written once before anything is measured.
@@ -197,8 +200,11 @@ fn compare(dir: &Path, options: &Options) -> Result<Results> {
     // The processes end first, then the devices that they hold.
     systems.drain(..).for_each(drop);
     let mut results = Results::new(options, shown, rows, &busy, echo_us);
-    if options.resyncs() {
+    if options.has(resync::CASE) {
         results.resyncs = resync::measure(dir, options)?;
+    }
+    if options.has(idle::CASE) {
+        results.idle_percent = Some(idle::measure(dir, options)?);
     }
     Ok(results)
 }

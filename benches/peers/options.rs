@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use crate::resync;
+use crate::{idle, resync};
 
 const HELP: &str = "\
 cargo xtask bench-peers [OPTIONS]
@@ -18,8 +18,8 @@ cargo xtask bench-peers [OPTIONS]
   --seed N       order of the systems (1)
   --against DIR  programs of another build, measured beside these instead of QEMU and nbdkit: what a change
                  brought; several times for several, leaves the docs as they are
-  --only TEXT    of the systems those with this in their names; leaves the docs as they are
-  --case NAME    of the cases this one, such as 32 or 1-core-32, or resync; the same
+  --only TEXT    of the systems those with this in their names, or one of A|B; leaves the docs as they are
+  --case NAME    of the cases this one, such as 32 or 1-core-32, resync or idle; the same
   --no-docs      only print; docs/benchmarks.md stays as it is
   --keep         leave the directory with the daemons' logs if it fails";
 
@@ -43,17 +43,17 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Whether resyncs are measured: alone if ordered so, or with everything else.
-    pub(crate) fn resyncs(&self) -> bool {
+    /// Whether a case that has its own daemons is measured: alone if ordered so, or with everything else.
+    pub(crate) fn has(&self, case: &str) -> bool {
         match &self.case {
-            Some(_) => self.only_resyncs(),
+            Some(name) => name == case,
             None => self.only.is_empty() && self.against.is_empty(),
         }
     }
 
-    /// Whether nothing but resyncs is measured.
-    pub(crate) fn only_resyncs(&self) -> bool {
-        self.case.as_deref() == Some(resync::CASE)
+    /// Whether nothing but such a case is measured.
+    pub(crate) fn has_no_writes(&self) -> bool {
+        matches!(self.case.as_deref(), Some(resync::CASE | idle::CASE))
     }
 }
 

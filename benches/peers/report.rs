@@ -63,6 +63,8 @@ pub(crate) struct Results {
     pub(crate) echo_us: Option<f64>,
     /// Of our own build, and then of others. Empty if they were not measured.
     pub(crate) resyncs: Vec<Resyncs>,
+    /// Percent of a core that an idle daemon uses, if that was measured.
+    pub(crate) idle_percent: Option<f64>,
 }
 
 impl Results {
@@ -101,6 +103,7 @@ impl Results {
             how,
             echo_us,
             resyncs: Vec::new(),
+            idle_percent: None,
         }
     }
 
@@ -169,18 +172,24 @@ pub(crate) fn markdown(results: &Results) -> String {
     text += &stages::markdown(results);
     text += &resync::markdown(&results.resyncs);
     text += AIMS;
-    for goal in goals::all(results) {
-        text += &goal_line(&goal);
+    let [ours, relays] = [goals::TWINBLK, goals::RELAY].map(|it| goals::of_writes(results, &it));
+    for (goal, relay) in ours.iter().zip(&relays) {
+        text += &goal_line(goal, Some(relay));
     }
-    text
+    text + &other_goals(results) + BEHIND_AIMS
 }
 
-/// The text of a run that measured nothing but resyncs.
-pub(crate) fn of_resyncs(results: &Results) -> String {
-    let goals = goals::of_resyncs(results);
-    let lines: String = goals.iter().map(goal_line).collect();
+/// The text of a run that measured nothing but resyncs, or idle daemons.
+pub(crate) fn without_writes(results: &Results) -> String {
     let tables = resync::markdown(&results.resyncs);
-    format!("{}\n{tables}{AIMS}{lines}", results.how)
+    format!("{}\n{tables}{AIMS}{}", results.how, other_goals(results))
+}
+
+/// The lines of the goals that the relay has no part in.
+fn other_goals(results: &Results) -> String {
+    let all = goals::of_resyncs(results).into_iter();
+    let all = all.chain([goals::of_idle(results)]);
+    all.map(|goal| goal_line(&goal, None)).collect()
 }
 
 /// The comparison that most readers look for, if it was measured.
@@ -241,24 +250,31 @@ each pass: twinblk C beside systems that write to two disks, twinblk with one re
 CPU time is that of the servers, primary + secondary, with their kernel threads but without those of the
 disks; it is to be had by guests otherwise. The first group writes to two disks, the second to one or none.
 A plain file has no loop device; if it is in memory, twinblk writes to it without io_uring.
+The *bare relay* is twinblk's event loop without an engine, checksums or limits: a floor, and of no use otherwise.
 ";
 
 const AIMS: &str = "
 ## What we aim for
 
-Goals, and how near this run came.
+Goals, and how near this run came. They were set on a faster machine; the bare relay shows what this one allows.
 
-| figure | goal | this run | |
-|---|---|---:|---|
+| figure | goal | this run | | bare relay | |
+|---|---|---:|---|---:|---|
 ";
 
-fn goal_line(goal: &Goal) -> String {
-    let (value, mark) = match goal.met {
-        _ if goal.value.contains("NaN") => ("–", "not measured"),
-        true => (goal.value.as_str(), "met"),
-        false => (goal.value.as_str(), "missed"),
+const BEHIND_AIMS: &str = "
+That a write allocates no memory is counted by a test. [performance.md](performance.md#goals-that-are-missed) says what
+bounds each goal that is missed.
+";
+
+fn goal_line(goal: &Goal, relay: Option<&Goal>) -> String {
+    let cells = |goal: &Goal| {
+        let mark = if goal.met { "met" } else { "missed" };
+        (!goal.value.contains("NaN")).then(|| format!("{} | {mark}", goal.value))
     };
-    format!("| {} | {} | {value} | {mark} |\n", goal.what, goal.wanted)
+    let ours = cells(goal).unwrap_or_else(|| "– | not measured".to_owned());
+    let relay = relay.and_then(cells).unwrap_or_else(|| "– |".to_owned());
+    format!("| {} | {} | {ours} | {relay} |\n", goal.what, goal.wanted)
 }
 
 fn table(results: &Results, case: &Case) -> String {

@@ -47,8 +47,12 @@ impl Drop for Children {
 
 impl Children {
     pub(crate) fn start(&mut self, command: &mut Command) -> Result<u32> {
+        self.start_with(command, Stdio::null())
+    }
+
+    pub(crate) fn start_with(&mut self, command: &mut Command, input: Stdio) -> Result<u32> {
         let program = command.get_program().to_string_lossy().into_owned();
-        let child = command.stdin(Stdio::null()).spawn().context(program)?;
+        let child = command.stdin(input).spawn().context(program)?;
         let pid = child.id();
         self.0.push(child);
         Ok(pid)
@@ -58,6 +62,9 @@ impl Children {
 /// Starts everything that is available here; prints what is not, and leaves it out.
 pub(crate) fn all(setup: &Setup<'_>) -> Result<Vec<System>> {
     let mut systems = crate::twinblk::start(setup, &Build::own()?)?;
+    for mirrors in [true, false] {
+        systems.push(crate::relay::start(setup, mirrors)?);
+    }
     type Start = fn(&Setup<'_>) -> Result<System>;
     let others: [(&str, Start); 8] = [
         ("qemu-storage-daemon", crate::qemu::mirror),

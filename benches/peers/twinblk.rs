@@ -91,6 +91,13 @@ pub(crate) fn start_one(setup: &Setup<'_>, build: &Build) -> Result<System> {
     systems.pop().context("each resource is a system")
 }
 
+/// Like [`start_one`], with `count` such resources.
+pub(crate) fn start_many(count: usize, setup: &Setup<'_>, build: &Build) -> Result<Vec<System>> {
+    let (system, _, protocol, has_peer) = RESOURCES[0];
+    let one = |nr| (system, &*format!("vol-{nr}").leak(), protocol, has_peer);
+    start_with(&Vec::from_iter((0..count).map(one)), setup, build)
+}
+
 fn start_with(resources: &[Resource], setup: &Setup<'_>, build: &Build) -> Result<Vec<System>> {
     let dir = setup.dir;
     let config = dir.join("etc");

@@ -1,0 +1,49 @@
+//! What many resources cost that nobody uses. `cargo xtask bench-peers --case idle` measures nothing else.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use crate::measure::cpu_time;
+use crate::options::Options;
+use crate::replicas::Setup;
+use crate::twinblk::{self, Build};
+
+/// Name of this case on the command line.
+pub(crate) const CASE: &str = "idle";
+
+const RESOURCES: usize = 50;
+/// Size of each volume in bytes.
+const SIZE: u64 = 4 << 20;
+/// After this time the last promotion has no consequences any more.
+const SETTLE: Duration = Duration::from_secs(3);
+/// Twice the longest period of anything that an idle daemon does.
+const TIME: Duration = Duration::from_secs(20);
+
+/// Percent of a core that the busier one of the two daemons uses, with all resources connected and served by the first.
+pub(crate) fn measure(dir: &Path, options: &Options) -> Result<f64> {
+    eprintln!("{RESOURCES} idle resources");
+    let dir = &dir.join(CASE);
+    std::fs::create_dir_all(dir)?;
+    let setup = Setup {
+        dir,
+        size: SIZE,
+        loops: false,
+        tls: options.tls,
+    };
+    let systems = twinblk::start_many(RESOURCES, &setup, &Build::own()?)?;
+    let used = || -> Result<Vec<Duration>> {
+        let daemons = systems[0].servers.iter();
+        daemons.map(|pid| cpu_time(*pid)).collect()
+    };
+    std::thread::sleep(SETTLE);
+    let (before, begun) = (used()?, Instant::now());
+    std::thread::sleep(TIME);
+    let each = used()?.into_iter().zip(before).map(|it| it.0 - it.1);
+    Ok(100.0
+        * each
+            .max()
+            .unwrap_or_default()
+            .div_duration_f64(begun.elapsed()))
+}
