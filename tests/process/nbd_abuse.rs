@@ -334,20 +334,38 @@ fn clients_that_never_read_hold_up_themselves_alone() {
     memory.stayed_within(GUESTS + SLACK);
 }
 
-/// Silent connections keep no client from attaching, even if there are many.
+/// Unfinished handshakes that the daemon keeps on a Unix socket, and by TCP.
+const KEPT_LOCAL: usize = 1024;
+const KEPT_BY_TCP: usize = 256;
+
+/// Silent connections keep no client from attaching, even if there are many, and even if it began before them.
 #[test]
 fn strangers_keep_nobody_out() {
+    const STRANGERS: usize = KEPT_LOCAL + 250;
+    if !may_connect(STRANGERS) {
+        return;
+    }
     let cluster = Cluster::serving(&Setup::default());
     let before = descriptors(&cluster);
-    let strangers: Vec<UnixStream> = (0..500)
+    let early = UnixStream::connect(cluster.nbd_socket(A)).unwrap();
+    early.set_read_timeout(Some(LIMIT)).unwrap();
+    let mut early = begin_handshake(early, 4);
+    let mut ask = |number, data: &[u8]| {
+        early.write_all(&option(number, data)).unwrap();
+        while reply(&mut early) != 1 {}
+    };
+    // STRUCTURED_REPLY now, and GO behind the flood.
+    ask(8, &[]);
+    let strangers: Vec<UnixStream> = (0..STRANGERS)
         .map(|_| UnixStream::connect(cluster.nbd_socket(A)).unwrap())
         .collect();
     for _ in 0..20 {
         attach(&cluster).read(0, 512).unwrap();
     }
-    // The oldest ones were closed; only a few are kept.
-    assert!(descriptors(&cluster) <= before + 300);
-    drop(strangers);
+    ask(7, &[0; 6]);
+    // The oldest ones were closed.
+    assert!(descriptors(&cluster) <= before + KEPT_LOCAL + 44);
+    drop((strangers, early));
     no_descriptor_is_left(&cluster, before);
 }
 
@@ -395,7 +413,7 @@ pub(crate) fn begin_handshake<S: Read + Write>(mut stream: S, nr: usize) -> S {
 /// Clients that send their handshakes byte by byte (slowloris) hold up nobody else.
 #[test]
 fn handshakes_that_drip_delay_no_others() {
-    // The daemon keeps 256 by Unix socket.
+    // Fewer than the daemon keeps.
     const SLOW: usize = 250;
     const BYTES_A_WRITE: usize = 16;
     // Flags, and a GO of 4 KiB.
@@ -434,7 +452,7 @@ fn handshakes_that_drip_delay_no_others() {
 /// without a certificate, however long their options are.
 #[test]
 fn a_client_costs_less_than_64_kib_until_it_has_chosen() {
-    // The daemon keeps 256 by Unix socket, and as many by TCP.
+    // Twice as many are fewer than the daemon keeps by TCP.
     const EACH: usize = 120;
     const LONGEST: usize = nbd_frontend::session::limits::OPTION_LEN_MAX as usize;
     let site = Site::serving("");
@@ -477,8 +495,8 @@ fn a_client_costs_less_than_64_kib_until_it_has_chosen() {
 #[test]
 fn a_stop_waits_for_no_unfinished_handshake() {
     // By Unix socket, and as many by TCP. The daemon drops the oldest for new ones.
-    const EACH: usize = 500;
-    const KEPT: usize = 256;
+    const EACH: usize = KEPT_LOCAL + 100;
+    const KEPT: usize = KEPT_LOCAL + KEPT_BY_TCP;
     if !may_connect(2 * EACH) {
         return;
     }
@@ -499,9 +517,9 @@ fn a_stop_waits_for_no_unfinished_handshake() {
         })
         .collect();
     // A few that belonged to something else may be closed by now.
-    assert!(descriptors(&cluster) >= before + 2 * KEPT - 10);
+    assert!(descriptors(&cluster) >= before + KEPT - 10);
     wait_for("the oldest are dropped", HANDSHAKE_TIMEOUT / 2, || {
-        (descriptors(&cluster) <= before + 2 * KEPT).then_some(())
+        (descriptors(&cluster) <= before + KEPT).then_some(())
     });
     cluster.terminate(A, HANDSHAKE_TIMEOUT / 2);
     drop((strangers, guest));

@@ -1,6 +1,6 @@
 //! What clients hold without using it has a limit. Unlike those of `nbd_abuse`, these tests measure no times.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use crate::alone::nbd_abuse::{
 };
 use crate::cluster::{A, Cluster, RES, Setup};
 use crate::nbd_tcp::{option, reply};
+use crate::tools::wait_for;
 
 /// Replies without data take memory, too: these clients only send requests that are refused.
 #[test]
@@ -69,6 +70,65 @@ fn a_client_that_never_reads_gives_way_to_one_that_does() {
     let _stopped: Vec<_> = (0..4).map(come).collect();
     assert!(guest.read(0, len).unwrap().iter().all(|it| *it == 0x11));
     assert!(cluster.logs().contains("takes no answers"));
+}
+
+/// Story: four backups were stopped. A guest got one request at a time from then on, so its reads stood behind its
+/// writes. Here those wait for `resume-io`.
+#[test]
+fn clients_that_never_read_leave_others_their_queues() {
+    const WRITES: u64 = 31;
+    let cluster = Cluster::serving(&Setup::default());
+    let mut guest = attach(&cluster);
+    guest.write(0, &vec![0x11; 1 << 20]).unwrap();
+    // Long reads, and short ones for the memory that is left then. Each client knows that it has what it can get when its
+    // first answer comes.
+    let come = |len| {
+        let mut stream = attach_bare(&cluster);
+        stream.write_all(&request(0, len).repeat(96)).unwrap();
+        stream.read_exact(&mut [0; 16]).unwrap();
+        stream
+    };
+    let _stopped = [1 << 20, 1 << 20, 1 << 20, 1 << 20, 4096, 4096].map(come);
+    cluster.adm(A, &["suspend-io", RES]).ok();
+    for nr in 0..WRITES {
+        let (offset, data, fua) = ((1 << 20) + nr * 4096, &[0x22; 4096], false);
+        guest
+            .submit(ClientCommand::Write { offset, data, fua })
+            .unwrap();
+    }
+    assert_eq!(guest.read(0, 512).unwrap(), [0x11; 512]);
+    assert!(!cluster.logs().contains("takes no answers"));
+}
+
+/// Story: three clients sent a byte of a long write every few seconds. No other long write was ever begun.
+#[test]
+fn a_client_that_crawls_gives_way_to_one_that_writes() {
+    let cluster = Cluster::serving(&Setup::default());
+    let mut guest = attach(&cluster);
+    let mut crawlers = [(); 3].map(|()| {
+        let mut stream = attach_bare(&cluster);
+        // Behind a flush, and more than a socket holds, so the daemon has given it its memory.
+        let begun = [request(3, 0), request(1, 32 << 20), vec![0; 1 << 20]];
+        stream.write_all(&begun.concat()).unwrap();
+        stream
+    });
+    std::thread::scope(|scope| {
+        let write = scope.spawn(|| guest.write(0, &vec![0x11; 8 << 20]).unwrap());
+        wait_for("the guest's write is answered", 2 * LIMIT, || {
+            for stream in &mut crawlers {
+                // Fails once it is cut off.
+                stream.write_all(&[0]).ok();
+            }
+            write.is_finished().then_some(())
+        });
+    });
+    assert!(cluster.logs().contains("too slowly"));
+}
+
+/// A request about the first `len` bytes. Commands: 0 reads, 1 writes, 3 flushes.
+fn request(command: u8, len: u32) -> Vec<u8> {
+    let head = [0x25, 0x60, 0x95, 0x13, 0, 0, 0, command];
+    [&head[..], b"cookie!!", &[0; 8], &len.to_be_bytes()].concat()
 }
 
 /// These no longer count as attached.

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use replicator::io::BufferPool;
 use replicator::types::Instant;
 
-use super::client::GUEST_BYTES_MAX;
+use super::guest_buffers::GUEST_BYTES_MAX;
 use super::token::Owner;
 use super::{Shard, Timer};
 
@@ -39,7 +39,7 @@ pub(super) struct Memory {
     taken: Vec<Taken>,
     /// When a client last waited for memory, as an [`Instant`]; 0: never.
     short_at: AtomicU64,
-    /// The same for a client that had nothing under way.
+    /// The same for a client that took its answers.
     starved_at: AtomicU64,
 }
 
@@ -177,8 +177,7 @@ impl Shard {
         !self.group.is_alone() && self.group.memory().is_short(self.now)
     }
 
-    /// Whether a client that has nothing under way waits for memory, on any shard. Others may only wait behind their own
-    /// answers.
+    /// Whether a client that takes its answers waits for memory, on any shard. Others only wait behind their own.
     pub(super) fn is_anybody_starved(&self) -> bool {
         let at = Instant(self.group.memory().starved_at.load(Ordering::Relaxed));
         self.is_starved_here() || at > Instant::ZERO && self.now < at.plus(ASK_EVERY * 4)
@@ -187,7 +186,7 @@ impl Shard {
     fn is_starved_here(&self) -> bool {
         self.starved.iter().any(|owner| match owner {
             Owner::ClientRecv(key) => self.clients.get(*key).is_some_and(|client| {
-                client.has_nothing_under_way() && !self.guest_buffers.might_serve(client)
+                client.takes_answers(self.now) && !self.guest_buffers.might_serve(client)
             }),
             _ => false,
         })

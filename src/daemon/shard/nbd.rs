@@ -1,6 +1,5 @@
 //! NBD clients of the resources: listening, accepting, receiving, answering.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
@@ -25,9 +24,8 @@ use super::closing::LEFTOVERS_MAX;
 use super::exports::exports;
 use super::machine::Machine;
 use super::resource::{Accept, Resource};
-use super::stalled::Receive;
+use super::stalled::{Arrival, PAYLOAD_STEP};
 use super::standing::Standing;
-use super::tcp::site_of;
 use super::tls::Tls;
 use super::token::Owner;
 use super::{Shard, Timer};
@@ -35,9 +33,6 @@ use crate::bridge::{self, Order};
 use crate::daemon::shard_api::{NbdClient, ShardHandle};
 use crate::daemon::socket_group;
 
-/// Most unfinished handshakes per resource, and again as many by TCP. The oldest is dropped for a new one, so that
-/// idle connections cannot lock a guest out. More than reconnect at once after a move, at some 5 KiB each.
-const HANDSHAKES_MAX: usize = 256;
 /// Pause before accepting again when the process is out of file descriptors.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
@@ -148,33 +143,6 @@ impl Shard {
         self.admit(client);
     }
 
-    /// Makes room for one more handshake on a resource's socket, or by TCP (`None`), by dropping the oldest if
-    /// there are [`HANDSHAKES_MAX`]. By TCP that is one of the site with the most handshakes, so that a flood from
-    /// one place locks out only that place.
-    pub(super) fn make_room_for_handshake(&mut self, resource: Option<Key>) {
-        self.limit_leavers();
-        let standings = match resource {
-            None => Some(&self.undecided),
-            Some(resource) => self.resources.get(resource).map(|it| &it.clients),
-        };
-        let Some(standings) = standings.filter(|it| it.greeting().len() >= HANDSHAKES_MAX) else {
-            return;
-        };
-        let handshakes: Vec<Key> = standings.greeting().collect();
-        let site = |key: &Key| self.clients.get(*key).map(|it| site_of(&it.identity));
-        let mut sites: BTreeMap<_, usize> = BTreeMap::new();
-        for key in &handshakes {
-            *sites.entry(site(key)).or_default() += 1;
-        }
-        let busiest = sites.values().max().copied();
-        let born = |key: &Key| self.clients.get(*key).map(|client| client.born);
-        let of_busiest = |key: &Key| sites.get(&site(key)).copied() == busiest;
-        let oldest = handshakes.into_iter().filter(of_busiest).min_by_key(born);
-        if let Some(oldest) = oldest {
-            self.drop_client(oldest);
-        }
-    }
-
     /// Adds a client, sends it the greeting and begins to receive from it.
     pub(super) fn admit(&mut self, client: Client) {
         let key = self.clients.insert(client);
@@ -260,7 +228,10 @@ impl Shard {
         let Some(client) = self.clients.get_mut(key) else {
             return;
         };
-        client.receive = None;
+        client.receives_since = None;
+        if let Some(arrival) = &mut client.arrival {
+            arrival.note_received(count.unwrap_or(0), self.now);
+        }
         if client.lingering.is_some() {
             let (start, end) = (0, 0);
             client.incoming = Incoming::Here {
@@ -409,6 +380,12 @@ impl Shard {
             self.receive_from_client(key);
         }
         self.take_outputs(key);
+        // Only now: a request in front of the payload has just ended the arrival of its own.
+        if let Some(client) = self.clients.get_mut(key) {
+            let arrival = client.arrival.unwrap_or(Arrival::begin(self.now));
+            client.arrival =
+                (client.receives_since.is_some() && client.holds_payload()).then_some(arrival);
+        }
     }
 
     fn receive_from_client(&mut self, key: Key) {
@@ -430,7 +407,7 @@ impl Shard {
             Some(direct) => {
                 client.incoming = Incoming::Direct { buffer };
                 let (buf, start) = direct.into_parts();
-                let end = buf.len();
+                let end = buf.len().min(start + PAYLOAD_STEP);
                 Op::Recv {
                     socket,
                     buf,
@@ -451,12 +428,8 @@ impl Shard {
                 }
             }
         };
-        let operation = self.backend.submit(Owner::ClientRecv(key).token(), receive);
-        client.receive = Some(Receive {
-            operation,
-            since: self.now,
-            turn: self.queue.turns(),
-        });
+        self.backend.submit(Owner::ClientRecv(key).token(), receive);
+        client.receives_since = Some(self.queue.turns());
     }
 
     /// Carries out what the session asked for.

@@ -16,7 +16,7 @@ use replicator::types::NodeId;
 use super::rig::{Guest, NBD_CONNECTIONS_MAX, Node, RESOURCE, Register, SIZE, backends};
 use crate::config::NbdAllow;
 use crate::daemon::shard::Surroundings;
-use crate::daemon::shard::client::SUSPENDED_BYTES_MAX;
+use crate::daemon::shard::guest_buffers::SUSPENDED_BYTES_MAX;
 use crate::daemon::shard_api::{AttachFailure, NbdAccess, ShardCommand, ShardEvent};
 use crate::test_dir::TestDir;
 

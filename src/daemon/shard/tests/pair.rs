@@ -19,7 +19,7 @@ use super::rig::{
 };
 use super::tap::Tap;
 use crate::daemon::security::Security;
-use crate::daemon::shard::client::GUEST_BYTES_MAX;
+use crate::daemon::shard::guest_buffers::GUEST_BYTES_MAX;
 use crate::daemon::shard_api::ShardCommand;
 use crate::daemon::wire::Wire;
 use crate::test_dir::TestDir;

@@ -419,7 +419,7 @@ fn either_side_is_told_of_the_end() {
         pair.settle(usize::MAX).unwrap();
         assert_eq!(pair.at_server, b"bye");
         assert!(pair.tls.has_ended());
-        // Payload behind the end are taken and ignored.
+        // Bytes behind the end are taken and ignored.
         let mut inside = Vec::new();
         assert_eq!(pair.tls.open(b"more", &mut inside).unwrap(), 4);
         assert!(inside.is_empty());
