@@ -128,12 +128,15 @@ fn random_requests_through_a_failover_leave_what_a_model_holds() {
     compare(cluster, primary, &model);
 }
 
-fn compare(mut cluster: Cluster, primary: usize, model: &[u8]) {
-    let mut whole = attach(&cluster, ReplyStyle::Extended);
+fn expect_served(cluster: &Cluster, model: &[u8]) {
+    let mut whole = attach(cluster, ReplyStyle::Extended);
     for (at, wanted) in (0..).step_by(1 << 20).zip(model.chunks(1 << 20)) {
         assert!(whole.read(at, 1 << 20).unwrap() == wanted, "at {at}");
     }
-    drop(whole);
+}
+
+fn compare(mut cluster: Cluster, primary: usize, model: &[u8]) {
+    expect_served(&cluster, model);
     cluster.adm(primary, &["down", RES]).ok();
     cluster.kill(A);
     cluster.kill(B);
@@ -174,17 +177,23 @@ fn one_seed(cluster: &Cluster, model: &mut [u8], seed: usize, sent: impl Fn(bool
         })
         .collect();
     let rounds = number(REQUESTS_VARIABLE, REQUESTS).div_ceil(count * DEPTH);
+    let reconnects = |all: &[Connection]| all.iter().map(|it| it.reconnects).sum::<usize>();
     for round in 0..rounds {
         // Each connection gets another part in each round, so that it reads what the others wrote.
         for (nr, connection) in connections.iter_mut().enumerate() {
             connection.submit_round(model, ((nr + round) % count, count), &mut random);
         }
         sent(round >= rounds / 2);
+        let before = reconnects(&connections);
         for connection in &mut connections {
             connection.take_answers(cluster, (seed, round));
         }
+        // At once: a write that was lost might be overwritten before anybody reads it.
+        if reconnects(&connections) > before {
+            expect_served(cluster, model);
+        }
     }
-    connections.iter().map(|it| it.reconnects).sum()
+    reconnects(&connections)
 }
 
 impl Connection {

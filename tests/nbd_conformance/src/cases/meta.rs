@@ -348,6 +348,23 @@ pub(super) const CASES: &[Case] = &[
         },
     )
     .in_chunked_styles(),
+    must(
+        "contexts-too-many-queries",
+        OPTION_TYPES,
+        "LIST MAY fail with NBD_REP_ERR_TOO_BIG if too many queries are requested",
+        |c| {
+            let mut conn = c.with_contexts()?;
+            let request = meta_request(c.export(), &vec!["x-nobody:thing"; 20_000]);
+            // A server may also take that for a denial of service.
+            let Ok(kind) = conn.option_kind(opt::LIST_META_CONTEXT, &request) else {
+                return conn.expect_closed().and_then(|()| c.expect_serving());
+            };
+            let proper = kind == rep::ACK || kind == rep::ERR_TOO_BIG;
+            ensure(proper, || format!("reply {kind:#x}"))?;
+            conn.expect_in_step()
+        },
+    )
+    .in_chunked_styles(),
     should(
         "contexts-of-another-export",
         QUERYING,
