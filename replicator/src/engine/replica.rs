@@ -153,6 +153,7 @@ impl Engine {
         if let Some(open) = self.peer_epochs.epochs.back_mut() {
             open.pending += 1;
         }
+        self.note_guest_at_target();
         let turn = self.peer_order.join(terms.after_earlier);
         if terms.protocol == ReplicationProtocol::B {
             self.send(Message::ReceiveAck { write: id }, out);

@@ -62,6 +62,8 @@ pub(super) struct TargetSync {
     pub(super) careful: bool,
     /// Only the pace holds up the next request.
     pub(super) paced: bool,
+    /// Until when fewer requests are under way, because guests write.
+    pub(super) guests_busy_until: Instant,
 }
 
 /// A read at the source that the target requested.

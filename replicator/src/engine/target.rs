@@ -1,5 +1,7 @@
 //! Resync, the target's side: record, pull, write, acknowledge.
 
+use core::time::Duration;
+
 use super::block_digest::digests;
 use super::handshake::Sync;
 use super::ops::DiskOp;
@@ -12,7 +14,10 @@ use super::{CloseReason, Engine, LockOwner};
 use crate::protocol::{DataKind, Message, ResyncReply, WriteId};
 use crate::types::slab::Key;
 use crate::types::time::earliest;
-use crate::types::{BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload};
+use crate::types::{
+    BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload, ReplicationProtocol,
+    ResyncRate,
+};
 
 /// A request for blocks, sent to the source.
 #[derive(Clone, Debug)]
@@ -57,6 +62,12 @@ impl TargetRequest {
 }
 
 impl Engine {
+    /// While guests write, a resync requests nothing more with this many blocks under way: 1.5 MiB, one full request each
+    /// to be read, sent and written.
+    pub const RESYNC_BLOCKS_BESIDE_GUESTS: u64 = 3 * Self::RESYNC_REQUEST_BLOCKS;
+    /// For how long after a write guests count as writing. Those with longer pauses lose next to nothing anyway.
+    pub const GUESTS_BUSY_FOR: Duration = Duration::from_millis(20);
+
     pub(super) fn begin_target(&mut self, sync: Sync, out: &mut Outbox) {
         let cursor = BlockIndex(0);
         let target = TargetSync {
@@ -67,6 +78,7 @@ impl Engine {
             retry_at: None,
             careful: false,
             paced: false,
+            guests_busy_until: Instant::ZERO,
         };
         self.enter(Phase::SyncTarget(Box::new(target)), out);
         let volume = self.peer_claim().map_or(self.volume_blocks(), |source| {
@@ -103,6 +115,32 @@ impl Engine {
         }
     }
 
+    /// A guest's write has come from the source.
+    pub(super) fn note_guest_at_target(&mut self) {
+        let until = self.now.plus(Self::GUESTS_BUSY_FOR);
+        if let Some(target) = self.target_sync() {
+            target.guests_busy_until = until;
+        }
+    }
+
+    /// Whether as much is under way as busy guests can bear. A pace limits the mean only, and is not known at first; a
+    /// guest's write waits behind all that is under way at that moment.
+    fn gives_way_to_guests(&mut self) -> bool {
+        let now = self.now;
+        let are_busy = |it: &mut TargetSync| now < it.guests_busy_until && !it.sync.equalise;
+        // The links of protocol A are long, and take the whole window to fill.
+        let is_near = self.config.protocol != ReplicationProtocol::A;
+        let come_first = is_near && self.resync_rate() != ResyncRate::Unlimited;
+        if !come_first || !self.target_sync().is_some_and(are_busy) {
+            return false;
+        }
+        let blocks = self
+            .target_requests
+            .iter()
+            .map(|(_, it)| it.range.count().0);
+        blocks.sum::<u64>() >= Self::RESYNC_BLOCKS_BESIDE_GUESTS
+    }
+
     /// Requests marked blocks until the window is full.
     pub(super) fn pull(&mut self, out: &mut Outbox) {
         if let Some(target) = self.target_sync() {
@@ -119,6 +157,9 @@ impl Engine {
             }
             // Allowed: the answer to the request under way leads here again.
             if waits && crate::buggify!("a resync has one request under way") {
+                return;
+            }
+            if waits && self.gives_way_to_guests() {
                 return;
             }
             let Some(run) = self.next_dirty_run(cursor) else {

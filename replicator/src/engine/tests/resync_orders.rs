@@ -257,6 +257,45 @@ fn a_limited_resync_takes_the_time_it_must() {
     }
 }
 
+/// Story: a resync began with 8 MiB under way, and each write of a busy guest waited behind all of them.
+#[test]
+fn a_target_requests_less_at_once_while_guests_write() {
+    let requests_after_a_write = |shape: Shape, pause: Duration| {
+        let mut pair = behind_by(shape, 4000);
+        order(&mut pair, B, ResyncOrder::Pause);
+        pair.start_link();
+        pair.run();
+        pair.written(A, 0, 7);
+        pair.pass(pause);
+        pair.hold_disk(A, true);
+        order(&mut pair, B, ResyncOrder::Resume);
+        let requests = pair.nodes[B.index()].engine.target_requests.len();
+        pair.hold_disk(A, false);
+        run_until_equal(&mut pair);
+        pair.assert_replicas_equal();
+        requests
+    };
+    let (few, all) = (3, Engine::RESYNC_WINDOW);
+    let auto = |mut shape: Shape| {
+        shape.resync_rate = ResyncRate::Auto;
+        shape
+    };
+    let mut unlimited = Shape::SMALL;
+    unlimited.resync_rate = ResyncRate::Unlimited;
+    for (shape, pause, requests) in [
+        (auto(Shape::SMALL), Duration::ZERO, few),
+        (auto(Shape::SMALL), Engine::GUESTS_BUSY_FOR, all),
+        (
+            auto(Shape::under(ReplicationProtocol::A)),
+            Duration::ZERO,
+            all,
+        ),
+        (unlimited, Duration::ZERO, all),
+    ] {
+        assert_eq!(requests_after_a_write(shape, pause), requests, "{pause:?}");
+    }
+}
+
 #[test]
 fn an_order_about_speed_counts_on_both_and_is_shown_by_both() {
     let mut pair = behind_by(Shape::SMALL, 4000);
