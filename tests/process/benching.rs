@@ -54,6 +54,29 @@ fn the_way_to_another_node_is_measured_and_one_that_is_not_there_is_told() {
     assert!(gone.stderr.contains("kvm-b cannot be reached"), "{gone:?}");
 }
 
+#[test]
+fn a_measured_volume_has_its_data_on_both_disks_and_a_chart() {
+    let mut cluster = Cluster::serving(&Setup::default());
+    let data: Vec<u8> = (0..=250).cycle().take(1 << 20).collect();
+    cluster.attach(A).write(4096, &data).unwrap();
+    cluster.wait_status(A, "nobody is attached", |status| {
+        status["volumes"][0]["nbd_clients"] == 0
+    });
+    let order = ["bench", "volume", RES, "--yes", "--time", "20ms"];
+    let text = cluster.adm(A, &order).ok();
+    println!("{text}");
+    let bars = text
+        .lines()
+        .filter(|line| line.contains(']') && line.ends_with(" %"));
+    assert_eq!(bars.count(), 7, "{text}");
+    assert!(text.contains("  verdict  "), "{text}");
+    let attach = || Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).ok();
+    let read = wait_for("guests may attach", PATIENCE, attach).read(4096, 1 << 20);
+    assert!(read.unwrap() == data);
+    cluster.adm(A, &["down", RES]).ok();
+    cluster.kill_and_compare_disks();
+}
+
 /// A measurement writes back what it read, and is the only client of the volume. If it is killed while the
 /// peer is disconnected, the data are unchanged, the peer comes back by itself, and guests may attach again.
 #[test]

@@ -1,4 +1,4 @@
-//! `bench volume`: measures the same writes on the disk alone, on the volume without its peer, and on the
+//! `bench volume`: measures the same requests on the disk alone, on the volume without its peer, and on the
 //! replicated volume.
 //!
 //! The contents of the volume do not change: its beginning is read and written again as it was, while the
@@ -25,11 +25,14 @@ use crate::orders::{put_plan, snapshot, unexpected};
 use replicator::admin::text::size;
 
 /// The cases measured on each [`Leg`], at the same places in the same order.
-const JOBS: [Job; 4] = [
+const JOBS: [Job; 7] = [
     Job::new("4k-write-flush-1", Kind::WriteFlush, 4096, 1),
     Job::new("4k-write-1", Kind::Write, 4096, 1),
     Job::new("4k-write-32", Kind::Write, 4096, 32),
     Job::new("1m-write-4", Kind::Write, 1 << 20, 4),
+    Job::new("4k-write-flush-32", Kind::WriteFlush, 4096, 32),
+    Job::new("4k-read-1", Kind::Read, 4096, 1),
+    Job::new("4k-read-32", Kind::Read, 4096, 32),
 ];
 
 /// What the writes go to.
@@ -316,7 +319,27 @@ fn text(report: &Report) -> String {
         }
         text.push('\n');
     }
-    text + &format!("  verdict  {}\n", report.verdict)
+    text + &chart(report) + &format!("  verdict  {}\n", report.verdict)
+}
+
+/// A bar for each case: what is left of its speed with the peer.
+fn chart(report: &Report) -> String {
+    /// Characters for all of the speed.
+    const WIDTH: u8 = 40;
+    let mut text = "  replicated, as a part of alone\n".to_owned();
+    for job in &JOBS {
+        let [alone, replicated] =
+            [Leg::Alone, Leg::Replicated].map(|leg| rate(&report.cases, leg, job.name));
+        if let Some((alone, replicated)) = alone.filter(|it| *it > 0.0).zip(replicated) {
+            let part = replicated / alone;
+            let is_filled = |nr| f64::from(nr) + 0.5 <= part * f64::from(WIDTH);
+            let bar = (0..WIDTH).map(|nr| if is_filled(nr) { '#' } else { '.' });
+            let (name, bar) = (job.name, String::from_iter(bar));
+            writeln!(text, "  {name:<18}[{bar}] {:>3.0} %", part * 100.0)
+                .expect("a string takes all");
+        }
+    }
+    text
 }
 
 fn failed(name: &str, error: &io::Error) -> ErrorReport {
