@@ -140,9 +140,9 @@ pub(crate) fn of_writes(results: &Results, contender: &Contender) -> [Goal; 13] 
         ),
         Goal {
             what: "1 MiB writes to two disks, beside QEMU's best",
-            wanted: "≥ 3.5×",
+            wanted: "≥ 3.5×, and 1.8 GiB/s",
             value: format!("{large_ratio:.2}× ({beside_mirror:.2}× its mirror), {large:.2} GiB/s"),
-            met: large_ratio >= 3.5,
+            met: large_ratio >= 3.5 && large >= 1.8,
         },
         at_least(
             "4 KiB writes to one disk, 32 at a time, beside the best qemu-nbd",

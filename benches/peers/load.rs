@@ -1,4 +1,4 @@
-//! The load: writes over NBD connections, with a fixed number of them outstanding on each. Every block says
+//! The load: writes and reads over NBD connections, with a fixed number of them outstanding on each. Every block says
 //! which write it belongs to, so that the replicas can be checked afterwards.
 
 use std::fs::File;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use nbd_frontend::client::Client;
-use nbd_frontend::proto::constants::command;
+use nbd_frontend::proto::constants::{command, command_flag};
 use nbd_frontend::proto::reply::ReplyStyle;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use replicator::types::Histogram;
@@ -32,6 +32,23 @@ pub(crate) struct Load {
     /// Writes outstanding on each connection.
     pub(crate) depth: usize,
     pub(crate) connections: usize,
+    /// How many of a hundred requests are reads instead. What they return is checked.
+    pub(crate) read_percent: u64,
+    /// Each write must be durable before it is answered.
+    pub(crate) fua: bool,
+}
+
+impl Load {
+    /// Plain writes on one connection.
+    pub(crate) const fn writes(len: usize, depth: usize) -> Self {
+        Self {
+            len,
+            depth,
+            connections: 1,
+            read_percent: 0,
+            fua: false,
+        }
+    }
 }
 
 /// The result of one measured run.
@@ -40,6 +57,8 @@ pub(crate) struct Run {
     pub(crate) writes: u64,
     pub(crate) seconds: f64,
     pub(crate) latencies: Histogram,
+    /// Reads that returned something else than was written last.
+    pub(crate) wrong_reads: u64,
 }
 
 /// The stamp of the newest write to each block; 0 if it was never written.
@@ -78,6 +97,7 @@ pub(crate) fn run(
         writes,
         seconds,
         latencies,
+        wrong_reads: links.iter().map(|link| link.wrong_reads).sum(),
     })
 }
 
@@ -111,6 +131,17 @@ struct Slot {
     request: Vec<u8>,
     block: usize,
     since: Instant,
+    /// For a read: the stamp that its block has.
+    reads: Option<u64>,
+}
+
+impl Slot {
+    fn bytes(&self) -> &[u8] {
+        match self.reads {
+            Some(_) => &self.request[..REQUEST_LEN],
+            None => &self.request,
+        }
+    }
 }
 
 struct Link {
@@ -123,8 +154,10 @@ struct Link {
     random: u64,
     /// Number of writes begun: the place of the next one, if they go in order.
     turn: usize,
-    /// Received bytes of replies, the last of which may be incomplete.
+    /// Room for all outstanding replies, and how much of it holds the beginning of one.
     received: Vec<u8>,
+    received_len: usize,
+    wrong_reads: u64,
 }
 
 impl Link {
@@ -152,6 +185,7 @@ impl Link {
             request: [vec![0; REQUEST_LEN], pattern(load.len)].concat(),
             block: 0,
             since: Instant::now(),
+            reads: None,
         };
         Ok(Self {
             socket,
@@ -162,7 +196,9 @@ impl Link {
             random: part.start as u64 + u64::from(std::process::id()),
             turn: 0,
             part,
-            received: Vec::new(),
+            received: vec![0; load.depth * (REPLY_LEN + BLOCK)],
+            received_len: 0,
+            wrong_reads: 0,
         })
     }
 
@@ -176,23 +212,27 @@ impl Link {
             slot.block = block;
             slot.since = Instant::now();
             let offset = ((self.part.start + block) * BLOCK) as u64;
-            head(
-                &mut slot.request,
-                command::WRITE,
-                nr as u64,
-                offset,
-                self.load.len,
-            );
+            let reads = next(self.random) % 100 < self.load.read_percent;
+            slot.reads = reads.then(|| written[self.part.start + block]);
+            let kind = match (reads, self.load.fua) {
+                (true, _) => (0, command::READ),
+                (false, true) => (command_flag::FUA, command::WRITE),
+                (false, false) => (0, command::WRITE),
+            };
+            head(&mut slot.request, kind, nr as u64, offset, self.load.len);
+            new.push(nr);
+            if reads {
+                continue;
+            }
             for (index, bytes) in slot.request[REQUEST_LEN..].chunks_mut(BLOCK).enumerate() {
                 self.random = next(self.random);
                 stamp(bytes, self.random);
                 written[self.part.start + block + index] = self.random;
             }
-            new.push(nr);
         }
         let mut slices: Vec<IoSlice<'_>> = new
             .iter()
-            .map(|nr| IoSlice::new(&self.slots[*nr].request))
+            .map(|nr| IoSlice::new(self.slots[*nr].bytes()))
             .collect();
         let mut slices = slices.as_mut_slice();
         while !slices.is_empty() {
@@ -222,35 +262,42 @@ impl Link {
 
     /// Reads the replies that have arrived; returns their number.
     fn receive(&mut self, latencies: &mut Histogram) -> Result<u64> {
-        let mut buffer = [0; 4096];
-        let count = self.socket.read(&mut buffer)?;
+        let count = self.socket.read(&mut self.received[self.received_len..])?;
         if count == 0 {
             bail!("the server closed the connection");
         }
-        self.received.extend_from_slice(&buffer[..count]);
+        let end = self.received_len + count;
+        let mut rest = &self.received[..end];
         let now = Instant::now();
         let mut replies = 0;
-        for reply in self.received.chunks_exact(REPLY_LEN) {
+        while let Some((reply, behind)) = rest.split_first_chunk::<REPLY_LEN>() {
             let word = |at: usize| u32::from_be_bytes([0, 1, 2, 3].map(|nr| reply[at + nr]));
             if word(0) != REPLY_MAGIC || word(4) != 0 {
                 bail!("the server answers {reply:?}");
             }
             let nr = usize::try_from(word(12))?;
             let slot = self.slots.get(nr).context("a reply nobody waits for")?;
+            let len = slot.reads.map_or(0, |_| BLOCK);
+            let Some((data, behind)) = behind.split_at_checked(len) else {
+                break;
+            };
+            rest = behind;
+            let is_wrong = |stamp: u64| !data.ends_with(&stamp.to_le_bytes());
+            self.wrong_reads += u64::from(slot.reads.is_some_and(is_wrong));
             let nanos = now.duration_since(slot.since).as_nanos();
             latencies.add(u64::try_from(nanos)?);
             self.busy[slot.block] = false;
             self.free.push(nr);
             replies += 1;
         }
-        let done = self.received.len() / REPLY_LEN * REPLY_LEN;
-        self.received.drain(..done);
+        self.received_len = rest.len();
+        self.received.copy_within(end - self.received_len..end, 0);
         Ok(replies)
     }
 
     fn flush(&mut self) -> Result<()> {
         let mut request = vec![0; REQUEST_LEN];
-        head(&mut request, command::FLUSH, 0, 0, 0);
+        head(&mut request, (0, command::FLUSH), 0, 0, 0);
         self.socket.write_all(&request)?;
         let mut reply = [0; REPLY_LEN];
         self.socket.read_exact(&mut reply)?;
@@ -261,8 +308,9 @@ impl Link {
     }
 }
 
-fn head(request: &mut [u8], command: u16, cookie: u64, offset: u64, len: usize) {
+fn head(request: &mut [u8], (flags, command): (u16, u16), cookie: u64, offset: u64, len: usize) {
     request[..4].copy_from_slice(&REQUEST_MAGIC.to_be_bytes());
+    request[4..6].copy_from_slice(&flags.to_be_bytes());
     request[6..8].copy_from_slice(&command.to_be_bytes());
     request[8..16].copy_from_slice(&cookie.to_be_bytes());
     request[16..24].copy_from_slice(&offset.to_be_bytes());

@@ -67,61 +67,59 @@ impl Case {
     pub(crate) fn bytes(&self) -> f64 {
         self.load.len as f64
     }
+
+    /// What its requests are called.
+    pub(crate) fn word(&self) -> &'static str {
+        match self.load.read_percent {
+            0 => "write",
+            100 => "read",
+            _ => "request",
+        }
+    }
+
+    /// Whether a system can take part. The relay knows nothing but plain writes.
+    fn suits(&self, system: &System) -> bool {
+        let is_plain = self.load.read_percent == 0 && !self.load.fua;
+        is_plain || ![relay::OF_ONE, relay::OF_TWO].contains(&system.name.as_str())
+    }
+
+    const fn counted(mut self) -> Self {
+        self.counted = true;
+        self
+    }
+
+    const fn on_one_core(mut self) -> Self {
+        self.one_core = true;
+        self
+    }
 }
 
-const fn case(name: &'static str, title: &'static str, len: usize, depth: usize) -> Case {
-    let load = Load {
-        len,
-        depth,
-        connections: 1,
-    };
+const fn case(name: &'static str, title: &'static str, load: Load) -> Case {
     Case {
         name,
         title,
         load,
         one_core: false,
-        counted: len == BLOCK,
+        counted: false,
     }
 }
 
-pub(crate) const CASES: [Case; 6] = [
-    case("1", "4 KiB random writes, one at a time", BLOCK, 1),
-    case("32", "4 KiB random writes, 32 at a time", BLOCK, 32),
-    Case {
-        load: Load {
-            len: BLOCK,
-            depth: 32,
-            connections: 4,
-        },
-        counted: false,
-        ..case(
-            "32x4",
-            "4 KiB random writes, 32 at a time on each of 4 connections",
-            0,
-            0,
-        )
-    },
-    case("1m", "1 MiB writes in order, 4 at a time", 1 << 20, 4),
-    Case {
-        one_core: true,
-        counted: false,
-        ..case(
-            "1-core-1",
-            "One core for all: 4 KiB random writes, one at a time",
-            BLOCK,
-            1,
-        )
-    },
-    Case {
-        one_core: true,
-        counted: false,
-        ..case(
-            "1-core-32",
-            "One core for all: 4 KiB random writes, 32 at a time",
-            BLOCK,
-            32,
-        )
-    },
+const ONE: Load = Load::writes(BLOCK, 1);
+const MANY: Load = Load::writes(BLOCK, 32);
+const LARGE: Load = Load::writes(1 << 20, 4);
+
+#[rustfmt::skip]
+pub(crate) const CASES: [Case; 10] = [
+    case("1", "4 KiB random writes, one at a time", ONE).counted(),
+    case("32", "4 KiB random writes, 32 at a time", MANY).counted(),
+    case("32x4", "4 KiB random writes, 32 at a time on each of 4 connections", Load { connections: 4, ..MANY }),
+    case("1m", "1 MiB writes in order, 4 at a time", LARGE),
+    case("fua-32", "4 KiB random writes with FUA, 32 at a time", Load { fua: true, ..MANY }),
+    case("read-1", "4 KiB random reads, one at a time", Load { read_percent: 100, ..ONE }),
+    case("read-32", "4 KiB random reads, 32 at a time", Load { read_percent: 100, ..MANY }),
+    case("mixed-32", "4 KiB random requests, 70 % of them reads, 32 at a time", Load { read_percent: 70, ..MANY }),
+    case("1-core-1", "One core for all: 4 KiB random writes, one at a time", ONE).on_one_core(),
+    case("1-core-32", "One core for all: 4 KiB random writes, 32 at a time", MANY).on_one_core(),
 ];
 
 fn main() -> Result<()> {
@@ -181,6 +179,9 @@ fn compare(dir: &Path, options: &Options) -> Result<Results> {
         for case in CASES.iter().filter(wanted) {
             for which in shuffled(systems.len(), &mut random) {
                 let system = &systems[which];
+                if !case.suits(system) {
+                    continue;
+                }
                 let measured = measure_one(system, case, options, &mut written[which])
                     .with_context(|| format!("{}: {}", system.name, case.title))?;
                 rows.push(Measured {
@@ -211,13 +212,8 @@ fn compare(dir: &Path, options: &Options) -> Result<Results> {
 
 /// Writes every block of a system once.
 fn fill(system: &System, written: &mut Written) -> Result<()> {
-    let load = Load {
-        len: 1 << 20,
-        depth: 4,
-        connections: 1,
-    };
-    let all = (written.len() * BLOCK / load.len) as u64;
-    load::run(&system.socket, system.export, load, written, |done| {
+    let all = (written.len() * BLOCK / LARGE.len) as u64;
+    load::run(&system.socket, system.export, LARGE, written, |done| {
         done < all
     })
     .with_context(|| format!("filling {}", system.name))?;
@@ -258,6 +254,12 @@ fn measure_one(
     };
     let before = cpu()?;
     let measured = run(&mut load::during(options.time))?;
+    if measured.wrong_reads > 0 && !system.images.is_empty() {
+        bail!(
+            "{} reads did not return what was written",
+            measured.wrong_reads
+        );
+    }
     let writes = measured.writes as f64;
     let cpu_us = cpu()?
         .iter()

@@ -7,14 +7,16 @@ use anyhow::{Context, Result, bail};
 
 use crate::{idle, resync};
 
+const DIR: &str = "/dev/shm";
+
 const HELP: &str = "\
 cargo xtask bench-peers [OPTIONS]
   --passes N     how often everything is measured (5)
   --seconds S    how long each time (0.5)
   --size MIB     size of each volume (128)
-  --dir DIR      where the disks lie (/dev/shm)
+  --dir DIR      where the disks lie (/dev/shm); leaves the docs as they are
   --tls          twinblk's nodes speak TLS, as they do by default; leaves the docs as they are
-  --files        the files themselves instead of loop devices over them, which need root
+  --files        the files themselves instead of loop devices over them, which need root; the same
   --seed N       order of the systems (1)
   --against DIR  programs of another build, measured beside these instead of QEMU and nbdkit: what a change
                  brought; several times for several, leaves the docs as they are
@@ -63,7 +65,7 @@ pub(crate) fn read() -> Result<Options> {
         passes: 5,
         time: Duration::from_millis(500),
         size: 128 << 20,
-        dir: "/dev/shm".into(),
+        dir: DIR.into(),
         loops: true,
         tls: false,
         seed: 1,
@@ -103,7 +105,12 @@ pub(crate) fn read() -> Result<Options> {
         }
     }
     let part = !options.only.is_empty() || options.case.is_some();
-    if part || options.tls || !options.against.is_empty() {
+    if part
+        || options.tls
+        || !options.loops
+        || options.dir != Path::new(DIR)
+        || !options.against.is_empty()
+    {
         options.docs = None;
     }
     Ok(options)

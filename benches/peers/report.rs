@@ -279,13 +279,15 @@ fn goal_line(goal: &Goal, relay: Option<&Goal>) -> String {
 
 fn table(results: &Results, case: &Case) -> String {
     let mut text = format!(
-        "\n## {}\n\n| system | writes/s | MiB/s | p50 µs | p99 µs | CPU µs/write | syscalls/write | \
-         switches/write | ratio |\n|---|---:|---:|---:|---:|---:|---:|---:|---:|\n",
-        case.title
+        "\n## {}\n\n| system | {one}s/s | MiB/s | p50 µs | p99 µs | CPU µs/{one} | syscalls/{one} | \
+         switches/{one} | ratio |\n|---|---:|---:|---:|---:|---:|---:|---:|---:|\n",
+        case.title,
+        one = case.word()
     );
     for mirrors in [true, false] {
         let group = |system: &&usize| results.systems[**system].mirrors == mirrors;
-        let all: Vec<usize> = (0..results.systems.len()).collect();
+        let took_part = |system: &usize| results.of(*system, case.name).next().is_some();
+        let all: Vec<usize> = (0..results.systems.len()).filter(took_part).collect();
         let ours = all.iter().find(|it| group(it) && results.systems[**it].own);
         for &system in all.iter().filter(group) {
             text += &line(results, case, system, ours.copied());

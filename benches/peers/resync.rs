@@ -30,13 +30,9 @@ pub(crate) const CASE: &str = "resync";
 /// Size of the volume, compared with those of the other cases. The first half second of a resync has no limit (ADR
 /// 0019), and most of it should come after that.
 const TIMES: u64 = 16;
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 /// The guest that always writes.
-const GUEST: Load = Load {
-    len: BLOCK,
-    depth: 32,
-    connections: 1,
-};
+const GUEST: Load = Load::writes(BLOCK, 32);
 /// How long the guest writes before the resync.
 const BEFORE: Duration = Duration::from_secs(2);
 /// How long it writes during the resync, at most: the rest is then copied without it, so that a slow resync does not
@@ -55,6 +51,8 @@ pub(crate) struct Round {
     pub(crate) writes_a_second: [f64; 2],
     /// 99th percentile of the duration of these writes.
     pub(crate) p99_us: [f64; 2],
+    /// Speed of a verify, from the order to its result.
+    verify_gib_a_second: f64,
 }
 
 /// All rounds of one build.
@@ -134,12 +132,24 @@ impl Pair {
         self.end_resync()?;
         let runs = [before, during];
         Ok(Round {
+            verify_gib_a_second: self.verify()?,
             gib_a_second: [alone, beside],
             writes_a_second: runs.each_ref().map(|run| run.writes as f64 / run.seconds),
             p99_us: runs
                 .each_ref()
                 .map(|run| run.latencies.per_mille(990) as f64 / 1000.0),
         })
+    }
+
+    /// Compares both replicas; returns how fast that was.
+    fn verify(&self) -> Result<f64> {
+        let begun = Instant::now();
+        twinblk::order(
+            &self.build,
+            &self.dir,
+            &["verify", self.system.export, "--wait"],
+        )?;
+        Ok(self.size() as f64 / f64::from(1 << 30) / begun.elapsed().as_secs_f64())
     }
 
     fn zero_second_disk(&self) -> Result<()> {
@@ -241,8 +251,8 @@ pub(crate) fn markdown(all: &[Resyncs]) -> String {
         "\n## A full resync\n\nThe peer's replica is copied again as a whole, on a volume {TIMES} times as large, once \
          alone and once beside a guest that makes 4 KiB random writes, 32 at a time. Guests have priority, as always \
          unless configured otherwise. Medians of {ROUNDS} rounds; both disks were compared after each resync.\n\n\
-         | system | GiB/s alone | GiB/s beside the guest | writes/s before → during | p99 µs before → during |\n\
-         |---|---:|---:|---:|---:|\n"
+         | system | GiB/s alone | GiB/s beside the guest | writes/s before → during | p99 µs before → during | \
+         GiB/s of a verify |\n|---|---:|---:|---:|---:|---:|\n"
     );
     for one in all {
         let both =
@@ -252,8 +262,9 @@ pub(crate) fn markdown(all: &[Resyncs]) -> String {
         let [usual, slower] = both(|round| round.p99_us);
         writeln!(
             text,
-            "| {} | {alone:.2} | {beside:.2} | {before:.0} → {during:.0} | {usual:.0} → {slower:.0} |",
-            one.system
+            "| {} | {alone:.2} | {beside:.2} | {before:.0} → {during:.0} | {usual:.0} → {slower:.0} | {:.2} |",
+            one.system,
+            one.median(|round| round.verify_gib_a_second)
         )
         .expect("a string takes all");
     }
