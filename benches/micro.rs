@@ -2,14 +2,22 @@
 
 #![allow(missing_docs, reason = "a program, not a library")]
 
+#[path = "../tests/common/allocations.rs"]
+mod allocations;
+#[path = "../tests/common/engine_pair.rs"]
+mod engine_pair;
+
 use std::hint::black_box;
+use std::time::Duration;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use engine_pair::Pair;
 use nbd_frontend::{Access, BufferPool, Completion, Export, ExportList, Output, Session};
 use replicator::meta::{ActivityLog, Bitmap, Layout, MetaOptions};
 use replicator::protocol::{DataKind, Header, Message, WriteId, WriteTerms, encode};
 use replicator::types::{
-    BlockCount, BlockIndex, BlockRange, Payload, ReplicaId, SessionId, ViewNumber, WriteEpoch,
+    BlockCount, BlockIndex, BlockRange, LatencyCounts, Payload, ReplicaId, ReplicationProtocol,
+    SessionId, ViewNumber, WriteEpoch,
 };
 
 const VOLUME: BlockCount = BlockCount(1 << 20);
@@ -61,6 +69,26 @@ fn tracking(c: &mut Criterion) {
             black_box(log.acquire(blocks(3, 1)));
             log.release(blocks(3, 1), WriteEpoch(1));
         });
+    });
+}
+
+/// The locks against overlapping writes are part of it: the deeper the queue, the more of them are held.
+fn engines(c: &mut Criterion) {
+    const WRITES: u64 = 128;
+    let mut group = c.benchmark_group("engines");
+    group.throughput(Throughput::Elements(WRITES));
+    for (name, protocol) in [("one replica", None), ("C", Some(ReplicationProtocol::C))] {
+        for depth in [1, 32, 128] {
+            let mut pair = Pair::warmed_up(protocol, depth, allocations::count);
+            let name = format!("{WRITES} writes, {name}, {depth} at a time");
+            println!("{name}: {} allocations", pair.write(WRITES, depth));
+            group.bench_function(name, |b| b.iter(|| pair.write(WRITES, depth)));
+        }
+    }
+    group.finish();
+    let mut latencies = LatencyCounts::default();
+    c.bench_function("histogram: note a latency", |b| {
+        b.iter(|| black_box(&mut latencies).note(black_box(Duration::from_micros(80))));
     });
 }
 
@@ -132,5 +160,5 @@ fn nbd(c: &mut Criterion) {
     });
 }
 
-criterion_group!(benches, frames, tracking, nbd);
+criterion_group!(benches, frames, tracking, engines, nbd);
 criterion_main!(benches);

@@ -35,6 +35,7 @@ mod guests;
 mod hooks;
 mod identity;
 mod idle;
+mod instructions;
 mod invalidating;
 mod joining;
 mod leaving;

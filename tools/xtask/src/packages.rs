@@ -37,6 +37,7 @@ const PACKAGES: &[Package] = &[
     plain("openssl", Probe::Program("openssl")),
     plain("gnutls-bin", Probe::Program("certtool")),
     plain("nbdkit", Probe::Program("nbdkit")),
+    plain("valgrind", Probe::Program("valgrind")),
     plain("fio", Probe::Program("fio")),
     plain("iproute2", Probe::Program("ip")),
     plain("nftables", Probe::Program("nft")),
