@@ -58,7 +58,7 @@ fn the_engines_need_few_instructions_at_any_depth() {
     assert!(ran.status.success(), "{ran:?}");
     // The odd stretches are the warm-ups.
     let [alone, replicated, deep] = [2, 4, 6].map(|stretch| {
-        let text = std::fs::read_to_string(dir.join(&format!("out.{stretch}"))).unwrap();
+        let text = std::fs::read_to_string(dir.join(format!("out.{stretch}"))).unwrap();
         let total = text.lines().find_map(|it| it.strip_prefix("totals: "));
         total.unwrap().parse::<u64>().unwrap() / WRITES
     });

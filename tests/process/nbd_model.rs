@@ -277,8 +277,8 @@ fn one_order(model: &mut [u8], slot: usize, random: &mut Random) -> Flight {
     let fua = random.below(8) == 0;
     let order = match random.below(11) {
         0..4 => {
-            for byte in &mut model[offset..end] {
-                *byte = random.next().to_le_bytes()[0];
+            for bytes in model[offset..end].chunks_mut(8) {
+                bytes.copy_from_slice(&random.next().to_le_bytes()[..bytes.len()]);
             }
             let data = model[offset..end].to_vec();
             Order::Write { data, fua }
