@@ -10,8 +10,9 @@ use crate::alone::nbd_abuse::{
     LIMIT, Memory, SLACK, attach, begin_handshake, descriptors, may_connect, no_descriptor_is_left,
 };
 use crate::cluster::{A, Cluster, RES, Setup};
-use crate::nbd_tcp::{option, reply};
-use crate::tools::wait_for;
+use crate::nbd::Nbd;
+use crate::nbd_tcp::{Site, option, reply};
+use crate::tools::{now, wait_for};
 
 /// Replies without data take memory, too: these clients only send requests that are refused.
 #[test]
@@ -100,24 +101,47 @@ fn clients_that_never_read_leave_others_their_queues() {
     assert!(!cluster.logs().contains("takes no answers"));
 }
 
-/// Story: three clients sent a byte of a long write every few seconds. No other long write was ever begun.
+/// Story: three clients sent a little of a long write every few seconds. No other long write was ever begun.
 #[test]
 fn a_client_that_crawls_gives_way_to_one_that_writes() {
     let cluster = Cluster::serving(&Setup::default());
-    let mut guest = attach(&cluster);
-    let mut crawlers = [(); 3].map(|()| {
-        let mut stream = attach_bare(&cluster);
-        // Behind a flush, and more than a socket holds, so the daemon has given it its memory.
-        let begun = [request(3, 0), request(1, 32 << 20), vec![0; 1 << 20]];
-        stream.write_all(&begun.concat()).unwrap();
+    expect_crawlers_cut_off(&cluster, [(); 3].map(|()| attach_bare(&cluster)));
+}
+
+/// Here the little that they send is decrypted in several rounds.
+#[test]
+fn a_client_that_crawls_within_tls_gives_way_too() {
+    let site = Site::serving("");
+    let client = site.client("crawler");
+    let crawlers = [(); 3].map(|()| {
+        let mut stream = site.secured(&client);
+        let name_len = u32::try_from(RES.len()).unwrap().to_be_bytes();
+        let go = [&name_len, RES.as_bytes(), &[0; 2]].concat();
+        stream.write_all(&option(7, &go)).unwrap();
+        while reply(&mut stream) != 1 {}
         stream
     });
+    expect_crawlers_cut_off(&site.cluster, crawlers);
+}
+
+fn expect_crawlers_cut_off(cluster: &Cluster, mut crawlers: [impl Write; 3]) {
+    const PAUSE: Duration = Duration::from_secs(3);
+    // Behind a flush, and more than a socket holds: the daemon has given them their memory.
+    let begun = [request(3, 0), request(1, 32 << 20), vec![0; 16 << 20]].concat();
+    for stream in &mut crawlers {
+        stream.write_all(&begun).unwrap();
+    }
+    let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, 2 * LIMIT).unwrap();
+    let mut sent_at = now();
     std::thread::scope(|scope| {
         let write = scope.spawn(|| guest.write(0, &vec![0x11; 8 << 20]).unwrap());
         wait_for("the guest's write is answered", 2 * LIMIT, || {
-            for stream in &mut crawlers {
-                // Fails once it is cut off.
-                stream.write_all(&[0]).ok();
+            if now() >= sent_at + PAUSE {
+                sent_at = now();
+                for stream in &mut crawlers {
+                    // Fails once it is cut off.
+                    stream.write_all(&vec![0; 200 << 10]).ok();
+                }
             }
             write.is_finished().then_some(())
         });

@@ -11,6 +11,9 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, connect, socket};
 use rcgen::{DnType, SerialNumber};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use crate::authority::{Authority, Use};
 use crate::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Tcp};
@@ -70,6 +73,23 @@ impl Site {
         let stream = TcpStream::connect(self.cluster.nbd_address(A)).unwrap();
         stream.set_read_timeout(Some(LIMIT)).unwrap();
         stream
+    }
+
+    /// A connection within TLS, with the credentials in the directory `client`, that has yet to choose an export.
+    pub(crate) fn secured(&self, client: &Path) -> impl Read + Write + use<> {
+        let mut stream = self.haggling();
+        // STARTTLS.
+        stream.write_all(&option(5, &[])).unwrap();
+        assert_eq!(reply(&mut stream), 1);
+        let certificate = |name| CertificateDer::from_pem_file(client.join(name)).unwrap();
+        let key = PrivateKeyDer::from_pem_file(client.join("client-key.pem")).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate("ca-cert.pem")).unwrap();
+        let config = ClientConfig::builder().with_root_certificates(roots);
+        let config = config.with_client_auth_cert(vec![certificate("client-cert.pem")], key);
+        let server = self.cluster.nbd_address(A).ip().into();
+        let tls = ClientConnection::new(config.unwrap().into(), server);
+        StreamOwned::new(tls.unwrap(), stream)
     }
 
     /// A connection whose greeting was read and whose flags were sent.

@@ -372,8 +372,6 @@ impl Client {
     /// `receives`: everything received was taken, and the next receive is in flight. Returns whether the client had
     /// nothing unread before, and may have now.
     pub(super) fn note_receiving(&mut self, receives: bool) -> bool {
-        // A client that is not read is not the one that is slow.
-        self.arrival = self.arrival.filter(|_| receives);
         let before = std::mem::replace(&mut self.unread, !receives || self.was_full);
         self.unread && !before
     }

@@ -101,6 +101,8 @@ impl Shard {
             return false;
         }
         client.note_receiving(false);
+        // A client that is not read is not the one that is slow.
+        client.arrival = client.arrival.filter(|_| client.receives_since.is_some());
         if is_answered {
             let look_at = self.now.plus(LOOK_INTERVAL).rounded_up(LOOK_INTERVAL);
             self.timers.insert((look_at, Timer::Passed(key)));

@@ -229,8 +229,9 @@ impl Shard {
             return;
         };
         client.receives_since = None;
-        if let Some(arrival) = &mut client.arrival {
-            arrival.note_received(count.unwrap_or(0), self.now);
+        // Records may be all padding, so within TLS only what is decrypted counts.
+        if client.tls.is_none() {
+            client.note_arrived(count.unwrap_or(0), self.now);
         }
         if client.lingering.is_some() {
             let (start, end) = (0, 0);
@@ -383,8 +384,7 @@ impl Shard {
         // Only now: a request in front of the payload has just ended the arrival of its own.
         if let Some(client) = self.clients.get_mut(key) {
             let arrival = client.arrival.unwrap_or(Arrival::begin(self.now));
-            client.arrival =
-                (client.receives_since.is_some() && client.holds_payload()).then_some(arrival);
+            client.arrival = client.holds_payload().then_some(arrival);
         }
     }
 

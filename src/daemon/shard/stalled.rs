@@ -35,16 +35,19 @@ impl Arrival {
     pub(super) fn begin(since: Instant) -> Self {
         Self { since, received: 0 }
     }
-
-    pub(super) fn note_received(&mut self, count: usize, now: Instant) {
-        self.received += count;
-        if self.received >= PAYLOAD_STEP {
-            *self = Self::begin(now);
-        }
-    }
 }
 
 impl Client {
+    /// Notes that `count` more bytes of its stream have come.
+    pub(super) fn note_arrived(&mut self, count: usize, now: Instant) {
+        if let Some(arrival) = &mut self.arrival {
+            arrival.received += count;
+            if arrival.received >= PAYLOAD_STEP {
+                *arrival = Arrival::begin(now);
+            }
+        }
+    }
+
     /// Whether no answer has waited for it for long.
     pub(super) fn takes_answers(&self, now: Instant) -> bool {
         self.sends_since

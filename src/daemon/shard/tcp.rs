@@ -374,12 +374,13 @@ impl Shard {
             tls.drop_kept(taken);
         }
         client.reads.room += pool.end_serving();
-        let all_given = tls.kept().is_empty();
+        let (all_given, has_ended) = (tls.kept().is_empty(), tls.has_ended());
+        client.note_arrived(inside.len(), self.now);
         let all_opened = match &client.incoming {
             Incoming::Here { start, end, .. } => start == end,
             Incoming::Receiving | Incoming::Direct { .. } => true,
         };
-        if tls.has_ended() && all_given && client.session.can_receive() {
+        if has_ended && all_given && client.session.can_receive() {
             client.session.handle_eof(&mut self.nbd_out);
             self.forget_requests_of(key);
         }
