@@ -25,7 +25,7 @@ pub enum Bench {
     /// Bypasses the page cache (O_DIRECT), and uses the same positions in every run. Needs no daemon. Holes
     /// of a sparse file are read faster than data.
     Disk(BenchDisk),
-    /// Measure what replication costs a volume: the same writes on its disk alone, without its peer, and with
+    /// Measure what replication costs a volume: the same requests on its disk alone, without its peer, and with
     /// it
     ///
     /// Run it on the Primary, for a volume that is not in use: meanwhile the daemon lets no other NBD client
@@ -87,7 +87,7 @@ pub struct BenchVolume {
     /// A resource; its first volume is measured
     #[arg(value_name = "RES")]
     pub resource: String,
-    /// How long each of twelve cases is measured
+    /// How long each of 21 cases is measured
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]
     pub time: Duration,
     #[command(flatten)]
