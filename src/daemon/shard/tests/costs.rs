@@ -202,14 +202,14 @@ fn a_write_and_an_idle_second_cost_no_more_than_they_must() {
     assert!(durable[0].ops <= DURABLE_OPS_DEPTH_1, "{found}");
     assert!(durable[1].ops <= DURABLE_OPS_DEPTH_32, "{found}");
     assert!(idle <= WAKE_UPS_IDLE_SECOND, "{found}");
-    // No tolerance: what is done once in thousands of writes, such as a round of flushes, is not in the best stretch.
-    for cost in [one, many, durable[0], durable[1]] {
-        assert!(cost.allocations == 0.0, "{found}");
-    }
-    // Without a ring each operation is a system call.
+    // Without a ring each operation is a system call, and the queues of the threads allocate.
     if open_backend().unwrap().kind() == BackendKind::IoUring {
         assert!(one.wake_ups <= WAKE_UPS_DEPTH_1, "{found}");
         assert!(many.wake_ups <= WAKE_UPS_DEPTH_32, "{found}");
         assert!(durable[0].wake_ups <= DURABLE_WAKE_UPS_DEPTH_1, "{found}");
+        // No tolerance: what is done once in thousands of writes, such as a flush round, is not in the best stretch.
+        for cost in [one, many, durable[0], durable[1]] {
+            assert!(cost.allocations == 0.0, "{found}");
+        }
     }
 }
