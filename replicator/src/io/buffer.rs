@@ -272,6 +272,19 @@ mod tests {
         );
     }
 
+    /// Otherwise a disk or the peer would get the data of another write, or of another place in the same one.
+    #[test]
+    fn a_slice_keeps_its_own_bytes_while_the_pool_serves_others() {
+        let pool = BufferPool::new();
+        let data: Vec<u8> = (0..=250).cycle().take(4096).collect();
+        let slice = pool.copy_of(&data).slice(100, 3000).slice(7, 2000);
+        for held in [slice.clone(), slice] {
+            let _others = [(); 3].map(|()| pool.copy_of(&[0xee; 4096]));
+            assert_eq!(*held, data[107..2100]);
+        }
+        assert_eq!(pool.out_bytes(), 0);
+    }
+
     #[test]
     fn idle_memory_is_bounded() {
         let pool = BufferPool::new();
