@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use crate::{idle, resync};
+use crate::{CASES, idle, resync};
 
 const DIR: &str = "/dev/shm";
 
@@ -103,6 +103,11 @@ pub(crate) fn read() -> Result<Options> {
             "--bench" => {}
             other => bail!("unknown option {other}\n{HELP}"),
         }
+    }
+    let cases = CASES.iter().map(|case| case.name);
+    let cases: Vec<&str> = cases.chain([resync::CASE, idle::CASE]).collect();
+    if let Some(case) = options.case.as_deref().filter(|it| !cases.contains(it)) {
+        bail!("there is no case {case}; there are: {}", cases.join(" "));
     }
     let part = !options.only.is_empty() || options.case.is_some();
     if part
