@@ -24,6 +24,7 @@ pub mod identity;
 pub mod input_file;
 #[cfg(feature = "identity")]
 pub mod meta_area;
+pub mod policy;
 pub mod seam;
 #[cfg(test)]
 #[cfg(feature = "daemon")]

@@ -39,6 +39,7 @@ const PURE: &[&str] = &[
     "src/guests/",
     "src/bridge.rs",
     "src/dialer.rs",
+    "src/policy/",
     "src/seam.rs",
     "nbd-frontend/src/",
 ];
@@ -147,6 +148,7 @@ const ARROWS: &[Arrow] = &[
             "dialer",
             "explorer",
             "guests",
+            "policy",
             "seam",
         ],
     ),
