@@ -1,8 +1,8 @@
 //! The inputs of an engine: everything that can happen to it.
 
-use super::arrival::KnownReplicas;
-use super::resync_orders::ResyncOrder;
-use super::verify::VerifyOrder;
+use super::disk::replica_identity::KnownReplicas;
+use super::resync::control::ResyncOrder;
+use super::verify::primary::VerifyOrder;
 use crate::meta::MetaOptions;
 use crate::protocol::Message;
 use crate::types::{

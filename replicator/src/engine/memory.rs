@@ -3,8 +3,7 @@
 //! Everything is counted where it lies, and not taken from the sums that the gate goes by: so the result can show that
 //! one of those is wrong. That takes time, so nothing here is for the path of a write.
 
-use super::Engine;
-use super::input::{GuestKind, GuestRequest};
+use super::{Engine, GuestKind, GuestRequest};
 use crate::types::SessionId;
 
 /// Bytes of payload, and entries of the tables that have a limit.

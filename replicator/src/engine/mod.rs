@@ -4,115 +4,34 @@
 //! blocks and never reads a clock. Completions come back as inputs, and nothing that promises durability is emitted
 //! before the completion that makes it true.
 //!
-//! The files, in reading order:
-//!
-//! | story | file | about |
-//! |---|---|---|
-//! | interface | [`input`], [`output`] | what can happen to an engine; what it wants done |
-//! | guests' requests | `guest` | admission, holding, and answering once |
-//! | | `queues` | requests that wait for something |
-//! | | `gate` | whether this node may serve guests now |
-//! | | `write` | a write on the Primary, with a flow chart |
-//! | | `edge`, `overlap` | any byte alignment to whole blocks; which operation may use which blocks |
-//! | | `replica`, `turns` | a write on the Secondary, and which ones it carries out together |
-//! | | `tracking` | which blocks may differ: bitmap, activity log, unretired writes |
-//! | | `writeback` | how the bitmap reaches the disk |
-//! | | `flush`, `shared_flush` | rounds that flush both replicas; one flush of a disk at a time |
-//! | | `read` | reads, from this disk or from the peer |
-//! | | `repair` | repair of blocks that only the peer can read |
-//! | | `integrity` | checksums of blocks, for disks that return wrong data |
-//! | | `zeroing` | zeroes over any length, a few parts at a time |
-//! | | `trim` | trims: on both replicas, or on none |
-//! | | `suspend`, `no_quorum` | writes wait for a snapshot; guests get errors without a quorum |
-//! | role, replica | `role` | activation, step-down, committed views, drain before a takeover |
-//! | | `add`, `quiesce` | the view counts on the peer again; an orderly end of writing |
-//! | | `attach`, `load` | the local replica, from attach to detach; what its metadata say when it is attached |
-//! | | `leave` | a Primary's disk that failed, or is taken away, leaves the view |
-//! | | `lineage` | two histories that nobody ordered: neither replica is overwritten |
-//! | | `arrival`, `devices` | whether it may replace an earlier replica; whether its disks are still the same |
-//! | | `volumes` | which volumes the resource has, and which wait to join |
-//! | | `stall` | a disk that does not answer |
-//! | meeting the peer | `session`, [`handshake`] | from greeting to end; what two replicas do: the decision table |
-//! | | `link_health` | a link that connects, but carries no data |
-//! | | `resync`, `target` | copying what differs: the source's side, the target's |
-//! | | `exchange` | how the bitmap reaches the peer |
-//! | | `own_resync`, `missed` | copying to the Primary's disk: everything, or only what it has missed |
-//! | | `base`, `block_digest` | what marks are relative to; digests in place of data |
-//! | | [`resync_orders`], `throttle` | the speed of resyncs: by orders, and for the sake of guests |
-//! | | `before_resync` | a snapshot of the target as a way back |
-//! | | `congestion` | a peer that cannot keep up |
-//! | orders | `switch` | another protocol |
-//! | | `grow`, `shorten` | a larger volume, or a further one; one volume less |
-//! | | `invalidate`, `assumed` | data given up; disks that were declared equal |
-//! | | `verify`, `digests` | comparing both replicas: the Primary's side, the Secondary's |
-//! | | `slow_compare` | reads of a verify that do not end |
-//! | throughout | `ops` | operations under way |
-//! | | `calm` | what makes the steady state cheap |
-//! | | `waits`, `snapshot` | how long guests wait; the state as users see it |
-//! | | `memory` | what is held in memory |
+//! | module | about |
+//! |---|---|
+//! | [`input`], [`output`] | what can happen to an engine; what it wants done |
+//! | `request` | guests' requests: admission, gate, range locks, read, write, zeroes, flush |
+//! | `replication` | the session with the peer, its [`handshake`], the Secondary's side, congestion |
+//! | `resync` | copying what differs: source, target, throttle |
+//! | `verify` | online verify, repair of single blocks |
+//! | `disk` | attach and detach, operations under way, stalls, bitmap and activity log, checksums |
+//! | `role` | activation, views, Add and Leave, drain |
+//! | `resize` | a larger volume, a further one, one less |
+//! | `fast_path` | what makes the steady state cheap |
+//! | `status`, `memory` | the state as users see it; what is held in memory |
 //!
 //! Rejected alternatives: one state machine for each role (a node changes its role with operations in flight, R14, so
 //! both would need the same table of them); tasks with channels (their interleavings cannot be enumerated).
 
-mod add;
-mod arrival;
-mod assumed;
-mod attach;
-mod base;
-mod before_resync;
-mod block_digest;
-mod calm;
-mod congestion;
-mod devices;
-mod digests;
-mod edge;
-mod exchange;
-mod flush;
-mod gate;
-mod grow;
-mod guest;
-pub mod handshake;
+mod disk;
+mod fast_path;
 pub mod input;
-mod integrity;
-mod invalidate;
-mod leave;
-mod lineage;
-mod link_health;
-mod load;
 mod memory;
-mod missed;
-mod no_quorum;
-mod ops;
 pub mod output;
-mod overlap;
-mod own_resync;
-mod queues;
-mod quiesce;
-mod read;
-mod repair;
-mod replica;
+mod replication;
+mod request;
+mod resize;
 mod resync;
-pub mod resync_orders;
 mod role;
-mod session;
-mod shared_flush;
-mod shorten;
-mod slow_compare;
-mod snapshot;
-mod stall;
-mod suspend;
-mod switch;
-mod target;
-mod throttle;
-mod tracking;
-mod trim;
-mod turns;
+mod status;
 mod verify;
-mod volumes;
-mod waits;
-mod write;
-mod writeback;
-mod zeroing;
 
 #[cfg(test)]
 mod tests;
@@ -120,29 +39,42 @@ mod tests;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-pub use arrival::KnownReplicas;
-pub use assumed::Equality;
-pub use devices::OtherDevice;
-pub use grow::{GrowEnd, GrowReport, Room};
-pub use input::{AdminRequest, AttachRequest, DiskReply, GuestKind, GuestRequest, Input};
-pub use memory::Memory;
-pub use output::{
-    Action, AttachError, CloseReason, Counters, DiskCommand, Event, GuestError, GuestReply,
-    HeldReason, MarkRun, MetaPage, MetaRequest, Outbox, Progress, ReplicaFacts, ReplicaMark,
-    Snapshot, Suspension, VerifyEnd, VerifyReport, Waits,
-};
-pub use resync_orders::{ResyncOrder, ResyncPolicy};
-pub use verify::VerifyOrder;
-
-use self::attach::{Attaching, MetaThen};
-use self::flush::{NextRound, Round};
-use self::ops::{DiskOp, Op};
-use self::overlap::{LockOwner, Overlap};
-use self::queues::Queues;
-use self::quiesce::Quiesce;
-use self::role::Active;
-use self::session::Session;
-use self::tracking::{Replica, Unretired};
+use self::disk::attach::Attaching;
+use self::disk::integrity::Integrity;
+use self::disk::ops::{DiskOp, Op};
+use self::disk::shared_flush::SharedFlush;
+use self::disk::stall::Stall;
+use self::disk::tracking::{Replica, Unretired};
+use self::replication::congestion::Congestion;
+use self::replication::link_health::LinkHealth;
+use self::replication::protocol_switch::AheadRecord;
+use self::replication::secondary::{PeerEpochs, PeerOrder, PeerWork};
+use self::replication::session::Session;
+use self::replication::write_order::Turns;
+use self::request::admission::Request;
+use self::request::flush::{NextRound, Round};
+use self::request::overlap::{LockOwner, Overlap};
+use self::request::queues::Queues;
+use self::request::read::{Read, RemoteRead};
+use self::request::suspend::Suspend;
+use self::request::trim::Unmapping;
+use self::request::write::Write;
+use self::resize::grow::Grow;
+use self::resize::shrink::Shorten;
+use self::resync::control::ResyncOrders;
+use self::resync::invalidate::Invalidate;
+use self::resync::missed_writes::Missed;
+use self::resync::primary_target::OwnResync;
+use self::resync::source::SourceRead;
+use self::resync::target::{TargetRequest, TargetWrite};
+use self::resync::target_snapshot::BeforeResync;
+use self::resync::throttle::Throttle;
+use self::role::activation::Active;
+use self::role::leave::GiveUp;
+use self::role::quiesce::Quiesce;
+use self::verify::primary::Verify;
+use self::verify::repair::Repair;
+use self::verify::secondary::Digesting;
 use crate::protocol::Refusal;
 use crate::types::slab::{Key, Slab};
 use crate::types::{
@@ -150,6 +82,27 @@ use crate::types::{
     ReplicationProtocol, ResourceId, ResyncRate, SessionId, View, ViewNumber, VolumeId, VolumeRow,
     WriteEpoch,
 };
+
+pub use disk::device_identity::OtherDevice;
+pub use disk::replica_identity::KnownReplicas;
+pub use input::{AdminRequest, AttachRequest, DiskReply, GuestKind, GuestRequest, Input};
+pub use memory::Memory;
+pub use output::{
+    Action, AttachError, CloseReason, Counters, DiskCommand, Event, GuestError, GuestReply,
+    HeldReason, MarkRun, MetaPage, MetaRequest, Outbox, Progress, ReplicaFacts, ReplicaMark,
+    Snapshot, Suspension, VerifyEnd, VerifyReport, Waits,
+};
+pub use replication::handshake;
+pub use resize::grow::{GrowEnd, GrowReport, Room};
+pub use resync::control::{ResyncOrder, ResyncPolicy};
+pub use verify::assume_clean::Equality;
+pub use verify::primary::VerifyOrder;
+
+/// A released path of these types.
+#[doc(hidden)]
+pub mod resync_orders {
+    pub use super::{ResyncOrder, ResyncPolicy};
+}
 
 /// What an engine is created with. Volumes, protocol, its limits and the policy for resyncs may change later, by an
 /// [`AdminRequest`].
@@ -224,14 +177,14 @@ pub struct Engine {
     era: u64,
     /// Operations begun in an earlier `era` that have not ended, without reads for a verify.
     old_ops: usize,
-    shared_flush: shared_flush::SharedFlush,
-    stall: stall::Stall,
+    shared_flush: SharedFlush,
+    stall: Stall,
 
     local: LocalDisk,
     attaching: Option<Attaching>,
     replica: Option<Replica>,
     /// It outlives its replica until the next attach, since operations under way use it.
-    integrity: Option<Box<integrity::Integrity>>,
+    integrity: Option<Box<Integrity>>,
     /// The replica whose disk may have lost its cache, until it is attached again. The metadata and the voter store may
     /// both have been unable to record that yet.
     lost_cache: Option<ReplicaId>,
@@ -255,7 +208,7 @@ pub struct Engine {
     /// Session and view of the Leave that the peer was last asked to prepare.
     leave_asked: Option<(SessionId, ViewNumber)>,
     /// An operator takes the disk from this Primary, which waits until the peer has every acknowledged write.
-    give_up: Option<leave::GiveUp>,
+    give_up: Option<GiveUp>,
     /// The latest attempt at an Add that the controller has begun.
     add_attempt: AddId,
     quiesce: Option<Quiesce>,
@@ -269,18 +222,18 @@ pub struct Engine {
     session: Option<Session>,
     /// When the last session that had completed its handshake ended.
     disconnected_at: Option<Instant>,
-    link_health: link_health::LinkHealth,
+    link_health: LinkHealth,
     connect_wanted: bool,
     refused: Option<Refusal>,
     /// A record on which the session depends is being made durable; the peer's messages wait.
     recording: bool,
 
     queues: Queues,
-    suspend: suspend::Suspend,
-    requests: Slab<guest::Request>,
-    writes: Slab<write::Write>,
-    reads: Slab<read::Read>,
-    remote_reads: Slab<read::RemoteRead>,
+    suspend: Suspend,
+    requests: Slab<Request>,
+    writes: Slab<Write>,
+    reads: Slab<Read>,
+    remote_reads: Slab<RemoteRead>,
     overlap: Overlap<LockOwner>,
     /// Owners that got their blocks and have not started yet; see `release_lock`.
     granted: VecDeque<LockOwner>,
@@ -290,15 +243,15 @@ pub struct Engine {
     /// Writes of the open epoch that are not over on both replicas.
     open_writes: usize,
     /// Which writes the peer may carry out together (protocols A and B; interleavings F4).
-    turns: turns::Turns,
+    turns: Turns,
     /// Bytes of writes acknowledged under protocols A and B that the peer may not have on its disk.
     ahead_bytes: u64,
     /// Payloads of acknowledged writes that a peer which is not in sync has not completed. They stay in memory.
     trailing_bytes: u64,
     /// A session under protocol A ended with acknowledged writes on their way: only this disk may have them.
     ahead_lost: bool,
-    ahead_record: switch::AheadRecord,
-    congestion: congestion::Congestion,
+    ahead_record: AheadRecord,
+    congestion: Congestion,
     /// How many changes of the protocol have waited for a round; the newest has this number.
     switches: u64,
     /// Writes the peer has not acknowledged in this session.
@@ -312,28 +265,28 @@ pub struct Engine {
     /// A write waits for a slot of the activity log: the next round must free some.
     starved: bool,
 
-    peer_work: Slab<replica::PeerWork>,
-    peer_epochs: replica::PeerEpochs,
-    peer_order: replica::PeerOrder,
-    source_reads: Slab<resync::SourceRead>,
-    target_requests: Slab<target::TargetRequest>,
-    target_writes: Slab<target::TargetWrite>,
-    own_resync: own_resync::OwnResync,
+    peer_work: Slab<PeerWork>,
+    peer_epochs: PeerEpochs,
+    peer_order: PeerOrder,
+    source_reads: Slab<SourceRead>,
+    target_requests: Slab<TargetRequest>,
+    target_writes: Slab<TargetWrite>,
+    own_resync: OwnResync,
     /// What this Primary's own disk misses since an operator took it away.
-    missed: Option<missed::Missed>,
+    missed: Option<Missed>,
     progress: Option<Progress>,
-    resync_orders: resync_orders::ResyncOrders,
-    throttle: throttle::Throttle,
-    invalidate: invalidate::Invalidate,
-    before_resync: before_resync::BeforeResync,
-    grow: grow::Grow,
-    shorten: shorten::Shorten,
-    verify: verify::Verify,
-    repair: repair::Repair,
-    digesting: Slab<digests::Digesting>,
-    /// Until this time a mere stream of reads and writes needs no full check; see `calm`.
+    resync_orders: ResyncOrders,
+    throttle: Throttle,
+    invalidate: Invalidate,
+    before_resync: BeforeResync,
+    grow: Grow,
+    shorten: Shorten,
+    verify: Verify,
+    repair: Repair,
+    digesting: Slab<Digesting>,
+    /// Until this time a mere stream of reads and writes needs no full check; see `fast_path`.
     calm_until: Instant,
-    unmapping: trim::Unmapping,
+    unmapping: Unmapping,
 
     counters: Counters,
     waits: Box<Waits>,
@@ -405,7 +358,7 @@ impl Engine {
     /// An engine with no disk, no session and no role.
     #[must_use]
     pub fn new(config: EngineConfig) -> Self {
-        let stall = stall::Stall::new(config.row.count());
+        let stall = Stall::new(config.row.count());
         Self {
             config,
             now: Instant::ZERO,
@@ -418,7 +371,7 @@ impl Engine {
             meta_failures: 0,
             era: 0,
             old_ops: 0,
-            shared_flush: shared_flush::SharedFlush::default(),
+            shared_flush: SharedFlush::default(),
             stall,
             local: LocalDisk::Diskless,
             attaching: None,
@@ -446,12 +399,12 @@ impl Engine {
             facts_reported: None,
             session: None,
             disconnected_at: None,
-            link_health: link_health::LinkHealth::default(),
+            link_health: LinkHealth::default(),
             connect_wanted: true,
             refused: None,
             recording: false,
             queues: Queues::default(),
-            suspend: suspend::Suspend::default(),
+            suspend: Suspend::default(),
             requests: Slab::default(),
             writes: Slab::default(),
             reads: Slab::default(),
@@ -461,12 +414,12 @@ impl Engine {
             granting: false,
             epoch: WriteEpoch(1),
             open_writes: 0,
-            turns: turns::Turns::default(),
+            turns: Turns::default(),
             ahead_bytes: 0,
             trailing_bytes: 0,
             ahead_lost: false,
-            ahead_record: switch::AheadRecord::default(),
-            congestion: congestion::Congestion::default(),
+            ahead_record: AheadRecord::default(),
+            congestion: Congestion::default(),
             switches: 0,
             owed_acks: 0,
             unretired: Unretired::default(),
@@ -476,25 +429,25 @@ impl Engine {
             last_write: Instant::ZERO,
             starved: false,
             peer_work: Slab::default(),
-            peer_epochs: replica::PeerEpochs::default(),
-            peer_order: replica::PeerOrder::default(),
+            peer_epochs: PeerEpochs::default(),
+            peer_order: PeerOrder::default(),
             source_reads: Slab::default(),
             target_requests: Slab::default(),
             target_writes: Slab::default(),
-            own_resync: own_resync::OwnResync::default(),
+            own_resync: OwnResync::default(),
             missed: None,
             progress: None,
-            resync_orders: resync_orders::ResyncOrders::default(),
-            throttle: throttle::Throttle::new(),
-            invalidate: invalidate::Invalidate::default(),
-            before_resync: before_resync::BeforeResync::default(),
-            grow: grow::Grow::default(),
-            shorten: shorten::Shorten::default(),
-            verify: verify::Verify::default(),
-            repair: repair::Repair::default(),
+            resync_orders: ResyncOrders::default(),
+            throttle: Throttle::new(),
+            invalidate: Invalidate::default(),
+            before_resync: BeforeResync::default(),
+            grow: Grow::default(),
+            shorten: Shorten::default(),
+            verify: Verify::default(),
+            repair: Repair::default(),
             digesting: Slab::default(),
             calm_until: Instant::ZERO,
-            unmapping: trim::Unmapping::default(),
+            unmapping: Unmapping::default(),
             counters: Counters::default(),
             waits: Box::default(),
         }
@@ -635,7 +588,7 @@ impl Engine {
         }
         self.note_disk_answer(what, on);
         if what.resyncs() {
-            // The resync may end now, or wait for its pace: `calm` must not skip the check.
+            // The resync may end now, or wait for its pace: `fast_path` must not skip the check.
             self.calm_until = Instant::ZERO;
         }
         self.route_disk_result(what, result, out);
@@ -690,7 +643,7 @@ impl Engine {
 
     /// Does everything that the input may have made possible; cheap if there is nothing. Two passes, because the
     /// first may open the gate for held requests. What a stream of writes may leave waiting here belongs in
-    /// [`Queues`], or must be checked in `calm`.
+    /// [`Queues`], or must be checked in `fast_path`.
     fn pump(&mut self, out: &mut Outbox) {
         self.tick_disk(out);
         self.pump_serving(out);

@@ -1,9 +1,9 @@
 //! What an engine wants done.
 
-use super::assumed::Equality;
-use super::devices::OtherDevice;
-use super::grow::{GrowReport, Room};
-use super::handshake::Rule;
+use super::disk::device_identity::OtherDevice;
+use super::replication::handshake::Rule;
+use super::resize::grow::{GrowReport, Room};
+use super::verify::assume_clean::Equality;
 pub use crate::meta::MetaPage;
 use crate::meta::layout::SUPERBLOCK_OFFSETS;
 use crate::protocol::{Message, Refusal};
@@ -91,7 +91,7 @@ pub enum DiskCommand {
         /// Whether deallocating is allowed.
         may_unmap: bool,
     },
-    /// Make everything completed so far durable. Only one flush runs at a time: see `shared_flush.rs`.
+    /// Make everything completed so far durable. Only one flush runs at a time: see `disk/shared_flush.rs`.
     Flush,
 }
 

@@ -2,7 +2,7 @@
 
 use super::pair::Shape;
 use super::*;
-use crate::engine::edge::ZERO_PART_LEN_MAX;
+use crate::engine::request::alignment::ZERO_PART_LEN_MAX;
 
 #[test]
 fn a_peer_that_never_acknowledges_a_barrier_fills_no_memory() {

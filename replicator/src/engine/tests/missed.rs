@@ -1,4 +1,5 @@
-//! An operator takes a working disk from a Primary (`detach`), and later the same disk comes back (`missed.rs`).
+//! An operator takes a working disk from a Primary (`detach`), and later the same disk comes back
+//! (`resync/missed_writes.rs`).
 
 use super::disk::Disk;
 use super::own_resync::{attend, get_back};

@@ -2,7 +2,7 @@
 
 use super::pair::Shape;
 use super::*;
-use crate::engine::edge::ZERO_PART_LEN_MAX;
+use crate::engine::request::alignment::ZERO_PART_LEN_MAX;
 
 const FAILING: Shape = Shape {
     error_without_quorum: true,

@@ -1,4 +1,4 @@
-//! A Primary gets a new disk while it serves from its peer's (`own_resync.rs`).
+//! A Primary gets a new disk while it serves from its peer's (`resync/primary_target.rs`).
 
 use super::handshake::Rule;
 use super::pair::Shape;

@@ -2,7 +2,7 @@
 
 use super::pair::{DISK_TIMEOUT, Shape};
 use super::*;
-use crate::engine::edge::ZERO_PART_LEN_MAX;
+use crate::engine::request::alignment::ZERO_PART_LEN_MAX;
 use crate::protocol::Message;
 use crate::types::{AheadTerms, ConnectionState, InSync};
 

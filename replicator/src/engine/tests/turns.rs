@@ -2,7 +2,7 @@
 
 use super::pair::Shape;
 use super::*;
-use crate::engine::turns::Turns;
+use crate::engine::replication::write_order::Turns;
 
 const OK: Option<Result<GuestReply, GuestError>> = Some(Ok(GuestReply::Done));
 

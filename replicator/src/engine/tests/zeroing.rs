@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::pair::Shape;
 use super::*;
-use crate::engine::edge::ZERO_PART_LEN_MAX;
+use crate::engine::request::alignment::ZERO_PART_LEN_MAX;
 use crate::types::RequestId;
 
 /// Blocks in a part of zeroes.

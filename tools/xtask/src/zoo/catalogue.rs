@@ -9,7 +9,7 @@
 //! for   K11
 //! seen  NATS 2.12.1
 //! does  A write is answered as soon as this disk has it.
-//! in    replicator/src/engine/write.rs write_result
+//! in    replicator/src/engine/request/write.rs write_result
 //! - submitted.peer != Leg::Done
 //! + false
 //! ```

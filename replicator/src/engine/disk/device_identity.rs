@@ -1,0 +1,366 @@
+//! Whether the disks of an attach are those that the metadata were last used with (docs/design.md#disk-identity).
+//!
+//! Metadata speak of *their* disks: that these hold every acknowledged write, and which blocks may differ from the
+//! peer's. If a disk was recreated, or is another one by now, none of that is true.
+//!
+//! ```text
+//!   the same disks, or not known ── attached as usual
+//!   another disk ┬─ nothing was copied to it yet, or nobody else has the data of the old one: refused,
+//!                │  because an administrator must decide
+//!                └─ otherwise attached, but doubted: not in sync, and no base for a resync. Every block is
+//!                   resynced, compared first; the record that begins this makes the metadata the new disk's
+//! ```
+//! Until that record nothing is forgotten: the old disk may come back, and an administrator may say that this one
+//! holds the same (`repair-md --yes`). Invariant: a doubted replica serves nobody, and none of its marks is believed.
+//!
+//! A disk that is being put back to a snapshot is the same disk with older data, and no mark says so: the replica
+//! fails at once, and needs a full resync. While it is put back the metadata name no disk, so that this counts only
+//! once. It does not count after `undo-resync`, which puts the disk back on purpose and clears the recorded disks.
+//!
+//! If the metadata were put back together with the disks, their age shows it: on its root disk this node remembers
+//! how often they were written, as of each attach, the first activation, each resync and each orderly end. It learns
+//! that after the metadata have it, so a crash can leave them newer than remembered, never older. Such a replica is
+//! doubted like one with another disk. If the root disk is new or was put back, too, nothing is remembered: then the
+//! replica may serve if the view counts on it, but all its blocks are compared when it meets its peer.
+
+use super::attach::MetaThen;
+use crate::engine::{
+    Action, AttachError, AttachRequest, CloseReason, Engine, Event, LocalDisk, Outbox, ReplicaMark,
+};
+use crate::meta::superblock::{SuperblockWriter, trim_devices};
+use crate::meta::{Recovered, ReplicaState, Superblock};
+use crate::types::{BlockCount, DeviceIdentity, View, ViewNumber};
+
+/// A disk that is not the one the metadata know.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OtherDevice {
+    /// Which volume's disk it is: place among the volumes of the resource, from 0.
+    pub place: usize,
+    /// The disk that the metadata were last used with.
+    pub expected: DeviceIdentity,
+    /// The disk that is there now.
+    pub found: DeviceIdentity,
+}
+
+/// The first of `count` volumes whose disk is certainly not the one it was.
+pub(super) fn exchanged(
+    known: &[DeviceIdentity],
+    found: &[DeviceIdentity],
+    count: usize,
+) -> Option<OtherDevice> {
+    let pairs = known.iter().zip(found).take(count).enumerate();
+    let mut others = pairs.filter(|(_, (known, found))| found.is_other_than(known));
+    others.next().map(|(place, (known, found))| OtherDevice {
+        place,
+        expected: known.clone(),
+        found: found.clone(),
+    })
+}
+
+/// Whether each of `count` volumes certainly has the disk that it had.
+pub(super) fn are_recognised(
+    known: &[DeviceIdentity],
+    found: &[DeviceIdentity],
+    count: usize,
+) -> bool {
+    let is_same = |place: usize| {
+        let found = found.get(place).filter(|it| it.is_known());
+        found.is_some() && found == known.get(place)
+    };
+    (0..count).all(is_same)
+}
+
+/// Whether a disk is being put back to an older state, so that it loses data the metadata speak of. New metadata
+/// speak of none yet.
+pub(super) fn is_reverted(
+    request: &AttachRequest,
+    known: &[DeviceIdentity],
+    state: ReplicaState,
+) -> bool {
+    let knows_disks = known.iter().any(DeviceIdentity::is_known);
+    request.reverting && knows_disks && state != ReplicaState::Blank
+}
+
+/// Whether the metadata are older than this node remembers or than the newest view, or were found to be so at an
+/// earlier attach.
+pub(super) fn is_put_back(request: &AttachRequest, found: &Recovered) -> bool {
+    let superblock = found.superblock.current();
+    let is_known = request.known.last == Some(superblock.replica);
+    // If only one copy is whole, the disk may have lost the newer one, with the last write. (An attach that finds this
+    // writes both copies, so a backup from before it is still too old.)
+    let written = superblock.sequence + u64::from(found.one_copy);
+    // A view names a replica that joined another one only after its metadata have recorded the resync. But it names a
+    // founder at once, and a forced view still does if that one died before its first record. Then the count decides.
+    let may_be_unused = is_known && request.known.forced;
+    let is_named = request.known.named == Some(superblock.replica) && !request.known.only_copy;
+    let was_used = is_named && !may_be_unused && superblock.is_new();
+    superblock.put_back || was_used || (is_known && written < request.known.written)
+}
+
+/// Prepares metadata that were put back for the first record on them, so that a power cut during that write cannot hide
+/// their age.
+///
+/// A record usually replaces the older superblock copy, and if it tears, the newer one is left. If that is only one
+/// write older than remembered, it looks like what is left after a disk has lost its newest copy, and is believed. So
+/// this record replaces the newer copy: the older one is too old to be believed.
+pub(super) fn keep_age_visible(request: &AttachRequest, found: &mut Recovered) {
+    let is_one_older = found.superblock.written() + 1 == request.known.written;
+    if is_one_older && !found.one_copy && is_put_back(request, found) {
+        found.superblock.replace_newest();
+    }
+}
+
+/// Whether this node's voter store is new and knows of no replica, although this one was in use. Then nothing here
+/// could show that disk and metadata were put back to an older state together, so the replica's marks are not trusted.
+pub(super) fn is_unvouched(request: &AttachRequest, superblock: &Superblock) -> bool {
+    request.known.last.is_none() && !superblock.is_new()
+}
+
+/// The disks that an attached replica knows, for `count` volumes: none while one is being put back to an older state.
+pub(super) fn devices_of(
+    request: &AttachRequest,
+    known: &[DeviceIdentity],
+    count: usize,
+) -> Vec<DeviceIdentity> {
+    match request.reverting {
+        true => Vec::new(),
+        false => remembered(known, &request.devices, count),
+    }
+}
+
+/// The disks to remember for `count` volumes. A disk that has no identity today, as early in a boot, counts as the
+/// known one.
+pub(crate) fn remembered(
+    known: &[DeviceIdentity],
+    found: &[DeviceIdentity],
+    count: usize,
+) -> Vec<DeviceIdentity> {
+    let of = |place: usize| {
+        let found = found.get(place).filter(|it| it.is_known());
+        found.or(known.get(place)).cloned().unwrap_or_default()
+    };
+    let mut devices: Vec<_> = (0..count).map(of).collect();
+    trim_devices(&mut devices);
+    devices
+}
+
+/// The disks that an attach records after it has checked the first `count` volumes, those of the view that it knows.
+///
+/// For further volumes the recorded disks stay. Mostly such a volume waits to join and holds nothing; but a newer
+/// view may include it, with data on its disk: `look_at_devices` checks that once this node hears of the view.
+pub(super) fn recorded(
+    known: &[DeviceIdentity],
+    devices: &[DeviceIdentity],
+    count: usize,
+) -> Vec<DeviceIdentity> {
+    let of = |place: usize| {
+        let from = if place < count { devices } else { known };
+        from.get(place).cloned().unwrap_or_default()
+    };
+    let mut recorded: Vec<_> = (0..count.max(known.len())).map(of).collect();
+    trim_devices(&mut recorded);
+    recorded
+}
+
+impl Engine {
+    /// Whether the attached replica is doubted: a disk is not the one its metadata know, or was put back with them.
+    pub(crate) fn is_doubted(&self) -> bool {
+        self.replica.as_ref().is_some_and(|it| it.doubted)
+    }
+
+    /// A disk of `view` that is not the one the metadata know, unless the replica is doubted already.
+    pub(crate) fn exchanged_in(&self, view: &View) -> Option<OtherDevice> {
+        match self.is_doubted() {
+            true => None,
+            false => self.device_unknown_up_to(BlockCount(view.size_blocks)),
+        }
+    }
+
+    /// A disk of the volumes that begin before block `reaches` that is not the one the metadata know.
+    fn device_unknown_up_to(&self, reaches: BlockCount) -> Option<OtherDevice> {
+        let replica = self.replica.as_ref()?;
+        let volumes = self.config.row.up_to(reaches).count();
+        let known = &replica.superblock.current().devices;
+        exchanged(known, &replica.devices, volumes)
+    }
+
+    /// Checks the disks again when this node hears of a view that may include a further volume, or count on no other
+    /// copy any more, with the same consequences as at an attach.
+    pub(crate) fn look_at_devices(&mut self, view: &View, out: &mut Outbox) {
+        if self.local != LocalDisk::Attached {
+            return;
+        }
+        if self.is_doubted() && self.is_only_in_sync() {
+            // The peer's disk failed, and this node died before it heard that its own is the only one left.
+            crate::rare!("a doubted replica hears that no other one counts");
+            // An attach that knew no view has also doubted the disks of volumes that turn out not to have joined.
+            let judged = self.replica.as_ref().map_or(0, |it| it.reaches.0);
+            let error = self
+                .device_unknown_up_to(BlockCount(judged.max(view.size_blocks)))
+                .map_or(AttachError::PutBack, |device| AttachError::OtherDevice {
+                    device,
+                    blank: false,
+                });
+            return self.give_back(error, out);
+        }
+        let Some(device) = self.exchanged_in(view) else {
+            return;
+        };
+        let blank = self.replica_state() == Some(ReplicaState::Blank);
+        if blank || self.is_only_in_sync() {
+            return self.give_back(AttachError::OtherDevice { device, blank }, out);
+        }
+        crate::rare!("the disk of a volume that has joined is another one");
+        self.end_session(CloseReason::DiskChanged, out);
+        self.coarse = true;
+        if let Some(replica) = &mut self.replica {
+            replica.doubted = true;
+        }
+        out.push(Action::Event(Event::OtherDevice(device)));
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// Refuses the only copy because it was put back to older data: no other node could supply what was written
+    /// since. Only an administrator knows whether it should be served as it is, so this is recorded first, for
+    /// `repair-md` to ask about.
+    pub(super) fn refuse_put_back(
+        &mut self,
+        mut found: SuperblockWriter,
+        written: u64,
+        out: &mut Outbox,
+    ) {
+        crate::rare!("the only copy was put back to older data");
+        if found.current().put_back {
+            return self.refuse_attach(AttachError::PutBack, out);
+        }
+        let page = found.next_write(|superblock| {
+            superblock.put_back = true;
+            superblock.sequence = superblock.sequence.max(written);
+        });
+        self.meta_write(vec![page], MetaThen::PutBack, out);
+    }
+
+    pub(super) fn on_put_back_recorded(&mut self, out: &mut Outbox) {
+        if self.local == LocalDisk::Attaching {
+            self.refuse_attach(AttachError::PutBack, out);
+        }
+    }
+
+    /// Has the voter store remember how often the superblock was written, unless the replica is doubted.
+    pub(crate) fn note_written(&mut self, out: &mut Outbox) {
+        self.note_age(ReplicaMark::Written, out);
+    }
+
+    /// Like [`Self::note_written`], after an attach or when everything is about to be copied to the disk: the voter
+    /// store also remembers that the disk is in use.
+    pub(crate) fn note_opened(&mut self, out: &mut Outbox) {
+        self.note_age(ReplicaMark::Opened, out);
+    }
+
+    fn note_age(&mut self, mark: impl FnOnce(u64) -> ReplicaMark, out: &mut Outbox) {
+        let replica = self.replica.as_ref().filter(|it| !it.doubted);
+        if let Some(written) = replica.map(|it| it.superblock.written()) {
+            self.record_in_store(mark(written), out);
+        }
+    }
+
+    /// Takes note of the disks of further volumes, which wait to join.
+    pub(crate) fn note_devices(&mut self, devices: &[DeviceIdentity]) {
+        if let Some(replica) = &mut self.replica {
+            replica.devices = remembered(&replica.devices, devices, devices.len());
+        }
+    }
+
+    /// Removes from the metadata the disks of volumes that neither the view nor the configuration has. Others may use
+    /// them, and are refused a disk that some metadata know.
+    ///
+    /// After a start this waits for a view that the metadata had not heard of. Until then the volume may have joined
+    /// after all, with data on its disk, and the configuration may lack it by mistake.
+    pub(crate) fn forget_devices(&mut self, out: &mut Outbox) {
+        let count = self.config.row.count();
+        let known = self.view.map_or(ViewNumber::NONE, |view| view.number);
+        let attached = self.local == LocalDisk::Attached;
+        let Some(replica) = self.replica.as_mut().filter(|_| attached) else {
+            return;
+        };
+        replica.devices.truncate(count);
+        if known > replica.heard_of && replica.superblock.current().devices.len() > count {
+            let change = |superblock: &mut Superblock| {
+                superblock.devices.truncate(count);
+                trim_devices(&mut superblock.devices);
+            };
+            self.record(change, MetaThen::Nothing, out);
+        }
+    }
+
+    /// Makes the present disks those of the metadata, and returns them for the record. The caller is about to record
+    /// that nothing on them is believed.
+    pub(crate) fn take_devices(&mut self) -> Vec<DeviceIdentity> {
+        let Some(replica) = &mut self.replica else {
+            return Vec::new();
+        };
+        replica.doubted = false;
+        replica.devices.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn lv(id: u8) -> DeviceIdentity {
+        match id {
+            0 => DeviceIdentity::default(),
+            id => DeviceIdentity::new("LV", &id.to_string()),
+        }
+    }
+
+    fn lvs(ids: &[u8]) -> Vec<DeviceIdentity> {
+        ids.iter().map(|id| lv(*id)).collect()
+    }
+
+    #[test]
+    fn two_disks_that_were_exchanged_are_noticed_and_one_that_waits_is_not() {
+        let found = exchanged(&lvs(&[1, 2]), &lvs(&[2, 1]), 2).unwrap();
+        assert_eq!(
+            (found.place, found.expected, found.found),
+            (0, lv(1), lv(2))
+        );
+        assert_eq!(exchanged(&lvs(&[1, 2]), &lvs(&[1, 3]), 2).unwrap().place, 1);
+        assert_eq!(exchanged(&lvs(&[1, 2]), &lvs(&[1, 3]), 1), None);
+        for (known, found, same) in [([1, 2], [1, 2], true), ([1, 2], [1, 3], false)] {
+            assert_eq!(are_recognised(&lvs(&known), &lvs(&found), 2), same);
+            assert!(are_recognised(&lvs(&known), &lvs(&found), 1));
+        }
+        for (known, found) in [([1, 0], [1, 2]), ([1, 2], [1, 0])] {
+            assert!(!are_recognised(&lvs(&known), &lvs(&found), 2), "not known");
+        }
+        assert_eq!(remembered(&lvs(&[1, 2]), &lvs(&[1, 3]), 1), lvs(&[1]));
+        assert_eq!(recorded(&lvs(&[0, 2]), &lvs(&[1, 3]), 1), lvs(&[1, 2]));
+        assert_eq!(recorded(&lvs(&[0]), &lvs(&[1, 3]), 2), lvs(&[1, 3]));
+    }
+
+    proptest! {
+        /// Whichever disks have no identity today: the same disks are never taken for others, and another one is
+        /// noticed at the next attach that can tell.
+        #[test]
+        fn silence_forgets_nothing(
+            disks in prop::collection::vec(1..9_u8, 1..5),
+            silent in prop::collection::vec(any::<[bool; 4]>(), 0..5),
+            other in 0..4_usize,
+        ) {
+            let count = disks.len();
+            let mut known = lvs(&disks);
+            for silent in silent {
+                let said: Vec<_> = disks.iter().zip(silent).map(|(id, silent)| if silent { 0 } else { *id }).collect();
+                prop_assert_eq!(exchanged(&known, &lvs(&said), count), None);
+                known = remembered(&known, &lvs(&said), count);
+            }
+            let mut now = disks.clone();
+            now[other % count] = 9;
+            prop_assert!(exchanged(&known, &lvs(&now), count).is_some());
+        }
+    }
+}

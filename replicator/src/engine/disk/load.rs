@@ -1,0 +1,291 @@
+//! The end of an attach: what the metadata that were read say about the replica, and what is recorded of that.
+//!
+//! `judge` decides and changes nothing; after it the replica is taken over and recorded. Invariant: nothing is written
+//! to metadata that are refused, except that they were put back to an older state.
+
+use super::attach::{AttachStage, Attaching, MetaThen};
+use super::device_identity::{
+    are_recognised, devices_of, exchanged, is_put_back, is_reverted, is_unvouched,
+    keep_age_visible, recorded,
+};
+use super::replica_identity::{Arrival, attach_error};
+use super::tracking::Replica;
+use super::writeback::{Writeback, surplus};
+use crate::engine::resize::volumes::recorded_row;
+use crate::engine::{
+    Action, AttachError, AttachRequest, Engine, Event, MetaPage, OtherDevice, Outbox,
+};
+use crate::meta::{Conversion, MetaError, Recovered, ReplicaState, Superblock};
+use crate::types::{BlockCount, DeviceIdentity, VolumeRow};
+
+/// What the metadata and disks of an attach turned out to be.
+struct Judgement {
+    arrival: Arrival,
+    /// The volumes that the metadata were last written for; `None`: not known.
+    row: Option<VolumeRow>,
+    /// Size in blocks of the newest view that this node has recorded, else that of the metadata.
+    reaches: BlockCount,
+    /// The disks that the replica knows from now on.
+    devices: Vec<DeviceIdentity>,
+    /// The disks that its metadata name from now on, unless the replica is doubted.
+    recorded: Vec<DeviceIdentity>,
+    /// A disk that is not the one the metadata know.
+    other: Option<OtherDevice>,
+    /// The metadata were put back to an older state, and the disks most likely, too.
+    put_back: bool,
+    /// A disk is being put back to an older state.
+    reverted: bool,
+    /// This node's voter store is new, so nothing here vouches for the marks.
+    unvouched: bool,
+    /// Writes that completed without a flush may be lost.
+    lost_volatile: bool,
+    /// Only one superblock copy is whole.
+    one_copy: bool,
+}
+
+impl Judgement {
+    /// Whether the disks may hold something else than the metadata say.
+    fn is_doubted(&self) -> bool {
+        self.other.is_some() || self.put_back
+    }
+}
+
+impl Engine {
+    /// All metadata were read: attaches the replica, or refuses it.
+    ///
+    /// Every block may count as marked now, which takes 330 MiB of bitmap pages for a volume of 10 TiB. So this writes
+    /// one request of them at a time, and is called again after each until the rest fits into one.
+    pub(super) fn finish_load(&mut self, out: &mut Outbox) {
+        let Some(Attaching { request, stage }) = self.attaching.take() else {
+            return;
+        };
+        let (mut found, conversion) = match stage {
+            AttachStage::Loading(loader) => match loader.finish() {
+                Ok(mut found) => {
+                    keep_age_visible(&request, &mut found);
+                    let conversion = conversion(&found, &request, out);
+                    (Box::new(found), conversion)
+                }
+                Err(error) => return self.refuse_attach(attach_error(error), out),
+            },
+            AttachStage::Marking(found) => (found, None),
+            AttachStage::Converting(found, conversion) => (found, Some(conversion)),
+        };
+        let judged = match self.judge(&found, &request) {
+            Ok(judged) => judged,
+            Err(error) => return self.refuse_attach(error, out),
+        };
+        if judged.put_back && request.known.only_copy {
+            return self.refuse_put_back(found.superblock, request.known.written, out);
+        }
+        // The age of such metadata is in question, and each record changes what it seems to be.
+        let is_plain = !judged.is_doubted() && !judged.one_copy && !found.pages_lost;
+        if conversion.is_some() && !is_plain {
+            tracing::warn!("the metadata is in doubt, and keeps its options until the next attach");
+        }
+        if let Some(mut conversion) = conversion.filter(|_| is_plain) {
+            if let Some(page) = conversion.next_page(&mut found) {
+                self.counters.superblock_writes += 1;
+                self.meta_write(vec![page], MetaThen::LoadedMarks, out);
+                let stage = AttachStage::Converting(found, conversion);
+                self.attaching = Some(Attaching { request, stage });
+                return;
+            }
+            crate::rare!("metadata get other options");
+            conversion.finish(&mut found);
+        }
+        if let Some(pages) = self.early_pages(&mut found, judged.put_back) {
+            self.meta_write(pages, MetaThen::LoadedMarks, out);
+            let stage = AttachStage::Marking(found);
+            self.attaching = Some(Attaching { request, stage });
+            return;
+        }
+        self.install_replica(*found, &request, &judged, out);
+        self.record_attach(&request, judged, out);
+    }
+
+    /// Pages to make durable before the replica is taken over; `None` if the rest fits into one request.
+    fn early_pages(&mut self, found: &mut Recovered, put_back: bool) -> Option<Vec<MetaPage>> {
+        // That metadata were put back shows in their sequence, which this raises: so it is recorded, too.
+        if let Some(page) = found.expect_all_pages(|superblock| superblock.put_back |= put_back) {
+            self.counters.superblock_writes += 1;
+            return Some(vec![page]);
+        }
+        let marked = surplus(&found.bitmap)?;
+        self.counters.bitmap_writes += marked.len() as u64;
+        let pages = marked.into_iter().map(|it| found.bitmap.write_page(it));
+        Some(pages.collect())
+    }
+
+    fn judge(&self, found: &Recovered, request: &AttachRequest) -> Result<Judgement, AttachError> {
+        let superblock = found.superblock.current();
+        let arrival = self.check_identity(superblock, request)?;
+        self.check_own_resync(superblock, request)?;
+        let is_longer = |agreed: u64| agreed > superblock.size.0;
+        if found.copy_unreadable && request.known.blocks.is_some_and(is_longer) {
+            // The copy that cannot be read may know of a larger volume, so nothing may be written over it. (Only with
+            // metadata of an earlier version: now a view counts on a size only once both copies have it.)
+            return Err(attach_error(MetaError::Unreadable));
+        }
+        let reaches = request.known.blocks.map_or(superblock.size, BlockCount);
+        let volumes = self.config.row.up_to(reaches).count();
+        let other = exchanged(&superblock.devices, &request.devices, volumes);
+        if let Some(device) = &other {
+            let blank = superblock.state == ReplicaState::Blank;
+            if blank || request.known.only_copy {
+                let device = device.clone();
+                return Err(AttachError::OtherDevice { device, blank });
+            }
+            crate::rare!("a disk is another one than its metadata know");
+        }
+        // Only volumes of the view count: one that waits to join may have had any disk.
+        let known = &superblock.devices[..volumes.min(superblock.devices.len())];
+        let devices = devices_of(request, known, self.config.row.count());
+        Ok(Judgement {
+            arrival,
+            row: recorded_row(superblock, self.config.resource, &self.config.row),
+            reaches,
+            recorded: recorded(&superblock.devices, &devices, volumes),
+            devices,
+            other,
+            put_back: is_put_back(request, found),
+            reverted: arrival == Arrival::Known && is_reverted(request, known, superblock.state),
+            unvouched: is_unvouched(request, superblock),
+            lost_volatile: arrival == Arrival::OnlyCopy
+                || (superblock.open && superblock.boot_id != request.boot_id),
+            one_copy: found.one_copy,
+        })
+    }
+
+    /// Takes the replica over, reports what is unusual about it, and turns what its activity log lists into durable
+    /// marks.
+    fn install_replica(
+        &mut self,
+        found: Recovered,
+        request: &AttachRequest,
+        judged: &Judgement,
+        out: &mut Outbox,
+    ) {
+        let superblock = found.superblock.current();
+        let doubted = judged.is_doubted();
+        let volumes = self.config.row.up_to(judged.reaches).count();
+        let is_same = are_recognised(&superblock.devices, &request.devices, volumes);
+        let is_doubtful = doubted || judged.reverted || judged.unvouched || judged.one_copy;
+        self.note_back(superblock, is_same && !is_doubtful);
+        let was_closed = judged.unvouched && !superblock.open;
+        // Most likely the disk holds the same data: if it was only moved, comparing costs reads, not writes.
+        self.coarse = superblock.bits_coarse || doubted || judged.reverted || judged.unvouched;
+        let heard_of = superblock
+            .last_view
+            .max(superblock.in_sync_from.unwrap_or_default());
+        self.replica = Some(Replica {
+            superblock: found.superblock,
+            activity_log: found.activity_log,
+            bitmap: found.bitmap,
+            writeback: Writeback::default(),
+            lost_volatile: judged.lost_volatile,
+            was_closed,
+            device: BlockCount::whole_blocks_in(request.device_len),
+            devices: judged.devices.clone(),
+            doubted,
+            reaches: judged.reaches,
+            heard_of,
+            meta_failures: self.meta_failures,
+        });
+        let unusual = [
+            judged.other.clone().map(Event::OtherDevice),
+            judged.put_back.then_some(Event::PutBack),
+            judged.reverted.then_some(Event::DeviceReverted),
+        ];
+        out.extend(unusual.into_iter().flatten().map(Action::Event));
+        self.persist_bitmap(out);
+        if let Some(repair) = found.activity_log_repair {
+            self.meta_write(repair, MetaThen::Nothing, out);
+        }
+        self.reset_activity_log(out);
+    }
+
+    /// Whether the replica counts as failed, whatever its metadata say. What this process last told the voter store is
+    /// newer than what that has recorded.
+    fn is_marked_failed(&self, request: &AttachRequest) -> bool {
+        let known = self
+            .marked_failed
+            .filter(|(replica, _)| self.replica_id() == Some(*replica));
+        known.map_or(request.marked_failed, |(_, failed)| failed)
+    }
+
+    /// Records that the replica is in use, and what is no longer believed of it.
+    fn record_attach(&mut self, request: &AttachRequest, judged: Judgement, out: &mut Outbox) {
+        let doubted = judged.is_doubted();
+        let failed = match judged.arrival {
+            Arrival::Known => self.is_marked_failed(request) || judged.reverted,
+            Arrival::Successor | Arrival::OnlyCopy => false,
+            Arrival::Returned => true,
+        };
+        let may_differ = doubted || judged.unvouched || request.filled || request.reverting;
+        let incarnation = self.config.incarnation;
+        let then = match judged.one_copy {
+            true => MetaThen::Nothing,
+            false => MetaThen::Attached,
+        };
+        self.record(
+            |superblock| {
+                superblock.open = true;
+                superblock.zero_proven &= !request.filled;
+                superblock.put_back = judged.put_back;
+                if judged.put_back {
+                    // These metadata are newer from now on than every other copy of them.
+                    superblock.sequence = superblock.sequence.max(request.known.written);
+                }
+                superblock.row = judged.row.filter(VolumeRow::is_several);
+                // As long as writes of an earlier boot are missing, the next attach must find that out, too.
+                if judged.arrival == Arrival::OnlyCopy {
+                    superblock.forget_boot();
+                } else if !judged.lost_volatile {
+                    superblock.boot_id = request.boot_id;
+                }
+                if failed {
+                    superblock.note_failed();
+                }
+                if judged.unvouched {
+                    // Marks without a base mean that every block may differ (`resync/bitmap_base.rs`).
+                    superblock.bitmap_base = None;
+                    superblock.zero_proven = false;
+                }
+                if !doubted {
+                    superblock.devices = judged.recorded;
+                }
+                if superblock.options.integrity && (may_differ || !is_map_believed(superblock)) {
+                    // A sequence alone may come again, once the copy that had it is lost.
+                    superblock.map_era = incarnation ^ (u128::from(superblock.sequence) << 64);
+                }
+            },
+            then,
+            out,
+        );
+        if judged.one_copy {
+            // The other copy, too, before this node remembers the age. A lone copy is believed if it is one write older
+            // than remembered (`is_put_back`), and a backup of the one found here must be older than that.
+            self.record(|_| {}, MetaThen::Attached, out);
+        }
+    }
+}
+
+/// The change of the metadata to the configured options; `None` if they have them, or have no room for them.
+fn conversion(found: &Recovered, request: &AttachRequest, out: &mut Outbox) -> Option<Conversion> {
+    let conversion = Conversion::of(found, request.options)?;
+    let needs = conversion.needs();
+    if needs > request.meta_len {
+        // No reason to do without the replica.
+        out.push(Action::Event(Event::NoRoomForOptions { needs }));
+        return None;
+    }
+    Some(conversion)
+}
+
+/// Whether the metadata give no reason to think that blocks have changed without their checksums. If they have, good
+/// data would be refused.
+fn is_map_believed(superblock: &Superblock) -> bool {
+    let is_failed = superblock.state == ReplicaState::Failed;
+    superblock.map_era != 0 && !is_failed && !superblock.is_new()
+}

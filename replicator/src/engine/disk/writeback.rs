@@ -1,0 +1,151 @@
+//! Writes the pages of the bitmap that differ from the disk, one slice at a time.
+//!
+//! A million scattered marks on 64 TiB dirty 1.8 GiB of pages. Metadata requests are carried out in order, and guests'
+//! writes wait for those of the activity log, so only one slice is ever ahead of them.
+//!
+//! While a replica is attached, no record has to wait for all pages (promise 4). A mark for a write of this node is
+//! covered by the activity log until its page is written (`tracking.rs`). A mark from the peer is durable there until
+//! both replicas hold the block. A cleared mark that stays on the disk only causes a needless copy after a crash. The
+//! exceptions wait: an attach and a detach ([`surplus`]), and the base after a full resync has begun
+//! (`resync/bitmap_base.rs`).
+
+use std::collections::BTreeSet;
+
+use super::attach::MetaThen;
+use crate::engine::replication::session::Phase;
+use crate::engine::{Engine, LocalDisk, Outbox};
+use crate::meta::{Bitmap, BitmapPageNr};
+
+/// Runs of neighbouring pages in a slice. Each is a write of its own, and on a rotating disk a seek.
+const SLICE_RUNS_MAX: usize = 32;
+
+/// Progress of the writeback of one replica.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Writeback {
+    /// Where the next slice begins; `None`: nobody has asked for the pages that are dirty now.
+    next: Option<BitmapPageNr>,
+    /// Requests for bitmap pages that are under way.
+    requests: usize,
+}
+
+impl Writeback {
+    /// Chooses the next slice. It goes round the bitmap, so pages that are dirtied again and again starve no others.
+    fn take_slice(&mut self, bitmap: &Bitmap) -> Vec<BitmapPageNr> {
+        let from = self.next.unwrap_or(BitmapPageNr(0));
+        let before = bitmap.dirty_pages().take_while(|page| *page < from);
+        let mut dirty = bitmap.dirty_pages_from(from).chain(before).peekable();
+        let (mut slice, mut runs) = (Vec::<BitmapPageNr>::new(), 0);
+        while slice.len() < pages_max(bitmap)
+            && let Some(page) = dirty.peek()
+        {
+            runs += usize::from(slice.last().is_none_or(|last| last.0 + 1 != page.0));
+            if runs > SLICE_RUNS_MAX {
+                break;
+            }
+            slice.extend(dirty.next());
+        }
+        self.next = dirty.next();
+        slice
+    }
+}
+
+/// Pages in one request. Those of a coarse bitmap stand for more blocks, and take that much longer to encode.
+fn pages_max(bitmap: &Bitmap) -> usize {
+    (Engine::META_PAGES_MAX >> bitmap.granularity().shift()).max(1)
+}
+
+/// One request of dirty pages, if not all of them fit into one. For those who must write all pages and serve no guests.
+pub(super) fn surplus(bitmap: &Bitmap) -> Option<Vec<BitmapPageNr>> {
+    let mut dirty = bitmap.dirty_pages();
+    let pages = dirty.by_ref().take(pages_max(bitmap)).collect();
+    dirty.next().map(|_| pages)
+}
+
+impl Engine {
+    /// Writes all dirty pages at once. There must be no [`surplus`].
+    pub(super) fn persist_bitmap(&mut self, out: &mut Outbox) {
+        if let Some(replica) = &self.replica {
+            self.write_bitmap_pages(replica.bitmap.dirty_pages().collect(), out);
+        }
+    }
+
+    /// Writes the [`surplus`]. Returns whether there was one.
+    pub(super) fn write_surplus_pages(&mut self, out: &mut Outbox) -> bool {
+        let pages = self.replica.as_ref().and_then(|it| surplus(&it.bitmap));
+        let Some(pages) = pages else { return false };
+        self.write_bitmap_pages(pages, out);
+        true
+    }
+
+    /// Begins to write the dirty pages, unless that is under way.
+    pub(crate) fn begin_writeback(&mut self, out: &mut Outbox) {
+        let Some(replica) = self.replica.as_mut() else {
+            return;
+        };
+        if replica.writeback.next.is_some() {
+            return;
+        }
+        // Allowed: in a large bitmap most pages are in later slices.
+        if crate::buggify!("pages of the bitmap are written after the next record") {
+            replica.writeback.next = replica.bitmap.dirty_pages().next();
+            return;
+        }
+        let slice = replica.writeback.take_slice(&replica.bitmap);
+        self.write_bitmap_pages(slice, out);
+    }
+
+    /// Writes the next slice when the last one is durable. Only within a session: a greeting, a takeover and a detach
+    /// wait until no operation is under way.
+    pub(crate) fn pump_writeback(&mut self, out: &mut Outbox) {
+        let phase = self.session.as_ref().map(|session| &session.phase);
+        let is_greeted = phase.is_some_and(|phase| !matches!(phase, Phase::Greeting));
+        let may_write = is_greeted && self.local == LocalDisk::Attached;
+        let replica = self.replica.as_mut();
+        let Some(replica) = replica.filter(|it| may_write && it.writeback.requests == 0) else {
+            return;
+        };
+        let has_all_marks = replica.bitmap.grown_pages().next().is_none();
+        if replica.writeback.next.is_some() {
+            let slice = replica.writeback.take_slice(&replica.bitmap);
+            self.write_bitmap_pages(slice, out);
+        }
+        if has_all_marks {
+            self.name_base(out);
+        }
+    }
+
+    /// Whether the marks of the extents in the activity log are too many to be written with the transaction that empties
+    /// it. If so, one slice of them is written.
+    pub(super) fn writes_logged_marks(&mut self, out: &mut Outbox) -> bool {
+        let Some(replica) = &self.replica else {
+            return false;
+        };
+        let (bitmap, mut slice) = (&replica.bitmap, BTreeSet::new());
+        let extents = replica.activity_log.listed();
+        let mut grown = extents.flat_map(|it| bitmap.grown_pages_in(it.blocks(bitmap.size())));
+        let are_many = grown.any(|page| slice.insert(page) && slice.len() == SLICE_RUNS_MAX);
+        drop(grown);
+        if are_many && replica.writeback.requests == 0 {
+            self.write_bitmap_pages(slice.into_iter().collect(), out);
+        }
+        are_many
+    }
+
+    pub(super) fn write_bitmap_pages(&mut self, pages: Vec<BitmapPageNr>, out: &mut Outbox) {
+        let Some(replica) = self.replica.as_mut().filter(|_| !pages.is_empty()) else {
+            return;
+        };
+        replica.writeback.requests += 1;
+        self.counters.bitmap_writes += pages.len() as u64;
+        let pages = pages.into_iter().map(|it| replica.bitmap.write_page(it));
+        let pages = pages.collect();
+        self.meta_write(pages, MetaThen::BitmapPages, out);
+    }
+
+    /// A request of [`Self::write_bitmap_pages`] is durable.
+    pub(super) fn on_bitmap_pages_written(&mut self) {
+        if let Some(replica) = &mut self.replica {
+            replica.writeback.requests -= 1;
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! A peer that falls behind under protocol A: how far it may, and what happens beyond that.
+//!
+//! Guests are answered before the peer has their writes, so a slow link or disk shows as a lag. Beyond its limits
+//! guests wait for the peer, or it is *left behind*: the controller is asked for a view without it, and guests go on
+//! meanwhile as far as memory allows. From then on their writes are only marked. The session stays, with nothing to
+//! do (DRBD's Ahead and Behind); after a pause a new one begins, and the marked blocks are copied as after any
+//! absence. A peer that falls behind again while it catches up, or soon after, is left for longer.
+//!
+//! Under any protocol, a peer that catches up is left behind if guests wait for it and its disk does nothing: the
+//! view does without it, so they need not wait. A peer that is only slow sets the pace; otherwise it would never
+//! catch up.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use super::handshake::Rule;
+use super::session::Phase;
+use crate::engine::request::write::Leg;
+use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
+use crate::types::slab::Key;
+use crate::types::time::earliest;
+use crate::types::{AheadTerms, CongestionPolicy, Instant, ReplicationProtocol, SessionId};
+
+/// How far the peer is behind, and what is done about it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Congestion {
+    /// Number of late writes: acknowledged to guests, but not completed by the peer.
+    late_writes: usize,
+    /// Since when there have been `MANY` late writes or more.
+    many_since: Option<Instant>,
+    /// Writes that are answered once the peer is less far behind.
+    pub(crate) waiting: VecDeque<Key>,
+    /// When the age of the oldest late write is checked next: it cannot be too old before.
+    look_at: Instant,
+    /// Whether the oldest late write was too old at the last check.
+    is_old: bool,
+    /// While `is_old`: bytes that the peer has completed, and bytes acknowledged to guests, which may be half as
+    /// many.
+    since_old: [u64; 2],
+    /// The session in which the controller was asked to remove the peer for its lag.
+    leaving: Option<SessionId>,
+    /// When the peer was left behind; `None` while it is not.
+    since: Option<Instant>,
+    /// Longest duration of the present or the last pause.
+    pause: Duration,
+    /// Guests go at the peer's pace until it has nearly everything, because it is about to take over.
+    hurried: bool,
+    /// When the last pause ended.
+    ended: Option<Instant>,
+}
+
+impl Congestion {
+    /// Shortest time for which a slow peer is left behind: longer than a burst of writes.
+    const PAUSE_MIN: Duration = Duration::from_secs(5);
+    /// Longest time for which a slow peer is left behind.
+    const PAUSE_MAX: Duration = Duration::from_secs(300);
+    /// This many late writes leave hardly any room for more. Small writes reach it long before the bytes that the
+    /// terms allow.
+    const MANY: usize = Engine::WRITES_MAX / 8 * 7;
+    /// How old a write may be that only this disk has, while guests are slowed down for a takeover.
+    const HURRIED_AGE: Duration = Duration::from_millis(250);
+    /// `MANY` late writes for less than this are only a burst.
+    const BURST: Duration = Duration::from_millis(100);
+    /// How long guests wait for a peer that the view does without and whose disk does nothing: longer than most
+    /// flushes take beside a resync.
+    const PATIENCE: Duration = Duration::from_secs(2);
+
+    /// Begins a pause. It is twice as long as the last one if that ended less than ten times its length ago.
+    fn begin(&mut self, now: Instant) {
+        let soon = self.ended.is_some_and(|at| now < at.plus(self.pause * 10));
+        self.pause = match soon {
+            true => (self.pause * 2).min(Self::PAUSE_MAX),
+            false => Self::PAUSE_MIN,
+        };
+        self.since = Some(now);
+    }
+
+    /// When the pause ends. That is earlier if guests have not written for `PAUSE_MIN`: the link is free then.
+    fn until(&self, last_write: Instant) -> Option<Instant> {
+        let since = self.since?;
+        let rested = last_write.max(since).plus(Self::PAUSE_MIN);
+        Some(since.plus(self.pause).min(rested))
+    }
+}
+
+impl Engine {
+    pub(crate) fn set_ahead_terms(&mut self, terms: AheadTerms) {
+        self.config.ahead = terms;
+        self.congestion.look_at = Instant::ZERO;
+    }
+
+    /// Slows guests down, under protocol B, too, so that the peer soon has nearly everything; they are not held. Only
+    /// then can the rest be made durable in a moment (`Quiesce`).
+    pub(crate) fn hurry(&mut self, hurried: bool) {
+        self.congestion.hurried = hurried;
+        self.congestion.is_old &= self.bounds_age();
+        self.congestion.look_at = Instant::ZERO;
+    }
+
+    /// Whether the age of unreplicated writes is limited now.
+    fn bounds_age(&self) -> bool {
+        self.config.protocol == ReplicationProtocol::A || self.congestion.hurried
+    }
+
+    /// How far guests may be ahead of the peer at present.
+    fn ahead_terms(&self) -> AheadTerms {
+        match self.congestion.hurried {
+            true => AheadTerms {
+                age: Congestion::HURRIED_AGE.min(self.config.ahead.age),
+                beyond: CongestionPolicy::Block,
+                ..self.config.ahead
+            },
+            false => self.config.ahead,
+        }
+    }
+
+    /// Whether one more write may be answered before the peer has it.
+    pub(crate) fn may_be_further_ahead(&self, protocol: ReplicationProtocol) -> bool {
+        let terms = self.ahead_terms();
+        let bounded = protocol == ReplicationProtocol::A || self.congestion.hurried;
+        let waits = bounded && terms.beyond == CongestionPolicy::Block;
+        let [taken, told] = self.congestion.since_old;
+        let young = !self.congestion.is_old || 2 * told < taken;
+        let within = !waits || (self.ahead_bytes < terms.bytes && young);
+        within && self.ahead_bytes < Self::AHEAD_BYTES_MAX
+    }
+
+    /// Counts a write that was acknowledged to its guest before the peer has completed it.
+    pub(crate) fn note_late(&mut self, bytes: u64) {
+        self.congestion.late_writes += 1;
+        if self.congestion.late_writes == Congestion::MANY {
+            self.congestion.many_since = Some(self.now);
+        }
+        if self.congestion.is_old {
+            self.congestion.since_old[1] += bytes;
+        }
+    }
+
+    /// Discounts a late write: the peer has completed it, or never will in this session.
+    pub(crate) fn note_caught_up(&mut self, bytes: u64) {
+        self.congestion.late_writes -= 1;
+        if self.congestion.late_writes < Congestion::MANY {
+            self.congestion.many_since = None;
+        }
+        // Guests may go on at half the peer's pace. Holding them until no write is too old would stop them for as
+        // long as a slow link needs.
+        if self.congestion.is_old {
+            self.congestion.since_old[0] += bytes;
+        }
+    }
+
+    /// Lets a write wait for the lag, if that is all that keeps it from being answered, as far as is known here.
+    pub(crate) fn wait_for_lag(&mut self, write: Key, protocol: ReplicationProtocol) {
+        if !self.may_be_further_ahead(protocol) {
+            self.congestion.waiting.push_back(write);
+        }
+    }
+
+    /// Answers writes that wait for the lag, in order, so that guests go at the peer's pace. If a write waited for
+    /// its own acknowledgement instead, it would wait for everything under way, and the ones after it for nothing.
+    fn pump_lagging(&mut self, out: &mut Outbox) {
+        while let Some(key) = self.congestion.waiting.front().copied() {
+            let write = self.writes.get(key).and_then(|write| write.submitted);
+            let pending = write.filter(|submitted| submitted.peer == Leg::Pending);
+            if pending.is_some_and(|it| !self.may_be_further_ahead(it.protocol)) {
+                return;
+            }
+            self.congestion.waiting.pop_front();
+            if pending.is_some() {
+                self.settle_write(key, out);
+            }
+        }
+    }
+
+    /// Whether FLUSH and FUA are answered once this disk has the data durably (`flush-sync = false`).
+    pub(crate) fn flushes_here_only(&self) -> bool {
+        !self.config.ahead.flush_sync && self.protocol_now() == ReplicationProtocol::A
+    }
+
+    /// Whether the lag must be checked after an input of the stream (see `fast_path.rs`).
+    pub(crate) fn lag_is_due(&self) -> bool {
+        let old = self.congestion.is_old || self.now >= self.congestion.look_at;
+        let lags = self.bounds_age() && self.ahead_bytes > 0 && (old || self.falls_behind());
+        lags || self.has_caught_up() || self.falls_behind_again()
+    }
+
+    /// Whether the peer, on which the view counts, is further behind than it may be and should be removed.
+    fn falls_behind(&self) -> bool {
+        let terms = self.ahead_terms();
+        let session = self.session.as_ref().map(|it| it.id);
+        terms.beyond != CongestionPolicy::Block
+            && self.congestion.leaving != session
+            && self.protocol_now() == ReplicationProtocol::A
+            && self.peer_in_sync()
+            && (self.ahead_bytes >= terms.bytes || self.congestion.is_old || self.lacks_many())
+    }
+
+    /// Whether the peer should be removed for its lag, but is well within the terms again. Its removal may have had to
+    /// wait for a majority.
+    fn has_caught_up(&self) -> bool {
+        let session = self.session.as_ref().map(|it| it.id);
+        session.is_some()
+            && self.congestion.leaving == session
+            && self.peer_in_sync()
+            && self.ahead_bytes <= self.ahead_terms().bytes / 2
+            && !self.congestion.is_old
+            && !self.lacks_many()
+    }
+
+    /// Whether there has been hardly any room for more writes for longer than a burst, so that guests go at the
+    /// peer's pace.
+    fn lacks_many(&self) -> bool {
+        self.burst_until().is_some_and(|at| self.now >= at)
+    }
+
+    fn burst_until(&self) -> Option<Instant> {
+        let since = self.congestion.many_since?;
+        Some(since.plus(Congestion::BURST))
+    }
+
+    pub(crate) fn pump_congestion(&mut self, out: &mut Outbox) {
+        self.look_at_lag();
+        self.pump_lagging(out);
+        if self.ahead_bytes > 0 && self.falls_behind() {
+            self.congestion.leaving = self.session.as_ref().map(|it| it.id);
+            out.push(Action::Event(Event::PeerBehind));
+        } else if self.has_caught_up() {
+            crate::rare!("a peer catches up before it is removed");
+            self.congestion.leaving = None;
+            out.push(Action::Event(Event::PeerCaughtUp));
+        }
+        self.leave_behind_again(out);
+        self.end_pause(out);
+    }
+
+    /// Checks the age of the oldest late write, but only when it may have become too old.
+    fn look_at_lag(&mut self) {
+        if !self.bounds_age() {
+            return;
+        }
+        if self.ahead_bytes == 0 {
+            self.congestion.is_old = false;
+        } else if self.now >= self.congestion.look_at {
+            let age = self.ahead_terms().age;
+            let due = self.ahead_since().unwrap_or(self.now).plus(age);
+            let was_old = core::mem::replace(&mut self.congestion.is_old, self.now >= due);
+            if !was_old {
+                self.congestion.since_old = [0; 2];
+            }
+            // If it is too old already, check soon again whether the peer has caught up.
+            self.congestion.look_at = due.max(self.now.plus(age / 32));
+        }
+    }
+
+    /// Whether a peer that catches up under protocol A cannot keep pace with new writes.
+    fn falls_behind_again(&self) -> bool {
+        let catching_up = self
+            .session
+            .as_ref()
+            .is_some_and(|it| matches!(it.phase, Phase::SyncSource(_)));
+        let behind = self.trailing_bytes >= Self::TRAILING_BYTES_MAX / 2 || self.lacks_many();
+        let under_a = self.config.protocol == ReplicationProtocol::A;
+        catching_up && behind && under_a && !self.strict()
+    }
+
+    /// Leaves a peer behind that guests wait for while it catches up: it cannot keep pace with new writes, or its
+    /// disk does nothing.
+    fn leave_behind_again(&mut self, out: &mut Outbox) {
+        if self.falls_behind_again() {
+            self.leave_behind();
+            if self.congestion.since.is_some() || !self.connect_wanted {
+                self.end_session(CloseReason::LeftBehind, out);
+            }
+        }
+        if self.unneeded_until().is_some_and(|until| self.now >= until) {
+            self.congestion.begin(self.now);
+            self.end_session(CloseReason::LeftBehind, out);
+        }
+    }
+
+    /// When guests will have waited too long for a peer that the view does without; `None` if they do not wait. They
+    /// wait at the gate, because too much is on its way to the peer, for the activity log, which its flush has to free,
+    /// or for room for more zeroes.
+    fn unneeded_until(&self) -> Option<Instant> {
+        let session = self.session.as_ref().filter(|it| it.is_replicating());
+        let session = session.filter(|_| !self.strict() && self.owes_disk())?;
+        let zeroes = !self.queues.zeroing.is_empty() && !self.holds_zeroes();
+        let waits = zeroes || !self.queues.cold.is_empty();
+        let admitted = waits.then(|| self.oldest_write()).flatten();
+        let waiting = earliest(self.waiting_since(), admitted)?;
+        // Zeroes over a disk may have begun hours ago, before the peer returned or owed anything.
+        let since = waiting.max(session.disk_idle_since());
+        Some(since.plus(Congestion::PATIENCE))
+    }
+
+    /// The view does without the peer: leaves it behind if that is because of its lag.
+    pub(crate) fn note_removed(&mut self) {
+        let session = self.session.as_ref().map(|it| it.id);
+        if session.is_some() && self.congestion.leaving == session {
+            self.leave_behind();
+        }
+    }
+
+    fn leave_behind(&mut self) {
+        match self.config.ahead.beyond {
+            CongestionPolicy::Block => {}
+            CongestionPolicy::PullAhead => self.congestion.begin(self.now),
+            CongestionPolicy::Disconnect => self.connect_wanted = false,
+        }
+    }
+
+    /// Whether this Primary's hello has the peer stay behind for now.
+    pub(super) fn leaves_behind(&self) -> bool {
+        self.active.is_some() && self.congestion.since.is_some()
+    }
+
+    fn end_pause(&mut self, out: &mut Outbox) {
+        let until = self.congestion.until(self.last_write);
+        if until.is_some_and(|until| self.now >= until) || self.active.is_none() {
+            self.catch_up();
+        }
+        // This side's hello may have been sent before the pause was over, and answered after it.
+        let over = self.active.is_some() && self.congestion.since.is_none();
+        if over && self.is_left_behind() {
+            self.end_session(CloseReason::LeftBehind, out);
+        }
+    }
+
+    /// Ends the pause: the peer shall catch up from now on.
+    pub(crate) fn catch_up(&mut self) {
+        if self.congestion.since.take().is_some() {
+            self.congestion.ended = Some(self.now);
+        }
+    }
+
+    /// Whether the Primary of this session leaves its peer behind.
+    pub(crate) fn is_left_behind(&self) -> bool {
+        let session = self.session.as_ref();
+        session.is_some_and(|it| it.rule == Some(Rule::LeftBehind))
+    }
+
+    pub(crate) fn congestion_deadline(&self) -> Option<Instant> {
+        let lags = self.ahead_bytes > 0 && self.bounds_age();
+        let pause = self.congestion.until(self.last_write);
+        let burst = self.burst_until().filter(|at| *at > self.now);
+        let pause = earliest(pause, burst);
+        earliest(
+            earliest(pause, self.unneeded_until()),
+            lags.then_some(self.congestion.look_at),
+        )
+    }
+}

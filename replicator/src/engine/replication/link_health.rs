@@ -1,0 +1,205 @@
+//! Judges the link to the peer by the data that get through, across sessions (promise 10).
+//!
+//! A link can pass beacons, handshakes and pings, and still be useless: a switch drops large frames, a firewall resets
+//! each connection at its first write, a congested path carries a trickle. Each new session then looks healthy and
+//! gives guests a new reason to wait. Two rules end that:
+//!
+//! * A session whose ping is stuck behind data that barely move is ended like a silent one.
+//! * After sessions have failed one after the other, the Primary delays its next greeting. The controller then removes
+//!   the peer as it does a dead one, and guests pay for another attempt only now and then.
+
+use core::time::Duration;
+
+use crate::types::{BLOCK_LEN, BlockRange, Instant};
+
+/// Least rate of a link on which data queue up, in bytes a second. It is below what the largest frame needs to arrive
+/// within the default timeout.
+const RATE_MIN: u64 = 128 << 10;
+/// A session that has delivered this many bytes shows that the link works.
+const PROOF_BYTES: u64 = 256 << 10;
+/// Sessions must keep failing for this long before the link is blamed: a few resets in a row cost no copy.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// Failures further apart than this are unrelated.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(120);
+/// First delay of a greeting: longer than any timing profile waits for a session before it removes the peer.
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+/// Longest delay, and so the longest time until a repaired link is used again.
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// What the present session and the last ones have shown of the link.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LinkHealth {
+    /// Bytes known to have crossed the link in the present session.
+    delivered: u64,
+    /// While a ping is unanswered: since when the rate is measured, and `delivered` at that time.
+    window: Option<(Instant, u64)>,
+    failures: Option<Failures>,
+}
+
+/// Consecutive sessions that the link ended while data were waiting.
+#[derive(Clone, Copy, Debug)]
+struct Failures {
+    first: Instant,
+    last: Instant,
+    /// Zero until the link counts as stalled.
+    backoff: Duration,
+    /// The peer's process in the last of these sessions.
+    incarnation: u128,
+}
+
+impl LinkHealth {
+    pub(super) fn begin_session(&mut self) {
+        (self.delivered, self.window) = (0, None);
+    }
+
+    pub(crate) fn note_delivered(&mut self, range: BlockRange) {
+        let bytes = range.count().0.saturating_mul(BLOCK_LEN);
+        self.delivered = self.delivered.saturating_add(bytes);
+    }
+
+    /// Whether the present session has delivered enough to show that the link works.
+    pub(super) fn has_delivered(&self) -> bool {
+        self.delivered >= PROOF_BYTES
+    }
+
+    pub(super) fn note_ping(&mut self, now: Instant) {
+        self.window = Some((now, self.delivered));
+    }
+
+    pub(super) fn note_pong(&mut self) {
+        self.window = None;
+    }
+
+    /// When [`Self::judge_rate`] has something to judge.
+    pub(super) fn rate_due_at(&self, timeout: Duration) -> Option<Instant> {
+        self.window.map(|(since, _)| since.plus(timeout))
+    }
+
+    /// Returns whether a ping has been unanswered for `timeout` while less than [`RATE_MIN`] got through. A link that
+    /// is only busy gets another `timeout`.
+    pub(super) fn judge_rate(&mut self, now: Instant, timeout: Duration) -> bool {
+        let due = self.window.filter(|(since, _)| since.plus(timeout) <= now);
+        let Some((since, before)) = due else {
+            return false;
+        };
+        self.note_ping(now);
+        let expected = u128::from(RATE_MIN) * now.since(since).as_millis() / 1000;
+        u128::from(self.delivered - before) < expected
+    }
+
+    /// The link has ended a session with the peer's process `incarnation` while data were waiting.
+    pub(super) fn note_failure(&mut self, now: Instant, incarnation: u128) {
+        let earlier = self.failures;
+        let earlier = earlier.filter(|it| now.since(it.last) < FORGOTTEN_AFTER);
+        let first = earlier.map_or(now, |it| it.first);
+        let backoff = earlier
+            .filter(|_| now.since(first) >= STALLED_AFTER)
+            .map_or(Duration::ZERO, |it| {
+                (it.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX)
+            });
+        self.failures = Some(Failures {
+            first,
+            last: now,
+            backoff,
+            incarnation,
+        });
+    }
+
+    /// Another process of the peer explains the earlier failures better than the link does.
+    pub(super) fn note_incarnation(&mut self, incarnation: u128) {
+        self.failures.take_if(|it| it.incarnation != incarnation);
+    }
+
+    pub(crate) fn forget_failures(&mut self) {
+        self.failures = None;
+    }
+
+    /// Whether sessions keep failing.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.failures.is_some_and(|it| !it.backoff.is_zero())
+    }
+
+    /// When a stalled link may be tried again. If `guests_wait`, the peer could not be removed, and only a session
+    /// helps them: then the delay does not grow.
+    pub(super) fn retry_at(&self, guests_wait: bool) -> Option<Instant> {
+        let failures = self.failures.filter(|_| self.is_stalled())?;
+        Some(failures.last.plus(match guests_wait {
+            true => BACKOFF_MIN,
+            false => failures.backoff,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{BlockCount, BlockIndex};
+
+    const TIMEOUT: Duration = Duration::from_secs(3);
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO.plus(Duration::from_millis(millis))
+    }
+
+    fn blocks(count: u64) -> BlockRange {
+        BlockRange::new(BlockIndex(0), BlockCount(count))
+    }
+
+    #[test]
+    fn a_busy_link_is_kept_and_a_trickle_is_not() {
+        let mut link = LinkHealth::default();
+        link.note_delivered(blocks(100_000));
+        link.note_ping(at(0));
+        assert!(!link.judge_rate(at(2_999), TIMEOUT), "too early to say");
+        link.note_delivered(blocks(96));
+        assert!(!link.judge_rate(at(3_000), TIMEOUT), "128 KiB/s");
+        assert_eq!(link.rate_due_at(TIMEOUT), Some(at(6_000)));
+        link.note_delivered(blocks(95));
+        assert!(link.judge_rate(at(6_000), TIMEOUT));
+    }
+
+    #[test]
+    fn a_link_that_answers_pings_is_not_blamed_for_a_slow_disk() {
+        let mut link = LinkHealth::default();
+        link.note_ping(at(0));
+        link.note_pong();
+        assert!(!link.judge_rate(at(60_000), TIMEOUT));
+    }
+
+    #[test]
+    fn a_few_quick_resets_delay_nothing() {
+        let mut link = LinkHealth::default();
+        for millis in [0, 100, 1_999] {
+            link.note_failure(at(millis), 1);
+            assert_eq!(link.retry_at(true), None);
+        }
+        link.note_failure(at(2_000), 1);
+        assert_eq!(link.retry_at(true), Some(at(7_000)));
+    }
+
+    #[test]
+    fn the_delay_grows_to_its_limit_unless_guests_wait() {
+        let mut link = LinkHealth::default();
+        link.note_failure(at(0), 1);
+        let mut now = 3_000;
+        for backoff in [5_000, 10_000, 20_000, 30_000, 30_000] {
+            link.note_failure(at(now), 1);
+            assert_eq!(link.retry_at(false), Some(at(now + backoff)));
+            assert_eq!(link.retry_at(true), Some(at(now + 5_000)));
+            now += backoff + 3_000;
+        }
+        link.note_failure(at(now + 120_000), 1);
+        assert!(!link.is_stalled(), "an unrelated failure");
+    }
+
+    #[test]
+    fn a_restarted_peer_is_greeted_at_once() {
+        let mut link = LinkHealth::default();
+        link.note_failure(at(0), 1);
+        link.note_failure(at(3_000), 1);
+        link.note_incarnation(1);
+        assert!(link.is_stalled());
+        link.note_incarnation(2);
+        assert_eq!(link.retry_at(false), None);
+    }
+}

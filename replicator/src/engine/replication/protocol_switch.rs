@@ -1,0 +1,301 @@
+//! Changes the replication protocol while guests write.
+//!
+//! Each write is sent under the protocol in force at that moment, and keeps its promise. What must change in the
+//! right order is what both replicas *record about themselves*, because a takeover is decided by it: the
+//! Secondary whether guests may know of more than it has, the Primary whether only its disk may have something.
+//!
+//! ```text
+//! weaker:    own record ──▶ PrepareProtocol ──▶ the peer's record ──▶ ProtocolReady ──▶ new writes
+//! stricter:  new writes at once ──▶ a round makes the older ones durable on both ──▶ own record,
+//!            PrepareProtocol ──▶ the peer's record
+//! ```
+//!
+//! The Secondary reports its configured protocol (`Configured`) only after its controller knows it. The stricter
+//! of both sides' protocols counts, as in the handshake.
+
+use super::handshake::Rule;
+use super::session::{Phase, Session};
+use crate::engine::disk::attach::MetaThen;
+use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
+use crate::protocol::Message;
+use crate::types::{Instant, Places, ReplicationProtocol, SessionId};
+
+/// Progress of a protocol change, on the Primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Switch {
+    /// No change is under way.
+    #[default]
+    None,
+    /// The flush round with this number makes durable what was sent under the weaker protocol.
+    Settling(u64),
+    /// The peer was asked to record this protocol.
+    Asked(ReplicationProtocol),
+}
+
+/// Whether this Primary's superblock says that only its disk may have some acknowledged writes. Until this is
+/// durable, no write is answered under protocol A.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AheadRecord {
+    /// Number of the newest change: the end of an older one is ignored.
+    change: u64,
+    durable: bool,
+}
+
+impl AheadRecord {
+    /// Notes that the superblock is being changed, and returns the number of the change. `durable` may be true at
+    /// once if everything that relies on the change waits for that write.
+    pub(crate) fn change(&mut self, durable: bool) -> u64 {
+        self.change += 1;
+        self.durable = durable;
+        self.change
+    }
+}
+
+impl Engine {
+    /// The configured protocol has changed, and the controller knows it.
+    pub(crate) fn set_protocol(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
+        self.config.protocol = protocol;
+        self.restart_switch();
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// The protocol for a write submitted now, if the peer is equal and counts.
+    pub(crate) fn protocol_of(&self, session: &Session) -> ReplicationProtocol {
+        let protocol = session.agreed.stricter(self.wanted_protocol(session));
+        // The peer's disk completes nothing before the peer's record of its protocol is durable.
+        let recorded = session.disk_seen != Instant::ZERO && self.ahead_record.durable;
+        match protocol {
+            ReplicationProtocol::A if !recorded => ReplicationProtocol::C,
+            protocol => protocol,
+        }
+    }
+
+    /// The weakest protocol under which writes were acknowledged that the peer may still lack.
+    pub(crate) fn protocol_in_force(&self) -> ReplicationProtocol {
+        let session = self.session.as_ref();
+        let met = session.filter(|it| !matches!(it.phase, Phase::Greeting | Phase::Idle));
+        let record = self.replica.as_ref().map(|it| it.superblock.current());
+        match met {
+            // A Primary without a disk writes to the only disk there is.
+            Some(session) if session.rule == Some(Rule::PrimaryDiskless) => ReplicationProtocol::C,
+            Some(session) => session.agreed,
+            None if record.is_some_and(|it| it.may_be_behind) => ReplicationProtocol::A,
+            None => self.acknowledged_under(),
+        }
+    }
+
+    /// The stricter of the protocols that both sides are configured with now.
+    fn wanted_protocol(&self, session: &Session) -> ReplicationProtocol {
+        let peer = session.hello_received.as_ref();
+        peer.map_or(ReplicationProtocol::C, |it| {
+            self.config.protocol.stricter(it.protocol)
+        })
+    }
+
+    /// The wanted protocol has changed. A round that runs for an earlier change may have begun before writes that
+    /// the new change has to wait for, so it does not count.
+    fn restart_switch(&mut self) {
+        if let Some(session) = &mut self.session
+            && matches!(session.switch, Switch::Settling(_))
+        {
+            crate::rare!("the protocol changes again during a change");
+            session.switch = Switch::None;
+        }
+    }
+
+    pub(crate) fn pump_switch(&mut self, out: &mut Outbox) {
+        if self.active.is_none() {
+            self.tell_configured(out);
+        } else if self.may_switch() {
+            self.begin_switch(out);
+        } else {
+            self.forget_tail(out);
+        }
+    }
+
+    /// Secondary: reports a changed configuration to the Primary.
+    fn tell_configured(&mut self, out: &mut Outbox) {
+        let (protocol, unmaps) = (self.config.protocol, self.unmapping.own());
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        let replica = matches!(
+            session.phase,
+            Phase::MirrorTarget | Phase::SyncTarget(_) | Phase::ForwardTarget
+        );
+        if replica && session.reported != (protocol, unmaps) {
+            session.reported = (protocol, unmaps);
+            self.send(Message::Configured { protocol, unmaps }, out);
+        }
+    }
+
+    /// Whether a change may begin: both disks have everything, the view counts on both, and no change is under way.
+    fn may_switch(&self) -> bool {
+        let idle = |session: &Session| {
+            matches!(session.phase, Phase::MirrorSource)
+                && !session.stranger
+                && session.switch == Switch::None
+        };
+        let serving = self.active.as_ref().is_some_and(|active| active.serving);
+        serving
+            && self.peer_in_sync()
+            && self.local_usable()
+            && self.session.as_ref().is_some_and(idle)
+    }
+
+    fn begin_switch(&mut self, out: &mut Outbox) {
+        let Some(session) = &self.session else { return };
+        let (wanted, agreed) = (self.wanted_protocol(session), session.agreed);
+        let ahead = self.says_ahead();
+        if wanted == ReplicationProtocol::A && !ahead {
+            self.record_ahead(true, out);
+        }
+        let weaker = wanted.stricter(agreed) != wanted;
+        if weaker && (wanted != ReplicationProtocol::A || self.ahead_record.durable) {
+            self.ask_for_protocol(wanted, out);
+        } else if !weaker && (wanted != agreed || (ahead && wanted != ReplicationProtocol::A)) {
+            self.switches += 1;
+            let number = self.switches;
+            if let Some(session) = &mut self.session {
+                session.switch = Switch::Settling(number);
+            }
+            self.next_round.switch = Some(number);
+            self.want_round(out);
+        }
+    }
+
+    /// The flush round for a change to a stricter protocol has ended.
+    pub(crate) fn on_switch_round(&mut self, number: u64, durable: bool, out: &mut Outbox) {
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        if session.switch != Switch::Settling(number) {
+            return;
+        }
+        crate::rare!("the round for a stricter protocol fails", if !durable);
+        session.switch = Switch::None;
+        if !durable || !self.may_switch() {
+            return;
+        }
+        let Some(session) = &self.session else { return };
+        let (wanted, agreed) = (self.wanted_protocol(session), session.agreed);
+        if self.says_ahead() && wanted != ReplicationProtocol::A {
+            self.record_ahead(false, out);
+        }
+        if wanted != agreed {
+            self.ask_for_protocol(wanted, out);
+        }
+    }
+
+    /// Asks the peer to record `protocol`. From now on the peer may answer for no more than that, so nothing
+    /// weaker is sent until the peer has confirmed a later change.
+    fn ask_for_protocol(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
+        if let Some(session) = &mut self.session {
+            session.agreed = session.agreed.stricter(protocol);
+            session.switch = Switch::Asked(protocol);
+        }
+        self.send(Message::PrepareProtocol { protocol }, out);
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// Clears the record that only this disk may have some writes, once the view does without the peer.
+    fn forget_tail(&mut self, out: &mut Outbox) {
+        let alone = !self.strict();
+        if alone && self.config.protocol != ReplicationProtocol::A && self.says_ahead() {
+            self.record_ahead(false, out);
+        }
+    }
+
+    pub(crate) fn says_ahead(&self) -> bool {
+        let replica = self.replica.as_ref();
+        replica.is_some_and(|it| it.superblock.current().may_be_ahead)
+    }
+
+    fn record_ahead(&mut self, ahead: bool, out: &mut Outbox) {
+        let change = self.ahead_record.change(false);
+        self.record(
+            |superblock| superblock.may_be_ahead = ahead,
+            if ahead {
+                MetaThen::AheadRecorded(change)
+            } else {
+                MetaThen::Nothing
+            },
+            out,
+        );
+    }
+
+    pub(crate) fn on_ahead_recorded(&mut self, change: u64) {
+        crate::rare!("a record of being ahead ends after the next one began", if self.ahead_record.change != change);
+        if self.ahead_record.change == change {
+            self.ahead_record.durable = true;
+        }
+    }
+
+    // --- Messages --------------------------------------------------------------------------
+
+    pub(super) fn on_configured(&mut self, protocol: ReplicationProtocol, unmaps: Places) {
+        self.unmapping.set_peer(unmaps);
+        let session = self.session.as_mut();
+        if let Some(peer) = session.and_then(|session| session.hello_received.as_mut())
+            && peer.protocol != protocol
+        {
+            peer.protocol = protocol;
+            self.restart_switch();
+        }
+    }
+
+    /// Secondary: records the protocol that this replica answers for from now on.
+    pub(super) fn on_prepare_protocol(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        if !matches!(session.phase, Phase::MirrorTarget) {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        session.agreed = protocol;
+        let id = session.id;
+        let (boot_id, behind) = (self.volatile_scope_id(), self.takes_under_a());
+        // Writes that an earlier boot lost are still missing after this record.
+        let whole = self.replica.as_ref().is_some_and(|it| !it.lost_volatile);
+        self.record(
+            |superblock| {
+                if whole {
+                    superblock.boot_id = boot_id;
+                }
+                superblock.may_be_behind = behind;
+            },
+            MetaThen::ProtocolRecorded(protocol, id),
+            out,
+        );
+        out.push(Action::Event(Event::Changed));
+    }
+
+    pub(crate) fn on_protocol_recorded(
+        &mut self,
+        protocol: ReplicationProtocol,
+        of: SessionId,
+        out: &mut Outbox,
+    ) {
+        if self.session.as_ref().is_some_and(|it| it.id == of) {
+            self.send(Message::ProtocolReady { protocol }, out);
+        }
+    }
+
+    pub(super) fn on_protocol_ready(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        if session.switch != Switch::Asked(protocol) {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        crate::rare!("a disk fails during a change of the protocol", if session.is_forwarding());
+        session.switch = Switch::None;
+        // If this disk has failed meanwhile, protocol C counts.
+        if !session.is_forwarding() {
+            session.agreed = protocol;
+        }
+        out.push(Action::Event(Event::Changed));
+    }
+}

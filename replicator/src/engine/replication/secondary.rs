@@ -1,0 +1,515 @@
+//! The Secondary's data path: replicated writes, barriers, reads for a diskless Primary.
+//!
+//! Writes pass the same overlap tracker as everything else, in stream order (interleavings F4). A barrier closes
+//! an epoch: when the epoch's writes have completed, the disk is flushed and the barrier is acknowledged. Epochs
+//! are acknowledged in order.
+//!
+//! Under protocols A and B a write is acknowledged to the guest before it is on this disk. So the guest's next
+//! write must not reach this disk first (F4), and everything received is carried out even if the session ends. At
+//! any moment this replica is what the Primary's disk was a little earlier.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use super::session::Phase;
+use crate::engine::disk::ops::DiskOp;
+use crate::engine::request::alignment::PART_LEN_MAX;
+use crate::engine::request::overlap::{Access, LockOwner, Ticket};
+use crate::engine::request::write::disk_command;
+use crate::engine::{CloseReason, DiskCommand, Engine, LocalDisk, Memory, Outbox};
+use crate::protocol::{DataKind, Message, WriteId, WriteTerms};
+use crate::types::slab::Key;
+use crate::types::{
+    BlockRange, DiskError, InSync, Instant, Payload, ReplicationProtocol, SessionId, WriteEpoch,
+};
+
+/// An operation that the Primary asked for.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerWork {
+    session: SessionId,
+    id: WriteId,
+    range: BlockRange,
+    kind: PeerKind,
+    ticket: Ticket,
+    stage: Stage,
+    /// For a write: the turn in which it may begin, see [`PeerOrder`].
+    turn: u64,
+    /// The Primary sent it to this replica alone.
+    only_here: bool,
+    arrived: Instant,
+}
+
+/// What an operation for the Primary waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The lock on its blocks.
+    Lock,
+    /// Its turn: it has its lock, but must not overtake earlier writes.
+    Turn,
+    /// The disk, including the flush of a FUA write.
+    Disk,
+}
+
+/// Which part of a replicated write failed.
+#[derive(Clone, Copy, Debug)]
+enum Failed {
+    /// The write itself: everything completed earlier is intact.
+    Write(DiskError),
+    /// The flush after the write: everything not flushed before may be lost (promise 6).
+    Flush(DiskError),
+}
+
+#[derive(Clone, Debug)]
+enum PeerKind {
+    Write {
+        kind: DataKind,
+        terms: WriteTerms,
+        epoch: u64,
+    },
+    Read,
+}
+
+/// Orders replicated writes in turns: only writes of the same turn may be on the disk at the same time. A write
+/// with `after_earlier` opens a new turn, which begins when all writes of the turn before have completed.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerOrder {
+    /// The current turn.
+    now: u64,
+    /// Number of writes not completed, for each turn from `now` on. New writes join the last one.
+    pending: VecDeque<usize>,
+    /// Writes of later turns, in order of arrival. Some may have been dropped since.
+    later: VecDeque<Key>,
+}
+
+impl PeerOrder {
+    /// Returns the turn of a write that arrives now.
+    fn join(&mut self, after_earlier: bool) -> u64 {
+        let fresh = match self.pending.back() {
+            None => true,
+            Some(last) => after_earlier && *last > 0,
+        };
+        if fresh {
+            self.pending.push_back(0);
+        }
+        if let Some(last) = self.pending.back_mut() {
+            *last += 1;
+        }
+        self.now + self.pending.len() as u64 - 1
+    }
+
+    /// A write of `turn` has completed. Returns whether another turn has begun.
+    fn leave(&mut self, turn: u64) -> bool {
+        let at = usize::try_from(turn - self.now).expect("few turns are known at a time");
+        self.pending[at] -= 1;
+        let mut moved = false;
+        while self.pending.len() > 1 && self.pending.front() == Some(&0) {
+            self.pending.pop_front();
+            self.now += 1;
+            moved = true;
+        }
+        moved
+    }
+}
+
+/// Epochs of the session that are not acknowledged yet, oldest first. The last one is open.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerEpochs {
+    /// Number of the first epoch in `epochs`, as counted on this side.
+    first: u64,
+    epochs: VecDeque<PeerEpoch>,
+    flushing: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct PeerEpoch {
+    pending: usize,
+    barrier: Option<WriteEpoch>,
+}
+
+impl Engine {
+    pub(super) fn on_data(
+        &mut self,
+        id: WriteId,
+        range: BlockRange,
+        kind: DataKind,
+        terms: WriteTerms,
+        out: &mut Outbox,
+    ) {
+        let fits = match &kind {
+            DataKind::Write(payload) => payload.len() as u64 == range.len().0,
+            DataKind::Zeroes { .. } => {
+                range.count() <= Self::MAP_ZEROES_MAX || !self.checks_integrity()
+            }
+        };
+        let inside = !range.is_empty() && range.end().0 <= self.replica_blocks().0;
+        if !fits || !inside || self.peer_work.len() >= Self::PEER_WORK_MAX {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        if self.peer_epochs.epochs.is_empty() {
+            self.peer_epochs.epochs.push_back(PeerEpoch::default());
+        }
+        let epoch = self.peer_epochs.first + self.peer_epochs.epochs.len() as u64 - 1;
+        if let Some(open) = self.peer_epochs.epochs.back_mut() {
+            open.pending += 1;
+        }
+        self.note_guest_at_target();
+        let turn = self.peer_order.join(terms.after_earlier);
+        if terms.protocol == ReplicationProtocol::B {
+            self.send(Message::ReceiveAck { write: id }, out);
+        }
+        let kind = PeerKind::Write { kind, terms, epoch };
+        self.queue_peer_work(id, range, kind, turn, out);
+    }
+
+    pub(super) fn on_read_request(&mut self, id: WriteId, range: BlockRange, out: &mut Outbox) {
+        let fits = !range.is_empty()
+            && range.len().0 <= PART_LEN_MAX
+            && range.end().0 <= self.replica_blocks().0;
+        // A resync target serves nothing (promise 8).
+        let whole = self
+            .session
+            .as_ref()
+            .is_some_and(|session| !matches!(session.phase, Phase::SyncTarget(_)));
+        if !fits || !whole || self.peer_work.len() >= Self::PEER_WORK_MAX {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        let turn = self.peer_order.now;
+        self.queue_peer_work(id, range, PeerKind::Read, turn, out);
+    }
+
+    fn queue_peer_work(
+        &mut self,
+        id: WriteId,
+        range: BlockRange,
+        kind: PeerKind,
+        turn: u64,
+        out: &mut Outbox,
+    ) {
+        let Some(session) = self.session.as_ref().map(|session| session.id) else {
+            return;
+        };
+        let access = match kind {
+            PeerKind::Write { .. } => Access::Exclusive,
+            PeerKind::Read => Access::Shared,
+        };
+        let ticket = Ticket::default();
+        let work = PeerWork {
+            session,
+            id,
+            range,
+            kind,
+            ticket,
+            stage: Stage::Lock,
+            turn,
+            only_here: self.is_only_for_peer(),
+            arrived: self.now,
+        };
+        let key = self.peer_work.insert(work);
+        if turn != self.peer_order.now {
+            self.peer_order.later.push_back(key);
+        }
+        let (ticket, held) = self.overlap.acquire(range, access, LockOwner::Peer(key));
+        if let Some(work) = self.peer_work.get_mut(key) {
+            work.ticket = ticket;
+        }
+        if held {
+            self.on_peer_locked(key, out);
+        }
+    }
+
+    /// Whether only this replica takes what the Primary sends now, because the Primary's disk has failed. Guests are
+    /// answered once the view has left that disk out, and this node may hear of that view later.
+    pub(crate) fn is_only_for_peer(&self) -> bool {
+        let only = InSync::only(self.config.node);
+        let leaves = self.session.as_ref().is_some_and(|it| it.peer_leaves);
+        leaves || self.peer_hello().is_some_and(|peer| peer.in_sync == only)
+    }
+
+    pub(crate) fn on_peer_locked(&mut self, key: Key, out: &mut Outbox) {
+        let Some(work) = self.peer_work.get_mut(key) else {
+            return;
+        };
+        // A read needs only its blocks: the Primary relies on no further order.
+        let is_write = matches!(work.kind, PeerKind::Write { .. });
+        if is_write && work.turn != self.peer_order.now {
+            work.stage = Stage::Turn;
+            return;
+        }
+        work.stage = Stage::Disk;
+        let range = work.range;
+        match &work.kind {
+            PeerKind::Read => self.disk(DiskOp::PeerRead(key), DiskCommand::Read(range), out),
+            PeerKind::Write { kind, .. } => {
+                let command = disk_command(range, kind.clone());
+                self.disk(DiskOp::PeerWrite(key), command, out);
+            }
+        }
+    }
+
+    /// A write has completed or was dropped. If this begins the next turn, the writes of that turn that have
+    /// their blocks start.
+    fn leave_turn(&mut self, turn: u64, out: &mut Outbox) {
+        if !self.peer_order.leave(turn) {
+            return;
+        }
+        while let Some(key) = self.peer_order.later.front().copied() {
+            let work = self.peer_work.get(key);
+            if work.is_some_and(|work| work.turn > self.peer_order.now) {
+                break;
+            }
+            self.peer_order.later.pop_front();
+            if work.is_some_and(|work| work.stage == Stage::Turn) {
+                self.on_peer_locked(key, out);
+            }
+        }
+    }
+
+    pub(crate) fn on_peer_write(
+        &mut self,
+        key: Key,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        let work = self.peer_work.get(key);
+        let waits = work.is_some_and(|it| is_durable(&it.kind) && self.is_of_session(it));
+        if result.is_ok() && waits {
+            // The write is acknowledged after this flush.
+            self.disk(DiskOp::PeerWriteFlush(key), DiskCommand::Flush, out);
+            return;
+        }
+        self.end_peer_write(key, result.map_err(Failed::Write), out);
+    }
+
+    /// The flush that makes a replicated FUA write durable has ended.
+    pub(crate) fn on_peer_write_flush(
+        &mut self,
+        key: Key,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        self.end_peer_write(key, result.map_err(Failed::Flush), out);
+    }
+
+    /// Whether the session that asked for this work is still the current one.
+    fn is_of_session(&self, work: &PeerWork) -> bool {
+        let session = self.session.as_ref();
+        session.is_some_and(|session| session.id == work.session)
+    }
+
+    /// Adds the payloads of the peer's writes.
+    pub(crate) fn count_peer_work(&self, memory: &mut Memory) {
+        for (_, work) in self.peer_work.iter() {
+            if let PeerKind::Write { kind, .. } = &work.kind
+                && let DataKind::Write(payload) = kind
+            {
+                let len = payload.len() as u64;
+                memory.peer_bytes += len;
+                memory.peer_session_bytes += len * u64::from(self.is_of_session(work));
+            }
+        }
+    }
+
+    fn end_peer_write(&mut self, key: Key, result: Result<(), Failed>, out: &mut Outbox) {
+        let Some(work) = self.peer_work.remove(key) else {
+            return;
+        };
+        let current = self.is_of_session(&work);
+        if result.is_ok() {
+            self.leave_turn(work.turn, out);
+        }
+        self.release_lock(work.ticket, out);
+        if let Err(failed) = result {
+            return self.on_peer_write_failed(&work, current, failed, out);
+        }
+        if !current {
+            return;
+        }
+        let took = self.now.since(work.arrived).max(Duration::from_micros(1));
+        let write = work.id;
+        self.send(Message::WriteAck { write, took }, out);
+        self.end_epoch_work(&work.kind, out);
+    }
+
+    /// A replicated write failed on this disk. If it was the last copy, only this write is lost.
+    fn on_peer_write_failed(
+        &mut self,
+        work: &PeerWork,
+        current: bool,
+        failed: Failed,
+        out: &mut Outbox,
+    ) {
+        let (Failed::Write(error) | Failed::Flush(error)) = failed;
+        if current {
+            let write = work.id;
+            self.send(
+                Message::NegAck {
+                    write,
+                    error: error.into(),
+                },
+                out,
+            );
+        }
+        let is_only = work.only_here || self.is_only_in_sync();
+        if is_only && matches!(failed, Failed::Write(_)) {
+            // The guest gets the error, and everything else goes on.
+            crate::rare!("the last copy refuses a write of a diskless Primary");
+            self.counters.io_errors += 1;
+            self.leave_turn(work.turn, out);
+            if current {
+                self.end_epoch_work(&work.kind, out);
+            }
+            return;
+        }
+        // Writes that have not begun are dropped below.
+        let others = self.peer_work.iter();
+        let promised = others.filter(|(_, other)| is_promised(&other.kind)).count();
+        let flushed = matches!(failed, Failed::Flush(_));
+        if flushed || is_promised(&work.kind) || promised > 0 {
+            self.fail_local_disk(error, out);
+        } else {
+            self.fail_peers_write(error, out);
+        }
+        // End the turn only now: no later write passes the missing one, and none is left waiting.
+        self.drop_unbegun_peer_work(|_| false, out);
+        self.leave_turn(work.turn, out);
+    }
+
+    /// Takes an ended write out of its epoch, so that the flush for the barrier does not wait for it any more.
+    fn end_epoch_work(&mut self, kind: &PeerKind, out: &mut Outbox) {
+        if let PeerKind::Write { epoch, .. } = kind
+            && let Some(at) = epoch.checked_sub(self.peer_epochs.first)
+            && let Some(epoch) = usize::try_from(at)
+                .ok()
+                .and_then(|at| self.peer_epochs.epochs.get_mut(at))
+        {
+            epoch.pending -= 1;
+        }
+        self.pump_peer_flush(out);
+    }
+
+    pub(crate) fn on_peer_read(
+        &mut self,
+        key: Key,
+        result: Result<Payload, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let Some(work) = self.peer_work.remove(key) else {
+            return;
+        };
+        self.release_lock(work.ticket, out);
+        if self.is_of_session(&work) {
+            let (read, range) = (work.id, work.range);
+            let data = result.map_err(Into::into);
+            self.send(Message::ReadReply { read, range, data }, out);
+        }
+    }
+
+    pub(super) fn on_barrier(&mut self, barrier: WriteEpoch, out: &mut Outbox) {
+        if self.peer_epochs.epochs.len() >= Self::PEER_EPOCHS_MAX {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        if self.peer_epochs.epochs.is_empty() {
+            self.peer_epochs.epochs.push_back(PeerEpoch::default());
+        }
+        if let Some(open) = self.peer_epochs.epochs.back_mut() {
+            open.barrier = Some(barrier);
+        }
+        self.peer_epochs.epochs.push_back(PeerEpoch::default());
+        // The source sends a barrier only after the previous round has ended on both sides. So marks that were
+        // cleared before the flush of that round are settled.
+        self.end_settle(out);
+        self.pump_peer_flush(out);
+    }
+
+    fn pump_peer_flush(&mut self, out: &mut Outbox) {
+        if self.peer_epochs.flushing {
+            return;
+        }
+        let ready = self
+            .peer_epochs
+            .epochs
+            .front()
+            .is_some_and(|epoch| epoch.pending == 0 && epoch.barrier.is_some());
+        if ready {
+            self.peer_epochs.flushing = true;
+            self.begin_settle();
+            self.disk(DiskOp::PeerFlush, DiskCommand::Flush, out);
+        }
+    }
+
+    pub(crate) fn on_peer_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
+        let current = core::mem::take(&mut self.peer_epochs.flushing);
+        if let Err(error) = result {
+            crate::rare!("a flush for the peer fails after its session", if !current);
+            // This also counts if the session has ended: the next flush would succeed and prove nothing (promise 6).
+            self.fail_local_disk(error, out);
+            return;
+        }
+        if !current {
+            return;
+        }
+        if let Some(PeerEpoch {
+            barrier: Some(epoch),
+            ..
+        }) = self.peer_epochs.epochs.pop_front()
+        {
+            self.peer_epochs.first += 1;
+            self.send(Message::BarrierAck { epoch }, out);
+        }
+        self.pump_peer_flush(out);
+    }
+
+    /// The session ended: drops the Primary's writes that have not reached this disk, unless guests may rely on
+    /// them. Under protocol C they were not acknowledged and are dropped. Under B they were acknowledged, and
+    /// under A a node that takes over should have them, so they are carried out as long as there is a disk.
+    /// Operations on the disk end by themselves (R13, R14).
+    ///
+    /// While the peer adds this replica to the view, writes of both kinds are under way. Then the writes under C
+    /// that came before the others are carried out as well, since the replica would otherwise be no prefix.
+    pub(super) fn drop_peer_work(&mut self, out: &mut Outbox) {
+        let attached = self.local == LocalDisk::Attached;
+        let is_write = |work: &PeerWork| matches!(work.kind, PeerKind::Write { .. });
+        let works = self.peer_work.iter().map(|(_, work)| work);
+        let last = works
+            .filter(|it| is_promised(&it.kind))
+            .map(|it| it.turn)
+            .max();
+        let kept =
+            |work: &PeerWork| attached && is_write(work) && last.is_some_and(|it| work.turn <= it);
+        self.drop_unbegun_peer_work(kept, out);
+        crate::rare!(
+            "writes of the peer outlive their session (R14)",
+            if !self.peer_work.is_empty()
+        );
+        self.peer_epochs = PeerEpochs::default();
+    }
+
+    fn drop_unbegun_peer_work(&mut self, kept: impl Fn(&PeerWork) -> bool, out: &mut Outbox) {
+        let dropped = self
+            .peer_work
+            .remove_where(|work| work.stage != Stage::Disk && !kept(work));
+        for work in dropped {
+            crate::rare!("the unacknowledged tail of a session is dropped (R13)");
+            if matches!(work.kind, PeerKind::Write { .. }) {
+                self.leave_turn(work.turn, out);
+            }
+            self.release_lock(work.ticket, out);
+        }
+    }
+}
+
+/// Whether the write is acknowledged only once it is durable.
+fn is_durable(kind: &PeerKind) -> bool {
+    matches!(kind, PeerKind::Write { terms, .. } if terms.fua)
+}
+
+/// Whether guests may have an acknowledgement of the write before this disk has it.
+fn is_promised(kind: &PeerKind) -> bool {
+    match kind {
+        PeerKind::Write { terms, .. } => terms.protocol != ReplicationProtocol::C,
+        PeerKind::Read => false,
+    }
+}

@@ -1,0 +1,884 @@
+//! The session with the peer: greeting, decision, liveness, end.
+//!
+//! A session belongs to one role of each side: a node that changes its role closes it (R3, R21), so a decision
+//! never becomes stale. Only greetings are exchanged while an operation of an earlier session or activation may
+//! still reach the disk (R14).
+
+use super::handshake;
+use super::handshake::{Rule, Sync, SyncDecision};
+use super::protocol_switch::Switch;
+use crate::engine::resync::source::{SourceSync, TargetSync};
+use crate::engine::resync::throttle::Advice;
+use crate::engine::{Action, CloseReason, Engine, Event, LocalDisk, Outbox};
+use crate::protocol::{Hello, Message, Refusal, ReplicaClaim};
+use crate::types::time::earliest;
+use crate::types::{
+    InSync, Instant, Places, ReplicaId, ReplicationProtocol, ResourceId, SessionId, View,
+    ViewNumber,
+};
+
+/// The connection to the peer and what was agreed on it.
+#[derive(Clone, Debug)]
+pub(crate) struct Session {
+    pub(crate) id: SessionId,
+    pub(crate) phase: Phase,
+    pub(crate) hello_sent: Option<Box<Hello>>,
+    /// What this side last reported to the peer: its configured protocol, and the volumes that unmapping frees
+    /// space on.
+    pub(crate) reported: (ReplicationProtocol, Places),
+    /// The weakest protocol that the Secondary answers for in this session; see `protocol_switch.rs`.
+    pub(crate) agreed: ReplicationProtocol,
+    pub(crate) switch: Switch,
+    pub(crate) hello_received: Option<Box<Hello>>,
+    pub(crate) rule: Option<Rule>,
+    /// The bitmap of a full resync is being written, and its base is recorded after that. See `resync/bitmap_base.rs`.
+    pub(crate) base_is_due: bool,
+    /// The view names the peer in `in_sync`, but its replica cannot be relied on before a Remove and an Add.
+    pub(crate) stranger: bool,
+    /// The peer, which is Primary, leaves the view, since its disk has failed (R18).
+    pub(crate) peer_leaves: bool,
+    last_received: Instant,
+    /// When the peer last did something that this side waited for, or began to owe something.
+    pub(crate) last_payment: Instant,
+    /// Everything sent before this time was answered, except writes sent during the last barrier.
+    debts_since: Instant,
+    /// When the peer's disk is last known to have completed something; [`Instant::ZERO`]: not in this session.
+    pub(crate) disk_seen: Instant,
+    pinged: Option<Instant>,
+    last_pong: Instant,
+    pub(crate) rtt: Option<core::time::Duration>,
+    /// The view from which on the peer has recorded itself as in sync (R19).
+    pub(crate) prepared: Option<ViewNumber>,
+    /// An operator's order on the peer holds resyncs.
+    pub(crate) peer_paused: bool,
+    /// The peer is the target of the resync, and lets those of other resources go first.
+    pub(crate) peer_waits: bool,
+    /// The pace that the peer's guests leave for this side's resync.
+    pub(crate) advice: Advice,
+    /// The peer is Primary and runs an online verify.
+    pub(crate) peer_verifies: bool,
+    /// Messages that arrived while this side's record about the session was being made durable.
+    pub(crate) deferred: std::collections::VecDeque<Message>,
+}
+
+/// How far the session is, and this side's part in it.
+#[derive(Clone, Debug)]
+pub(crate) enum Phase {
+    /// Hellos are under way.
+    Greeting,
+    /// Connected, nothing to replicate.
+    Idle,
+    /// Primary; the peer has everything.
+    MirrorSource,
+    /// Secondary; it has everything.
+    MirrorTarget,
+    /// Primary; the peer is catching up.
+    SyncSource(SourceSync),
+    /// Secondary, catching up.
+    SyncTarget(Box<TargetSync>),
+    /// Primary without a usable disk: the peer serves for it.
+    ForwardSource,
+    /// Secondary that serves for a Primary without a disk, from the only good replica.
+    ForwardTarget,
+}
+
+impl Session {
+    fn new(id: SessionId, now: Instant) -> Self {
+        Self {
+            id,
+            reported: (ReplicationProtocol::C, Places::default()),
+            agreed: ReplicationProtocol::C,
+            switch: Switch::None,
+            phase: Phase::Greeting,
+            hello_sent: None,
+            hello_received: None,
+            rule: None,
+            base_is_due: false,
+            stranger: false,
+            peer_leaves: false,
+            last_received: now,
+            last_payment: now,
+            debts_since: now,
+            disk_seen: Instant::ZERO,
+            pinged: None,
+            last_pong: now,
+            rtt: None,
+            prepared: None,
+            peer_paused: false,
+            peer_waits: false,
+            advice: Advice::NONE,
+            peer_verifies: false,
+            deferred: std::collections::VecDeque::new(),
+        }
+    }
+
+    /// Whether the peer holds all that this Primary holds, apart from writes in flight. Never true for a
+    /// `stranger`, which only a Remove and an Add make a replica again.
+    pub(crate) fn is_equal(&self) -> bool {
+        matches!(self.phase, Phase::MirrorSource | Phase::ForwardSource) && !self.stranger
+    }
+
+    pub(crate) fn is_forwarding(&self) -> bool {
+        matches!(self.phase, Phase::ForwardSource)
+    }
+
+    /// Whether guests' writes are sent to the peer.
+    pub(super) fn is_replicating(&self) -> bool {
+        match &self.phase {
+            Phase::MirrorSource | Phase::ForwardSource => true,
+            Phase::SyncSource(source) => source.unsent.is_none(),
+            _ => false,
+        }
+    }
+
+    /// Since when the peer's disk has completed nothing. Only counts while it owes something.
+    pub(super) fn disk_idle_since(&self) -> Instant {
+        self.disk_seen.max(self.debts_since)
+    }
+
+    /// Whether the peer may write to this side's disk. A resync target has first recorded that it is one (promise 8).
+    pub(crate) fn is_replica(&self) -> bool {
+        match &self.phase {
+            Phase::MirrorTarget | Phase::ForwardTarget => true,
+            Phase::SyncTarget(target) => target.pulling,
+            _ => false,
+        }
+    }
+
+    /// A resource id that both sides derive alike, although each may know the resource by another one.
+    pub(crate) fn common_name(&self) -> Option<ResourceId> {
+        let own = self.hello_sent.as_ref()?.resource;
+        Some(own.min(self.hello_received.as_ref()?.resource))
+    }
+
+    /// What this side's hello said of its replica.
+    pub(crate) fn own_replica(&self) -> Option<&ReplicaClaim> {
+        self.hello_sent.as_ref()?.replica.as_ref()
+    }
+
+    pub(crate) fn peer_replica(&self) -> Option<ReplicaId> {
+        Some(self.hello_received.as_ref()?.replica.as_ref()?.replica)
+    }
+}
+
+impl Engine {
+    pub(crate) fn replicating(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::is_replicating)
+    }
+
+    pub(crate) fn session_is_source(&self) -> bool {
+        self.session
+            .as_ref()
+            .is_some_and(|s| matches!(s.phase, Phase::MirrorSource | Phase::SyncSource(_)))
+    }
+
+    /// What the peer said of itself in this session.
+    pub(crate) fn peer_hello(&self) -> Option<&Hello> {
+        self.session.as_ref()?.hello_received.as_deref()
+    }
+
+    /// What the peer said of its replica in this session.
+    pub(crate) fn peer_claim(&self) -> Option<&ReplicaClaim> {
+        self.peer_hello()?.replica.as_ref()
+    }
+
+    pub(crate) fn handle_link_up(&mut self, id: SessionId, out: &mut Outbox) {
+        self.end_session(CloseReason::Replaced, out);
+        if !self.may_connect() {
+            out.push(Action::CloseLink {
+                session: id,
+                reason: CloseReason::Ordered,
+            });
+            return;
+        }
+        self.session = Some(Session::new(id, self.now));
+        self.link_health.begin_session();
+        self.era += 1;
+        self.old_ops = self.ops_that_count();
+        out.push(Action::Event(Event::Changed));
+        self.pump_greeting(out);
+    }
+
+    /// Whether this side accepts a session at all.
+    fn may_connect(&self) -> bool {
+        self.connect_wanted && self.draining.is_none()
+    }
+
+    /// Sends this side's hello as soon as no earlier operation can reach the disk any more (R14), the state of the
+    /// replica is settled, and it is known whether the view counts on the peer (R4).
+    pub(crate) fn pump_greeting(&mut self, out: &mut Outbox) {
+        let waiting = self
+            .session
+            .as_ref()
+            .is_some_and(|s| s.hello_sent.is_none());
+        if !waiting
+            || !self.is_drained()
+            || !self.role_and_disk_are_settled()
+            || self.waits_for_snapshot()
+            || self.awaits_add()
+            || self.greeting_delayed_until().is_some()
+        {
+            return;
+        }
+        let hello = Box::new(self.hello());
+        self.send(Message::Hello(hello.clone()), out);
+        if let Some(session) = &mut self.session {
+            session.reported = (hello.protocol, hello.unmaps);
+            session.hello_sent = Some(hello);
+        }
+        self.end_greeting(out);
+    }
+
+    /// Until when a Primary does not greet over a stalled link. It does not wait if it may need the peer's disk.
+    fn greeting_delayed_until(&self) -> Option<Instant> {
+        let until = self.link_health.retry_at(self.strict())?;
+        let serves_from_own = self.own_in_sync() && self.local_usable() && !self.disk_is_doubtful();
+        (serves_from_own && self.now < until).then_some(until)
+    }
+
+    /// Whether no operation from before this connection can still reach the disk (R14). A Primary that serves
+    /// alone always has operations of its guests under way: newer ones are tracked and locked as usual, so only
+    /// those from before the connection count. Any other node waits until nothing is under way; if it is Primary,
+    /// its guests are held and submit nothing. Not for a disk that the session does not touch.
+    fn is_drained(&self) -> bool {
+        if self.active.is_some() && !self.strict() {
+            self.old_ops == 0
+        } else {
+            (self.disk_is_quiet() || self.leaves_own_aside()) && self.peer_work.is_empty()
+        }
+    }
+
+    fn role_and_disk_are_settled(&self) -> bool {
+        let changes = matches!(self.local, LocalDisk::Attaching | LocalDisk::Detaching);
+        (!changes || self.leaves_own_aside())
+            && self.active.as_ref().is_none_or(|active| active.serving)
+    }
+
+    /// The newest view that this side knows, from its controller or its superblock. After a start it may not have
+    /// heard again of the view that it served in. What it decided alone must not outrank others that it follows: then
+    /// they would refuse it for ever, and no operator could choose one of the two histories.
+    pub(crate) fn known_view(&self) -> ViewNumber {
+        let told = self.view.map_or(ViewNumber::NONE, |view| view.number);
+        let recorded = self.replica.as_ref().map_or(ViewNumber::NONE, |replica| {
+            replica.superblock.current().last_view
+        });
+        match self.follows_others() {
+            true => told,
+            false => told.max(recorded),
+        }
+    }
+
+    /// Ends the session if `view` is held or has another Primary than the peer, whose writes this side takes.
+    pub(crate) fn leave_superseded(&mut self, view: &View, out: &mut Outbox) {
+        let superseded = self
+            .peer_hello()
+            .is_some_and(|peer| peer.active.is_some() && (view.primary != peer.node || view.held));
+        if superseded {
+            self.end_session(CloseReason::RoleChanged, out);
+        }
+    }
+
+    fn hello(&self) -> Hello {
+        let replica = self.claim();
+        let mut in_sync = self.view.map(|view| view.in_sync).unwrap_or_default();
+        if replica.is_none() && self.ahead_lost {
+            // Acknowledged writes that only the failed disk has cannot be served from the peer. The peer must not count
+            // itself as whole either: it would serve without them, and nobody would know.
+            in_sync = InSync::only(self.config.node);
+        }
+        Hello {
+            node: self.config.node,
+            resource: self.resource_id_for_peer(),
+            volume: self.config.volume,
+            replica,
+            view: self.known_view(),
+            in_sync,
+            active: self.active.as_ref().map(|active| active.view.number),
+            seal: self.seal,
+            boot_id: self.config.boot_id,
+            incarnation: self.config.incarnation,
+            protocol: self.acknowledged_under(),
+            defers_resync: self.leaves_behind() || self.lets_others_first(),
+            unmaps: self.unmapping.own(),
+        }
+    }
+
+    /// The protocol that counts for what this node has acknowledged. After a restart with another protocol, the
+    /// peer may still lack writes that an earlier activation acknowledged under A.
+    pub(super) fn acknowledged_under(&self) -> ReplicationProtocol {
+        let record = self.replica.as_ref().map(|it| it.superblock.current());
+        if self.active.is_some() && record.is_some_and(|it| it.may_be_ahead) {
+            ReplicationProtocol::A
+        } else {
+            self.config.protocol
+        }
+    }
+
+    pub(crate) fn handle_received(&mut self, id: SessionId, message: Message, out: &mut Outbox) {
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        if session.id != id {
+            return;
+        }
+        session.last_received = self.now;
+        if self.refused.is_some() && !matches!(message, Message::Hello(_) | Message::Refused(_)) {
+            // The peer goes on with the session, so it did not refuse.
+            self.refused = None;
+            out.push(Action::Event(Event::Changed));
+        }
+        match message {
+            Message::Ping => self.send(Message::Pong, out),
+            Message::Pong => {
+                if let Some(sent) = session.pinged.take() {
+                    session.rtt = Some(self.now.since(sent));
+                    session.last_pong = self.now;
+                    self.link_health.note_pong();
+                }
+            }
+            Message::Goodbye => {
+                self.leave_peer_out(out);
+                self.end_session(CloseReason::Ordered, out);
+            }
+            Message::Refused(refusal) => self.on_refused(refusal, out),
+            Message::Hello(hello) => self.on_hello(hello, out),
+            message if self.recording => {
+                if session.deferred.len() < Self::DEFERRED_MAX {
+                    session.deferred.push_back(message);
+                } else {
+                    self.end_session(CloseReason::Protocol, out);
+                }
+            }
+            message => self.on_message(message, out),
+        }
+    }
+
+    fn on_hello(&mut self, hello: Box<Hello>, out: &mut Outbox) {
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        if session.hello_received.is_some() {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        self.unmapping.set_peer(hello.unmaps);
+        let incarnation = hello.incarnation;
+        session.hello_received = Some(hello);
+        // While guests wait for the peer, one that crashes in each session is as bad as a stalled link.
+        if !self.strict() {
+            self.link_health.note_incarnation(incarnation);
+        }
+        self.end_greeting(out);
+    }
+
+    fn on_refused(&mut self, refusal: Refusal, out: &mut Outbox) {
+        self.refused = Some(refusal);
+        out.push(Action::Event(Event::Refused(refusal)));
+        self.end_session(CloseReason::Refused(refusal), out);
+    }
+
+    /// Decides what this side does in the session, once both hellos are known, and begins it.
+    pub(crate) fn end_greeting(&mut self, out: &mut Outbox) {
+        let Some(session) = &self.session else {
+            return;
+        };
+        let (Some(own), Some(peer)) = (&session.hello_sent, &session.hello_received) else {
+            return;
+        };
+        if self.awaits_view_of(own, peer) {
+            // A refusal would last until an operator connects the nodes. They greet again by themselves.
+            return self.end_session(CloseReason::RoleChanged, out);
+        }
+        let (mut decision, mut rule) = match self.means_same_volumes(own, peer) {
+            true => handshake::decide(own, peer),
+            false => (SyncDecision::Refuse(Refusal::Foreign), Rule::Foreign),
+        };
+        if decision == SyncDecision::ForwardTarget && self.was_forced_apart_from(peer) {
+            // Without its disk the Primary does not say which history its guests know.
+            (decision, rule) = (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
+        }
+        let is_refused = matches!(decision, SyncDecision::Refuse(_));
+        let has_other_history = !is_refused && self.serves_in_other_view(peer);
+        if has_other_history {
+            (decision, rule) = (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
+        }
+        // The stricter of both, since only one side may have the new configuration yet.
+        let agreed = own.protocol.stricter(peer.protocol);
+        // If the peer uses another resource id, it may still refuse, again and again.
+        let same_name = own.resource == peer.resource;
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        session.rule = Some(rule);
+        session.agreed = agreed;
+        if let SyncDecision::Refuse(refusal) = decision {
+            self.send(Message::Refused(refusal), out);
+            self.on_refused(refusal, out);
+            if has_other_history {
+                self.take_own_lineage(out);
+            }
+            return;
+        }
+        self.refused = self.refused.filter(|_| !same_name);
+        let peer_replica = session.peer_replica();
+        // A resync that has waited for its turn begins in the same session.
+        if matches!(session.phase, Phase::Greeting) {
+            out.push(Action::Event(Event::Connected { peer_replica }));
+        }
+        out.push(Action::Event(Event::Changed));
+        let mirror = matches!(
+            decision,
+            SyncDecision::MirrorSource | SyncDecision::MirrorTarget
+        );
+        if mirror && self.dirty_blocks() > 0 {
+            // Blocks were marked after the hello was sent, so the decision does not hold.
+            self.end_session(CloseReason::DiskChanged, out);
+            return;
+        }
+        self.begin_part(decision, rule, out);
+    }
+
+    /// Begins this side's part in the session.
+    fn begin_part(&mut self, decision: SyncDecision, rule: Rule, out: &mut Outbox) {
+        self.begin_resync_control(out);
+        match decision {
+            SyncDecision::Refuse(_) => unreachable!("a refused session has ended"),
+            SyncDecision::Idle => {
+                self.report_lost_writes(rule, out);
+                self.report_unprepared(rule, out);
+                if self.waits_for_remove() && self.active.is_some() {
+                    out.push(Action::Event(Event::PeerBehind));
+                }
+                self.enter(Phase::Idle, out);
+                // The turn may have come since the hello was sent.
+                self.begin_in_turn(out);
+            }
+            SyncDecision::MirrorSource => self.enter(Phase::MirrorSource, out),
+            SyncDecision::MirrorTarget => {
+                self.enter(Phase::MirrorTarget, out);
+                self.record_whole(out);
+            }
+            SyncDecision::ForwardSource if !self.peer_is_recorded() => self.enter(Phase::Idle, out),
+            SyncDecision::ForwardSource => {
+                self.check_missed();
+                self.enter(Phase::ForwardSource, out);
+            }
+            SyncDecision::ForwardTarget => {
+                self.enter(Phase::ForwardTarget, out);
+                self.record_whole(out);
+            }
+            SyncDecision::SyncSource(sync) => self.begin_source(sync, out),
+            SyncDecision::SyncTarget(sync) if self.needs_snapshot(sync) => {
+                self.ask_for_snapshot(sync, out);
+            }
+            SyncDecision::SyncTarget(sync) => self.begin_target(sync, out),
+        }
+    }
+
+    pub(crate) fn enter(&mut self, phase: Phase, out: &mut Outbox) {
+        if let Some(session) = &mut self.session {
+            session.phase = phase;
+        }
+        out.push(Action::Event(Event::Changed));
+        if self.forwarding() {
+            self.resend_forwarded(out);
+        } else if self.peer_is_equal() {
+            self.settle_equalised();
+        }
+    }
+
+    /// Whether the peer must leave `in_sync` before anything is copied to it.
+    pub(crate) fn waits_for_remove(&self) -> bool {
+        let rule = self.session.as_ref().and_then(|session| session.rule);
+        matches!(rule, Some(Rule::PeerBehind | Rule::LeavesFirst))
+    }
+
+    /// Reports that a Primary without a disk has met the replica that its view counts on, and that this replica
+    /// lacks acknowledged writes.
+    fn report_lost_writes(&mut self, rule: Rule, out: &mut Outbox) {
+        let lost = self
+            .peer_claim()
+            .filter(|claim| !claim.blank && !claim.inconsistent)
+            .is_some_and(|claim| claim.lost_volatile || self.ahead_lost);
+        let diskless = rule == Rule::PrimaryDiskless && self.active.is_some();
+        if diskless && lost && self.peer_is_recorded() && self.peer_in_sync() {
+            out.push(Action::Event(Event::PeerLostWrites));
+        }
+    }
+
+    /// Reports that the local disk has failed while the peer, which the view counts on too, says itself that it
+    /// is not whole. No Leave can hand over to such a peer, and the local disk may recover.
+    fn report_unprepared(&mut self, rule: Rule, out: &mut Outbox) {
+        let partial = self
+            .peer_claim()
+            .is_some_and(|claim| claim.blank || claim.inconsistent);
+        if rule == Rule::PrimaryDiskless && self.leaving() && partial && self.peer_in_sync() {
+            out.push(Action::Event(Event::PeerUnprepared));
+        }
+    }
+
+    /// Whether the peer's replica is the one that the view counts on. Also true if the view does not say which
+    /// one that is.
+    pub(crate) fn peer_is_recorded(&self) -> bool {
+        let peer = self.session.as_ref().and_then(Session::peer_replica);
+        self.active.as_ref().is_some_and(|active| {
+            let recorded = active.view.replicas[self.config.node.peer().index()];
+            recorded.is_none() || recorded == peer
+        })
+    }
+
+    /// Handles a message other than a greeting, according to this side's part in the session.
+    fn on_message(&mut self, message: Message, out: &mut Outbox) {
+        let Some(session) = &self.session else { return };
+        let source = session.is_replicating() || self.session_is_source();
+        let target = session.is_replica();
+        match message {
+            Message::WriteAck { write, took } if source => self.on_write_ack(write, took, out),
+            Message::ReceiveAck { write } if source => self.on_receive_ack(write, out),
+            Message::NegAck { write, error } if source => {
+                self.on_neg_ack(write, error.into(), out);
+            }
+            Message::BarrierAck { epoch } if source => self.on_barrier_ack(epoch, out),
+            Message::ReadReply { read, range, data } if source => {
+                self.link_health.note_delivered(range);
+                self.on_read_reply(read, range, data.map_err(Into::into), out);
+            }
+            Message::AddReady { view } if source => self.on_add_ready(view, out),
+            Message::LeaveReady { view } if source => self.on_leave_ready(view, out),
+            Message::BitmapChunk { first_block, bits } => {
+                self.on_bitmap_chunk(first_block, &bits, out);
+            }
+            Message::BitmapEnd => self.on_bitmap_end(out),
+            Message::ResyncReady if source => {
+                self.note_payment();
+                self.on_resync_ready(out);
+            }
+            Message::ResyncRequest { id, range, digests } if source => {
+                self.note_payment();
+                self.on_resync_request(id, range, digests, out);
+            }
+            Message::ResyncAck { id: _, range } if source => {
+                self.note_payment();
+                self.link_health.note_delivered(range);
+                self.on_resync_ack(range, out);
+            }
+            Message::Data {
+                write,
+                range,
+                kind,
+                terms,
+            } if target => {
+                self.on_data(write, range, kind, terms, out);
+            }
+            Message::Barrier { epoch } if target => self.on_barrier(epoch, out),
+            Message::ReadRequest { read, range } if target => {
+                self.on_read_request(read, range, out);
+            }
+            Message::ResyncData {
+                id,
+                range,
+                reply,
+                last,
+            } if target => {
+                self.link_health.note_delivered(range);
+                self.on_resync_data(id, range, reply, last, out);
+            }
+            Message::ResyncControl {
+                paused,
+                waits,
+                rate,
+            } => self.on_resync_control((paused, waits), rate, out),
+            Message::ResyncAdvice { pace, latency } => {
+                self.on_resync_advice(pace, latency, out);
+            }
+            Message::VerifyState { running, same } if target => {
+                self.on_verify_state(running, same, out);
+            }
+            Message::VerifyRequest { id, range, in_turn } if target => {
+                self.on_verify_request(id, range, in_turn, out);
+            }
+            Message::VerifyDigests { id, range, digests } if source => {
+                self.on_verify_digests(id, range, digests.map_err(Into::into), out);
+            }
+            Message::Grow { id, range, joins } if target => self.on_grow(id, range, joins, out),
+            Message::Grown { id, range, result } if source => {
+                self.on_peer_grown(id, range, result.map_err(Into::into), out);
+            }
+            Message::Configured { protocol, unmaps } if source => {
+                self.on_configured(protocol, unmaps);
+            }
+            Message::PrepareProtocol { protocol } if target => {
+                self.on_prepare_protocol(protocol, out);
+            }
+            Message::ProtocolReady { protocol } if source => self.on_protocol_ready(protocol, out),
+            Message::Invalidate if source => self.leave_peer_out(out),
+            Message::Invalidate if target => self.on_equality_refuted(out),
+            Message::PrepareAdd { view } if target => self.on_prepare_add(view, out),
+            Message::LeaveMarks { view } if target => self.on_leave_marks(view, out),
+            _ => self.end_session(CloseReason::Protocol, out),
+        }
+    }
+
+    /// Handles the deferred messages once this side's record is durable.
+    pub(crate) fn pump_deferred(&mut self, out: &mut Outbox) {
+        while !self.recording {
+            let next = self
+                .session
+                .as_mut()
+                .and_then(|session| session.deferred.pop_front());
+            let Some(message) = next else { return };
+            self.on_message(message, out);
+        }
+    }
+
+    pub(crate) fn handle_link_down(&mut self, id: SessionId, out: &mut Outbox) {
+        if self
+            .session
+            .as_ref()
+            .is_some_and(|session| session.id == id)
+        {
+            self.judge_link(true);
+            self.forget_session(out);
+        }
+    }
+
+    /// Records what the session that is ending has shown of the link; `lost`: the link has ended it.
+    fn judge_link(&mut self, lost: bool) {
+        if self.link_is_proven() {
+            self.link_health.forget_failures();
+        }
+        let data_wait = self.owes_disk() || self.guests_read_there() || self.sync_of().is_some();
+        if let Some(hello) = self.peer_hello().filter(|_| lost && data_wait) {
+            self.link_health.note_failure(self.now, hello.incarnation);
+        }
+    }
+
+    /// Whether data have got through in this session. While guests wait for the peer, some progress is not enough:
+    /// they must have been released.
+    fn link_is_proven(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| {
+            let mirrors = matches!(session.phase, Phase::MirrorTarget | Phase::ForwardTarget);
+            mirrors
+                || (session.is_equal() && session.disk_seen > Instant::ZERO)
+                || (!self.strict() && self.link_health.has_delivered())
+        })
+    }
+
+    /// Whether sessions keep failing, and the present one has not done better yet.
+    pub(crate) fn link_is_stalled(&self) -> bool {
+        self.link_health.is_stalled() && !self.link_is_proven() && !self.peer_is_equal()
+    }
+
+    /// Ends the session by order. The nodes do not wait for each other, as they would after a broken link: the
+    /// one that serves goes on alone, and the other one gets what it missed later.
+    pub(crate) fn say_goodbye(&mut self, out: &mut Outbox) {
+        let greeted = |session: &Session| !matches!(session.phase, Phase::Greeting);
+        if self.session.as_ref().is_some_and(greeted) {
+            self.send(Message::Goodbye, out);
+        }
+        self.leave_peer_out(out);
+        self.end_session(CloseReason::Ordered, out);
+    }
+
+    /// Closes the session from this side.
+    pub(crate) fn end_session(&mut self, reason: CloseReason, out: &mut Outbox) {
+        let Some(session) = &self.session else { return };
+        if reason == CloseReason::Protocol && self.awaits_turn() {
+            // An older version on the peer does not know that a target may wait, and has begun to copy.
+            self.resync_orders.waits = false;
+        }
+        out.push(Action::CloseLink {
+            session: session.id,
+            reason,
+        });
+        self.judge_link(matches!(
+            reason,
+            CloseReason::Timeout | CloseReason::Replaced
+        ));
+        self.forget_session(out);
+    }
+
+    /// Forgets the session; its id is void from now on (R21). What the peer has not made durable is marked before
+    /// anything is acknowledged without it.
+    fn forget_session(&mut self, out: &mut Outbox) {
+        let Some(session) = self.session.take() else {
+            return;
+        };
+        // A failed handshake does not count: a peer that never gets further is away all the time.
+        if !matches!(session.phase, Phase::Greeting) {
+            self.disconnected_at = Some(self.now);
+        }
+        self.recording = false;
+        self.lose_legs();
+        self.mark_unretired();
+        self.lose_round();
+        self.abandon_resync(session.phase, out);
+        self.lose_verify(out);
+        self.drop_peer_work(out);
+        self.drop_digests(out);
+        self.lose_grow(out);
+        self.lose_remote_reads(session.id, out);
+        self.abort_add(out);
+        out.push(Action::Event(Event::Disconnected));
+        out.push(Action::Event(Event::Changed));
+        self.settle_round(out);
+    }
+
+    /// Sends a ping, unless one is unanswered.
+    pub(crate) fn ping(&mut self, out: &mut Outbox) {
+        if let Some(session) = self.session.as_mut().filter(|it| it.pinged.is_none()) {
+            session.pinged = Some(self.now);
+            self.send(Message::Ping, out);
+        }
+    }
+
+    /// Whether a ping is unanswered.
+    pub(crate) fn awaits_pong(&self) -> bool {
+        self.session.as_ref().is_some_and(|it| it.pinged.is_some())
+    }
+
+    /// Sends pings, and ends the session if the peer does not answer.
+    pub(crate) fn tick_session(&mut self, out: &mut Outbox) {
+        let Some(session) = &self.session else {
+            return;
+        };
+        let silent = self.now.since(session.last_received);
+        let stalled = self.peer_stalls_at().is_some_and(|at| at <= self.now);
+        let is_lost = silent >= self.config.timeout || stalled;
+        // After a pause of the process, what the peer has sent meanwhile is handled before the tick.
+        if is_lost && self.is_tick {
+            crate::rare!("a peer owes for too long", if silent < self.config.timeout);
+            self.end_session(CloseReason::Timeout, out);
+            return;
+        }
+        let timeout = self.config.timeout;
+        if self.is_tick && self.watches_rate() && self.link_health.judge_rate(self.now, timeout) {
+            crate::rare!("a link carries only a trickle");
+            self.end_session(CloseReason::Timeout, out);
+            return;
+        }
+        if self.barrier_due_at().is_some_and(|at| at <= self.now) {
+            self.want_round(out);
+        }
+        let is_due = silent >= timeout / 3 || self.rate_ping_at().is_some_and(|at| at <= self.now);
+        if let Some(session) = &mut self.session
+            && is_due
+            && session.pinged.is_none()
+        {
+            session.pinged = Some(self.now);
+            self.link_health.note_ping(self.now);
+            self.send(Message::Ping, out);
+        }
+    }
+
+    /// Whether guests wait for what is on the link, and could do without the peer. Under protocol A the terms for
+    /// congestion say how slow a link may be.
+    fn watches_rate(&self) -> bool {
+        self.owes_disk() && self.local_usable() && self.protocol_now() != ReplicationProtocol::A
+    }
+
+    /// When a ping follows data that have not been answered: it tells a slow link from a slow disk.
+    fn rate_ping_at(&self) -> Option<Instant> {
+        let session = self.session.as_ref().filter(|it| it.pinged.is_none())?;
+        let since = session.debts_since.max(session.last_pong);
+        self.watches_rate()
+            .then(|| since.plus(self.config.timeout / 3))
+    }
+
+    // --- What the peer owes: its network may live while its disk hangs -----------------------
+
+    /// Whether guests may be waiting for something that the peer has to do.
+    fn peer_owes(&self) -> bool {
+        let equalising = self.sync_of().is_some_and(|sync| sync.equalise);
+        self.owes_disk() || self.guests_read_there() || equalising || self.owes_digests()
+    }
+
+    /// Whether the peer's disk has something to write or to flush for this side.
+    pub(crate) fn owes_disk(&self) -> bool {
+        self.owed_acks > 0 || self.owes_barrier()
+    }
+
+    /// Whether the peer owes nothing but digests.
+    pub(crate) fn owes_only_digests(&self) -> bool {
+        !self.owes_disk() && self.remote_reads.is_empty()
+    }
+
+    /// Called before something is requested from the peer. If the peer owed nothing so far, its time starts now.
+    pub(crate) fn note_debt(&mut self) {
+        if !self.peer_owes() {
+            self.note_payment();
+        }
+        if !self.owes_disk() {
+            self.note_debts_paid();
+        }
+    }
+
+    /// The peer owes nothing that was requested before now.
+    pub(crate) fn note_debts_paid(&mut self) {
+        if let Some(session) = &mut self.session {
+            session.debts_since = self.now;
+        }
+    }
+
+    /// The peer's disk has completed something.
+    pub(crate) fn note_peer_disk(&mut self) {
+        self.note_payment();
+        if let Some(session) = &mut self.session {
+            session.disk_seen = self.now;
+        }
+    }
+
+    /// The peer did something that this side waited for.
+    pub(crate) fn note_payment(&mut self) {
+        if let Some(session) = &mut self.session {
+            session.last_payment = self.now;
+        }
+    }
+
+    pub(crate) fn session_deadline(&self) -> Option<Instant> {
+        let session = self.session.as_ref()?;
+        let timeout = self.config.timeout;
+        let silence = match session.pinged {
+            Some(_) => session.last_received.plus(timeout),
+            // Rounded, so that idle resources of a host ping together: a few wake-ups instead of one for each resource.
+            None => (session.last_received.plus(timeout / 3)).rounded_up(timeout / 12),
+        };
+        let disk = earliest(self.peer_stalls_at(), self.barrier_due_at());
+        let rate = self.link_health.rate_due_at(timeout);
+        let rate = earliest(self.rate_ping_at(), rate.filter(|_| self.watches_rate()));
+        let link = earliest(rate, self.greeting_delayed_until());
+        earliest(Some(silence), earliest(disk, link))
+    }
+
+    /// When the peer will have owed something for so long that its disk must be hanging.
+    fn peer_stalls_at(&self) -> Option<Instant> {
+        let session = self.session.as_ref()?;
+        let stall = session.last_payment.plus(Self::PEER_STALLED_AFTER);
+        let stall = Some(stall).filter(|_| self.peer_owes());
+        earliest(stall, self.barrier_stalls_at())
+    }
+
+    /// When the peer is asked to flush although no guest needs it. Its answers for one volume can hide that
+    /// another volume's disk hangs (if the peer has no disk timeout); a barrier waits for all of them.
+    fn barrier_due_at(&self) -> Option<Instant> {
+        let since = self.session.as_ref()?.debts_since;
+        let due = self.owed_acks > 0 && self.round.is_none() && self.replicating();
+        due.then(|| since.plus(Self::PEER_STALLED_AFTER))
+    }
+
+    /// Until when guests should wait for a peer that is being made equal.
+    pub(crate) fn equality_awaited_until(&self) -> Option<Instant> {
+        match &self.session.as_ref()?.phase {
+            Phase::SyncSource(source) => source.awaited_until(),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn sync_of(&self) -> Option<Sync> {
+        match &self.session.as_ref()?.phase {
+            Phase::SyncSource(source) => Some(source.sync),
+            Phase::SyncTarget(target) => Some(target.sync),
+            _ => None,
+        }
+    }
+}

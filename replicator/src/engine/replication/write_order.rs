@@ -1,0 +1,88 @@
+//! Which writes the peer may have on its disk at the same time, when guests are answered before it has them.
+//!
+//! A write that a guest makes after an answer must not reach the peer's disk before the write that was answered
+//! (interleavings F4). So writes are sent in *turns*, and the peer begins one when those before it are complete
+//! (`PeerOrder` in `secondary.rs`).
+//!
+//! Only the answer to a write of the newest turn ends that turn: writes of older ones come first anyway. DRBD ends
+//! its epochs by the same rule. If every answer ended a turn, a guest that keeps 32 writes in flight would get turns of
+//! one, since it makes each write after some answer; the peer's disk would then do one at a time.
+
+/// Number of a turn, as counted by the Primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Turn(u64);
+
+/// The turn that writes are sent in.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Turns {
+    newest: Turn,
+    /// No further write may join it.
+    is_closed: bool,
+    /// The peer has completed all turns before this one.
+    of_peer: Turn,
+    /// The turns since then, but never more than [`Self::AHEAD_MAX`]. There may have been more under protocol A:
+    /// guests then go on with each turn that it completes, and do not wait for all the others.
+    owed: u64,
+}
+
+impl Turns {
+    /// Most turns that guests are ahead under protocol B, or of a peer outside the view. A flush, a takeover and the
+    /// first write after an Add wait for all of these, and each takes as long as its slowest write: on rotating disks
+    /// this many take about a second. A flush that just misses a round waits for them twice.
+    pub(crate) const AHEAD_MAX: u64 = 48;
+
+    pub(crate) fn newest(self) -> Turn {
+        self.newest
+    }
+
+    /// A write is sent. Returns whether it is the first of a new turn.
+    pub(crate) fn begins_next(&mut self) -> bool {
+        let begins = core::mem::take(&mut self.is_closed);
+        self.newest.0 += u64::from(begins);
+        self.owed = (self.owed + u64::from(begins)).min(Self::AHEAD_MAX);
+        begins
+    }
+
+    /// A guest was answered, and the peer may not have completed the write, which was sent in `turn`.
+    pub(crate) fn note_answer(&mut self, turn: Turn) {
+        self.is_closed |= turn == self.newest;
+    }
+
+    /// The peer has completed a write of `turn`.
+    pub(crate) fn note_completed(&mut self, turn: Turn) {
+        let completed = turn.0.saturating_sub(self.of_peer.0);
+        self.of_peer.0 += completed;
+        self.owed = self.owed.saturating_sub(completed);
+    }
+
+    /// Whether the peer has [`Self::AHEAD_MAX`] turns to do, if it owes anything.
+    pub(crate) fn are_many(self) -> bool {
+        self.owed == Self::AHEAD_MAX
+    }
+
+    /// The next write must wait for all that were sent.
+    pub(crate) fn close(&mut self) {
+        self.is_closed = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn far_beyond_the_limit_each_completed_turn_makes_room_for_one() {
+        let mut turns = Turns::default();
+        let send = |turns: &mut Turns| {
+            turns.close();
+            assert!(turns.begins_next());
+        };
+        (0..1000).for_each(|_| send(&mut turns));
+        for completed in 1..100 {
+            assert!(turns.are_many());
+            turns.note_completed(Turn(completed));
+            assert!(!turns.are_many());
+            send(&mut turns);
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! The gate: may this node serve guests now? It is checked when a request is admitted and again before the answer
+//! (R2), from the activation, the lease and the state of the session. No clock is read here.
+
+use crate::engine::replication::session::Session;
+use crate::engine::{Engine, HeldReason, LocalDisk};
+use crate::types::{InSync, ReplicationProtocol};
+
+/// Why a request is not admitted now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Closed {
+    /// This node is not Primary: the guest must go elsewhere.
+    NotPrimary,
+    /// This node is Primary, but the request must wait.
+    Held(HeldReason),
+    /// This node is Primary, but too much is in flight: the request waits until some of that has ended.
+    Busy,
+}
+
+impl Engine {
+    /// Whether every write needs the peer: it is in `in_sync`, or an Add that would make it so may
+    /// have been committed without this node knowing (R4).
+    pub(crate) fn strict(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| {
+            active.view.in_sync.contains(self.config.node.peer()) || active.add.is_some()
+        })
+    }
+
+    /// Whether the view of this activation names this node's replica in `in_sync`.
+    pub(crate) fn own_in_sync(&self) -> bool {
+        self.active
+            .as_ref()
+            .is_some_and(|active| active.view.in_sync.contains(self.config.node))
+    }
+
+    /// Whether the view of this activation names the peer's replica in `in_sync`.
+    pub(crate) fn peer_in_sync(&self) -> bool {
+        self.active
+            .as_ref()
+            .is_some_and(|active| active.view.in_sync.contains(self.config.node.peer()))
+    }
+
+    /// Whether this node is Primary, at least of record, and the view counts on its replica alone. No other node can
+    /// have changed such a view since.
+    pub(crate) fn is_primary_alone_in_sync(&self) -> bool {
+        let node = self.config.node;
+        let is_primary = self.view.as_ref().is_some_and(|view| view.primary == node);
+        is_primary && self.is_only_in_sync()
+    }
+
+    /// Whether this Primary's replica is the only one that counts, and no view can be on its way that counts on the
+    /// peer's, too. An Add that is only being prepared can still be given up.
+    pub(super) fn counts_alone(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| {
+            let is_undecided = active.add.is_some_and(|add| add.may_be_decided);
+            active.view.in_sync == InSync::only(self.config.node) && !is_undecided
+        })
+    }
+
+    /// Whether the view counts on this node's replica alone, whichever node is Primary. Its disk may have failed.
+    pub(crate) fn is_only_in_sync(&self) -> bool {
+        let only = InSync::only(self.config.node);
+        self.view.as_ref().is_some_and(|view| view.in_sync == only)
+    }
+
+    /// Whether the lease is valid now, or none is needed.
+    pub(super) fn lease_holds(&self) -> bool {
+        !self.strict() || self.now < self.lease_until
+    }
+
+    /// The gate before an answer: whether guests are served and the lease is valid.
+    pub(crate) fn may_reply(&self) -> bool {
+        self.active.as_ref().is_some_and(|active| active.serving) && self.lease_holds()
+    }
+
+    /// Whether the peer in the session holds what this replica holds, apart from writes in flight.
+    pub(crate) fn peer_is_equal(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::is_equal)
+    }
+
+    /// The gate at admission: whether a request may begin now, or why not.
+    pub(crate) fn may_admit(&self) -> Result<(), Closed> {
+        let Some(active) = &self.active else {
+            return Err(Closed::NotPrimary);
+        };
+        if self.quiesce.is_some() || !active.serving || self.adds_own() {
+            return Err(Closed::Held(HeldReason::Quiesce));
+        }
+        if !self.lease_holds() {
+            return Err(Closed::Held(HeldReason::Lease));
+        }
+        if self.strict() && !self.peer_is_equal() {
+            return Err(Closed::Held(HeldReason::Peer));
+        }
+        if !self.local_usable() && !self.forwarding() {
+            return Err(Closed::Held(HeldReason::NoData));
+        }
+        if self.leaving() {
+            return Err(Closed::Held(HeldReason::NoData));
+        }
+        let full = self.writes.len() >= Self::WRITES_MAX
+            || !self.queues.waiting_parts.is_empty()
+            || self.queues.zeroing.is_full()
+            || self.reads.len() >= Self::READS_MAX
+            || self.unretired_is_full()
+            || self.ahead_bytes >= Self::AHEAD_BYTES_MAX
+            || self.trailing_bytes >= Self::TRAILING_BYTES_MAX
+            || self.is_many_turns_ahead();
+        if full {
+            return Err(Closed::Busy);
+        }
+        Ok(())
+    }
+
+    /// Whether the peer has too many turns to do. Under protocol A its own terms say how far it may be behind.
+    fn is_many_turns_ahead(&self) -> bool {
+        self.turns.are_many() && self.owed_acks > 0 && self.protocol_now() != ReplicationProtocol::A
+    }
+
+    /// Why guests' requests are held, for `status`; `None` if they are not.
+    #[must_use]
+    pub fn held_reason(&self) -> Option<HeldReason> {
+        match self.may_admit() {
+            Err(Closed::Held(reason)) => Some(reason),
+            Ok(()) | Err(_) if self.disk_is_silent() => Some(HeldReason::Disk),
+            Ok(()) | Err(Closed::Busy) if self.is_suspended() => Some(HeldReason::User),
+            Ok(()) | Err(Closed::NotPrimary | Closed::Busy) => None,
+        }
+    }
+
+    /// Whether the local replica can serve reads and take writes. One attached after the Leave does not belong to
+    /// this view, even if it holds everything (promise 3).
+    pub(crate) fn local_usable(&self) -> bool {
+        self.local == LocalDisk::Attached && (self.active.is_none() || self.own_in_sync())
+    }
+
+    /// Whether the peer serves reads and takes writes for this Primary, which has no usable disk.
+    pub(crate) fn forwarding(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::is_forwarding)
+    }
+
+    /// Whether the local disk failed in this activation and the Leave is not committed yet.
+    pub(crate) fn leaving(&self) -> bool {
+        self.own_in_sync() && !self.local_usable()
+    }
+}

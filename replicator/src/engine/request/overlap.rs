@@ -1,0 +1,348 @@
+//! Decides which operations may use which blocks at the same time.
+//!
+//! Guest writes, replicated writes, resync and reads for the Primary all pass through this tracker, on both
+//! nodes. Conflicting operations run in order of arrival, each after the previous one has completed
+//! (interleavings F4). Reads share their blocks; any other operation has its blocks alone. A new operation also
+//! waits behind conflicting ones that are still *waiting*, so none starves.
+
+use core::fmt;
+use std::collections::VecDeque;
+
+use crate::engine::{Engine, Outbox};
+use crate::types::BlockRange;
+use crate::types::slab::Key;
+
+/// How the blocks are used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Shared,
+    Exclusive,
+}
+
+/// Names one holder or waiter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ticket(u64);
+
+#[derive(Clone, Debug)]
+struct Entry<Owner> {
+    ticket: Ticket,
+    range: BlockRange,
+    access: Access,
+    /// Number of earlier entries that conflict with this one. 0: it holds its blocks.
+    ahead: usize,
+    owner: Owner,
+}
+
+impl<Owner> Entry<Owner> {
+    fn conflicts(&self, range: BlockRange, access: Access) -> bool {
+        self.range.overlaps(range)
+            && (access == Access::Exclusive || self.access == Access::Exclusive)
+    }
+}
+
+/// The blocks that entries use, by their last digits. They show for nearly every range at once that nothing is in its
+/// way. Otherwise each of a thousand writes in flight would be compared with all the others.
+#[derive(Clone)]
+struct UsedBlocks {
+    /// For each group of blocks with the same last digits: how many entries use one of them.
+    counts: Vec<u32>,
+    /// Number of entries that are too long for `counts`.
+    long: usize,
+}
+
+impl UsedBlocks {
+    const GROUPS: u16 = 1024;
+    /// For a longer range, looking at every entry is as quick.
+    const RANGE_MAX: u64 = 8;
+
+    fn none() -> Self {
+        Self {
+            counts: vec![0; usize::from(Self::GROUPS)],
+            long: 0,
+        }
+    }
+
+    fn is_long(range: BlockRange) -> bool {
+        range.count().0 > Self::RANGE_MAX
+    }
+
+    fn groups(range: BlockRange) -> impl Iterator<Item = usize> {
+        let group = |block| usize::try_from(block % u64::from(Self::GROUPS));
+        let blocks = range.start().0..range.end().0;
+        blocks.map(move |block| group(block).expect("a small number"))
+    }
+
+    /// `false`: no entry uses a block of the range. `true`: one may.
+    fn may_meet(&self, range: BlockRange) -> bool {
+        let is_known = self.long == 0 && !Self::is_long(range);
+        !is_known || Self::groups(range).any(|group| self.counts[group] > 0)
+    }
+
+    fn add(&mut self, range: BlockRange) {
+        if Self::is_long(range) {
+            self.long += 1;
+        } else {
+            Self::groups(range).for_each(|group| self.counts[group] += 1);
+        }
+    }
+
+    fn remove(&mut self, range: BlockRange) {
+        if Self::is_long(range) {
+            self.long -= 1;
+        } else {
+            Self::groups(range).for_each(|group| self.counts[group] -= 1);
+        }
+    }
+}
+
+/// Shows none of the counts, which follow from the entries.
+impl fmt::Debug for UsedBlocks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("UsedBlocks").finish_non_exhaustive()
+    }
+}
+
+/// All holders and waiters, in order of arrival. A plain list: usually a few dozen entries, at most some
+/// thousands (bounded by the requests in flight), and at that size one pass over it is faster than a tree.
+#[derive(Clone, Debug)]
+pub(crate) struct Overlap<Owner> {
+    /// The front ones usually end first, and those behind them then stay where they are in memory.
+    entries: VecDeque<Entry<Owner>>,
+    used: UsedBlocks,
+    /// How many of them wait for others. Usually none does, and then a release concerns nobody else.
+    waiting: usize,
+    next: u64,
+}
+
+impl<Owner> Default for Overlap<Owner> {
+    fn default() -> Self {
+        Self {
+            entries: VecDeque::new(),
+            used: UsedBlocks::none(),
+            waiting: 0,
+            next: 1,
+        }
+    }
+}
+
+impl<Owner: Copy> Overlap<Owner> {
+    /// Adds an entry for `range`. The flag says whether it holds its blocks at once; if not, a later `release`
+    /// returns its `owner`.
+    pub(crate) fn acquire(
+        &mut self,
+        range: BlockRange,
+        access: Access,
+        owner: Owner,
+    ) -> (Ticket, bool) {
+        let ticket = Ticket(self.next);
+        self.next += 1;
+        let in_the_way = |earlier: &&Entry<Owner>| earlier.conflicts(range, access);
+        let ahead = match self.used.may_meet(range) {
+            true => self.entries.iter().filter(in_the_way).count(),
+            false => 0,
+        };
+        self.used.add(range);
+        self.waiting += usize::from(ahead > 0);
+        self.entries.push_back(Entry {
+            ticket,
+            range,
+            access,
+            ahead,
+            owner,
+        });
+        (ticket, ahead == 0)
+    }
+
+    /// Removes an entry, holding or waiting. Owners of entries that now hold their blocks are appended to
+    /// `granted`, in order of arrival.
+    pub(crate) fn release(&mut self, ticket: Ticket, granted: &mut VecDeque<Owner>) {
+        let Ok(at) = self
+            .entries
+            .binary_search_by_key(&ticket, |entry| entry.ticket)
+        else {
+            return;
+        };
+        let Some(gone) = self.entries.remove(at) else {
+            return;
+        };
+        self.used.remove(gone.range);
+        crate::rare!("a lock is given up before it is held", if gone.ahead > 0);
+        self.waiting -= usize::from(gone.ahead > 0);
+        if self.waiting == 0 {
+            return;
+        }
+        for entry in self.entries.range_mut(at..) {
+            // An entry that already holds its blocks did not wait for the removed one.
+            if entry.ahead > 0 && entry.conflicts(gone.range, gone.access) {
+                entry.ahead -= 1;
+                if entry.ahead == 0 {
+                    self.waiting -= 1;
+                    granted.push_back(entry.owner);
+                }
+            }
+        }
+    }
+}
+
+/// What holds a range of blocks, or waits for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LockOwner {
+    Write(Key),
+    Read(Key),
+    Peer(Key),
+    Source(Key),
+    Target(Key),
+    OwnCopy(Key),
+    Verify(Key),
+    Digests(Key),
+}
+
+impl Engine {
+    /// Releases a lock, and starts the operations that waited for it. Some of them may end at once and release
+    /// more locks: a list holds what follows, so that a long chain does not exhaust the stack.
+    pub(crate) fn release_lock(&mut self, ticket: Ticket, out: &mut Outbox) {
+        self.overlap.release(ticket, &mut self.granted);
+        if core::mem::replace(&mut self.granting, true) {
+            crate::rare!("an operation ends as soon as it gets its lock");
+            return;
+        }
+        while let Some(owner) = self.next_granted() {
+            match owner {
+                LockOwner::Write(key) => self.on_write_locked(key, out),
+                LockOwner::Read(key) => self.on_read_locked(key, out),
+                LockOwner::Peer(key) => self.on_peer_locked(key, out),
+                LockOwner::Source(key) => self.on_source_locked(key, out),
+                LockOwner::Target(key) => self.on_target_locked(key, out),
+                LockOwner::OwnCopy(key) => self.on_own_copy_locked(key, out),
+                LockOwner::Verify(key) => self.on_verify_locked(key, out),
+                LockOwner::Digests(key) => self.on_digests_locked(key, out),
+            }
+        }
+        self.granting = false;
+    }
+
+    fn next_granted(&mut self) -> Option<LockOwner> {
+        // Allowed: all of them hold their blocks at the same time, so none has to be before another.
+        if self.granted.len() > 1 && crate::buggify!("operations begin in another order") {
+            return self.granted.pop_back();
+        }
+        self.granted.pop_front()
+    }
+
+    /// Releases several locks. Their owners must have been removed from their tables, because the operations that
+    /// are started now look there.
+    pub(crate) fn release_locks(
+        &mut self,
+        tickets: impl IntoIterator<Item = Ticket>,
+        out: &mut Outbox,
+    ) {
+        for ticket in tickets {
+            self.release_lock(ticket, out);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::types::{BlockCount, BlockIndex};
+
+    fn blocks(start: u64, count: u64) -> BlockRange {
+        BlockRange::new(BlockIndex(start), BlockCount(count))
+    }
+
+    #[test]
+    fn a_read_behind_a_waiting_write_waits_too() {
+        let mut overlap = Overlap::default();
+        let (reader, held) = overlap.acquire(blocks(0, 4), Access::Shared, "first read");
+        assert!(held);
+        let (writer, held) = overlap.acquire(blocks(2, 1), Access::Exclusive, "write");
+        assert!(!held);
+        assert!(
+            !overlap
+                .acquire(blocks(2, 2), Access::Shared, "second read")
+                .1
+        );
+        let mut granted = VecDeque::new();
+        overlap.release(reader, &mut granted);
+        assert_eq!(granted, ["write"]);
+        overlap.release(writer, &mut granted);
+        assert_eq!(granted, ["write", "second read"]);
+    }
+
+    /// Past bug: clients sent everything again after each reconnect, and 2,400 reads and writes of one range kept
+    /// a shard busy for a minute, because each release compared all pairs.
+    #[test]
+    fn a_heap_on_one_range_is_worked_off_in_passes_not_in_pairs() {
+        let mut overlap = Overlap::default();
+        let access = |nr: u64| match nr % 6 {
+            0 => Access::Exclusive,
+            _ => Access::Shared,
+        };
+        let tickets: Vec<Ticket> = (0..3_000)
+            .map(|nr| overlap.acquire(blocks(0, 16), access(nr), nr).0)
+            .collect();
+        let mut granted = VecDeque::new();
+        for ticket in tickets {
+            overlap.release(ticket, &mut granted);
+        }
+        // The first one held its blocks from the beginning.
+        assert!(granted.into_iter().eq(1..3_000));
+    }
+
+    proptest! {
+        /// Short ranges and long ones, of which some end in the same digits. Oracle: a range is free iff it meets no
+        /// other.
+        #[test]
+        fn no_block_in_use_is_overlooked(
+            steps in proptest::collection::vec((0u64..4, 0u64..12, 0u64..12, any::<bool>(), 0usize..8), 1..80)
+        ) {
+            let mut overlap = Overlap::default();
+            let mut alive: Vec<(Ticket, BlockRange)> = Vec::new();
+            for (digits, start, count, take, victim) in steps {
+                if take || alive.is_empty() {
+                    let range = blocks(digits * u64::from(UsedBlocks::GROUPS) + start, count);
+                    let (ticket, held) = overlap.acquire(range, Access::Exclusive, ());
+                    prop_assert_eq!(held, !alive.iter().any(|(_, other)| other.overlaps(range)));
+                    alive.push((ticket, range));
+                } else {
+                    let (ticket, _) = alive.remove(victim % alive.len());
+                    overlap.release(ticket, &mut VecDeque::new());
+                }
+            }
+        }
+
+        /// Oracle: an entry holds its blocks iff no earlier conflicting entry is left.
+        #[test]
+        fn runs_exactly_when_nothing_earlier_conflicts(
+            steps in proptest::collection::vec((0u64..8, 1u64..4, any::<bool>(), any::<bool>(), 0usize..8), 1..60)
+        ) {
+            let mut overlap = Overlap::default();
+            let mut alive: Vec<(Ticket, BlockRange, Access, bool)> = Vec::new();
+            for (nr, (start, count, shared, take, victim)) in steps.into_iter().enumerate() {
+                if take || alive.is_empty() {
+                    let access = if shared { Access::Shared } else { Access::Exclusive };
+                    let range = blocks(start, count);
+                    let (ticket, held) = overlap.acquire(range, access, nr);
+                    alive.push((ticket, range, access, held));
+                } else {
+                    let (ticket, ..) = alive.remove(victim % alive.len());
+                    let mut granted = VecDeque::new();
+                    overlap.release(ticket, &mut granted);
+                    for entry in &mut alive {
+                        entry.3 |= overlap.entries.iter().any(|e| e.ticket == entry.0 && e.ahead == 0);
+                    }
+                }
+                for (index, (_, range, access, held)) in alive.iter().enumerate() {
+                    let blocked = alive[..index].iter().any(|(_, other, theirs, _)| {
+                        other.overlaps(*range)
+                            && (*access == Access::Exclusive || *theirs == Access::Exclusive)
+                    });
+                    prop_assert_eq!(*held, !blocked);
+                }
+            }
+        }
+    }
+}

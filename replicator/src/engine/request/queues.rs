@@ -1,0 +1,67 @@
+//! The queues of the engine: requests of guests, and parts of them, that wait for something.
+//!
+//! Owns no rule: each queue is filled and emptied by the file whose requests wait in it. Invariant: while one of them
+//! is not empty, `calm` skips no check.
+
+use std::collections::VecDeque;
+
+use super::alignment::Part;
+use super::read::ParkedRead;
+use super::zeroing::Zeroing;
+use crate::engine::GuestRequest;
+use crate::types::DiskError;
+use crate::types::slab::Key;
+
+/// Requests of guests, and parts of them, that wait for something.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Queues {
+    /// Requests that the gate does not admit yet.
+    pub(crate) held: VecDeque<GuestRequest>,
+    /// Parts of admitted data writes for which there is no room yet. Each with its request, and whether it is FUA.
+    pub(crate) waiting_parts: VecDeque<(Key, Part, bool)>,
+    /// Requests to write zeroes, and what must wait for them.
+    pub(crate) zeroing: Zeroing,
+    /// Parts that failed before they were submitted, and whose guests could not be answered then.
+    pub(crate) failed_parts: Vec<(Key, DiskError)>,
+    /// Reads that only the peer can answer, and that wait for it.
+    pub(crate) parked_reads: VecDeque<ParkedRead>,
+    /// Writes that are over on both replicas, and whose guests may not be answered yet.
+    pub(crate) blocked: Vec<Key>,
+    /// Reads that are repeated once their guests may see the data.
+    pub(crate) blocked_reads: Vec<Key>,
+    /// Partial writes whose first or last block could not be read, and whose guests must not get that error yet.
+    pub(crate) blocked_edges: Vec<Key>,
+    /// Writes that the peer will not answer any more, because the session ended.
+    pub(crate) lost_legs: Vec<Key>,
+    /// Writes that wait for the activity log, in order.
+    pub(crate) cold: VecDeque<Key>,
+}
+
+impl Queues {
+    /// Whether nothing waits.
+    pub(crate) fn is_empty(&self) -> bool {
+        // Every field is named, so that a new queue cannot be forgotten.
+        let Self {
+            held,
+            waiting_parts,
+            zeroing,
+            failed_parts,
+            parked_reads,
+            blocked,
+            blocked_reads,
+            blocked_edges,
+            lost_legs,
+            cold,
+        } = self;
+        held.is_empty()
+            && waiting_parts.is_empty()
+            && zeroing.is_empty()
+            && failed_parts.is_empty()
+            && parked_reads.is_empty()
+            && blocked.is_empty()
+            && blocked_reads.is_empty()
+            && blocked_edges.is_empty()
+            && lost_legs.is_empty()
+            && cold.is_empty()
+    }
+}

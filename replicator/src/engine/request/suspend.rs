@@ -1,0 +1,227 @@
+//! `suspend-io`: holds guests' writes, and makes earlier ones durable on every replica that the view counts on.
+//!
+//! It is for snapshots. While a suspension is *settled*, the backing device of every replica in `in_sync` holds
+//! exactly the acknowledged writes on stable storage, so snapshots taken then are equal. (Long zeroes pause: both
+//! have the same part of them.) Reads and flushes go on, but no read overtakes a held write of its blocks: the
+//! writing client may be gone, and the next client must not see the old data and later find it changed. A verify
+//! waits, because a repair writes.
+//!
+//! A suspension belongs to an activation. It ends with `resume-io`, or when the role ends for any reason; clients
+//! then send the held requests again to the node that serves next, like all unanswered ones. Nothing else ends
+//! it, and there is no time limit: a snapshot that takes longer than expected would be torn without notice.
+
+use std::collections::VecDeque;
+
+use crate::engine::{
+    Action, Engine, Event, GuestError, GuestKind, GuestRequest, Outbox, Suspension,
+};
+use crate::types::RequestId;
+
+/// State of a suspension.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Suspend {
+    stage: Option<Stage>,
+    /// Held writes, and reads of the blocks that they write, in order of arrival. The sessions limit how many
+    /// requests a guest may have under way, as for `Engine::held`.
+    held: VecDeque<GuestRequest>,
+    /// `resume-io` has ended the suspension, and this node has had no lease since: another one may have served.
+    unproven: bool,
+    resumes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Waiting for writes that have begun.
+    Writes,
+    /// Waiting for the round that makes them durable.
+    Flush,
+    /// Earlier writes are durable, and no new one begins.
+    Settled,
+}
+
+impl Suspend {
+    /// The requests that wait here.
+    pub(crate) fn held(&self) -> impl Iterator<Item = &GuestRequest> {
+        self.held.iter()
+    }
+}
+
+impl Engine {
+    pub(crate) fn begin_suspend(&mut self, out: &mut Outbox) {
+        if self.active.is_some() && self.suspend.stage.is_none() {
+            self.suspend.stage = Some(Stage::Writes);
+            out.push(Action::Event(Event::Changed));
+        }
+    }
+
+    pub(crate) fn end_suspend(&mut self, out: &mut Outbox) {
+        if self.suspend.stage.take().is_none() {
+            return;
+        }
+        self.suspend.unproven = true;
+        self.forget_suspend_round();
+        // These requests came before the ones that wait at the gate now.
+        let mut held = core::mem::take(&mut self.suspend.held);
+        held.append(&mut self.queues.held);
+        self.queues.held = held;
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// Forgets any suspension, since an activation begins or ends.
+    pub(crate) fn forget_suspend(&mut self) {
+        self.suspend = Suspend {
+            resumes: self.suspend.resumes,
+            ..Suspend::default()
+        };
+        self.forget_suspend_round();
+    }
+
+    /// Takes the suspension out of the flush round that runs or comes next. That round must not settle a later
+    /// suspension: guests may have written after it began.
+    fn forget_suspend_round(&mut self) {
+        self.next_round.suspend = false;
+        if let Some(round) = &mut self.round {
+            round.suspend = false;
+        }
+    }
+
+    /// Forgets a held request whose client is gone, so that it does not reach the disk when the next client uses
+    /// the volume. A request that has begun ends by itself.
+    pub(crate) fn forget_guest(&mut self, gone: RequestId, out: &mut Outbox) {
+        let held = &mut self.suspend.held;
+        let Some(at) = held.iter().position(|it| it.request == gone) else {
+            return self.forget_paused(gone, out);
+        };
+        let Some(forgotten) = held.remove(at) else {
+            return;
+        };
+        crate::rare!("a client leaves while its request is suspended");
+        let result = Err(GuestError::Forgotten);
+        out.push(Action::Complete {
+            request: gone,
+            result,
+        });
+        self.admit_overtaken(at, &forgotten);
+    }
+
+    /// Lets reads go on that only waited for `forgotten`, which was held at place `at`. A process that dies may have
+    /// thousands of requests here, so no other reads are compared with all writes.
+    fn admit_overtaken(&mut self, mut at: usize, forgotten: &GuestRequest) {
+        while let Some(guest) = self.suspend.held.get(at) {
+            let waited = reads_what_is_written(&guest.kind, [forgotten]);
+            if waited && !reads_what_is_written(&guest.kind, self.suspend.held.iter().take(at)) {
+                self.queues.held.extend(self.suspend.held.remove(at));
+            } else {
+                at += 1;
+            }
+        }
+    }
+
+    pub(crate) fn suspension(&self) -> Option<Suspension> {
+        self.suspend.stage.map(|stage| match stage {
+            Stage::Writes | Stage::Flush => Suspension::Settling,
+            Stage::Settled => Suspension::Settled,
+        })
+    }
+
+    /// How many suspensions `resume-io` has ended. Each counts only once this node has a lease: then no other node has
+    /// served since the suspension began.
+    pub(crate) fn resumes(&self) -> u64 {
+        self.suspend.resumes
+    }
+
+    /// Number of requests that the suspension holds.
+    pub(crate) fn suspended_len(&self) -> usize {
+        self.suspend.held.len()
+    }
+
+    /// Bytes of write payloads that a suspension holds, also of those behind zeroes that pause.
+    #[must_use]
+    pub fn suspended_bytes(&self) -> usize {
+        if !self.is_suspended() {
+            return 0;
+        }
+        let held = self.suspend.held.iter().chain(self.queues.zeroing.held());
+        let len = |guest: &GuestRequest| match &guest.kind {
+            GuestKind::Write { payload, .. } => payload.len(),
+            _ => 0,
+        };
+        held.map(len).sum()
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.suspend.stage.is_some()
+    }
+
+    /// Holds a request if the suspension requires it, and returns it otherwise.
+    pub(super) fn hold_if_suspended(&mut self, guest: GuestRequest) -> Option<GuestRequest> {
+        let waits = match guest.kind {
+            GuestKind::Write { .. } | GuestKind::Trim { .. } | GuestKind::Zeroes { .. } => {
+                self.is_suspended()
+            }
+            GuestKind::Read { .. } => reads_what_is_written(&guest.kind, &self.suspend.held),
+            GuestKind::Flush => false,
+        };
+        if !waits {
+            return Some(guest);
+        }
+        self.suspend.held.push_back(guest);
+        None
+    }
+
+    pub(crate) fn pump_suspend(&mut self, out: &mut Outbox) {
+        if self.suspend.unproven && self.lease_holds() {
+            self.suspend.unproven = false;
+            self.suspend.resumes += 1;
+            out.push(Action::Event(Event::Changed));
+        }
+        let idle = self.writes.is_empty() && self.queues.waiting_parts.is_empty();
+        if self.suspend.stage == Some(Stage::Writes) && idle {
+            self.suspend.stage = Some(Stage::Flush);
+            self.next_round.suspend = true;
+            self.pump_round(out);
+        }
+    }
+
+    /// The flush round that began after the last write has ended. It settles nothing if it retired nothing, or
+    /// did not reach a peer that counts by now.
+    pub(super) fn on_suspend_round(&mut self, durable: bool, out: &mut Outbox) {
+        if self.suspend.stage != Some(Stage::Flush) {
+            return;
+        }
+        crate::rare!("a suspension flushes again", if !durable);
+        let stage = if durable {
+            Stage::Settled
+        } else {
+            Stage::Writes
+        };
+        self.suspend.stage = Some(stage);
+        out.push(Action::Event(Event::Changed));
+    }
+}
+
+/// Whether `kind` is a read of something that a request in `held` writes. Such a read must wait: the writing
+/// client may be gone, and the next client must not see the old data and later find it changed.
+pub(super) fn reads_what_is_written<'a>(
+    kind: &GuestKind,
+    held: impl IntoIterator<Item = &'a GuestRequest>,
+) -> bool {
+    let GuestKind::Read { offset, len } = kind else {
+        return false;
+    };
+    let mut written = held.into_iter().filter_map(|it| written(&it.kind));
+    written.any(|(at, held_len)| at < offset.0 + len.0 && offset.0 < at + held_len)
+}
+
+/// Offset and length in bytes of what a request writes.
+fn written(kind: &GuestKind) -> Option<(u64, u64)> {
+    match kind {
+        GuestKind::Write {
+            offset, payload, ..
+        } => Some((offset.0, payload.len() as u64)),
+        GuestKind::Trim { offset, len, .. } | GuestKind::Zeroes { offset, len, .. } => {
+            Some((offset.0, len.0))
+        }
+        GuestKind::Read { .. } | GuestKind::Flush => None,
+    }
+}

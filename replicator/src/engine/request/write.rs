@@ -1,0 +1,776 @@
+//! The guest write path of the Primary.
+//!
+//! ```text
+//! begin_write ── lock held? ──▶ edges whole? ──▶ activity log hot? ──▶ submit_write
+//!                  │ no            │ no             │ no                 │        │
+//!                  ▼               ▼                ▼                 Disk     Send Data
+//!              wait for it    read, merge    transaction first          │        │
+//!                                                                    local    WriteAck
+//!                                                                     leg      peer leg
+//!                                                                       └───┬────┘
+//!                         both legs over: lock and log released ◀───────────┤
+//!                         policy + gate allow: the guest is answered ◀──────┘
+//! ```
+//! A write that may not be answered yet (lease over, peer lost while strict) waits in `blocked`.
+
+mod early;
+
+use core::time::Duration;
+
+use super::alignment;
+use super::alignment::{Content, Part};
+use super::overlap::{Access, LockOwner, Ticket};
+use crate::engine::disk::ops::DiskOp;
+use crate::engine::replication::write_order::Turn;
+use crate::engine::verify::repair::{RepairOutcome, RepairReason};
+use crate::engine::{CloseReason, DiskCommand, Engine, Outbox};
+use crate::protocol::{DataKind, Message, WriteId, WriteTerms};
+use crate::types::slab::Key;
+use crate::types::{
+    BlockCount, BlockIndex, BlockRange, DiskError, InSync, Instant, Payload, ReplicationProtocol,
+    WriteEpoch,
+};
+
+/// One part of a guest write in progress.
+#[derive(Clone, Debug)]
+pub(crate) struct Write {
+    request: Key,
+    pub(crate) range: BlockRange,
+    content: Content,
+    fua: bool,
+    /// Set if no guest asked for this write: it repairs a block.
+    repair: Option<RepairReason>,
+    /// This disk could not read an edge block of the write.
+    unreadable: bool,
+    ticket: Ticket,
+    /// The edge blocks of a partial write that have been read.
+    edge: [Option<Payload>; 2],
+    edges_pending: usize,
+    /// Error of an edge block that could not be read.
+    edge_error: Option<DiskError>,
+    pub(crate) submitted: Option<Submitted>,
+}
+
+impl Write {
+    /// The blocks that must be read before the write can be submitted; `None` if it has whole blocks.
+    fn wanted_edges(&self) -> Option<[Option<BlockIndex>; 2]> {
+        match &self.content {
+            Content::Partial { skip, bytes } => {
+                Some(alignment::edges(self.range, *skip, bytes.len()))
+            }
+            Content::Reread(_) => Some([Some(self.range.start()), None]),
+            Content::Whole(_) | Content::Zeroes { .. } => None,
+        }
+    }
+
+    fn merge_edges(&mut self) {
+        let edge = [self.edge[0].as_ref(), self.edge[1].as_ref()];
+        let whole = match &self.content {
+            Content::Partial { skip, bytes } => alignment::merge(self.range, *skip, bytes, edge),
+            Content::Reread(_) => alignment::merge(self.range, 0, &[], edge),
+            Content::Whole(_) | Content::Zeroes { .. } => return,
+        };
+        self.content = Content::Whole(whole);
+        self.edge = [None, None];
+    }
+}
+
+/// State of a write since it was submitted to both replicas in one step.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Submitted {
+    pub(crate) epoch: WriteEpoch,
+    turn: Turn,
+    /// When the write was submitted, or last sent to the peer.
+    at: Instant,
+    pub(crate) local: Leg,
+    pub(crate) peer: Leg,
+    /// The peer has done what the guest's answer needs of it, even if its leg is not over: the write was sent
+    /// (protocol A) or received (B). Means nothing once the session has ended.
+    promised: bool,
+    /// The protocol that the write was sent under.
+    pub(crate) protocol: ReplicationProtocol,
+    answered_early: AnsweredEarly,
+    /// Its extents are referenced in the activity log.
+    pub(crate) logged: bool,
+    /// Its lock and its references in the activity log were released.
+    released: bool,
+}
+
+impl Submitted {
+    /// Whether both legs are over.
+    fn is_over(&self) -> bool {
+        self.local != Leg::Pending && self.peer != Leg::Pending
+    }
+
+    /// Whether the guest was answered under protocol A, and the peer has yet to confirm the write.
+    pub(crate) fn is_only_sent(&self) -> bool {
+        let ahead = matches!(self.answered_early, AnsweredEarly::Ahead { .. });
+        ahead && self.peer == Leg::Pending && self.protocol == ReplicationProtocol::A
+    }
+}
+
+/// Whether the guest was answered while the peer still worked on the write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AnsweredEarly {
+    No,
+    /// The guest was answered at `since`, when the peer had done what the protocol promises.
+    Ahead {
+        since: Instant,
+    },
+    /// The guest was answered, and nothing was promised on the peer's behalf.
+    Trailing,
+}
+
+/// One replica's share of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leg {
+    /// The write was not requested from this replica.
+    Unneeded,
+    /// Under way.
+    Pending,
+    /// Completed there.
+    Done,
+    /// It failed there.
+    Failed(DiskError),
+    /// The session ended before the peer answered. The peer may lack the write, and its blocks are marked here.
+    Lost,
+}
+
+impl Engine {
+    /// Begins a part of a write, and returns its key in `writes`, where it stays until it has ended.
+    pub(crate) fn begin_write(
+        &mut self,
+        request: Key,
+        part: Part,
+        fua: bool,
+        out: &mut Outbox,
+    ) -> Key {
+        let range = part.range;
+        let repair = match part.content {
+            Content::Reread(reason) => Some(reason),
+            _ => None,
+        };
+        let key = self.writes.insert(Write {
+            request,
+            range,
+            content: part.content,
+            fua,
+            repair,
+            unreadable: false,
+            ticket: Ticket::default(),
+            edge: [None, None],
+            edges_pending: 0,
+            edge_error: None,
+            submitted: None,
+        });
+        self.lock_write(key, range, out);
+        key
+    }
+
+    fn lock_write(&mut self, key: Key, range: BlockRange, out: &mut Outbox) {
+        let (ticket, held) = self
+            .overlap
+            .acquire(range, Access::Exclusive, LockOwner::Write(key));
+        if let Some(write) = self.writes.get_mut(key) {
+            write.ticket = ticket;
+        }
+        if held {
+            self.on_write_locked(key, out);
+        }
+    }
+
+    pub(super) fn on_write_locked(&mut self, key: Key, out: &mut Outbox) {
+        let Some(write) = self.writes.get_mut(key) else {
+            return;
+        };
+        let Some(wanted) = write.wanted_edges() else {
+            self.queue_for_activity_log(key, out);
+            return;
+        };
+        write.edges_pending = wanted.iter().flatten().count();
+        for (edge, block) in wanted.into_iter().enumerate() {
+            if let Some(block) = block {
+                let range = BlockRange::new(block, BlockCount(1));
+                self.read_blocks(DiskOp::Edge { write: key, edge }, range, out);
+            }
+        }
+    }
+
+    /// The block that is read for edge `edge` (0 or 1) of a partial write.
+    pub(super) fn edge_block(&self, key: Key, edge: usize) -> Option<BlockRange> {
+        let block = self.writes.get(key)?.wanted_edges()?[edge]?;
+        Some(BlockRange::new(block, BlockCount(1)))
+    }
+
+    pub(super) fn on_edge_read(
+        &mut self,
+        key: Key,
+        edge: usize,
+        result: Result<Payload, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let Some(write) = self.writes.get_mut(key) else {
+            return;
+        };
+        write.edges_pending -= 1;
+        match result {
+            Ok(block) => write.edge[edge] = Some(block),
+            Err(error) => write.edge_error = Some(error),
+        }
+        if write.edges_pending > 0 {
+            return;
+        }
+        if let Some(error) = write.edge_error.take() {
+            self.on_edges_failed(key, error, out);
+            return;
+        }
+        if let Some(reason @ (RepairReason::Unreadable(_) | RepairReason::UnreadableInVerify(..))) =
+            write.repair
+            && !write.unreadable
+        {
+            // This disk can read the block after all: there is nothing to repair.
+            crate::rare!("a block to be repaired can be read after all");
+            let ticket = write.ticket;
+            self.writes.remove(key);
+            self.end_repair(reason, RepairOutcome::NotNeeded, out);
+            self.release_lock(ticket, out);
+            return;
+        }
+        write.merge_edges();
+        self.queue_for_activity_log(key, out);
+    }
+
+    /// An edge block could not be read. Nothing was written anywhere: the request fails, but the replica does not.
+    fn on_edges_failed(&mut self, key: Key, error: DiskError, out: &mut Outbox) {
+        let may_show_data = self.may_show_data();
+        let Some(write) = self.writes.get_mut(key) else {
+            return;
+        };
+        let is_answered = write.repair.is_none() && self.requests.get(write.request).is_none();
+        if is_answered {
+            crate::rare!("an edge fails for a write that was answered");
+            // The guest already got an error for want of a quorum, and may have written these blocks again since.
+            let ticket = write.ticket;
+            self.writes.remove(key);
+            self.release_lock(ticket, out);
+            return;
+        }
+        if write.repair.is_none() && !may_show_data {
+            // The peer may have the block and be away for a moment, so the write waits. Its lock is released: the
+            // resync may be waiting for it.
+            crate::rare!("a write waits for an edge that only the peer has");
+            write.edge = [None, None];
+            let ticket = write.ticket;
+            self.queues.blocked_edges.push(key);
+            self.release_lock(ticket, out);
+            return;
+        }
+        let Some(write) = self.writes.remove(key) else {
+            return;
+        };
+        if let Some(reason) = write.repair {
+            self.end_repair(reason, RepairOutcome::Interrupted, out);
+        } else {
+            self.queues.failed_parts.push((write.request, error));
+        }
+        self.release_lock(write.ticket, out);
+        self.pump_failed_parts(out);
+    }
+
+    /// Starts writes again whose edge blocks could not be read while guests could not be answered.
+    pub(crate) fn pump_blocked_edges(&mut self, out: &mut Outbox) {
+        if self.queues.blocked_edges.is_empty() || !self.may_show_data() {
+            return;
+        }
+        for key in core::mem::take(&mut self.queues.blocked_edges) {
+            if let Some(range) = self.writes.get(key).map(|write| write.range) {
+                self.lock_write(key, range, out);
+            }
+        }
+    }
+
+    /// Notes that this disk could not read an edge block of the write.
+    pub(super) fn note_unreadable_edge(&mut self, key: Key) {
+        if let Some(write) = self.writes.get_mut(key) {
+            write.unreadable = true;
+        }
+    }
+
+    /// Whether the write copies this side's block to the peer because a verify has found a difference.
+    pub(super) fn repairs_for_verify(&self, key: Key) -> bool {
+        let write = self.writes.get(key);
+        write.is_some_and(|write| matches!(write.repair, Some(RepairReason::Differs(_))))
+    }
+
+    /// A write that repairs a block has ended.
+    fn end_repair(&mut self, reason: RepairReason, outcome: RepairOutcome, out: &mut Outbox) {
+        let repaired = outcome == RepairOutcome::Repaired;
+        match reason {
+            RepairReason::Differs(verify) => self.on_verify_repair_ended(verify, repaired),
+            RepairReason::UnreadableInVerify(verify, block) => {
+                self.on_verify_repair_ended(verify, repaired);
+                if repaired {
+                    self.note_repaired(block, out);
+                }
+            }
+            RepairReason::Unreadable(nr) => self.on_repair_ended(nr, outcome, out),
+        }
+    }
+
+    /// Submits the write to both replicas in one step. Its extents are in the activity log, or there is no local disk.
+    pub(crate) fn submit_write(&mut self, key: Key, logged: bool, out: &mut Outbox) {
+        let goes_here = self.local_usable() || self.resyncs_own();
+        let replicating = self.replicating();
+        let protocol = self.protocol_now();
+        let here_only = self.flushes_here_only();
+        if self.owed_acks == 0 {
+            // Also if it will never complete them, because their session has ended.
+            self.turns.note_completed(self.turns.newest());
+        }
+        let Some(write) = self.writes.get_mut(key) else {
+            return;
+        };
+        let kind = data_kind(&write.content);
+        let (range, epoch) = (write.range, self.epoch);
+        let terms = WriteTerms {
+            fua: write.fua,
+            protocol,
+            after_earlier: replicating && self.turns.begins_next(),
+        };
+        let leg = |asked: bool| if asked { Leg::Pending } else { Leg::Unneeded };
+        let submitted = Submitted {
+            epoch,
+            turn: self.turns.newest(),
+            at: self.now,
+            local: leg(goes_here),
+            peer: leg(replicating),
+            promised: protocol == ReplicationProtocol::A && (!terms.fua || here_only),
+            protocol,
+            answered_early: AnsweredEarly::No,
+            logged,
+            released: false,
+        };
+        write.submitted = Some(submitted);
+        self.open_writes += 1;
+        if replicating {
+            self.note_debt();
+            self.owed_acks += 1;
+            self.note_unretired(epoch, range);
+            let message = Message::Data {
+                write: WriteId(key.to_u64()),
+                range,
+                kind: kind.clone(),
+                terms,
+            };
+            self.send(message, out);
+        } else {
+            self.mark_dirty(range);
+            self.send_late_marks(range, out);
+        }
+        if goes_here {
+            let command = disk_command(range, kind);
+            self.disk(DiskOp::Write(key), command, out);
+        } else {
+            self.note_missed(range);
+        }
+        self.last_write = self.now;
+        if submitted.local == Leg::Unneeded && submitted.peer == Leg::Unneeded {
+            // The local disk failed after the write was admitted, and the peer is away: the write waits until the
+            // peer returns (`resend_forwarded`).
+            crate::rare!("a write finds neither a disk nor a peer");
+            self.settle_write(key, out);
+        }
+    }
+
+    pub(crate) fn on_local_write(
+        &mut self,
+        key: Key,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        let fua = self.writes.get(key).is_some_and(|write| write.fua);
+        if result.is_ok() && fua && self.local_usable() {
+            // The local leg ends with this flush.
+            self.disk(DiskOp::WriteFlush(key), DiskCommand::Flush, out);
+            return;
+        }
+        self.end_local_leg(key, result);
+        match result {
+            Ok(()) => {}
+            Err(_) if self.counts_alone() => self.note_refused_write(key, out),
+            Err(error) => self.fail_local_disk(error, out),
+        }
+        self.settle_write(key, out);
+    }
+
+    /// The flush that makes a guest's FUA write durable has ended.
+    pub(crate) fn on_write_flush(
+        &mut self,
+        key: Key,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        self.end_local_leg(key, result);
+        if let Err(error) = result {
+            self.fail_local_disk(error, out);
+        }
+        self.settle_write(key, out);
+    }
+
+    fn end_local_leg(&mut self, key: Key, result: Result<(), DiskError>) {
+        let usable = self.local_usable();
+        let Some(write) = self.writes.get_mut(key) else {
+            return;
+        };
+        let Some(submitted) = &mut write.submitted else {
+            return;
+        };
+        crate::rare!(
+            "a durable write ends on a failed replica",
+            if result.is_ok() && write.fua && !usable
+        );
+        submitted.local = match result {
+            // The replica has failed meanwhile, so a successful flush proves nothing (promise 6).
+            Ok(()) if write.fua && !usable => Leg::Failed(DiskError::Gone),
+            Ok(()) => Leg::Done,
+            Err(error) => Leg::Failed(error),
+        };
+        let at = submitted.at;
+        self.note_local_leg(at);
+    }
+
+    /// The only replica failed to take a write. The guest gets the error, as from any disk, and everything else
+    /// goes on. If the replica counted as failed instead, nothing could ever serve again, only because of a full
+    /// filesystem or a bad sector. A peer being resynced may have the write: its session ends, and with it an Add
+    /// that is being prepared, so that the marks show again what differs.
+    fn note_refused_write(&mut self, key: Key, out: &mut Outbox) {
+        crate::rare!(
+            "the only replica refuses a write beside its peer",
+            if self.session.is_some()
+        );
+        self.counters.io_errors += 1;
+        if let Some(range) = self.writes.get(key).map(|write| write.range) {
+            self.mark_dirty(range);
+        }
+        self.end_session(CloseReason::DiskChanged, out);
+    }
+
+    pub(crate) fn on_write_ack(&mut self, id: WriteId, took: Duration, out: &mut Outbox) {
+        let key = Key::from_u64(id.0);
+        if let Some(submitted) = self.submitted_mut(key)
+            && submitted.peer == Leg::Pending
+        {
+            submitted.peer = Leg::Done;
+            let (at, epoch, turn) = (submitted.at, submitted.epoch, submitted.turn);
+            self.turns.note_completed(turn);
+            self.note_peer_leg(at, took);
+            self.note_barrier_passed(epoch);
+            self.owed_acks -= 1;
+            self.note_peer_disk();
+            if let Some(write) = self.writes.get(key) {
+                self.link_health.note_delivered(write.range);
+            }
+            self.settle_write(key, out);
+        }
+    }
+
+    /// The peer's disk failed to take a write. If it is the only replica, the guest gets the error, as from any disk,
+    /// and everything else goes on. If more than this write is lost, the peer reports that separately.
+    pub(crate) fn on_neg_ack(&mut self, id: WriteId, error: DiskError, out: &mut Outbox) {
+        let key = Key::from_u64(id.0);
+        // A write that timed out may still land, so no error may say that it did not.
+        let reports_error = self.peer_is_only_in_sync() && error != DiskError::Timeout;
+        match self.submitted_mut(key).filter(|_| reports_error) {
+            Some(submitted) if submitted.peer == Leg::Pending => {
+                submitted.peer = Leg::Failed(error);
+                self.owed_acks -= 1;
+                self.note_peer_disk();
+                self.note_refused_by_peer(key);
+                self.settle_write(key, out);
+            }
+            _ => self.on_peer_disk_failed(out),
+        }
+    }
+
+    /// Whether the view counts only on the peer's replica, because this Primary's has left it.
+    fn peer_is_only_in_sync(&self) -> bool {
+        let peer = InSync::only(self.config.node.peer());
+        let active = self.active.as_ref();
+        active.is_some_and(|active| active.view.in_sync == peer)
+    }
+
+    /// Protocol B: the peer has received the write, and will write it to its disk even if the session ends.
+    pub(crate) fn on_receive_ack(&mut self, id: WriteId, out: &mut Outbox) {
+        let key = Key::from_u64(id.0);
+        let Some(write) = self.writes.get_mut(key) else {
+            return;
+        };
+        let fua = write.fua;
+        let Some(submitted) = &mut write.submitted else {
+            return;
+        };
+        if submitted.protocol != ReplicationProtocol::B {
+            self.end_session(CloseReason::Protocol, out);
+        } else if submitted.peer == Leg::Pending && !fua {
+            submitted.promised = true;
+            self.settle_write(key, out);
+        }
+    }
+
+    /// The protocol for a write that is submitted now. C without `strict`, since nothing is promised on the
+    /// peer's behalf, and without a local disk, or soon without one, since the peer's is then the only one.
+    pub(crate) fn protocol_now(&self) -> ReplicationProtocol {
+        let stays = self.local_usable() && self.give_up.is_none();
+        let ahead = self.strict() && stays && self.peer_is_equal();
+        let session = self.session.as_ref().filter(|_| ahead);
+        session.map_or(ReplicationProtocol::C, |it| self.protocol_of(it))
+    }
+
+    pub(crate) fn submitted_mut(&mut self, key: Key) -> Option<&mut Submitted> {
+        self.writes.get_mut(key)?.submitted.as_mut()
+    }
+
+    /// Releases what the write held once both legs are over, and answers the guest once policy and gate allow it.
+    pub(crate) fn settle_write(&mut self, key: Key, out: &mut Outbox) {
+        let strict = self.strict();
+        let Some(write) = self.writes.get_mut(key) else {
+            return;
+        };
+        let Some(submitted) = &mut write.submitted else {
+            return;
+        };
+        let over = submitted.is_over();
+        if strict && !over && !submitted.promised {
+            // Nothing is promised on the peer's behalf, so the guest is not answered before both legs are over.
+            return;
+        }
+        let first_time = over && !submitted.released;
+        submitted.released |= over;
+        let (request, fua, mut submitted) = (write.request, write.fua, *submitted);
+        // The stricter terms count: those when the write was sent, or those now.
+        submitted.promised &= !fua || self.flushes_here_only();
+        if first_time {
+            self.release_write(key, out);
+        }
+        let waits = self.requests.get(request).is_some()
+            && !self.answer_if_allowed(key, request, submitted, out);
+        if over && !waits {
+            self.writes.remove(key);
+        } else if over && !self.queues.blocked.contains(&key) {
+            self.queues.blocked.push(key);
+        } else if !over && waits && submitted.promised && submitted.local == Leg::Done {
+            self.wait_for_lag(key, submitted.protocol);
+        }
+    }
+
+    /// Releases what the write held until both legs were over: its extents in the activity log, its bytes in the lag,
+    /// its place in the epoch, and its lock.
+    fn release_write(&mut self, key: Key, out: &mut Outbox) {
+        let Some(write) = self.writes.get(key) else {
+            return;
+        };
+        let Some(submitted) = write.submitted else {
+            return;
+        };
+        let (ticket, range, repair) = (write.ticket, write.range, write.repair);
+        let payload_len = write.content.payload_len();
+        if submitted.logged {
+            self.release_extents(range, submitted.epoch);
+        }
+        let len = range.len().0;
+        match submitted.answered_early {
+            AnsweredEarly::No => {}
+            AnsweredEarly::Ahead { .. } => {
+                self.ahead_bytes -= len;
+                self.note_caught_up(len);
+            }
+            AnsweredEarly::Trailing => {
+                self.trailing_bytes -= payload_len;
+                self.note_caught_up(len);
+            }
+        }
+        if let Some(reason) = repair {
+            let outcome = match (submitted.local, submitted.peer) {
+                (Leg::Done, Leg::Done) => RepairOutcome::Repaired,
+                _ => RepairOutcome::Interrupted,
+            };
+            self.end_repair(reason, outcome, out);
+        }
+        self.end_epoch_write(submitted.epoch, out);
+        self.release_lock(ticket, out);
+    }
+
+    /// Answers the guest if policy and gate allow it, and returns whether it was answered. Without `strict` that
+    /// happens as soon as the local leg is over, even while a replica that is not in sync still works on the write.
+    fn answer_if_allowed(
+        &mut self,
+        key: Key,
+        request: Key,
+        submitted: Submitted,
+        out: &mut Outbox,
+    ) -> bool {
+        if !self.may_reply() {
+            return false;
+        }
+        let Some(result) = self.write_result(submitted) else {
+            return false;
+        };
+        self.end_part(request, result.map(|()| None), out);
+        if !submitted.is_over() {
+            if let Some(write) = self.writes.get_mut(key) {
+                write.request = Key::default();
+            }
+            if submitted.promised {
+                self.answer_ahead(key, out);
+            } else {
+                self.note_trailing(key, out);
+            }
+        }
+        true
+    }
+
+    /// The completion policy (R3, R4): what the guest may be answered; `None`: nothing yet.
+    fn write_result(&self, submitted: Submitted) -> Option<Result<(), DiskError>> {
+        self.active.as_ref()?;
+        if !self.strict() {
+            return match (submitted.local, submitted.peer) {
+                // Nothing can be recalled from a peer that still works on the write.
+                (Leg::Pending, _) | (Leg::Failed(_) | Leg::Unneeded, Leg::Pending) => None,
+                // If the disk has failed since, it may have lost the write, which waits like all others.
+                (Leg::Done, _) => self.local_usable().then_some(Ok(())),
+                // The write may still land, so no error may say that it did not.
+                (Leg::Failed(DiskError::Timeout), _) => None,
+                // The only good replica failed: the guest must know, even if a peer that catches up has the write.
+                (Leg::Failed(error), _) => Some(Err(error)),
+                // The only replica failed before it got the write, and may be attached again.
+                (Leg::Unneeded | Leg::Lost, _) => None,
+            };
+        }
+        // Protocols A and B: this disk has the write, and the peer will have it.
+        let promised =
+            submitted.promised && submitted.local == Leg::Done && submitted.peer == Leg::Pending;
+        let bounded = self.may_be_further_ahead(submitted.protocol);
+        if promised && bounded && self.peer_is_equal() && self.local_usable() {
+            return Some(Ok(()));
+        }
+        if let Leg::Failed(error) = submitted.peer
+            && submitted.local != Leg::Pending
+            && self.peer_is_only_in_sync()
+        {
+            return Some(Err(error));
+        }
+        // The peer may have come back without earlier writes: nothing is answered on its behalf before it is
+        // equal again (R16).
+        if !self.peer_is_equal() || submitted.local == Leg::Pending || submitted.peer != Leg::Done {
+            return None;
+        }
+        // A write that this disk lacks is answered only after the Leave is committed (promise 5). If the disk has
+        // failed since it took the write, it may have lost it.
+        let mine_counts = self.own_in_sync();
+        let mine = submitted.local == Leg::Done && self.local_usable();
+        (mine || !mine_counts).then_some(Ok(()))
+    }
+
+    /// The peer was made equal: it has the writes whose answers were lost with an earlier session, and those
+    /// submitted while there was none.
+    pub(crate) fn settle_equalised(&mut self) {
+        for key in self.writes.keys() {
+            if let Some(Submitted { local, peer, .. }) = self.submitted_mut(key)
+                && *local == Leg::Done
+                && matches!(peer, Leg::Lost | Leg::Unneeded)
+            {
+                *peer = Leg::Done;
+            }
+        }
+        self.ahead_lost = false;
+    }
+
+    /// Step-down: forgets writes that were not submitted. Submitted ones end by themselves.
+    pub(crate) fn drop_waiting_writes(&mut self, out: &mut Outbox) {
+        self.queues.cold.clear();
+        self.queues.blocked.clear();
+        self.congestion.waiting.clear();
+        self.queues.waiting_parts.clear();
+        self.queues.zeroing.forget();
+        self.queues.failed_parts.clear();
+        self.queues.blocked_edges.clear();
+        let gone = self
+            .writes
+            .remove_where(|write| write.submitted.is_none_or(|submitted| submitted.released));
+        self.release_locks(gone.into_iter().map(|write| write.ticket), out);
+    }
+
+    /// Tries again to answer writes that waited for a lease, a Remove, a Leave or the peer.
+    pub(crate) fn pump_blocked(&mut self, out: &mut Outbox) {
+        if self.queues.blocked.is_empty() || !self.may_reply() {
+            return;
+        }
+        for key in core::mem::take(&mut self.queues.blocked) {
+            self.settle_write(key, out);
+        }
+    }
+
+    /// Sends all unanswered writes of a diskless Primary again in the new session, since they may exist nowhere
+    /// else. They keep the order in which they got their locks: otherwise a partial write could be undone by an
+    /// earlier one whose bytes it was merged with.
+    pub(crate) fn resend_forwarded(&mut self, out: &mut Outbox) {
+        let mut unanswered: Vec<(Ticket, Key)> = self
+            .writes
+            .iter()
+            .filter(|(_, write)| write.submitted.is_some())
+            .map(|(key, write)| (write.ticket, key))
+            .collect();
+        unanswered.sort_unstable();
+        for (_, key) in unanswered {
+            self.note_debt();
+            let Some(write) = self.writes.get_mut(key) else {
+                continue;
+            };
+            let range = write.range;
+            let terms = WriteTerms {
+                fua: write.fua,
+                ..WriteTerms::default()
+            };
+            let kind = data_kind(&write.content);
+            let Some(submitted) = &mut write.submitted else {
+                continue;
+            };
+            if submitted.peer != Leg::Pending {
+                crate::rare!("a diskless Primary sends a write again");
+                submitted.peer = Leg::Pending;
+                submitted.at = self.now;
+                self.owed_acks += 1;
+                self.send(
+                    Message::Data {
+                        write: WriteId(key.to_u64()),
+                        range,
+                        kind,
+                        terms,
+                    },
+                    out,
+                );
+            }
+        }
+    }
+}
+
+/// What the peer is sent for a write whose edges are merged.
+fn data_kind(content: &Content) -> DataKind {
+    match content {
+        Content::Whole(payload) => DataKind::Write(payload.clone()),
+        Content::Zeroes { may_unmap } => DataKind::Zeroes {
+            may_unmap: *may_unmap,
+        },
+        Content::Partial { .. } | Content::Reread(_) => {
+            unreachable!("edges are merged before the activity log")
+        }
+    }
+}
+
+/// The disk command for a replicated or local write.
+pub(crate) fn disk_command(range: BlockRange, kind: DataKind) -> DiskCommand {
+    match kind {
+        DataKind::Write(payload) => DiskCommand::Write { range, payload },
+        DataKind::Zeroes { may_unmap } => DiskCommand::Zeroes { range, may_unmap },
+    }
+}

@@ -1,0 +1,314 @@
+//! Zeroes over any length: a single request, or trim, may cover a whole volume.
+//!
+//! Only a few parts are under way at any time. The rest of a request is just a position in a queue, without a lock, so
+//! everything else goes on, and several such requests take turns. A read or write of bytes that are still to be zeroed
+//! waits in the same queue, but only until the position has passed them.
+//!
+//! Invariant: requests for the same bytes begin in the order of their arrival. So no zeroes land on newer data, not
+//! even after the client that asked for them is gone (docs/design.md#departing-clients).
+//!
+//! Rejected: a lock on the rest. A resync would wait for it, and the zeroes may be waiting for the resync.
+
+use core::ops::Range;
+use std::collections::VecDeque;
+
+use super::admission::{Asks, place_of};
+use super::alignment::ZeroParts;
+use crate::engine::{Action, Engine, GuestError, GuestKind, GuestRequest, Outbox};
+use crate::types::slab::Key;
+use crate::types::{ByteLen, RequestId};
+
+/// Requests for zeroes that have not begun all their parts, and requests that wait for these.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Zeroing {
+    /// In order of arrival.
+    queue: VecDeque<Waiting>,
+    /// The last turn that was given, see [`Zeroes::turn`].
+    turn: u64,
+    /// Parts that were begun. Those that have ended are removed when there may be room for another one.
+    begun: Vec<Key>,
+}
+
+#[derive(Clone, Debug)]
+struct Waiting {
+    asked: Asked,
+    /// How many earlier requests in the queue have not begun yet with some bytes of this one. They go first.
+    ahead: usize,
+}
+
+#[derive(Clone, Debug)]
+enum Asked {
+    Zeroes(Zeroes),
+    /// A read or a data write.
+    Other(GuestRequest),
+}
+
+/// What is left of a request for zeroes. Until its last part begins, the request counts one part more, so that it is
+/// not answered before.
+#[derive(Clone, Debug)]
+struct Zeroes {
+    request: Key,
+    parts: ZeroParts,
+    fua: bool,
+    /// The request with the lowest turn begins its next part first, and then gets a new turn.
+    turn: u64,
+}
+
+impl Asked {
+    /// The bytes that have not begun.
+    fn bytes(&self) -> Range<u64> {
+        match self {
+            Self::Zeroes(zeroes) => zeroes.parts.bytes(),
+            Self::Other(guest) => bytes_of(&guest.kind),
+        }
+    }
+
+    /// Reads and data writes go before all zeroes.
+    fn turn(&self) -> u64 {
+        match self {
+            Self::Zeroes(zeroes) => zeroes.turn,
+            Self::Other(_) => 0,
+        }
+    }
+
+    fn is_read(&self) -> bool {
+        let Self::Other(guest) = self else {
+            return false;
+        };
+        matches!(guest.kind, GuestKind::Read { .. })
+    }
+}
+
+impl Zeroing {
+    /// Requests in the queue; more wait at the gate. Each new read or write is compared with all of them.
+    const QUEUE_MAX: usize = 1024;
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.queue.len() >= Self::QUEUE_MAX
+    }
+
+    /// Number of requests for zeroes that have not begun all their parts.
+    pub(crate) fn unfinished_len(&self) -> usize {
+        let is_zeroes = |it: &&Waiting| matches!(it.asked, Asked::Zeroes(_));
+        self.queue.iter().filter(is_zeroes).count()
+    }
+
+    /// Whether anything here is about bytes from `end` on.
+    pub(crate) fn reaches_beyond(&self, end: ByteLen) -> bool {
+        self.queue.iter().any(|it| it.asked.bytes().end > end.0)
+    }
+
+    /// The reads and data writes that wait here.
+    pub(crate) fn held(&self) -> impl Iterator<Item = &GuestRequest> {
+        self.queue.iter().filter_map(|it| match &it.asked {
+            Asked::Zeroes(_) => None,
+            Asked::Other(guest) => Some(guest),
+        })
+    }
+
+    /// Whether a read or data write must wait until something in the queue has begun. Zeroes wait there anyway.
+    pub(super) fn must_wait(&self, kind: &GuestKind) -> bool {
+        if self.queue.is_empty() {
+            return false;
+        }
+        let waits = matches!(kind, GuestKind::Read { .. } | GuestKind::Write { .. });
+        let asked = bytes_of(kind);
+        waits && self.queue.iter().any(|it| meet(&it.asked.bytes(), &asked))
+    }
+
+    /// Holds a request that something in the queue must precede.
+    pub(super) fn hold(&mut self, guest: GuestRequest) {
+        crate::rare!("a request waits for zeroes that have not begun");
+        self.push(Asked::Other(guest));
+    }
+
+    fn push(&mut self, asked: Asked) {
+        let bytes = asked.bytes();
+        let earlier = self.queue.iter().map(|it| it.asked.bytes());
+        let ahead = earlier.filter(|theirs| meet(theirs, &bytes)).count();
+        self.queue.push_back(Waiting { asked, ahead });
+    }
+
+    fn next_turn(&mut self) -> u64 {
+        self.turn += 1;
+        self.turn
+    }
+
+    /// Turn and place of the request that begins next; with `reads_only`, of the next read.
+    fn next_free(&self, reads_only: bool) -> Option<(u64, usize)> {
+        let places = self.queue.iter().enumerate();
+        let free = places.filter(|(_, it)| it.ahead == 0 && (!reads_only || it.asked.is_read()));
+        free.map(|(at, it)| (it.asked.turn(), at)).min()
+    }
+
+    /// The request that was taken from place `at` begins or is forgotten: of the bytes `before`, only `rest` is left.
+    fn let_pass(&mut self, at: usize, before: &Range<u64>, rest: &Range<u64>) {
+        for later in self.queue.iter_mut().skip(at) {
+            let bytes = later.asked.bytes();
+            let is_passed = meet(&bytes, before) && !meet(&bytes, rest);
+            later.ahead -= usize::from(is_passed);
+        }
+    }
+
+    /// Forgets everything that has not begun, and returns the reads and data writes among it. Parts under way end by
+    /// themselves.
+    pub(super) fn forget(&mut self) -> Vec<RequestId> {
+        crate::rare!("zeroes that have not begun are dropped", if !self.queue.is_empty());
+        let other = |it: Waiting| match it.asked {
+            Asked::Zeroes(_) => None,
+            Asked::Other(guest) => Some(guest.request),
+        };
+        self.queue.drain(..).filter_map(other).collect()
+    }
+}
+
+impl Engine {
+    /// Blocks of zeroes under way: 32 MiB. A disk may have to write them out, and a FLUSH and a takeover wait for that
+    /// (R13). This is half of `AHEAD_BYTES_MAX`: a peer whose disk is slow with them holds up no other writes.
+    pub const ZERO_BLOCKS_MAX: u64 = 1 << 13;
+
+    pub(super) fn begin_zeroes(
+        &mut self,
+        id: RequestId,
+        parts: ZeroParts,
+        fua: bool,
+        out: &mut Outbox,
+    ) {
+        let request = self.begin_request(id, Asks::Write, 1);
+        if parts.is_empty() {
+            self.end_part(request, Ok(None), out);
+            return;
+        }
+        let turn = self.queues.zeroing.next_turn();
+        self.queues.zeroing.push(Asked::Zeroes(Zeroes {
+            request,
+            parts,
+            fua,
+            turn,
+        }));
+        self.pump_zeroing(out);
+    }
+
+    /// Begins more parts of zeroes, and what waits for zeroes that have begun, as far as there is room.
+    pub(crate) fn pump_zeroing(&mut self, out: &mut Outbox) {
+        while let Some(at) = self.next_in_zeroing() {
+            let Some(Waiting { asked, .. }) = self.queues.zeroing.queue.remove(at) else {
+                return;
+            };
+            match asked {
+                Asked::Zeroes(zeroes) => self.begin_next_zeroes(at, zeroes, out),
+                Asked::Other(guest) => {
+                    self.queues
+                        .zeroing
+                        .let_pass(at, &bytes_of(&guest.kind), &(0..0));
+                    self.begin_guest(guest, out);
+                }
+            }
+        }
+    }
+
+    /// Begins the next part of a request that was taken from place `at` of the queue.
+    fn begin_next_zeroes(&mut self, at: usize, mut zeroes: Zeroes, out: &mut Outbox) {
+        let (request, fua, before) = (zeroes.request, zeroes.fua, zeroes.parts.bytes());
+        if let Some(error) = self.failure_of(request) {
+            crate::rare!("the rest of failed zeroes is left out");
+            // The guest gets the error in any case. On a full disk each further part would fail, too.
+            self.queues.zeroing.let_pass(at, &before, &(0..0));
+            self.queues.failed_parts.push((request, error));
+            self.pump_failed_parts(out);
+            return;
+        }
+        let Some(part) = zeroes.parts.next() else {
+            return;
+        };
+        self.queues
+            .zeroing
+            .let_pass(at, &before, &zeroes.parts.bytes());
+        if !zeroes.parts.is_empty() {
+            self.add_part(request);
+            zeroes.turn = self.queues.zeroing.next_turn();
+            let asked = Asked::Zeroes(zeroes);
+            self.queues
+                .zeroing
+                .queue
+                .insert(at, Waiting { asked, ahead: 0 });
+        }
+        let key = self.begin_write(request, part, fua, out);
+        self.queues.zeroing.begun.push(key);
+    }
+
+    /// Place in the queue of the request that may begin now.
+    fn next_in_zeroing(&mut self) -> Option<usize> {
+        // The waiting parts are of an earlier write, and have no lock yet.
+        let has_room = self.queues.waiting_parts.is_empty()
+            && self.writes.len() < Self::WRITES_MAX
+            && self.reads.len() < Self::READS_MAX;
+        let is_held = self.quiesce.is_some() || self.adds_own();
+        if self.queues.zeroing.is_empty() || !has_room || is_held {
+            return None;
+        }
+        let (turn, at) = self.queues.zeroing.next_free(self.is_suspended())?;
+        (turn == 0 || self.has_room_for_zeroes()).then_some(at)
+    }
+
+    /// Whether no further zeroes begin for now. Guests are held until a snapshot is taken or the role has moved, and
+    /// that must not take as long as zeroes over a whole disk.
+    pub(crate) fn holds_zeroes(&self) -> bool {
+        self.quiesce.is_some() || self.is_suspended()
+    }
+
+    /// Forgets a request whose client is gone, if it waits here during a suspension. The next client would have to wait
+    /// for it.
+    pub(super) fn forget_paused(&mut self, gone: RequestId, out: &mut Outbox) {
+        if !self.is_suspended() {
+            return;
+        }
+        let requests = &self.requests;
+        let is_gone = |it: &Waiting| match &it.asked {
+            Asked::Zeroes(zeroes) => requests
+                .get(zeroes.request)
+                .is_some_and(|request| request.id() == gone),
+            Asked::Other(guest) => guest.request == gone,
+        };
+        let Some(at) = self.queues.zeroing.queue.iter().position(is_gone) else {
+            return;
+        };
+        let Some(Waiting { asked, .. }) = self.queues.zeroing.queue.remove(at) else {
+            return;
+        };
+        crate::rare!("a client leaves while its zeroes are suspended");
+        self.queues.zeroing.let_pass(at, &asked.bytes(), &(0..0));
+        if let Asked::Zeroes(zeroes) = asked {
+            self.requests.remove(zeroes.request);
+        }
+        let result = Err(GuestError::Forgotten);
+        out.push(Action::Complete {
+            request: gone,
+            result,
+        });
+    }
+
+    fn has_room_for_zeroes(&mut self) -> bool {
+        let mut under_way = 0;
+        self.queues.zeroing.begun.retain(|key| {
+            let write = self.writes.get(*key);
+            under_way += write.map_or(0, |write| write.range.count().0);
+            write.is_some()
+        });
+        under_way < Self::ZERO_BLOCKS_MAX && !self.unretired_is_full_for_zeroes()
+    }
+}
+
+/// The bytes that a request reads or writes.
+fn bytes_of(kind: &GuestKind) -> Range<u64> {
+    place_of(kind).map_or(0..0, |(offset, len)| offset.0..offset.0 + len.0)
+}
+
+/// Whether two ranges have a byte in common.
+fn meet(one: &Range<u64>, other: &Range<u64>) -> bool {
+    one.start.max(other.start) < one.end.min(other.end)
+}

@@ -1,0 +1,594 @@
+//! `resize`: makes the volume larger, first on both replicas and then in the view (interleavings F24).
+//!
+//! ```text
+//! Primary, mirroring                           Secondary
+//!   Grow{blocks} ────────────────────────────▶ zero them, flush, metadata
+//!   zero them, flush, metadata                      │
+//!   both have them durably  ◀───────── Grown ───────┘
+//!   Event::ResizePrepared ─▶ the view n + 1 has the new size ─▶ guests see it
+//! ```
+//!
+//! Until that view is committed the volume has its old size, even if a replica has room for more; from then on it has
+//! the new size, which every replica of the view has durably. So a crash at any moment leaves the old size or the new
+//! one, and nothing to repair.
+//!
+//! The new blocks are zeroed on both replicas and not marked: the replicas are equal there without a resync, and
+//! guests do not wait. The request to zero them is sent in the session, in order with its writes, so a late one can
+//! never zero what guests have written since.
+//!
+//! A further volume joins in the same way: its blocks follow those of the others (`volumes.rs`). `Grow` identifies
+//! where all volumes start then, so that two different volumes are not taken for one.
+//!
+//! On disk the pages of the larger bitmap are written first, then the superblock with the new size. Both superblock
+//! copies and the activity log stay where they are.
+
+use crate::engine::disk::attach::MetaThen;
+use crate::engine::disk::device_identity::remembered;
+use crate::engine::disk::ops::DiskOp;
+use crate::engine::replication::session::Phase;
+use crate::engine::request::alignment;
+use crate::engine::{Action, CloseReason, DiskCommand, Engine, Event, LocalDisk, Outbox};
+use crate::meta::{BitmapPageNr, Layout, MetaOptions};
+use crate::protocol::{Message, WriteId};
+use crate::types::{
+    BlockCount, BlockIndex, BlockRange, ByteLen, DiskError, InSync, View, ViewNumber,
+};
+
+/// How long the devices of the attached replica are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// Grows with each measurement.
+    pub number: u64,
+    /// All volumes end to end, in bytes.
+    pub device: ByteLen,
+    /// The metadata area, in bytes.
+    pub meta: ByteLen,
+    /// The options of the metadata, for their layout.
+    pub options: MetaOptions,
+}
+
+impl Room {
+    /// The largest volume that both devices have room for.
+    #[must_use]
+    pub fn blocks(&self) -> BlockCount {
+        BlockCount::whole_blocks_in(self.device)
+            .min(Layout::largest_volume(self.meta, self.options))
+    }
+}
+
+/// State of an order to make the volume larger.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GrowReport {
+    /// Grows with each order.
+    pub number: u64,
+    /// Blocks of the larger volume.
+    pub to_blocks: u64,
+    /// New blocks that this node has zeroed so far.
+    pub zeroed_blocks: u64,
+    /// All new blocks.
+    pub new_blocks: u64,
+    /// How it ended; `None` while it runs.
+    pub end: Option<GrowEnd>,
+}
+
+/// How an order to make the volume larger ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GrowEnd {
+    /// The view has the new size.
+    Done,
+    /// The replicas were not both in sync and connected.
+    NotMirrored,
+    /// The device or the metadata area here has no room, or was not measured.
+    NoRoom,
+    /// The new blocks belong to other volumes here than in the order. Nothing was zeroed.
+    OtherVolumes,
+    /// The peer could not provide the new blocks.
+    PeerFailed(DiskError),
+    /// This node's disk could not provide the new blocks, or failed.
+    DiskFailed(DiskError),
+    /// The session with the peer ended.
+    SessionLost,
+    /// Another view was decided meanwhile.
+    ViewChanged,
+    /// This node is not Primary any more.
+    RoleChanged,
+    /// This node lost its disk, its role or the peer while the view with the new size was being decided: it may have
+    /// been committed.
+    Undecided,
+}
+
+/// Everything about making the volume larger.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Grow {
+    room: Option<Room>,
+    measured: u64,
+    /// How many growths were begun on this node.
+    runs: u64,
+    run: Option<Run>,
+    /// A piece is being zeroed, perhaps for a growth given up since. The next piece waits, because it may be the same
+    /// blocks.
+    zeroing: bool,
+    order: Option<Order>,
+    report: Option<GrowReport>,
+    /// The view in which this node last reported new blocks as durable, and their end: the next view may include them
+    /// already.
+    granted: Option<(ViewNumber, BlockIndex)>,
+}
+
+/// What this node does for a growth.
+#[derive(Clone, Debug)]
+struct Run {
+    range: BlockRange,
+    stage: Stage,
+    /// On a Secondary: the Primary's request, which waits for an answer.
+    asked: Option<WriteId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The new blocks before this one are zeroed.
+    Zeroing(BlockIndex),
+    /// The zeroes are being made durable.
+    Flushing,
+    /// The bitmap's pages before this one are written, or on their way.
+    Pages(BitmapPageNr),
+    /// The superblock is being written.
+    Recording,
+}
+
+/// An order to make the volume larger, on the Primary.
+#[derive(Clone, Debug)]
+struct Order {
+    id: WriteId,
+    range: BlockRange,
+    /// The view in which the order began: another view may name another replica.
+    view: ViewNumber,
+    here: bool,
+    there: bool,
+    /// `Event::ResizePrepared` was sent: the view decides now.
+    told: bool,
+}
+
+impl Engine {
+    /// Blocks zeroed in one piece; one piece is under way at a time. Long enough for sequential disks, short enough
+    /// that guests do not wait long behind it.
+    pub const GROW_PIECE_BLOCKS: u64 = 4096;
+    /// Progress is reported each time this many pieces are zeroed.
+    const GROW_TOLD_EVERY: u64 = 64;
+
+    // --- Room ------------------------------------------------------------------------------
+
+    pub(crate) fn note_room(&mut self, device: ByteLen, meta: ByteLen, out: &mut Outbox) {
+        if !self.is_attached() {
+            return;
+        }
+        let blocks = BlockCount::whole_blocks_in(device);
+        let row = &self.config.row;
+        // The last volume's disk has no length: it was pulled out, for example. Guests keep the whole volume, because
+        // the peer has it. One that only became shorter stays: that may have been done on both nodes by mistake.
+        let is_empty = blocks.0 <= row.start(row.last_place()).0 && blocks < self.volume_blocks();
+        let is_spare = match self.active {
+            Some(_) => self.strict() && self.peer_is_equal(),
+            None => self.view.is_some() && !self.is_only_in_sync() && !self.is_only_for_peer(),
+        };
+        let is_gone = is_empty && is_spare;
+        let Some(replica) = &mut self.replica else {
+            return;
+        };
+        if !is_gone {
+            replica.device = blocks;
+        }
+        self.grow.measured += 1;
+        self.grow.room = Some(Room {
+            number: self.grow.measured,
+            device,
+            meta,
+            options: replica.superblock.current().options,
+        });
+        out.push(Action::Event(Event::Changed));
+        if is_gone {
+            self.fail_local_disk(DiskError::Gone, out);
+        }
+    }
+
+    pub(crate) fn forget_room(&mut self) {
+        self.grow.room = None;
+        self.grow.run = None;
+    }
+
+    pub(crate) fn room(&self) -> Option<Room> {
+        self.grow.room
+    }
+
+    fn has_room(&self, to: BlockIndex) -> bool {
+        self.grow.room.is_some_and(|room| to.0 <= room.blocks().0)
+    }
+
+    fn is_attached(&self) -> bool {
+        self.local == LocalDisk::Attached
+    }
+
+    // --- The Primary's order -----------------------------------------------------------------
+
+    pub(crate) fn grow_report(&self) -> Option<GrowReport> {
+        self.grow.report
+    }
+
+    /// Starts to make the volume larger. `joins`: what [`Self::joining`] returns if the volumes that join are the
+    /// intended ones.
+    pub(crate) fn begin_grow(&mut self, to: BlockCount, joins: u32, out: &mut Outbox) {
+        if self.grow.order.is_some() {
+            return;
+        }
+        let from = BlockIndex(self.volume_blocks().0);
+        let range = BlockRange::between(from, BlockIndex(to.0.max(from.0)));
+        let number = self.grow.report.map_or(0, |last| last.number) + 1;
+        self.grow.report = Some(GrowReport {
+            number,
+            to_blocks: to.0,
+            zeroed_blocks: 0,
+            new_blocks: range.count().0,
+            end: None,
+        });
+        let Some(view) = self.mirrored_view().filter(|_| !self.is_shortening()) else {
+            return self.end_report(GrowEnd::NotMirrored, out);
+        };
+        if range.is_empty() {
+            return self.end_report(GrowEnd::Done, out);
+        }
+        // Another volume may wait there since the order was given, and its disk may hold data.
+        if joins != self.joining(range) {
+            return self.end_report(GrowEnd::OtherVolumes, out);
+        }
+        // After a promotion by force the replica may have less than the view says: guests would see new blocks before
+        // the peer has them.
+        let whole = self.view.is_some_and(|view| view.size_blocks == from.0);
+        if !whole || !self.has_room(range.end()) {
+            return self.end_report(GrowEnd::NoRoom, out);
+        }
+        let id = WriteId(number);
+        self.grow.order = Some(Order {
+            id,
+            range,
+            view,
+            here: false,
+            there: false,
+            told: false,
+        });
+        self.send(Message::Grow { id, range, joins }, out);
+        self.begin_run(range, None);
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// The view of this Primary, if both replicas are in sync and equal.
+    pub(super) fn mirrored_view(&self) -> Option<ViewNumber> {
+        let (active, mirrors) = (self.active.as_ref()?, self.is_mirroring());
+        let both = active.view.in_sync == InSync::BOTH && active.add.is_none();
+        (active.serving && mirrors && both && self.local_usable()).then_some(active.view.number)
+    }
+
+    pub(super) fn is_mirroring(&self) -> bool {
+        let session = self.session.as_ref();
+        session.is_some_and(|it| matches!(it.phase, Phase::MirrorSource) && it.is_equal())
+    }
+
+    pub(crate) fn on_peer_grown(
+        &mut self,
+        id: WriteId,
+        range: BlockRange,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        // The answer may belong to an order that has ended.
+        let Some(order) = self.grow.order.as_mut().filter(|it| it.id == id) else {
+            return;
+        };
+        if order.range != range {
+            return self.end_session(CloseReason::Protocol, out);
+        }
+        match result {
+            Ok(()) => order.there = true,
+            Err(error) => return self.end_grow(GrowEnd::PeerFailed(error), out),
+        }
+        self.tell_growth(out);
+    }
+
+    /// Reports to the controller once both replicas have the new blocks durably.
+    fn tell_growth(&mut self, out: &mut Outbox) {
+        let now = self.mirrored_view();
+        let Some(order) = self
+            .grow
+            .order
+            .as_mut()
+            .filter(|it| it.here && it.there && !it.told)
+        else {
+            return;
+        };
+        if now != Some(order.view) {
+            return self.end_grow(GrowEnd::ViewChanged, out);
+        }
+        order.told = true;
+        let (view, size_blocks) = (order.view.next(), order.range.end().0);
+        out.push(Action::Event(Event::ResizePrepared { view, size_blocks }));
+    }
+
+    /// Ends the order if the view that this Primary has committed decides it.
+    pub(crate) fn note_view_of_growth(&mut self, view: &View, out: &mut Outbox) {
+        let Some(order) = &self.grow.order else {
+            return;
+        };
+        if view.number == order.view {
+            return;
+        }
+        let grown = view.size_blocks >= order.range.end().0;
+        let end = if grown {
+            GrowEnd::Done
+        } else {
+            GrowEnd::ViewChanged
+        };
+        self.end_grow(end, out);
+        if grown {
+            self.widen_verify();
+        }
+    }
+
+    /// The session ended. If both replicas are ready, the view with the new size may still be decided.
+    pub(crate) fn lose_grow(&mut self, out: &mut Outbox) {
+        self.grow.run = None;
+        if self.grow.order.as_ref().is_some_and(|order| !order.told) {
+            self.end_grow(GrowEnd::SessionLost, out);
+        }
+    }
+
+    /// Ends the order; a piece that is being zeroed ends by itself.
+    pub(crate) fn end_grow(&mut self, end: GrowEnd, out: &mut Outbox) {
+        self.grow.run = None;
+        let Some(order) = self.grow.order.take() else {
+            return;
+        };
+        let known = matches!(end, GrowEnd::Done | GrowEnd::ViewChanged);
+        let end = if order.told && !known {
+            crate::rare!("a growth may have been decided");
+            self.grow.granted = Some((order.view, order.range.end()));
+            GrowEnd::Undecided
+        } else {
+            end
+        };
+        self.end_report(end, out);
+    }
+
+    fn end_report(&mut self, end: GrowEnd, out: &mut Outbox) {
+        if let Some(report) = &mut self.grow.report {
+            report.end = Some(end);
+        }
+        out.push(Action::Event(Event::Changed));
+    }
+
+    // --- The Secondary is asked --------------------------------------------------------------
+
+    pub(crate) fn on_grow(&mut self, id: WriteId, range: BlockRange, joins: u32, out: &mut Outbox) {
+        let mirrors = self
+            .session
+            .as_ref()
+            .is_some_and(|session| matches!(session.phase, Phase::MirrorTarget));
+        // Blocks that this node knows to be part of the volume are never zeroed, even on request.
+        if !mirrors || range.is_empty() || range.start().0 < self.volume_blocks().0 {
+            return self.end_session(CloseReason::Protocol, out);
+        }
+        let same_volumes = joins == self.joining(range);
+        if !self.is_attached() || !self.has_room(range.end()) || !same_volumes {
+            crate::rare!("a peer cannot grow");
+            let result = Err(DiskError::NoSpace.into());
+            return self.send(Message::Grown { id, range, result }, out);
+        }
+        self.begin_run(range, Some(id));
+    }
+
+    // --- What each side does -----------------------------------------------------------------
+
+    fn begin_run(&mut self, range: BlockRange, asked: Option<WriteId>) {
+        self.grow.runs += 1;
+        self.grow.run = Some(Run {
+            range,
+            stage: Stage::Zeroing(range.start()),
+            asked,
+        });
+    }
+
+    /// Whether the volume is being made larger, on this side or the peer's.
+    pub(crate) fn grow_runs(&self) -> bool {
+        self.grow.run.is_some() || self.grow.order.is_some()
+    }
+
+    /// How far the next view may reach, as far as this node knows; `None` while a growth is under way.
+    pub(super) fn next_view_reaches(&self) -> Option<BlockCount> {
+        let known = self.view.map_or(ViewNumber::NONE, |view| view.number);
+        let granted = self.grow.granted.filter(|(view, _)| *view >= known);
+        let granted = granted.map_or(0, |(_, end)| end.0);
+        let blocks = self
+            .view
+            .map_or(self.volume_blocks().0, |view| view.size_blocks);
+        (!self.grow_runs()).then_some(BlockCount(blocks.max(granted)))
+    }
+
+    fn stage_of(&self, run: u64) -> Option<(Stage, BlockRange)> {
+        let found = self.grow.run.as_ref().filter(|_| run == self.grow.runs)?;
+        Some((found.stage, found.range))
+    }
+
+    fn set_stage(&mut self, stage: Stage) {
+        if let Some(run) = &mut self.grow.run {
+            run.stage = stage;
+        }
+    }
+
+    /// Zeroes the next piece, once none of an earlier growth can still land on it.
+    pub(crate) fn pump_grow(&mut self, out: &mut Outbox) {
+        let run = self.grow.runs;
+        let Some((Stage::Zeroing(at), range)) = self.stage_of(run) else {
+            return;
+        };
+        if self.grow.zeroing || !self.is_attached() {
+            return;
+        }
+        let rest = BlockRange::between(at, range.end());
+        let Some(piece) = alignment::pieces(rest, Self::GROW_PIECE_BLOCKS).next() else {
+            self.set_stage(Stage::Flushing);
+            return self.disk(DiskOp::GrowFlush(run), DiskCommand::Flush, out);
+        };
+        self.grow.zeroing = true;
+        let command = DiskCommand::Zeroes {
+            range: piece,
+            may_unmap: true,
+        };
+        self.disk(DiskOp::GrowZeroes(run), command, out);
+    }
+
+    pub(crate) fn on_grow_zeroes(
+        &mut self,
+        run: u64,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        self.grow.zeroing = false;
+        let Some((Stage::Zeroing(at), range)) = self.stage_of(run) else {
+            return;
+        };
+        if let Err(error) = result {
+            crate::rare!("the zeroes for a growth fail");
+            // These blocks are not part of the volume yet: the replica is as good as before.
+            return self.end_run(Err(error), out);
+        }
+        let next = BlockIndex(at.0.saturating_add(Self::GROW_PIECE_BLOCKS)).min(range.end());
+        self.set_stage(Stage::Zeroing(next));
+        let zeroed = next.0 - range.start().0;
+        if self.grow.order.is_some()
+            && let Some(report) = &mut self.grow.report
+        {
+            report.zeroed_blocks = zeroed;
+        }
+        if zeroed.is_multiple_of(Self::GROW_PIECE_BLOCKS * Self::GROW_TOLD_EVERY) {
+            out.push(Action::Event(Event::Changed));
+        }
+    }
+
+    pub(crate) fn on_grow_flush(
+        &mut self,
+        run: u64,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        if let Err(error) = result {
+            crate::rare!("the flush for a growth fails");
+            // A flush covers the whole device: writes to the volume that were in its cache may be lost (promise 6).
+            return self.fail_local_disk(error, out);
+        }
+        let Some((Stage::Flushing, _)) = self.stage_of(run) else {
+            return;
+        };
+        let Some(replica) = &self.replica else { return };
+        let first = replica.bitmap.first_growth_page();
+        self.set_stage(Stage::Pages(first));
+        self.write_growth(run, out);
+    }
+
+    /// Writes the next pages of the larger bitmap, and after the last one the superblock.
+    pub(crate) fn write_growth(&mut self, run: u64, out: &mut Outbox) {
+        let Some((Stage::Pages(next), range)) = self.stage_of(run) else {
+            return;
+        };
+        // This node may not have heard of the Primary's view yet.
+        let view = self.peer_hello().map_or(ViewNumber::NONE, |peer| peer.view);
+        let view = view.max(self.known_view());
+        let Some(replica) = &mut self.replica else {
+            return;
+        };
+        let size = BlockCount(range.end().0);
+        let row = self.config.row.up_to(size);
+        let name = row.identity(self.config.resource);
+        let devices = remembered(&[], &replica.devices, row.count());
+        let joined = row.is_several().then_some(row);
+        // The replica may have been larger than the volume from the beginning.
+        let reaches = replica.bitmap.size() >= size;
+        let current = replica.superblock.current();
+        let is_recorded =
+            current.resource == name && current.row == joined && current.last_view == view;
+        // An earlier join may have been given up and the disks recreated since, or its record may still be on its
+        // way.
+        let is_settled = self.meta_ops == 0;
+        if reaches && is_recorded && current.devices == devices && is_settled {
+            return self.end_run(Ok(()), out);
+        }
+        let Some(layout) = Layout::for_volume(size, current.options) else {
+            return self.end_run(Err(DiskError::NoSpace), out);
+        };
+        let most = u32::try_from(Self::META_PAGES_MAX).expect("a few hundred");
+        let end = layout.bitmap_pages().min(next.0.saturating_add(most));
+        let next = if reaches { end } else { next.0 };
+        let pages: Vec<_> = (next..end)
+            .map(|page| {
+                let bitmap = &mut replica.bitmap;
+                bitmap.write_growth_page(&layout, BitmapPageNr(page))
+            })
+            .collect();
+        if pages.is_empty() {
+            self.set_stage(Stage::Recording);
+            let change = |superblock: &mut crate::meta::Superblock| {
+                superblock.size = superblock.size.max(size);
+                superblock.resource = name;
+                superblock.row = joined;
+                superblock.devices = devices;
+                superblock.last_view = view;
+            };
+            return self.record(change, MetaThen::Grown(run), out);
+        }
+        self.counters.bitmap_writes += pages.len() as u64;
+        self.set_stage(Stage::Pages(BitmapPageNr(end)));
+        self.meta_write(pages, MetaThen::GrowPages(run), out);
+    }
+
+    /// One superblock copy records the new size: the size counts here from now on, even if nothing waits for the
+    /// growth any more.
+    pub(crate) fn on_growth_recorded(&mut self, run: u64, out: &mut Outbox) {
+        if let Some(replica) = &mut self.replica
+            && let Some(layout) = replica.superblock.current().layout()
+        {
+            replica.bitmap.grow(layout);
+            replica.activity_log.grow(layout);
+            self.grow_integrity(layout);
+        }
+        // Both copies must have the new size before a view counts on it. If one could not be read later, and no other
+        // node had reported the size yet, the old size would be written over the newer copy.
+        self.record(|_| (), MetaThen::GrownTwice(run), out);
+    }
+
+    /// The second copy of the superblock records the new size, too.
+    pub(crate) fn on_growth_kept(&mut self, run: u64, out: &mut Outbox) {
+        if let Some((Stage::Recording, _)) = self.stage_of(run) {
+            self.end_run(Ok(()), out);
+        }
+    }
+
+    fn end_run(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
+        let Some(run) = self.grow.run.take() else {
+            return;
+        };
+        out.push(Action::Event(Event::Changed));
+        if let Some(id) = run.asked {
+            let granted = result.is_ok().then(|| (self.known_view(), run.range.end()));
+            // An earlier grant that reaches further still counts: its view may be committed without this node knowing.
+            self.grow.granted = self.grow.granted.max(granted);
+            let (range, result) = (run.range, result.map_err(Into::into));
+            return self.send(Message::Grown { id, range, result }, out);
+        }
+        match result {
+            Err(error) => self.end_grow(GrowEnd::DiskFailed(error), out),
+            Ok(()) => {
+                if let Some(order) = &mut self.grow.order {
+                    order.here = true;
+                }
+                self.tell_growth(out);
+            }
+        }
+    }
+}

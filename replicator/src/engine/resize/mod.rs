@@ -1,0 +1,5 @@
+//! Changes to the size and the number of volumes.
+
+pub(super) mod grow;
+pub(super) mod shrink;
+pub(super) mod volumes;

@@ -1,0 +1,137 @@
+//! `volume del` while guests use the other volumes: the last one is closed, and then leaves the view
+//! (docs/design.md#growing-adding-and-removing).
+//!
+//! ```text
+//! closed to new requests ─► earlier ones have ended ─► a round has retired them ─► Event::ResizePrepared ─► the view
+//! ```
+//! Invariant: when the shorter view is proposed, nothing of the volume is under way on either node, and nothing can
+//! begin until it is known how that ended. So its disks may be released as soon as a node knows the view.
+
+use crate::engine::request::admission::place_of;
+use crate::engine::{Action, CloseReason, Engine, Event, GuestRequest, Outbox, VerifyEnd};
+use crate::types::{BlockCount, BlockRange, View, ViewNumber};
+
+/// The order under way, and how many have ended.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Shorten {
+    order: Option<Order>,
+    ended: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Order {
+    /// Blocks of the volumes that stay.
+    to: BlockCount,
+    /// The view in which nobody had the volume.
+    view: ViewNumber,
+    /// `Event::ResizePrepared` was sent: only a view, or the end of this activation, ends the order now.
+    told: bool,
+}
+
+impl Engine {
+    /// Closes the volume that begins at block `to`, if it is the last one, and `view` is still that of this Primary.
+    pub(crate) fn begin_shorten(&mut self, to: BlockCount, view: ViewNumber, out: &mut Outbox) {
+        if self.is_shortening() {
+            return;
+        }
+        let row = self.config.row.up_to(self.volume_blocks());
+        let is_last = row.is_several() && row.start(row.last_place()).0 == to.0;
+        if !is_last || self.mirrored_view() != Some(view) || self.grow_runs() {
+            return self.end_shorten(out);
+        }
+        // It would go on into the volume, and its repairs are writes.
+        self.end_verify(VerifyEnd::Stopped, out);
+        let told = false;
+        self.shorten.order = Some(Order { to, view, told });
+        out.push(Action::Event(Event::VolumeClosed));
+    }
+
+    pub(crate) fn is_shortening(&self) -> bool {
+        self.shorten.order.is_some()
+    }
+
+    /// How many such orders have ended, in whichever way.
+    pub(crate) fn shortenings(&self) -> u64 {
+        self.shorten.ended
+    }
+
+    /// Blocks that guests may use: those of all volumes, but for one that is leaving.
+    #[must_use]
+    pub fn offered_blocks(&self) -> BlockCount {
+        let order = self.shorten.order;
+        order.map_or_else(|| self.volume_blocks(), |order| order.to)
+    }
+
+    pub(crate) fn pump_shorten(&mut self, out: &mut Outbox) {
+        let Some(order) = self.shorten.order.filter(|it| !it.told) else {
+            return;
+        };
+        if self.mirrored_view() != Some(order.view) {
+            return self.end_shorten(out);
+        }
+        if self.has_requests_beyond(order.to) {
+            return;
+        }
+        // The reads that found these have ended, and no other can.
+        self.forget_repairs();
+        if self.unretired.ranges().any(|it| it.end().0 > order.to.0) {
+            if self.round.is_none() {
+                self.want_round(out);
+            }
+            return;
+        }
+        crate::rare!("a volume leaves while the others are served");
+        self.shorten.order = Some(Order {
+            told: true,
+            ..order
+        });
+        let (view, size_blocks) = (order.view.next(), order.to.0);
+        out.push(Action::Event(Event::ResizePrepared { view, size_blocks }));
+    }
+
+    /// Whether anything is left of a request for blocks from `end` on. Its client may be gone.
+    fn has_requests_beyond(&self, end: BlockCount) -> bool {
+        let is_beyond = |range: BlockRange| range.end().0 > end.0;
+        let asks_beyond = |guest: &GuestRequest| {
+            place_of(&guest.kind).is_some_and(|(at, len)| at.0 + len.0 > end.bytes().0)
+        };
+        let queues = &self.queues;
+        queues
+            .held
+            .iter()
+            .chain(self.suspend.held())
+            .any(asks_beyond)
+            || queues.zeroing.reaches_beyond(end.bytes())
+            || queues
+                .waiting_parts
+                .iter()
+                .any(|(_, part, _)| is_beyond(part.range))
+            || self.writes.iter().any(|(_, write)| is_beyond(write.range))
+            || self.reads.iter().any(|(_, read)| is_beyond(read.range))
+    }
+
+    /// Ends the order if the view that this Primary has committed decides it.
+    pub(crate) fn note_view_of_shortening(&mut self, view: &View, out: &mut Outbox) {
+        let Some(order) = self.shorten.order.filter(|it| it.view != view.number) else {
+            return;
+        };
+        if view.size_blocks <= order.to.0 && !self.is_mirroring() {
+            // A resync has begun since the proposal, with the old size. The next one leaves the volume out.
+            self.end_session(CloseReason::DiskChanged, out);
+        }
+        self.end_shorten(out);
+    }
+
+    /// Ends the order, if there is one, because this node is not Primary any more.
+    pub(crate) fn lose_shorten(&mut self, out: &mut Outbox) {
+        if self.is_shortening() {
+            self.end_shorten(out);
+        }
+    }
+
+    fn end_shorten(&mut self, out: &mut Outbox) {
+        self.shorten.order = None;
+        self.shorten.ended += 1;
+        out.push(Action::Event(Event::Changed));
+    }
+}

@@ -1,0 +1,142 @@
+//! Which volumes the resource has, and which are about to join (docs/design.md#growing-adding-and-removing).
+//!
+//! The configuration names a row of volumes, and the view says how far along this row the resource reaches. The
+//! volumes that start before that end belong to the resource. The others wait: their devices are there, but
+//! guests do not see them, and nothing is written to them until `grow` extends the view over them.
+//!
+//! Invariant: the configuration and the replica agree about every volume of the view, or the replica is neither
+//! attached nor serves. Two sides that mean different volumes have no session.
+
+use crate::engine::{AttachError, Engine, Outbox};
+use crate::meta::Superblock;
+use crate::protocol::Hello;
+use crate::types::{BlockCount, BlockRange, DiskState, ResourceId, View, ViewNumber, VolumeRow};
+
+/// The volumes that the metadata were last written for; `None`: the metadata belong to another resource.
+pub(crate) fn recorded_row(
+    superblock: &Superblock,
+    resource: ResourceId,
+    row: &VolumeRow,
+) -> Option<VolumeRow> {
+    let is_meant = |it: &VolumeRow| it.identity(resource) == superblock.resource;
+    match &superblock.row {
+        Some(recorded) => Some(recorded.clone()).filter(is_meant),
+        // With one volume no row is recorded, and metadata of an earlier version have none.
+        None => row.beginnings().find(is_meant),
+    }
+}
+
+/// Whether the device has all that the replica holds of a view of `blocks`. Behind that there may have been
+/// another volume, or more of the last one, that was taken back.
+pub(crate) fn has_all(superblock: &Superblock, device: BlockCount, blocks: BlockCount) -> bool {
+    device >= superblock.size.min(blocks)
+}
+
+/// Whether a node that greets with `own` has just started, and knows neither a view nor a replica.
+fn is_new(own: &Hello) -> bool {
+    own.active.is_none() && own.replica.is_none() && own.view == ViewNumber::NONE
+}
+
+impl Engine {
+    /// The volumes recorded in a replica, if they match the configured ones as far as a view of `blocks` reaches.
+    pub(crate) fn row_of_replica(
+        &self,
+        superblock: &Superblock,
+        blocks: BlockCount,
+    ) -> Option<VolumeRow> {
+        let row = &self.config.row;
+        recorded_row(superblock, self.config.resource, row)
+            .filter(|recorded| recorded.up_to(blocks) == row.up_to(blocks))
+    }
+
+    /// Why the attached replica cannot belong to `view`: its volumes do not start where the configuration says,
+    /// or its device has become too short. The attach may have missed this, if the voter store was out of date.
+    pub(crate) fn unfit_for(&self, view: &View) -> Option<AttachError> {
+        let blocks = BlockCount(view.size_blocks);
+        let replica = self.replica.as_ref()?;
+        let superblock = replica.superblock.current();
+        if self.row_of_replica(superblock, blocks).is_none() {
+            return Some(AttachError::Foreign);
+        }
+        (!has_all(superblock, replica.device, blocks)).then_some(AttachError::DeviceTooSmall)
+    }
+
+    /// Whether the engine may be configured with these volumes from now on. Volumes may be added behind the end
+    /// of the view, and waiting ones removed, but not while the next view may be about to include them. Nor
+    /// during an attach: that was asked for with what the voter store knew of the present row.
+    #[must_use]
+    pub fn may_take_row(&self, row: &VolumeRow) -> bool {
+        self.disk_state() != DiskState::Attaching && self.row_fits(row)
+    }
+
+    fn row_fits(&self, row: &VolumeRow) -> bool {
+        self.next_view_reaches()
+            .is_some_and(|blocks| row.up_to(blocks) == self.config.row.up_to(blocks))
+    }
+
+    /// Takes over this row of volumes, if it still fits the view.
+    pub(crate) fn set_row(&mut self, row: VolumeRow, out: &mut Outbox) {
+        if self.row_fits(&row) {
+            self.stall.watch_devices(row.count());
+            self.config.row = row;
+            self.forget_devices(out);
+        }
+    }
+
+    /// The id by which this side names the resource to its peer. It depends on the volumes: those of the view or,
+    /// before this engine has heard of a view, of the one that was known when the replica was attached. The metadata
+    /// may name further volumes, which never joined.
+    pub(crate) fn resource_id_for_peer(&self) -> ResourceId {
+        let (row, resource) = (&self.config.row, self.config.resource);
+        match (&self.view, &self.replica) {
+            (Some(view), _) if view.size_blocks > 0 => {
+                row.up_to(BlockCount(view.size_blocks)).identity(resource)
+            }
+            (_, Some(replica)) => row.up_to(replica.reaches).identity(resource),
+            _ => row.identity(resource),
+        }
+    }
+
+    /// Whether this side must hear of the peer's view before it can judge that hello. A Primary without a disk does not
+    /// say how far its view reaches: a volume that waits here may be configured where the last one has grown.
+    pub(crate) fn awaits_view_of(&self, own: &Hello, peer: &Hello) -> bool {
+        let is_silent = peer.active.is_some() && peer.replica.is_none();
+        is_silent && self.config.row.is_several() && peer.view > own.view && !is_new(own)
+    }
+
+    /// Whether both hellos mean the same volumes. The side with the older view may not know yet that a volume has
+    /// joined. The peer checks its own side: a session needs both.
+    pub(crate) fn means_same_volumes(&self, own: &Hello, peer: &Hello) -> bool {
+        let row = &self.config.row;
+        let is_meant = |it: VolumeRow| it.identity(self.config.resource) == peer.resource;
+        let (equal, lags) = (peer.resource == own.resource, peer.view != own.view);
+        // Without a Primary nothing is written in this session, and a node that becomes Primary starts another one.
+        // Until then one side may count a volume whose view it has only accepted.
+        let is_idle = own.active.is_none() && peer.active.is_none();
+        match (&peer.active, &peer.replica) {
+            // This side has just started without a replica, and knows only its configuration files. A refusal now
+            // would be final, though a Primary without a disk may need this node.
+            _ if is_new(own) => true,
+            // The peer writes as far as its view reaches, so up to there both must mean the same volumes.
+            (Some(_), Some(claim)) => {
+                (equal || lags) && is_meant(row.up_to(BlockCount(claim.size_blocks)))
+            }
+            // The peer has just started without a replica, and knows only its configuration files, which may name
+            // a volume that waits. It greets again once it has its replica.
+            (None, None) if peer.view == ViewNumber::NONE => true,
+            _ => equal || ((lags || is_idle) && row.beginnings().any(is_meant)),
+        }
+    }
+
+    /// The value of `joins` in a `Grow` message for these blocks: it identifies the row that results if volumes
+    /// join with them; 0: none does.
+    pub(super) fn joining(&self, range: BlockRange) -> u32 {
+        let row = &self.config.row;
+        let until = |block: crate::types::BlockIndex| row.up_to(BlockCount(block.0));
+        let (before, after) = (until(range.start()), until(range.end()));
+        match before == after {
+            true => 0,
+            false => after.check(self.config.resource),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! The *base* of this replica's marks: the peer's replica that they are relative to.
+//!
+//! A full resync marks every block. For a volume of 10 TiB that is 330 MiB of bitmap pages on either side, too much
+//! for one step of a shard that also serves other resources. So the base is cleared first, which takes one page:
+//! marks without a base mean the same as a mark on each block (`replication/handshake.rs`). The bitmap pages follow
+//! (`disk/writeback.rs`), and then the base is recorded. A crash before that costs what was copied since.
+//!
+//! Invariant: the superblock names a base only when every block that differs from it is marked on one of the two disks,
+//! or is in an activity log.
+
+use crate::engine::disk::attach::MetaThen;
+use crate::engine::{Engine, Outbox};
+
+impl Engine {
+    /// Source: makes the marks relative to the connected peer's replica. `full`: every block is marked.
+    pub(super) fn record_base(&mut self, full: bool, out: &mut Outbox) {
+        let peer = self.session.as_ref().and_then(|it| it.peer_replica());
+        if !full {
+            self.begin_writeback(out);
+        }
+        self.record(
+            |superblock| {
+                superblock.bitmap_base = peer.filter(|_| !full);
+                superblock.zero_proven = false;
+                superblock.full_sync_needed = false;
+                superblock.assumed_equal &= !full;
+            },
+            MetaThen::Nothing,
+            out,
+        );
+        if full {
+            self.begin_full_bitmap(out);
+        }
+    }
+
+    /// Starts to write the bitmap of a full resync. Every block is marked, and the superblock names no base.
+    pub(crate) fn begin_full_bitmap(&mut self, out: &mut Outbox) {
+        if let Some(session) = &mut self.session {
+            session.base_is_due = true;
+            self.begin_writeback(out);
+        }
+    }
+
+    /// Records the base of a full resync, if that is still due. The disk must lack no mark: all pages are written, or the
+    /// resync is over.
+    pub(crate) fn name_base(&mut self, out: &mut Outbox) {
+        let Some(session) = self.session.as_mut().filter(|it| it.base_is_due) else {
+            return;
+        };
+        session.base_is_due = false;
+        let peer = session.peer_replica();
+        let change = |superblock: &mut crate::meta::Superblock| superblock.bitmap_base = peer;
+        self.record(change, MetaThen::Nothing, out);
+    }
+}

@@ -1,0 +1,499 @@
+//! A Primary's own disk has failed, and a new one is attached while guests go on: it gets everything from the peer. A
+//! disk that an operator took away and that comes back as it left gets only what it has missed (`missed_writes.rs`).
+//!
+//! ```text
+//!   attach             the view counts on the peer alone (`role/leave.rs`), so guests read there and write there
+//!   begin_own_resync   the replica is recorded as a resync target. Guests' writes go to its disk, too
+//!   pump_own_resync    blocks are copied: locked, read from the peer, written here
+//!   begin_add          nothing is missing. New requests wait for a moment, until both disks are flushed, both replicas
+//!                      have recorded what follows, and the voters have decided (`role/add.rs`)
+//!   end_own_resync     the view counts on both replicas again. In the next session the peer mirrors this one
+//! ```
+//! In any other resync the target requests blocks from the Primary, and the order of the stream replaces a lock. Here
+//! the target itself is the Primary, and has the lock that guests' writes take.
+//!
+//! Invariant: until the Add is decided, this replica's metadata name no base, and until it is prepared no lineage. So
+//! after a crash at any moment everything is copied again, from whichever history the peer has then, and no guest's
+//! write needs a mark or the activity log here. Nothing is answered on behalf of this disk, either: a second failure
+//! costs nothing.
+
+use super::source::request_blocks;
+use crate::engine::disk::attach::MetaThen;
+use crate::engine::disk::ops::DiskOp;
+use crate::engine::replication::session::Session;
+use crate::engine::request::overlap::{Access, LockOwner, Ticket};
+use crate::engine::verify::digest::{blocks, is_zero};
+use crate::engine::{
+    Action, AttachError, AttachRequest, CloseReason, DiskCommand, Engine, Event, Outbox, Progress,
+    ReplicaMark,
+};
+use crate::meta::{Bitmap, ReplicaState, Superblock};
+use crate::types::slab::{Key, Slab};
+use crate::types::time::earliest;
+use crate::types::{
+    BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload, ReplicaId, SessionId, View,
+    ViewNumber,
+};
+
+/// The resync of a Primary's own replica.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OwnResync {
+    stage: Stage,
+    /// Everything from this block on has yet to be copied, and so has every marked block.
+    cursor: BlockIndex,
+    /// If only some of those blocks have to be copied: which ones.
+    missed: Option<Bitmap>,
+    /// Where to look for the next marked block, once `cursor` is at the end.
+    marked: BlockIndex,
+    copies: Slab<OwnCopy>,
+    /// The peer could not read some blocks: the marked ones are requested one by one.
+    careful: bool,
+    /// When the marked blocks are requested again.
+    retry_at: Option<Instant>,
+    /// The session in which the controller was told that nothing is missing.
+    told: Option<SessionId>,
+    /// The peer's replica, which will be the base of the marks here.
+    base: Option<ReplicaId>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    None,
+    /// The replica is attached, and waits for a peer that can serve. Until then it stays as it is.
+    Attached,
+    /// "Resync target" is being recorded.
+    Recording,
+    /// Blocks are copied, and the disk takes guests' writes.
+    Runs,
+}
+
+/// Blocks that are being copied to this disk.
+#[derive(Clone, Debug)]
+struct OwnCopy {
+    range: BlockRange,
+    ticket: Ticket,
+}
+
+impl OwnResync {
+    /// Begins `stage` from nothing. Keys of earlier copies stay invalid, since their operations may still end.
+    fn restart(&mut self, stage: Stage) {
+        *self = Self {
+            stage,
+            copies: core::mem::take(&mut self.copies),
+            ..Self::default()
+        };
+    }
+
+    /// Copying goes on behind `range`.
+    fn pass(&mut self, range: BlockRange) {
+        self.cursor = range.end();
+        if let Some(missed) = &mut self.missed {
+            missed.clear(range);
+        }
+    }
+}
+
+impl Engine {
+    /// Whether this Primary's own disk is being copied to. It then also takes what guests write.
+    pub(crate) fn resyncs_own(&self) -> bool {
+        self.own_resync.stage == Stage::Runs
+    }
+
+    /// Whether this Primary serves from its peer's disk, and nothing is copied to its own one. No session needs the own
+    /// disk then, so guests do not wait for it, even if it hangs while it is attached, or after it has failed.
+    pub(crate) fn leaves_own_aside(&self) -> bool {
+        self.active.is_some() && !self.own_in_sync() && !self.resyncs_own()
+    }
+
+    /// Whether this Primary's own replica is about to return to the view. Guests' requests wait until that is decided:
+    /// otherwise the view could name a replica that lacks one of their writes.
+    pub(crate) fn adds_own(&self) -> bool {
+        let active = self.active.as_ref();
+        active.is_some_and(|active| active.add.is_some()) && !self.own_in_sync()
+    }
+
+    /// Blocks that are still to be copied to this Primary's own disk, without the marked ones.
+    pub(crate) fn own_resync_left(&self) -> u64 {
+        match &self.own_resync.missed {
+            Some(missed) => missed.count().0,
+            None => self.own_resync_left_in(BlockRange::new(BlockIndex(0), self.volume_blocks())),
+        }
+    }
+
+    /// The same, of the blocks in `range`.
+    pub(crate) fn own_resync_left_in(&self, range: BlockRange) -> u64 {
+        let from = range.start().max(self.own_resync.cursor);
+        match &self.own_resync.missed {
+            Some(missed) => missed.count_in(range).0,
+            None if self.resyncs_own() => BlockRange::between(from, range.end()).count().0,
+            None => 0,
+        }
+    }
+
+    /// Whether this Primary's own disk holds what the peer's holds, apart from writes in flight.
+    pub(crate) fn own_is_whole(&self) -> bool {
+        self.resyncs_own()
+            && self.peer_is_equal()
+            && self.own_resync_left() == 0
+            && self.own_resync.copies.is_empty()
+            && self.dirty_blocks() == 0
+    }
+
+    /// Whether both disks hold the same, and no write has been submitted since the last flush round began. While
+    /// `adds_own`, none begins either.
+    pub(crate) fn own_is_settled(&self) -> bool {
+        self.own_is_whole()
+            && self.writes.is_empty()
+            && self.queues.waiting_parts.is_empty()
+            && self.unretired_len() == 0
+    }
+
+    /// Refuses a replica that must not be overwritten, or has no room, while this node serves from its peer's. What the
+    /// handshake would refuse needs an administrator here, too.
+    pub(crate) fn check_own_resync(
+        &self,
+        superblock: &Superblock,
+        request: &AttachRequest,
+    ) -> Result<(), AttachError> {
+        let Some(active) = &self.active else {
+            return Ok(());
+        };
+        let room = BlockCount::whole_blocks_in(request.device_len).min(superblock.size);
+        if room.0 < active.view.size_blocks {
+            return Err(AttachError::DeviceTooSmall);
+        }
+        // Found to hold data, or declared to hold the same as the peer's disk.
+        let claims_data = superblock.is_new() && superblock.bitmap_base.is_some();
+        let lineage = superblock.data_generation;
+        let has_other_history = lineage.is_some_and(|it| it != active.view.data_generation)
+            || superblock.only_copy_in.is_some();
+        match claims_data || has_other_history {
+            true => Err(AttachError::Serving),
+            false => Ok(()),
+        }
+    }
+
+    /// A replica was attached. If this node serves from its peer's, everything will be copied to it.
+    pub(crate) fn want_own_resync(&mut self) {
+        if self.active.is_some() {
+            self.own_resync.restart(Stage::Attached);
+        }
+    }
+
+    fn begin_own_resync(&mut self, out: &mut Outbox) {
+        crate::rare!("a Primary gets a new disk while it serves");
+        self.own_resync.stage = Stage::Recording;
+        // From now on a mark here means that the block must be copied once more.
+        self.forget_marks_beyond(BlockCount(0));
+        self.settle();
+        self.ahead_record.change(false);
+        let devices = self.take_devices();
+        self.record(
+            |superblock| {
+                superblock.devices = devices;
+                // Half a copy is no history. If the peer is promoted by force, it is not asked about this one.
+                superblock.data_generation = None;
+                superblock.bitmap_base = None;
+                superblock.zero_proven = false;
+                superblock.full_sync_needed = false;
+                superblock.put_back = false;
+                superblock.assumed_equal = false;
+                superblock.may_be_ahead = false;
+                superblock.may_be_behind = false;
+                superblock.in_sync_from = None;
+                superblock.state = ReplicaState::SyncTarget;
+            },
+            MetaThen::OwnTargetRecorded,
+            out,
+        );
+    }
+
+    /// "Resync target" is recorded (promise 8): the disk may be written to.
+    pub(crate) fn on_own_target_recorded(&mut self, out: &mut Outbox) {
+        if self.own_resync.stage != Stage::Recording {
+            return;
+        }
+        self.note_opened(out);
+        let missed = self.take_missed();
+        let total = missed.as_ref().map_or(self.volume_blocks(), Bitmap::count);
+        let full = missed.is_none();
+        self.own_resync.restart(Stage::Runs);
+        self.own_resync.missed = missed;
+        self.progress = Some(Progress {
+            total_blocks: total.0,
+            // No handshake made it necessary: the rule of this session is about the disk that failed.
+            rule: None,
+            full: self.outdate_verify(full),
+            began: self.now,
+            ..Progress::default()
+        });
+        // The next hello tells the peer which replica this is.
+        self.end_session(CloseReason::DiskChanged, out);
+    }
+
+    /// Others may have written to the peer's disk since blocks were copied from it: the copying begins again.
+    pub(super) fn copy_all_again(&mut self) {
+        if !self.resyncs_own() {
+            return;
+        }
+        crate::rare!("the copying to the Primary's disk begins again");
+        self.own_resync.restart(Stage::Runs);
+        let (total_blocks, full) = (self.volume_blocks().0, self.outdate_verify(true));
+        if let Some(progress) = &mut self.progress {
+            (progress.total_blocks, progress.full) = (total_blocks, full);
+        }
+    }
+
+    /// Copies more blocks, as far as the window and the pace allow, and reports when none is left.
+    pub(crate) fn pump_own_resync(&mut self, out: &mut Outbox) {
+        if !self.peer_is_equal() || self.adds_own() {
+            return;
+        }
+        match self.own_resync.stage {
+            Stage::Attached => return self.begin_own_resync(out),
+            Stage::None | Stage::Recording => return,
+            Stage::Runs => {}
+        }
+        if self.own_resync.retry_at.is_some_and(|at| at <= self.now) {
+            self.own_resync.retry_at = None;
+            self.own_resync.marked = BlockIndex(0);
+        }
+        while self.own_resync.copies.len() < Self::RESYNC_WINDOW {
+            let Some(range) = self.next_own_copy() else {
+                break;
+            };
+            if self.sync_is_paused() || self.pace_due().is_some() {
+                return;
+            }
+            self.note_paced(range.count());
+            match self.own_resync_left() {
+                0 => self.own_resync.marked = range.end(),
+                _ => self.own_resync.pass(range),
+            }
+            self.begin_own_copy(range, out);
+        }
+        self.tell_own_is_whole(out);
+    }
+
+    fn next_own_copy(&self) -> Option<BlockRange> {
+        let own = &self.own_resync;
+        let max = self.paced_blocks_max();
+        if self.own_resync_left() > 0 {
+            let end = BlockIndex(self.volume_blocks().0);
+            let rest = match &own.missed {
+                Some(missed) => missed.next_run(own.cursor, BlockCount(max))?,
+                None => BlockRange::between(own.cursor, end),
+            };
+            return Some(request_blocks(rest, max));
+        }
+        // Few blocks are marked, so one request at a time is enough.
+        let run = self.next_dirty_run(own.marked);
+        let max = if own.careful { 1 } else { max };
+        run.filter(|_| own.copies.is_empty())
+            .map(|run| request_blocks(run, max))
+    }
+
+    fn tell_own_is_whole(&mut self, out: &mut Outbox) {
+        let is_over = self.own_resync_left() == 0 && self.own_resync.copies.is_empty();
+        if is_over && self.dirty_blocks() > 0 {
+            let retry_at = self.now.plus(Self::RESYNC_RETRY_AFTER);
+            self.own_resync.retry_at.get_or_insert(retry_at);
+        }
+        let session = self.session.as_ref().map(|session| session.id);
+        if self.own_is_whole() && self.own_resync.told != session {
+            self.own_resync.told = session;
+            self.end_progress();
+            self.settle_verify();
+            out.push(Action::Event(Event::ResyncDone));
+            out.push(Action::Event(Event::Changed));
+        }
+    }
+
+    pub(crate) fn own_resync_deadline(&self) -> Option<Instant> {
+        if !self.resyncs_own() || !self.peer_is_equal() {
+            return None;
+        }
+        let left = self.own_resync_left() + self.dirty_blocks();
+        earliest(
+            self.own_resync.retry_at,
+            self.pace_due().filter(|_| left > 0),
+        )
+    }
+
+    fn begin_own_copy(&mut self, range: BlockRange, out: &mut Outbox) {
+        let ticket = Ticket::default();
+        let key = self.own_resync.copies.insert(OwnCopy { range, ticket });
+        let owner = LockOwner::OwnCopy(key);
+        let (ticket, held) = self.overlap.acquire(range, Access::Exclusive, owner);
+        if let Some(copy) = self.own_resync.copies.get_mut(key) {
+            copy.ticket = ticket;
+        }
+        if held {
+            self.on_own_copy_locked(key, out);
+        }
+    }
+
+    /// No guest's write of these blocks is under way, on either disk, until the copy has ended.
+    pub(crate) fn on_own_copy_locked(&mut self, key: Key, out: &mut Outbox) {
+        if let Some(range) = self.own_resync.copies.get(key).map(|copy| copy.range) {
+            self.read_from_peer(DiskOp::OwnRead(key), range, DiskError::Gone, out);
+        }
+    }
+
+    pub(crate) fn on_own_copy_read(
+        &mut self,
+        key: Key,
+        result: Result<Payload, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let Some(range) = self.own_resync.copies.get(key).map(|copy| copy.range) else {
+            return;
+        };
+        let Ok(payload) = result else {
+            // The only good replica cannot read one of these blocks.
+            crate::rare!("a block for the Primary's new disk cannot be read");
+            self.own_resync.careful = true;
+            self.mark_dirty(range);
+            self.note_unreadable_progress(range);
+            return self.end_own_copy(key, out);
+        };
+        let is_empty = blocks(&payload).all(is_zero);
+        let command = match is_empty {
+            true => DiskCommand::Zeroes {
+                range,
+                may_unmap: true,
+            },
+            false => DiskCommand::Write { range, payload },
+        };
+        self.disk(DiskOp::OwnWrite(key), command, out);
+    }
+
+    pub(crate) fn on_own_copy_written(
+        &mut self,
+        key: Key,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        let Some(range) = self.own_resync.copies.get(key).map(|copy| copy.range) else {
+            return;
+        };
+        if let Err(error) = result {
+            crate::rare!("the Primary's new disk fails while it is copied to");
+            return self.fail_local_disk(error, out);
+        }
+        self.clear_dirty(range);
+        if let Some(progress) = &mut self.progress {
+            progress.copied_blocks += range.count().0;
+        }
+        self.note_progress();
+        self.end_own_copy(key, out);
+    }
+
+    fn end_own_copy(&mut self, key: Key, out: &mut Outbox) {
+        if let Some(copy) = self.own_resync.copies.remove(key) {
+            self.release_lock(copy.ticket, out);
+        }
+    }
+
+    /// Ends the resync: the disk has failed, the role ends, or the replica has returned to the view. Operations on the
+    /// disk end by themselves (R14).
+    pub(crate) fn forget_own_resync(&mut self, out: &mut Outbox) {
+        if self.resyncs_own() {
+            self.end_progress();
+        }
+        let gone = self.own_resync.copies.remove_where(|_| true);
+        self.own_resync.restart(Stage::None);
+        self.release_locks(gone.into_iter().map(|copy| copy.ticket), out);
+    }
+
+    /// The peer's disk, the only one that counts, failed to take a write. This one may have taken it.
+    pub(crate) fn note_refused_by_peer(&mut self, write: Key) {
+        let range = self.writes.get(write).map(|write| write.range);
+        if let Some(range) = range.filter(|_| self.resyncs_own()) {
+            crate::rare!("only the Primary's new disk takes a write");
+            self.mark_dirty(range);
+        }
+    }
+
+    /// Number of copies under way.
+    pub(crate) fn own_copies(&self) -> usize {
+        self.own_resync.copies.len()
+    }
+
+    // --- The way back into the view ----------------------------------------------------------
+
+    /// Everything is on both disks, and guests wait. Records "in sync from `view` on", which is void unless the
+    /// register agrees (R19).
+    pub(crate) fn record_own_return(&mut self, view: ViewNumber, out: &mut Outbox) {
+        if let Some(replica) = &mut self.replica {
+            replica.lost_volatile = false;
+        }
+        let boot_id = self.config.boot_id;
+        let active = self.active.as_ref();
+        let lineage = active.map(|active| active.view.data_generation);
+        // Otherwise a restart after the Add would find the replica marked as failed.
+        self.record_in_store(ReplicaMark::Clean, out);
+        self.begin_writeback(out);
+        self.record(
+            |superblock| {
+                superblock.data_generation = lineage;
+                superblock.in_sync_from = Some(view);
+                superblock.boot_id = boot_id;
+            },
+            MetaThen::OwnReturnRecorded(view),
+            out,
+        );
+    }
+
+    /// The Add of this Primary's own replica is off. Guests' writes go on, and may be missing here after a crash.
+    pub(crate) fn void_own_return(&mut self, out: &mut Outbox) {
+        if self.resyncs_own() {
+            crate::rare!("the return of the Primary's disk is off");
+            let change = |superblock: &mut Superblock| {
+                superblock.data_generation = None;
+                superblock.in_sync_from = None;
+            };
+            self.record(change, MetaThen::Nothing, out);
+        }
+    }
+
+    /// Notes the replica whose node has recorded that the marks here will be relative to it.
+    pub(crate) fn note_own_base(&mut self) {
+        self.own_resync.base = self.session.as_ref().and_then(Session::peer_replica);
+    }
+
+    /// The view counts on this Primary's own replica again.
+    pub(crate) fn end_own_resync(&mut self, view: &View, out: &mut Outbox) {
+        let (is_whole, base) = (self.resyncs_own(), self.own_resync.base);
+        self.forget_own_resync(out);
+        // If its disk has failed meanwhile, it leaves again (`role/leave.rs`). No guest was answered since.
+        if is_whole {
+            self.coarse = false;
+            self.record(
+                |superblock| {
+                    superblock.state = ReplicaState::InSync { since: view.number };
+                    superblock.data_generation = Some(view.data_generation);
+                    superblock.in_sync_from = None;
+                    superblock.bitmap_base = base;
+                },
+                MetaThen::Nothing,
+                out,
+            );
+        }
+        self.end_session(CloseReason::DiskChanged, out);
+    }
+
+    /// Secondary: the replica of the Primary that this node serves for is equal to this one, and is about to count
+    /// again. From now on the marks here are relative to it.
+    pub(super) fn on_prepare_return(&mut self, view: ViewNumber, out: &mut Outbox) {
+        let Some(session) = &self.session else { return };
+        let (id, base) = (session.id, session.peer_replica());
+        self.forget_marks_beyond(BlockCount(0));
+        self.settle();
+        self.coarse = false;
+        self.begin_writeback(out);
+        let change = |superblock: &mut Superblock| superblock.bitmap_base = base;
+        self.record(change, MetaThen::AddRecorded(view, id), out);
+    }
+}

@@ -1,0 +1,611 @@
+//! Resync: the source's side, and what both sides share.
+//!
+//! Both sides send the marked parts of their bitmaps and unite them (`bitmap_exchange.rs`). The target durably records
+//! "I am a resync target", reports this, and then requests the blocks. (A full resync has nothing
+//! to unite: see `bitmap_base.rs`.) The order of messages serves as a lock between the two nodes: the source reads a
+//! block under a shared lock and answers in the stream that also carries guests' writes, so the newest data is written
+//! last. Each side clears a mark once the block is on the target's disk. The cleared state reaches a disk only after
+//! both sides have flushed (promise 4).
+
+use std::collections::BTreeSet;
+
+use crate::engine::disk::ops::DiskOp;
+use crate::engine::replication::handshake::Sync;
+use crate::engine::replication::session::{Phase, Session};
+use crate::engine::request::alignment;
+use crate::engine::request::overlap::{Access, LockOwner, Ticket};
+use crate::engine::verify::digest::{Digester, blocks, is_zero};
+use crate::engine::{Action, CloseReason, DiskCommand, Engine, Event, Outbox, Progress};
+use crate::protocol::frame::DIGEST_LEN;
+use crate::protocol::{Message, ResyncReply, WriteId};
+use crate::types::slab::Key;
+use crate::types::{BLOCK_LEN, BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload};
+
+/// State of a running resync at its source.
+#[derive(Clone, Debug)]
+pub(crate) struct SourceSync {
+    pub(crate) sync: Sync,
+    /// Where the next slice of this side's marks begins; `None` once all are sent.
+    pub(crate) unsent: Option<BlockIndex>,
+    stage: SourceStage,
+    /// Requests that the target has completed since the last round for their marks was started.
+    acks: u32,
+    /// A block could not be read. Its mark stays, so this resync cannot end.
+    unreadable: bool,
+    /// The unreadable blocks that were reported, at most `Engine::UNREADABLE_TOLD_MAX`.
+    told: BTreeSet<BlockIndex>,
+    began: Instant,
+}
+
+/// Stage of a resync at its source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SourceStage {
+    /// The target's bitmap is arriving.
+    Exchanging,
+    /// The target's bitmap has arrived, and the target is not ready yet.
+    Recording,
+    /// The target has recorded that it is one, and requests blocks.
+    Pulling,
+    /// No block is marked, and the closing flush round was requested. New marks lead back to `Pulling`.
+    Closing,
+}
+
+/// State of a running resync at its target.
+#[derive(Clone, Debug)]
+pub(crate) struct TargetSync {
+    pub(crate) sync: Sync,
+    /// Where the next slice of this side's marks begins; `None` once all are sent.
+    pub(crate) unsent: Option<BlockIndex>,
+    /// The source's bitmap has arrived: guests' writes may follow.
+    pub(crate) pulling: bool,
+    /// "Resync target" is recorded durably.
+    pub(crate) recorded: bool,
+    /// Where to look for the next marked block.
+    pub(crate) cursor: BlockIndex,
+    /// Number of requests under way.
+    pub(crate) requests: usize,
+    /// When blocks that the source could not read are requested again.
+    pub(crate) retry_at: Option<Instant>,
+    /// Only blocks that could not be read are left. Each request is for one block, so that a bad one spoils no other.
+    pub(crate) careful: bool,
+    /// Only the pace holds up the next request.
+    pub(crate) paced: bool,
+    /// Until when fewer requests are under way, because guests write.
+    pub(crate) guests_busy_until: Instant,
+}
+
+/// A read at the source that the target requested.
+#[derive(Clone, Debug)]
+pub(crate) struct SourceRead {
+    id: WriteId,
+    range: BlockRange,
+    digests: Payload,
+    ticket: Ticket,
+    started: bool,
+}
+
+impl TargetSync {
+    /// Whether blocks may be requested.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.recorded && self.unsent.is_none()
+    }
+}
+
+impl SourceSync {
+    /// Bitmaps are still being exchanged or recorded.
+    pub(crate) fn is_exchanging(&self) -> bool {
+        matches!(self.stage, SourceStage::Exchanging | SourceStage::Recording)
+    }
+
+    /// Until when guests wait for this resync. `None`: they do not, because it need not make both replicas equal
+    /// or cannot, with an unreadable block. Guests stop waiting after [`Engine::EQUALISE_TIME`] in any case.
+    pub(crate) fn awaited_until(&self) -> Option<Instant> {
+        let awaited = self.sync.equalise && !self.unreadable;
+        awaited.then(|| self.began.plus(Engine::EQUALISE_TIME))
+    }
+}
+
+impl Engine {
+    /// At most this many unreadable blocks are reported one by one: with more, the disk has to be replaced anyway.
+    const UNREADABLE_TOLD_MAX: usize = 1000;
+    /// Cleared marks are settled after this many requests at the latest. Both sides do that in one step, whose length
+    /// grows with the number of runs.
+    const SETTLE_EVERY_REQUESTS: u32 = 8192;
+
+    pub(crate) fn begin_source(&mut self, sync: Sync, out: &mut Outbox) {
+        // The view counts on the peer's replica, which says itself that it is not whole.
+        let stranger = self.peer_in_sync() && !sync.equalise;
+        if let Some(session) = &mut self.session {
+            session.stranger = stranger;
+        }
+        self.note_payment();
+        self.enter(
+            Phase::SyncSource(SourceSync {
+                sync,
+                unsent: Some(BlockIndex(0)),
+                stage: SourceStage::Exchanging,
+                acks: 0,
+                unreadable: false,
+                told: BTreeSet::new(),
+                began: self.now,
+            }),
+            out,
+        );
+        if sync.full {
+            self.mark_everything();
+        }
+        self.forget_marks_beyond(self.volume_blocks());
+        if stranger {
+            // The peer has to leave the view, so that guests need not wait for it. It is added again once it is whole.
+            crate::rare!("a peer that the view counts on is not whole");
+            out.push(Action::Event(Event::PeerUnprepared));
+        }
+        let own = self.session.as_ref().and_then(Session::own_replica);
+        let told = own.map_or(0, |replica| replica.size_blocks);
+        self.send_bitmap(sync, BlockIndex(told), out);
+        self.record_base(sync.full, out);
+    }
+
+    /// This side has sent `BitmapEnd`.
+    pub(super) fn on_bitmap_sent(&mut self, out: &mut Outbox) {
+        let total_blocks = self.dirty_blocks();
+        let has_begun = self
+            .source_sync()
+            .is_some_and(|it| it.stage == SourceStage::Recording);
+        if has_begun && let Some(progress) = &mut self.progress {
+            // Guests have marked more blocks since the target's bitmap arrived.
+            progress.total_blocks = total_blocks;
+        }
+        self.begin_pulling(out);
+    }
+
+    pub(crate) fn on_bitmap_chunk(&mut self, first_block: u64, bits: &Payload, out: &mut Outbox) {
+        let expected = self
+            .session
+            .as_ref()
+            .is_some_and(|session| match &session.phase {
+                Phase::SyncSource(source) => source.stage == SourceStage::Exchanging,
+                Phase::SyncTarget(target) => !target.pulling,
+                _ => false,
+            });
+        if !expected || !self.unite_bitmap(first_block, bits) {
+            self.end_session(CloseReason::Protocol, out);
+        }
+    }
+
+    pub(crate) fn on_bitmap_end(&mut self, out: &mut Outbox) {
+        let now = self.now;
+        match self.session.as_mut().map(|session| &mut session.phase) {
+            Some(Phase::SyncSource(source)) if source.stage == SourceStage::Exchanging => {
+                source.stage = SourceStage::Recording;
+            }
+            Some(Phase::SyncTarget(target)) if !target.pulling => {
+                target.pulling = true;
+                self.record_target(out);
+            }
+            _ => {
+                self.end_session(CloseReason::Protocol, out);
+                return;
+            }
+        }
+        let total_blocks = self.dirty_blocks();
+        let full = self.sync_of().is_some_and(|sync| sync.full);
+        self.progress = Some(Progress {
+            total_blocks,
+            rule: self.session.as_ref().and_then(|session| session.rule),
+            full: self.outdate_verify(full),
+            began: now,
+            ..Progress::default()
+        });
+    }
+
+    pub(crate) fn on_resync_ready(&mut self, out: &mut Outbox) {
+        if let Some(source) = self.source_sync()
+            && source.stage == SourceStage::Recording
+            && source.unsent.is_none()
+        {
+            source.stage = SourceStage::Pulling;
+            self.close_resync_when_done(out);
+        } else {
+            self.end_session(CloseReason::Protocol, out);
+        }
+    }
+
+    fn source_sync(&mut self) -> Option<&mut SourceSync> {
+        match &mut self.session.as_mut()?.phase {
+            Phase::SyncSource(source) => Some(source),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn on_resync_request(
+        &mut self,
+        id: WriteId,
+        range: BlockRange,
+        digests: Payload,
+        out: &mut Outbox,
+    ) {
+        let blocks = range.count().0;
+        let digested =
+            digests.is_empty() || digests.len() as u64 == blocks.saturating_mul(DIGEST_LEN as u64);
+        let fits = !range.is_empty()
+            && blocks <= Self::RESYNC_REQUEST_BLOCKS
+            && range.end().0 <= self.volume_blocks().0;
+        let pulling = self
+            .source_sync()
+            .is_some_and(|source| !source.is_exchanging());
+        if !pulling || !fits || !digested || self.source_reads.len() >= Self::RESYNC_REQUESTS_MAX {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        let read = SourceRead {
+            id,
+            range,
+            digests,
+            ticket: Ticket::default(),
+            started: false,
+        };
+        let key = self.source_reads.insert(read);
+        let (ticket, held) = self
+            .overlap
+            .acquire(range, Access::Shared, LockOwner::Source(key));
+        if let Some(read) = self.source_reads.get_mut(key) {
+            read.ticket = ticket;
+        }
+        if held {
+            self.on_source_locked(key, out);
+        }
+    }
+
+    pub(crate) fn on_source_locked(&mut self, key: Key, out: &mut Outbox) {
+        let Some(read) = self.source_reads.get_mut(key) else {
+            return;
+        };
+        read.started = true;
+        let range = read.range;
+        self.disk(DiskOp::SourceRead(key), DiskCommand::Read(range), out);
+    }
+
+    pub(crate) fn on_source_read(
+        &mut self,
+        key: Key,
+        result: Result<Payload, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let Some(read) = self.source_reads.remove(key) else {
+            return;
+        };
+        if self.source_sync().is_some() {
+            self.answer_resync(&read, result, out);
+        }
+        self.release_lock(read.ticket, out);
+    }
+
+    /// Answers a request in runs of like blocks: equal by digest, all zero, or data.
+    fn answer_resync(
+        &mut self,
+        read: &SourceRead,
+        result: Result<Payload, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let (id, range) = (read.id, read.range);
+        let data = match result {
+            Ok(data) => data,
+            Err(error) => return self.answer_unreadable(read, error, out),
+        };
+        let runs = runs(&data, &read.digests, &self.digest_key());
+        let last_run = runs.len() - 1;
+        for (nr, (first, count, kind)) in runs.into_iter().enumerate() {
+            let piece = BlockRange::new(
+                BlockIndex(range.start().0 + first as u64),
+                BlockCount(count as u64),
+            );
+            let block = usize::try_from(BLOCK_LEN).unwrap_or(usize::MAX);
+            let reply = match kind {
+                RunKind::Same => ResyncReply::Same,
+                RunKind::Zeroes => ResyncReply::Zeroes,
+                RunKind::Data => {
+                    ResyncReply::Data(data.slice(first * block, (first + count) * block))
+                }
+            };
+            if let Some(progress) = &mut self.progress {
+                match kind {
+                    RunKind::Same => progress.same_blocks += count as u64,
+                    RunKind::Zeroes | RunKind::Data => progress.copied_blocks += count as u64,
+                }
+            }
+            let last = nr == last_run;
+            self.send(
+                Message::ResyncData {
+                    id,
+                    range: piece,
+                    reply,
+                    last,
+                },
+                out,
+            );
+        }
+    }
+
+    fn answer_unreadable(&mut self, read: &SourceRead, error: DiskError, out: &mut Outbox) {
+        self.counters.read_errors += 1;
+        if self.peer_kept_everything() {
+            // Guests wait for a resync that cannot end, and the peer has every acknowledged write: this disk
+            // counts as failed.
+            crate::rare!("a source cannot read what its peer still has");
+            self.fail_local_disk(error, out);
+            return;
+        }
+        crate::rare!("a source cannot read a block that only it has");
+        self.counters.io_errors += 1;
+        if let Some(source) = self.source_sync() {
+            source.unreadable = true;
+            let block = read.range.start();
+            if read.range.count() == BlockCount(1)
+                && source.told.len() < Self::UNREADABLE_TOLD_MAX
+                && source.told.insert(block)
+            {
+                out.push(Action::Event(Event::BlockUnreadable(block)));
+            }
+        }
+        self.note_unreadable_progress(read.range);
+        let message = Message::ResyncData {
+            id: read.id,
+            range: read.range,
+            reply: ResyncReply::Unreadable,
+            last: true,
+        };
+        self.send(message, out);
+    }
+
+    /// Remembers the block that the source could not read, if the request was for one block only. The last
+    /// requests are.
+    pub(super) fn note_unreadable_progress(&mut self, range: BlockRange) {
+        if let Some(progress) = &mut self.progress
+            && range.count() == BlockCount(1)
+        {
+            progress.unreadable = Some(range.start());
+        }
+    }
+
+    /// Whether the target is in `in_sync` and still has every write that it acknowledged.
+    fn peer_kept_everything(&mut self) -> bool {
+        let lost = self.peer_claim().is_none_or(|claim| claim.lost_volatile);
+        !lost
+            && self
+                .source_sync()
+                .is_some_and(|source| source.sync.equalise)
+    }
+
+    pub(crate) fn on_resync_ack(&mut self, range: BlockRange, out: &mut Outbox) {
+        if range.end().0 > self.volume_blocks().0 || self.source_sync().is_none() {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        self.clear_dirty(range);
+        self.note_progress();
+        self.settle_now_and_then(out);
+        self.close_resync_when_done(out);
+    }
+
+    /// Starts a flush round now and then, after which both sides write their cleared marks to disk. So an
+    /// interrupted resync does not start from zero.
+    fn settle_now_and_then(&mut self, out: &mut Outbox) {
+        let is_late = self.now.since(self.peer_round_began) >= Self::SETTLE_EVERY;
+        let are_many = self.source_sync().is_some_and(|source| {
+            source.acks = source.acks.saturating_add(1);
+            source.acks >= Self::SETTLE_EVERY_REQUESTS
+        });
+        let enough = if is_late || are_many {
+            1
+        } else {
+            Self::SETTLE_EVERY_BLOCKS
+        };
+        if self.round.is_none() && self.unsettled_blocks() >= enough {
+            if let Some(source) = self.source_sync() {
+                source.acks = 0;
+            }
+            self.want_round(out);
+        }
+    }
+
+    /// Starts the closing flush round if no block is marked. After that round the peer is equal.
+    fn close_resync_when_done(&mut self, out: &mut Outbox) {
+        let clean = self.dirty_blocks() == 0;
+        if let Some(source) = self.source_sync()
+            && source.stage == SourceStage::Pulling
+            && clean
+        {
+            source.stage = SourceStage::Closing;
+            self.want_round(out);
+        }
+    }
+
+    /// A flush round has ended. If it was the closing one of a resync, the peer now holds everything durably.
+    pub(crate) fn on_round_over(&mut self, with_peer: bool, out: &mut Outbox) {
+        let Some(source) = self.source_sync() else {
+            return;
+        };
+        if source.stage != SourceStage::Closing || !with_peer {
+            return;
+        }
+        let equalise = source.sync.equalise;
+        if self.dirty_blocks() > 0
+            || self.unsettled_blocks() > 0
+            // Allowed: both replicas are as equal after another round.
+            || crate::buggify!("the last round of a resync is repeated")
+        {
+            if let Some(source) = self.source_sync() {
+                source.stage = SourceStage::Pulling;
+            }
+            self.close_resync_when_done(out);
+            if self.dirty_blocks() == 0 {
+                self.want_round(out);
+            }
+            return;
+        }
+        self.end_progress();
+        self.settle_verify();
+        self.coarse = false;
+        self.name_base(out);
+        self.enter(Phase::MirrorSource, out);
+        if !equalise {
+            out.push(Action::Event(Event::ResyncDone));
+        }
+    }
+
+    pub(super) fn note_progress(&mut self) {
+        let left = self.dirty_blocks() + self.own_resync_left();
+        if let Some(progress) = &mut self.progress {
+            progress.done_blocks = progress.total_blocks.saturating_sub(left);
+            let is_marked = |block: &BlockIndex| {
+                let replica = self.replica.as_ref();
+                replica.is_some_and(|it| it.bitmap.is_set(*block))
+            };
+            progress.unreadable = progress.unreadable.filter(is_marked);
+        }
+    }
+
+    pub(super) fn end_progress(&mut self) {
+        let now = self.now;
+        self.note_progress();
+        if let Some(progress) = &mut self.progress {
+            progress.ended.get_or_insert(now);
+        }
+    }
+
+    /// The session ended, possibly during a resync: reads on the disk end by themselves, and marks whose clearing
+    /// was not settled are set again.
+    pub(crate) fn abandon_resync(&mut self, phase: Phase, out: &mut Outbox) {
+        if matches!(phase, Phase::SyncSource(_) | Phase::SyncTarget(_)) {
+            self.end_progress();
+        }
+        self.unsettle();
+        let gone = self.source_reads.remove_where(|read| !read.started);
+        crate::rare!(
+            "a session ends while a resync waits for a lock",
+            if !gone.is_empty()
+        );
+        self.release_locks(gone.into_iter().map(|read| read.ticket), out);
+        self.abandon_target(out);
+    }
+
+    /// The key for block digests. It depends on the session, so that a guest cannot prepare differing blocks with
+    /// equal digests.
+    pub(crate) fn digest_key(&self) -> [u8; 32] {
+        let id = self.session.as_ref().map_or(0, |session| session.id.0);
+        let mut key = [0; 32];
+        key[..8].copy_from_slice(&id.to_le_bytes());
+        let name = self
+            .session
+            .as_ref()
+            .and_then(|session| session.common_name());
+        let name = name.unwrap_or(self.config.resource);
+        key[8..16].copy_from_slice(&name.0.to_le_bytes());
+        key
+    }
+}
+
+/// How a run of blocks is answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RunKind {
+    Same,
+    Zeroes,
+    Data,
+}
+
+/// Zeroes between data are sent as zeroes from this many blocks on (64 KiB); fewer are sent as data.
+const ZERO_RUN_MIN: usize = 16;
+
+/// Splits `data` into runs of like blocks: (first, count, kind), in order. Each run is an operation at the
+/// target, so a few zero blocks between data count as data.
+fn runs(data: &Payload, digests: &[u8], key: &[u8; 32]) -> Vec<(usize, usize, RunKind)> {
+    let mut digester = Digester::new(key);
+    let mut runs: Vec<(usize, usize, RunKind)> = Vec::new();
+    for (nr, block) in blocks(data).enumerate() {
+        let theirs = digests.get(nr * DIGEST_LEN..(nr + 1) * DIGEST_LEN);
+        let kind = if theirs.is_some_and(|theirs| theirs == digester.digest(block)) {
+            RunKind::Same
+        } else if is_zero(block) {
+            RunKind::Zeroes
+        } else {
+            RunKind::Data
+        };
+        match runs.last_mut() {
+            Some((_, count, last)) if *last == kind => *count += 1,
+            _ => {
+                if kind == RunKind::Data {
+                    join_short_zeroes(&mut runs);
+                }
+                match runs.last_mut() {
+                    Some((_, count, RunKind::Data)) if kind == RunKind::Data => *count += 1,
+                    _ => runs.push((nr, 1, kind)),
+                }
+            }
+        }
+    }
+    runs
+}
+
+/// Called before a data block is added: if the last run is a few zero blocks behind data, it becomes part of that data.
+fn join_short_zeroes(runs: &mut Vec<(usize, usize, RunKind)>) {
+    if let [.., (_, data, RunKind::Data), (_, zeroes, RunKind::Zeroes)] = runs.as_mut_slice()
+        && *zeroes < ZERO_RUN_MIN
+    {
+        *data += *zeroes;
+        runs.pop();
+    }
+}
+
+/// The first part of `range`, of at most `max` blocks, for one request.
+pub(super) fn request_blocks(range: BlockRange, max: u64) -> BlockRange {
+    alignment::pieces(range, max).next().unwrap_or(range)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Past bug: 512 KiB of alternating data and zero blocks caused 128 operations for each of 16 requests.
+    #[test]
+    fn few_zeroes_between_data_are_data() {
+        let kinds = |blocks: &[u8]| {
+            let data: Vec<u8> = blocks.iter().flat_map(|byte| [*byte; 4096]).collect();
+            runs(&data.into(), &[], &[7; 32])
+        };
+        let mixed: Vec<u8> = (0..128).map(|nr| nr % 2).collect();
+        assert_eq!(
+            kinds(&mixed),
+            [(0, 1, RunKind::Zeroes), (1, 127, RunKind::Data)]
+        );
+        let mut hole = vec![0; ZERO_RUN_MIN + 2];
+        (hole[0], hole[ZERO_RUN_MIN + 1]) = (1, 1);
+        let (data, end) = (RunKind::Data, ZERO_RUN_MIN + 1);
+        assert_eq!(
+            kinds(&hole),
+            [
+                (0, 1, data),
+                (1, ZERO_RUN_MIN, RunKind::Zeroes),
+                (end, 1, data)
+            ]
+        );
+    }
+
+    #[test]
+    fn like_blocks_travel_as_one_run() {
+        let key = [7; 32];
+        let mut data = vec![0u8; 4 * 4096];
+        data[2 * 4096..].fill(9);
+        let mut digests = vec![0u8; 4 * DIGEST_LEN];
+        digests[3 * DIGEST_LEN..].copy_from_slice(&Digester::new(&key).digest(&data[3 * 4096..]));
+        let found = runs(&data.into(), &digests, &key);
+        assert_eq!(
+            found,
+            [
+                (0, 2, RunKind::Zeroes),
+                (2, 1, RunKind::Data),
+                (3, 1, RunKind::Same)
+            ]
+        );
+    }
+}

@@ -1,0 +1,474 @@
+//! Resync, the target's side: record, pull, write, acknowledge.
+
+use core::time::Duration;
+
+use super::source::{TargetSync, request_blocks};
+use crate::engine::disk::ops::DiskOp;
+use crate::engine::replication::handshake::Sync;
+use crate::engine::replication::session::Phase;
+use crate::engine::request::overlap::{Access, LockOwner, Ticket};
+use crate::engine::request::write::disk_command;
+use crate::engine::verify::digest::digests;
+use crate::engine::{CloseReason, DiskCommand, Engine, Outbox};
+use crate::protocol::{DataKind, Message, ResyncReply, WriteId};
+use crate::types::slab::Key;
+use crate::types::time::earliest;
+use crate::types::{
+    BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload, ReplicationProtocol,
+    ResyncRate,
+};
+
+/// A request for blocks, sent to the source.
+#[derive(Clone, Debug)]
+pub(crate) struct TargetRequest {
+    range: BlockRange,
+    /// The first block not answered yet. The pieces of an answer come in order and leave no gap.
+    next: BlockIndex,
+    /// Digests were sent, so the source may answer that blocks are the same.
+    digested: bool,
+    /// Number of pieces being written.
+    writing: usize,
+    /// The source has sent its last piece.
+    answered: bool,
+    /// The source could not read a piece; its marks stay.
+    unreadable: bool,
+    /// This side's blocks are still being read for their digests.
+    digesting: bool,
+}
+
+/// A piece of an answer that is being written to this disk.
+#[derive(Clone, Debug)]
+pub(crate) struct TargetWrite {
+    request: Key,
+    range: BlockRange,
+    kind: DataKind,
+    ticket: Ticket,
+    started: bool,
+}
+
+impl TargetRequest {
+    /// Whether this is the next piece of the answer. A piece left out would lose its mark without being copied.
+    fn expects(&self, range: BlockRange, reply: &ResyncReply, last: bool) -> bool {
+        let in_turn = !self.answered && !self.digesting && range.start() == self.next;
+        let inside = !range.is_empty() && self.range.contains(range);
+        let fits = match reply {
+            ResyncReply::Data(payload) => payload.len() as u64 == range.len().0,
+            ResyncReply::Same => self.digested,
+            ResyncReply::Zeroes | ResyncReply::Unreadable => true,
+        };
+        in_turn && inside && fits && last == (range.end() == self.range.end())
+    }
+}
+
+impl Engine {
+    /// While guests write, a resync requests nothing more with this many blocks under way: 1.5 MiB, one full request each
+    /// to be read, sent and written.
+    pub const RESYNC_BLOCKS_BESIDE_GUESTS: u64 = 3 * Self::RESYNC_REQUEST_BLOCKS;
+    /// For how long after a write guests count as writing. Those with longer pauses lose next to nothing anyway.
+    pub const GUESTS_BUSY_FOR: Duration = Duration::from_millis(20);
+
+    pub(crate) fn begin_target(&mut self, sync: Sync, out: &mut Outbox) {
+        let cursor = BlockIndex(0);
+        let target = TargetSync {
+            sync,
+            unsent: Some(cursor),
+            pulling: false,
+            recorded: false,
+            cursor,
+            requests: 0,
+            retry_at: None,
+            careful: false,
+            paced: false,
+            guests_busy_until: Instant::ZERO,
+        };
+        self.enter(Phase::SyncTarget(Box::new(target)), out);
+        let volume = self.peer_claim().map_or(self.volume_blocks(), |source| {
+            BlockCount(source.size_blocks)
+        });
+        if sync.full {
+            self.mark_everything();
+        }
+        self.forget_marks_beyond(volume);
+        self.send_bitmap(sync, BlockIndex(volume.0), out);
+    }
+
+    /// "Resync target" is recorded durably.
+    pub(crate) fn on_target_recorded(&mut self, out: &mut Outbox) {
+        self.recording = false;
+        // After the attach it was not noted that a disk in doubt is in use.
+        self.note_opened(out);
+        self.forget_snapshot();
+        if let Some(target) = self.target_sync() {
+            target.recorded = true;
+        }
+        self.begin_pulling(out);
+        self.pump_deferred(out);
+    }
+
+    /// Begins to request blocks, if this side has both recorded that it is a target and sent its marks.
+    pub(super) fn begin_pulling(&mut self, out: &mut Outbox) {
+        if self.target_sync().is_some_and(|target| target.is_ready()) {
+            self.send(Message::ResyncReady, out);
+            self.pull(out);
+        }
+    }
+
+    /// It is recorded that this replica has everything again, for example after a power cut.
+    pub(crate) fn on_whole_recorded(&mut self, out: &mut Outbox) {
+        self.recording = false;
+        self.pump_deferred(out);
+    }
+
+    fn target_sync(&mut self) -> Option<&mut TargetSync> {
+        match &mut self.session.as_mut()?.phase {
+            Phase::SyncTarget(target) => Some(target),
+            _ => None,
+        }
+    }
+
+    /// A guest's write has come from the source.
+    pub(crate) fn note_guest_at_target(&mut self) {
+        let until = self.now.plus(Self::GUESTS_BUSY_FOR);
+        if let Some(target) = self.target_sync() {
+            target.guests_busy_until = until;
+        }
+    }
+
+    /// Whether as much is under way as busy guests can bear. A pace limits the mean only, and is not known at first; a
+    /// guest's write waits behind all that is under way at that moment.
+    fn gives_way_to_guests(&mut self) -> bool {
+        let now = self.now;
+        let are_busy = |it: &mut TargetSync| now < it.guests_busy_until && !it.sync.equalise;
+        // The links of protocol A are long, and take the whole window to fill.
+        let is_near = self.config.protocol != ReplicationProtocol::A;
+        let come_first = is_near && self.resync_rate() != ResyncRate::Unlimited;
+        if !come_first || !self.target_sync().is_some_and(are_busy) {
+            return false;
+        }
+        let blocks = self
+            .target_requests
+            .iter()
+            .map(|(_, it)| it.range.count().0);
+        blocks.sum::<u64>() >= Self::RESYNC_BLOCKS_BESIDE_GUESTS
+    }
+
+    /// Requests marked blocks until the window is full.
+    pub(super) fn pull(&mut self, out: &mut Outbox) {
+        if let Some(target) = self.target_sync() {
+            target.paced = false;
+        }
+        loop {
+            let Some(target) = self.target_sync() else {
+                return;
+            };
+            let (cursor, coarse, careful) = (target.cursor, target.sync.coarse, target.careful);
+            let waits = target.requests > 0;
+            if !target.is_ready() || target.requests >= Self::RESYNC_WINDOW || self.recording {
+                return;
+            }
+            // Allowed: the answer to the request under way leads here again.
+            if waits && crate::buggify!("a resync has one request under way") {
+                return;
+            }
+            if waits && self.gives_way_to_guests() {
+                return;
+            }
+            let Some(run) = self.next_dirty_run(cursor) else {
+                self.finish_target_when_done(out);
+                return;
+            };
+            // Checked only here, so that a resync with nothing left to request ends even while it is held.
+            if self.sync_is_paused() {
+                return;
+            }
+            if self.pace_due().is_some() {
+                if let Some(target) = self.target_sync() {
+                    target.paced = true;
+                }
+                return;
+            }
+            // Allowed: a marked block may be alone, and requests that follow a bad sector are as short.
+            let single = careful || crate::buggify!("a resync requests a single block");
+            let max = if single { 1 } else { self.paced_blocks_max() };
+            let range = request_blocks(run, max);
+            self.note_paced(range.count());
+            if let Some(target) = self.target_sync() {
+                target.cursor = range.end();
+                target.requests += 1;
+            }
+            let digesting = coarse || self.config.checksum_first;
+            let request = TargetRequest {
+                range,
+                next: range.start(),
+                digested: false,
+                writing: 0,
+                answered: false,
+                unreadable: false,
+                digesting,
+            };
+            let key = self.target_requests.insert(request);
+            if digesting {
+                self.disk(DiskOp::TargetDigest(key), DiskCommand::Read(range), out);
+            } else {
+                self.request_blocks_of(key, range, Payload::default(), out);
+            }
+        }
+    }
+
+    fn request_blocks_of(
+        &mut self,
+        key: Key,
+        range: BlockRange,
+        digests: Payload,
+        out: &mut Outbox,
+    ) {
+        self.send(
+            Message::ResyncRequest {
+                id: WriteId(key.to_u64()),
+                range,
+                digests,
+            },
+            out,
+        );
+    }
+
+    /// This side's blocks were read: sends their digests to the source. A guest's write may overtake the read;
+    /// then the digest shows the older content. The source answers in stream order, and says "same" only about
+    /// what it held before it sent that write.
+    pub(crate) fn on_target_digest(
+        &mut self,
+        key: Key,
+        result: Result<Payload, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let digest_key = self.digest_key();
+        let Some(request) = self.target_requests.get_mut(key) else {
+            return;
+        };
+        request.digesting = false;
+        let range = request.range;
+        // A block that the target cannot read has no digest, and is requested without one.
+        let answer = result.map_or_else(|_| Payload::default(), |data| digests(&data, &digest_key));
+        if let Some(request) = self.target_requests.get_mut(key) {
+            request.digested = !answer.is_empty();
+        }
+        self.request_blocks_of(key, range, answer, out);
+    }
+
+    pub(crate) fn on_resync_data(
+        &mut self,
+        id: WriteId,
+        range: BlockRange,
+        reply: ResyncReply,
+        last: bool,
+        out: &mut Outbox,
+    ) {
+        let key = Key::from_u64(id.0);
+        let sane = self
+            .target_requests
+            .get(key)
+            .is_some_and(|request| request.expects(range, &reply, last));
+        if !sane {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        let Some(request) = self.target_requests.get_mut(key) else {
+            return;
+        };
+        request.next = range.end();
+        request.answered = last;
+        let count = range.count().0;
+        let (kind, copied, same) = match reply {
+            ResyncReply::Data(payload) => (Some(DataKind::Write(payload)), count, 0),
+            ResyncReply::Zeroes => (Some(DataKind::Zeroes { may_unmap: true }), count, 0),
+            ResyncReply::Same => (None, 0, count),
+            ResyncReply::Unreadable => {
+                request.unreadable = true;
+                self.note_unreadable_progress(range);
+                (None, 0, 0)
+            }
+        };
+        if let Some(progress) = &mut self.progress {
+            progress.copied_blocks += copied;
+            progress.same_blocks += same;
+        }
+        if let Some(kind) = kind {
+            self.write_resynced(key, range, kind, out);
+        }
+        self.settle_target_request(key, out);
+    }
+
+    fn write_resynced(
+        &mut self,
+        request: Key,
+        range: BlockRange,
+        kind: DataKind,
+        out: &mut Outbox,
+    ) {
+        if let Some(request) = self.target_requests.get_mut(request) {
+            request.writing += 1;
+        }
+        let ticket = Ticket::default();
+        let write = TargetWrite {
+            request,
+            range,
+            kind,
+            ticket,
+            started: false,
+        };
+        let key = self.target_writes.insert(write);
+        let owner = LockOwner::Target(key);
+        let (ticket, held) = self.overlap.acquire(range, Access::Exclusive, owner);
+        if let Some(write) = self.target_writes.get_mut(key) {
+            write.ticket = ticket;
+        }
+        if held {
+            self.on_target_locked(key, out);
+        }
+    }
+
+    /// Bytes that were received and are not written yet.
+    pub(crate) fn target_bytes(&self) -> u64 {
+        let len = |write: &TargetWrite| match &write.kind {
+            DataKind::Write(payload) => payload.len() as u64,
+            DataKind::Zeroes { .. } => 0,
+        };
+        self.target_writes.iter().map(|(_, it)| len(it)).sum()
+    }
+
+    pub(crate) fn on_target_locked(&mut self, key: Key, out: &mut Outbox) {
+        let Some(write) = self.target_writes.get_mut(key) else {
+            return;
+        };
+        write.started = true;
+        let command = disk_command(write.range, write.kind.clone());
+        self.disk(DiskOp::TargetWrite(key), command, out);
+    }
+
+    pub(crate) fn on_target_write(
+        &mut self,
+        key: Key,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        let Some(write) = self.target_writes.remove(key) else {
+            return;
+        };
+        self.release_lock(write.ticket, out);
+        if let Err(error) = result {
+            crate::rare!("a resync's write fails at its target");
+            self.fail_peers_write(error, out);
+            return;
+        }
+        if let Some(request) = self.target_requests.get_mut(write.request) {
+            request.writing -= 1;
+        }
+        self.settle_target_request(write.request, out);
+    }
+
+    fn settle_target_request(&mut self, key: Key, out: &mut Outbox) {
+        let over = self
+            .target_requests
+            .get(key)
+            .is_some_and(|r| r.answered && r.writing == 0);
+        if !over {
+            return;
+        }
+        let Some(request) = self.target_requests.remove(key) else {
+            return;
+        };
+        if let Some(target) = self.target_sync() {
+            target.requests -= 1;
+        }
+        if !request.unreadable {
+            self.clear_dirty(request.range);
+            let range = request.range;
+            self.send(
+                Message::ResyncAck {
+                    id: WriteId(key.to_u64()),
+                    range,
+                },
+                out,
+            );
+        }
+        self.note_progress();
+        self.pull(out);
+    }
+
+    fn finish_target_when_done(&mut self, out: &mut Outbox) {
+        let done = self.dirty_blocks() == 0;
+        let retry_at = self.now.plus(Self::RESYNC_RETRY_AFTER);
+        let Some(target) = self.target_sync() else {
+            return;
+        };
+        if target.requests > 0 {
+            return;
+        }
+        if done {
+            let equalised = target.sync.equalise;
+            self.end_progress();
+            self.settle_verify();
+            self.enter(Phase::MirrorTarget, out);
+            if equalised {
+                self.coarse = false;
+                self.record_whole(out);
+            }
+        } else {
+            // The source could not read the blocks that are left.
+            target.careful = true;
+            target.retry_at.get_or_insert(retry_at);
+        }
+    }
+
+    /// Requests more blocks when the pace allows it, and again those that the source could not read.
+    pub(crate) fn tick_target(&mut self, out: &mut Outbox) {
+        let now = self.now;
+        let held_up = self.target_sync().is_some_and(|target| target.paced);
+        if held_up && self.pace_due().is_none() {
+            self.pull(out);
+        }
+        if let Some(target) = self.target_sync()
+            && target.retry_at.is_some_and(|at| now >= at)
+        {
+            target.retry_at = None;
+            target.cursor = BlockIndex(0);
+            self.pull(out);
+        }
+    }
+
+    pub(crate) fn target_deadline(&self) -> Option<Instant> {
+        match &self.session.as_ref()?.phase {
+            Phase::SyncTarget(target) => {
+                let pace = target.paced.then_some(self.resync_orders.due);
+                earliest(target.retry_at, pace)
+            }
+            _ => None,
+        }
+    }
+
+    /// The session ended: pieces that are being written end by themselves, all others are forgotten.
+    pub(super) fn abandon_target(&mut self, out: &mut Outbox) {
+        self.target_requests.remove_where(|_| true);
+        let gone = self.target_writes.remove_where(|write| !write.started);
+        self.release_locks(gone.into_iter().map(|write| write.ticket), out);
+    }
+
+    /// Records "in sync from `view`", if this replica lacks nothing (R19).
+    pub(crate) fn on_prepare_add(&mut self, view: crate::types::ViewNumber, out: &mut Outbox) {
+        let phase = self.session.as_ref().map(|session| &session.phase);
+        if matches!(phase, Some(Phase::ForwardTarget)) {
+            return self.on_prepare_return(view, out);
+        }
+        let equal = matches!(phase, Some(Phase::MirrorTarget));
+        if !equal || self.dirty_blocks() > 0 || self.is_doubted() {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        // The source sends this only after the round that made both sides durable.
+        self.settle();
+        self.coarse = false;
+        self.begin_writeback(out);
+        self.name_base(out);
+        self.record_in_sync_from(view, out);
+    }
+}

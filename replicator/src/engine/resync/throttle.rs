@@ -1,0 +1,490 @@
+//! How fast a resync goes when guests come first.
+//!
+//! The Primary knows how long its guests' writes take. While a resync or a verify runs, it looks back every
+//! [`Engine::THROTTLE_WINDOW`]. If the 99th percentile exceeds the target, less is copied; otherwise a little more,
+//! until something else is the limit. Small increases and large cuts converge without a model of the disks (TCP's
+//! rule, RFC 5681). DRBD's `c-fill-target` controls the fill of the link instead, which says nothing about guests.
+//!
+//! This suits guests that write now and then. Guests that always write also keep three quarters of the writes
+//! that they make without copying ([`rests`]).
+//!
+//! The side that requests blocks keeps the pace: the Primary in a verify, and the target in a resync, to which
+//! the Primary sends it. A pace is advice: no data is less safe without it.
+
+use core::num::NonZeroU64;
+use core::time::Duration;
+
+use self::rests::{Felt, Loss, Next, Rests};
+use crate::engine::replication::session::Phase;
+use crate::engine::request::gate::Closed;
+use crate::engine::{Engine, Outbox};
+use crate::protocol::Message;
+use crate::types::latency::{LATENCY_BUCKETS, latency_bound, latency_bucket};
+use crate::types::{BLOCK_LEN, Instant, ResyncRate};
+
+mod rests;
+
+/// The limit that guests' writes set for resyncs and verifies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Advice {
+    /// Bytes a second; `None`: no limit.
+    pub(crate) pace: Option<NonZeroU64>,
+    /// The write latency of guests that led to this limit (99th percentile).
+    pub(crate) latency: Duration,
+}
+
+impl Advice {
+    pub(crate) const NONE: Self = Self {
+        pace: None,
+        latency: Duration::ZERO,
+    };
+}
+
+/// Latencies of guests' writes, counted by bucket. Older ones weigh less.
+#[derive(Clone, Debug)]
+struct Latencies {
+    weights: [u32; LATENCY_BUCKETS],
+}
+
+impl Latencies {
+    /// Weight of a new write, large enough to fade in steps.
+    const FRESH: u32 = 64;
+
+    const EMPTY: Self = Self {
+        weights: [0; LATENCY_BUCKETS],
+    };
+
+    fn note(&mut self, latency: Duration) {
+        let weight = &mut self.weights[latency_bucket(latency)];
+        *weight = weight.saturating_add(Self::FRESH);
+    }
+
+    /// Called after each window: every weight loses a quarter.
+    fn fade(&mut self) {
+        for weight in &mut self.weights {
+            *weight = *weight / 4 * 3;
+        }
+    }
+
+    /// The 99th percentile; `None` without any write.
+    fn p99(&self) -> Option<Duration> {
+        let total: u64 = self.weights.iter().copied().map(u64::from).sum();
+        let mut above = 0;
+        let mut rest = self.weights.iter().enumerate().rev();
+        rest.find(|(_, weight)| {
+            above += u64::from(**weight);
+            above * 100 > total
+        })
+        .map(|(bucket, _)| latency_bound(bucket))
+    }
+}
+
+/// State of the throttle, which works while `window` is there.
+#[derive(Clone, Debug)]
+pub(crate) struct Throttle {
+    latencies: Latencies,
+    window: Option<Window>,
+    advice: Advice,
+    /// The pace was just reduced. The next window may still show the effect of the old one, so it does not reduce
+    /// it again.
+    settling: bool,
+    /// Grows with each window in which guests were too slow although hardly anything was copied; see `IN_VAIN`.
+    in_vain: u32,
+    /// What the last window copied, in bytes a second.
+    rate: u64,
+    /// Since when requests wait at the gate because too much is in flight.
+    busy_since: Option<Instant>,
+    /// Windows in a row without a write.
+    quiet: u32,
+    /// Write latency of guests that the resync does not cause. `None` while it is not known to exceed the target.
+    baseline_latency: Option<Duration>,
+    /// What guests that always write achieve without copying.
+    rests: Rests,
+    /// Copying rate without a limit, in bytes a second. It is measured again now and then, because a volume is
+    /// not the same everywhere: one part is zeroes and the next is not.
+    free_rate: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Window {
+    begun: Instant,
+    ends: Instant,
+    /// Blocks copied or compared before this window.
+    moved: u64,
+    /// Guests' writes that were answered in this window.
+    writes: u32,
+    felt: Felt,
+    /// Copying has no limit in this window, to measure `free_rate`.
+    free: bool,
+}
+
+impl Throttle {
+    /// The lowest pace in bytes a second, so that a resync always goes on: 1 TiB in a day and a half.
+    const FLOOR: u64 = 8 << 20;
+    /// Busy guests cannot push copying below 1/4 of the rate that it reaches without a limit. Otherwise a disk
+    /// that is slow under mixed load would leave the volume with one copy for days.
+    const LEFT_BY_BUSY: u64 = 4;
+    /// Added to `in_vain` for each window in which guests were too slow although copying was near `FLOOR`. A good
+    /// window subtracts 1.
+    const IN_VAIN: u32 = 16;
+    /// From this value of `in_vain` on, something other than the resync must be slowing the guests. Reached after
+    /// six bad seconds, or after a minute with a bad window every two seconds.
+    const IN_VAIN_MAX: u32 = 12 * Self::IN_VAIN;
+    /// After more windows than this without a write, there is no guest that could suffer.
+    const QUIET: u32 = 2;
+    /// The pace grows by 1/`DOUBLE` of itself while no guest writes, by 1/`WALK` far from the target, and by
+    /// 1/`CREEP` near it.
+    const DOUBLE: u64 = 1;
+    const WALK: u64 = 8;
+    const CREEP: u64 = 32;
+
+    pub(crate) const fn new() -> Self {
+        Self {
+            latencies: Latencies::EMPTY,
+            window: None,
+            advice: Advice::NONE,
+            settling: false,
+            in_vain: 0,
+            rate: 0,
+            busy_since: None,
+            quiet: 0,
+            baseline_latency: None,
+            rests: Rests::new(),
+            free_rate: 0,
+        }
+    }
+
+    fn is_watching(&self) -> bool {
+        self.window.is_some()
+    }
+
+    /// The limit that applies now. In a rest its latency is zero, because guests did not cause it.
+    fn advice(&self) -> Advice {
+        match &self.window {
+            Some(window) if window.felt.rests => Advice {
+                pace: NonZeroU64::new(Self::FLOOR),
+                latency: Duration::ZERO,
+            },
+            Some(window) if window.free => Advice::NONE,
+            _ => self.advice,
+        }
+    }
+
+    fn begin_window(&mut self, now: Instant, moved: u64, next: Next) {
+        self.window = Some(Window {
+            begun: now,
+            ends: now.plus(Engine::THROTTLE_WINDOW),
+            moved,
+            writes: 0,
+            felt: Felt::begin(now, next == Next::Rest),
+            free: next == Next::Free,
+        });
+    }
+
+    fn note(&mut self, now: Instant, latency: Duration) {
+        if let Some(window) = &mut self.window {
+            window.writes += 1;
+            window.felt.note(now, latency);
+            self.latencies.note(latency);
+        }
+    }
+
+    /// Ends a window and begins the next one. `moved`: blocks copied or compared so far; `waiting`: how long the
+    /// oldest write under way has waited. Returns whether the pace has changed.
+    fn turn(&mut self, now: Instant, target: Duration, moved: u64, waiting: Duration) -> bool {
+        let Some(window) = self.window else {
+            return false;
+        };
+        let before = self.advice().pace;
+        let rate = rate_of(moved.saturating_sub(window.moved), now.since(window.begun));
+        let next = if window.felt.rests {
+            // A rest is evaluated only by `rests`: hardly anything was copied that could have slowed guests.
+            self.forget_felt();
+            self.rests.note_rest(window.felt, now)
+        } else if window.free {
+            self.forget_felt();
+            self.free_rate = rate;
+            Next::Copy
+        } else {
+            // The window before counts as well: a target that paused for a moment is not slow.
+            let rate = rate.max(core::mem::replace(&mut self.rate, rate));
+            if self.advice.pace.is_none() {
+                self.free_rate = rate;
+            }
+            let (loss, next) = self.rests.note_copied(window.felt, now);
+            self.look_back(&window, rate, target, waiting, loss);
+            self.latencies.fade();
+            next
+        };
+        self.begin_window(now, moved, next);
+        self.advice().pace != before
+    }
+
+    /// Forgets the latencies so far, since copying changes now.
+    fn forget_felt(&mut self) {
+        self.settling = false;
+        self.latencies = Latencies::EMPTY;
+    }
+
+    fn look_back(
+        &mut self,
+        window: &Window,
+        rate: u64,
+        target: Duration,
+        waiting: Duration,
+        loss: Loss,
+    ) {
+        // Guests that have stopped writing do not suffer any more.
+        let p99 = self.latencies.p99().filter(|_| window.writes > 0);
+        let felt = p99.map_or(waiting, |p99| p99.max(waiting));
+        let bearable = self
+            .baseline_latency
+            .map_or(target, |baseline| baseline.max(target));
+        if felt > Duration::ZERO {
+            self.advice.latency = felt;
+        }
+        let settling = core::mem::take(&mut self.settling);
+        if felt > bearable {
+            if !settling {
+                self.slow_down(rate, p99);
+            }
+            return;
+        }
+        self.in_vain = self.in_vain.saturating_sub(1);
+        if let (Some(baseline), Some(p99)) = (self.baseline_latency, p99) {
+            // It also fades, so that a value learnt while something else was wrong is tested again.
+            let less = (baseline - baseline / 256).min(beyond(p99));
+            self.baseline_latency = Some(less).filter(|less| *less > target);
+        }
+        self.quiet = match window.writes {
+            0 => self.quiet + 1,
+            _ => 0,
+        };
+        let more = match loss {
+            Loss::TooMuch(would_do) => {
+                if !settling {
+                    self.leave_to_busy(rate, would_do);
+                }
+                return;
+            }
+            _ if self.quiet > Self::QUIET => Self::DOUBLE,
+            Loss::Little if felt <= bearable / 2 => Self::WALK,
+            _ => Self::CREEP,
+        };
+        self.speed_up(rate, more);
+    }
+
+    /// Ends a window in which no guest could suffer: none is served, or writes are held by order.
+    fn turn_unfelt(&mut self, now: Instant, moved: u64) -> bool {
+        self.latencies = Latencies::EMPTY;
+        self.quiet = Self::QUIET;
+        if let Some(window) = &mut self.window {
+            window.writes = 0;
+            window.felt = Felt::begin(window.begun, window.felt.rests);
+        }
+        self.turn(now, Duration::MAX, moved, Duration::ZERO)
+    }
+
+    fn slow_down(&mut self, rate: u64, p99: Option<Duration>) {
+        let pace = self.advice.pace.map_or(rate, |pace| pace.get().min(rate));
+        if pace <= 2 * Self::FLOOR
+            && let Some(p99) = p99
+        {
+            self.in_vain += Self::IN_VAIN;
+            if self.in_vain >= Self::IN_VAIN_MAX {
+                self.in_vain = 0;
+                self.baseline_latency = Some(beyond(p99));
+            }
+        }
+        self.settle_at(pace / 10 * 7);
+    }
+
+    /// Busy guests lose too many writes: reduces the pace to about `would_do` thousandths.
+    fn leave_to_busy(&mut self, rate: u64, would_do: u32) {
+        let asked = self.advice.pace.map_or(rate, NonZeroU64::get);
+        let pace = asked.min(rate);
+        let least = self.free_rate / Self::LEFT_BY_BUSY;
+        if pace > least {
+            let less = (pace / 1000).saturating_mul(u64::from(would_do));
+            self.settle_at(less.min(pace / 10 * 7).max(least));
+        } else if asked < least {
+            // Something else slowed guests for a moment and pushed the pace below `least`: it recovers.
+            self.set(Some((asked + asked / Self::WALK).min(least)));
+        }
+    }
+
+    fn settle_at(&mut self, pace: u64) {
+        self.set(Some(pace));
+        self.settling = true;
+        self.quiet = 0;
+        // Only writes from now on show the effect of the new pace.
+        self.latencies = Latencies::EMPTY;
+    }
+
+    /// Raises the pace by 1/`part` of itself.
+    fn speed_up(&mut self, rate: u64, part: u64) {
+        let Some(pace) = self.advice.pace.map(NonZeroU64::get) else {
+            return;
+        };
+        let pace = pace.saturating_add((pace / part).max(1));
+        // A pace that copying does not come near is no limit, so it is removed. Near the floor this is not known yet.
+        let idle = pace > 2 * Self::FLOOR && pace / 2 > rate;
+        self.set((!idle).then_some(pace));
+    }
+
+    fn set(&mut self, pace: Option<u64>) {
+        self.advice.pace = pace.and_then(|pace| NonZeroU64::new(pace.max(Self::FLOOR)));
+    }
+}
+
+/// Half as much again: two latency buckets more.
+fn beyond(latency: Duration) -> Duration {
+    latency.saturating_add(latency / 2)
+}
+
+/// Converts blocks in a time to bytes a second.
+fn rate_of(blocks: u64, time: Duration) -> u64 {
+    let bytes = u128::from(blocks) * u128::from(BLOCK_LEN) * 1_000_000;
+    u64::try_from(bytes / time.as_micros().max(1)).unwrap_or(u64::MAX)
+}
+
+impl Engine {
+    /// How often guests' latencies are judged while something is copied: long enough for a pace to take effect,
+    /// but much shorter than what a person would call slow.
+    pub const THROTTLE_WINDOW: Duration = Duration::from_millis(250);
+
+    /// A guest's write was answered.
+    pub(crate) fn note_write_latency(&mut self, latency: Duration) {
+        self.throttle.note(self.now, latency);
+    }
+
+    pub(crate) fn throttle_deadline(&self) -> Option<Instant> {
+        self.throttle.window.map(|window| window.ends)
+    }
+
+    /// The limit that guests' writes set for what this side requests.
+    pub(super) fn advice(&self) -> Advice {
+        if self.resync_rate() == ResyncRate::Unlimited {
+            Advice::NONE
+        } else if self.active.is_some() {
+            self.throttle.advice()
+        } else {
+            let session = self.session.as_ref().filter(|_| self.resync_copies());
+            session.map_or(Advice::NONE, |session| session.advice)
+        }
+    }
+
+    /// The write latency of guests for which copying is slowed down now; `None` if it is not, or only rests for a
+    /// moment.
+    pub(crate) fn throttled(&self) -> Option<Duration> {
+        let advice = self.advice();
+        let held = advice.pace.is_some() && advice.latency > Duration::ZERO;
+        held.then_some(advice.latency)
+    }
+
+    /// Starts the throttle when there is something to copy, ends its windows, and stops it when nothing is copied
+    /// any more.
+    pub(crate) fn pump_throttle(&mut self, out: &mut Outbox) {
+        if !self.guests_come_first() {
+            if self.throttle.is_watching() {
+                self.throttle = Throttle {
+                    busy_since: self.throttle.busy_since,
+                    ..Throttle::new()
+                };
+                // A target with a limit would otherwise keep to it after a pause.
+                self.pass_advice_on(out);
+            }
+            return;
+        }
+        let (now, moved) = (self.now, self.moved_blocks());
+        match self.throttle.window {
+            None => self.throttle.begin_window(now, moved, Next::Copy),
+            Some(window) if now < window.ends => {}
+            Some(_) => {
+                let changed = match self.may_admit() {
+                    Err(Closed::NotPrimary | Closed::Held(_)) => {
+                        self.throttle.turn_unfelt(now, moved)
+                    }
+                    _ if self.is_suspended() => self.throttle.turn_unfelt(now, moved),
+                    Ok(()) | Err(Closed::Busy) => {
+                        let target = self.config.guest_latency_target;
+                        self.throttle.turn(now, target, moved, self.longest_wait())
+                    }
+                };
+                if changed {
+                    self.pass_advice_on(out);
+                }
+            }
+        }
+    }
+
+    /// Whether guests are served here while something is copied or compared that they do not wait for.
+    fn guests_come_first(&self) -> bool {
+        let served = self.active.as_ref().is_some_and(|active| active.serving);
+        let wanted = self.resync_rate() != ResyncRate::Unlimited;
+        served && wanted && (self.resync_copies() || self.is_verifying())
+    }
+
+    /// Whether a resync copies blocks now that guests do not wait for, and that no operator holds.
+    fn resync_copies(&self) -> bool {
+        let copies = match self.session.as_ref().map(|session| &session.phase) {
+            Some(Phase::SyncSource(source)) => !source.is_exchanging() && !source.sync.equalise,
+            Some(Phase::SyncTarget(target)) => target.pulling && !target.sync.equalise,
+            Some(Phase::ForwardSource) => self.own_resync_left() > 0,
+            _ => false,
+        };
+        copies && !self.sync_is_paused()
+    }
+
+    /// How long the oldest write has been waiting, under way or at the gate.
+    fn longest_wait(&self) -> Duration {
+        let waits = [self.oldest_write(), self.throttle.busy_since];
+        let since = waits.into_iter().flatten().min();
+        since.map_or(Duration::ZERO, |since| self.now.since(since))
+    }
+
+    /// Since when requests wait at the gate because too much is in flight.
+    pub(crate) fn waiting_since(&self) -> Option<Instant> {
+        self.throttle.busy_since
+    }
+
+    /// Notes whether requests wait at the gate because too much is in flight.
+    pub(crate) fn note_gate(&mut self, busy: bool) {
+        let since = self.throttle.busy_since.take();
+        self.throttle.busy_since = since.or(Some(self.now)).filter(|_| busy);
+    }
+
+    fn moved_blocks(&self) -> u64 {
+        let resynced = self.progress.map_or(0, |progress| progress.done_blocks);
+        let verified = self
+            .verify_report()
+            .map_or(0, |report| report.checked_blocks);
+        resynced + verified
+    }
+
+    fn pass_advice_on(&mut self, out: &mut Outbox) {
+        if self.session_is_source() {
+            let Advice { pace, latency } = self.throttle.advice();
+            self.send(Message::ResyncAdvice { pace, latency }, out);
+        }
+    }
+
+    /// The Primary has sent the limit that its guests' writes set for this side's resync.
+    pub(crate) fn on_resync_advice(
+        &mut self,
+        pace: Option<NonZeroU64>,
+        latency: Duration,
+        out: &mut Outbox,
+    ) {
+        if let Some(session) = &mut self.session {
+            let floor = NonZeroU64::new(Throttle::FLOOR);
+            let pace = pace.max(floor.filter(|_| pace.is_some()));
+            session.advice = Advice { pace, latency };
+        }
+        self.shorten_pace_wait();
+        self.pull(out);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,413 @@
+//! Role and view: activation, step-down, committed views, drain before a takeover.
+
+use super::add::Add;
+use crate::engine::disk::attach::MetaThen;
+use crate::engine::request::flush::NextRound;
+use crate::engine::{
+    Action, CloseReason, Engine, Event, GrowEnd, LocalDisk, Outbox, ReplicaMark, VerifyEnd,
+};
+use crate::meta::ReplicaState;
+use crate::types::{
+    Activation, CommittedView, InSync, Instant, ReplicationProtocol, View, ViewCause, ViewNumber,
+};
+
+/// State of an activated Primary.
+#[derive(Clone, Debug)]
+pub(crate) struct Active {
+    /// The view that the activation began with.
+    pub(crate) began: ViewNumber,
+    /// The newest view this activation committed.
+    pub(crate) view: View,
+    /// The replica's superblock has recorded the activation.
+    recorded: bool,
+    /// The activation is recorded and no earlier operation can still reach the disk, so guests are served.
+    pub(crate) serving: bool,
+    /// The replica was new, and the voter store has not been told yet that it is used.
+    is_first: bool,
+    /// An Add that was started, until a view shows how it ended (R4).
+    pub(crate) add: Option<Add>,
+}
+
+impl Engine {
+    pub(crate) fn activate(&mut self, activation: &Activation, out: &mut Outbox) {
+        let view = *activation.view();
+        if activation.node() != self.config.node {
+            return;
+        }
+        let known = !self.is_doubted() && self.exchanged_in(&view).is_none();
+        let fit = self.unfit_for(&view).is_none() && known && self.is_named_in(&view);
+        if self.local != LocalDisk::Attached || !fit || !self.is_whole_for(&view) {
+            crate::rare!("an activation finds no fit replica");
+            out.push(Action::Event(Event::NotActivated { view: view.number }));
+            return;
+        }
+        self.end_session(CloseReason::RoleChanged, out);
+        self.lose_shorten(out);
+        self.forget_suspend();
+        self.forget_snapshot();
+        self.missed = None;
+        self.era += 1;
+        self.old_ops = self.ops_that_count();
+        self.lease_until = Instant::ZERO;
+        self.draining = None;
+        self.quiesce = None;
+        // The peer may still lack writes that an earlier activation acknowledged ahead of it.
+        let beside_peer = view.in_sync.contains(self.config.node.peer());
+        let tail = beside_peer && self.dirty_blocks() > 0;
+        let record = self.replica.as_ref().map(|it| it.superblock.current());
+        let was_ahead = record.is_some_and(|it| it.may_be_ahead);
+        let is_first = record.is_some_and(crate::meta::Superblock::is_new);
+        self.ahead_lost = tail && was_ahead;
+        crate::rare!(
+            "the peer lacks what an earlier activation answered (R17)",
+            if self.ahead_lost
+        );
+        self.peer_lost_reported = false;
+        self.view = Some(view);
+        self.active = Some(Active {
+            began: view.number,
+            view,
+            recorded: false,
+            serving: false,
+            is_first,
+            add: None,
+        });
+        // Guests see the loss when they are served (`note_loss_shown`). If this process dies before that, the next
+        // activation must be lossy, too (R17): no boot id is recorded until then.
+        if let Some(replica) = &mut self.replica {
+            replica.lost_volatile = view.lossy;
+        }
+        // If it was promoted by force, or is new, its earlier failure does not count any more.
+        self.note_whether_failed(false);
+        let boot_id = if view.lossy { 0 } else { self.config.boot_id };
+        let under_a = self.config.protocol == ReplicationProtocol::A;
+        // What only this disk has from an earlier activation does not matter once the peer has left the view.
+        let ahead = under_a || (was_ahead && beside_peer);
+        let only_copy_in = self.only_copy_in(&view);
+        // Guests are served only after this is recorded.
+        self.ahead_record.change(ahead);
+        self.record(
+            |superblock| {
+                if superblock.state == ReplicaState::Failed {
+                    // Promoted by force, or new. The disk may have lost blocks that no mark mentions.
+                    superblock.bitmap_base = None;
+                    superblock.zero_proven = false;
+                }
+                superblock.may_be_ahead = ahead;
+                superblock.may_be_behind = false;
+                superblock.state = ReplicaState::InSync { since: view.number };
+                superblock.data_generation = Some(view.data_generation);
+                superblock.last_view = view.number;
+                superblock.in_sync_from = None;
+                superblock.only_copy_in = only_copy_in;
+                superblock.open = true;
+                superblock.boot_id = boot_id;
+            },
+            MetaThen::Activated(view.number),
+            out,
+        );
+        self.forget_devices(out);
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// Whether the attached replica is the one that `view` names for this node. Its disk may have been replaced while
+    /// the voters decided, and the controller hears of that later. Also true if the view names none, as in tests: the
+    /// controller refuses such a view itself.
+    fn is_named_in(&self, view: &View) -> bool {
+        let attached = self.replica.as_ref();
+        let named = view.replicas[self.config.node.index()];
+        named.is_none() || named == attached.map(|it| it.superblock.current().replica)
+    }
+
+    /// Whether the replica has what `view` says that it has. The controller has checked that, but by facts that may be
+    /// older than a lost cache or the beginning of a resync, and an activation would erase the record of these.
+    fn is_whole_for(&self, view: &View) -> bool {
+        self.replica.as_ref().is_some_and(|replica| {
+            let kept = self.eligible() && (view.lossy || !replica.lost_volatile);
+            kept || replica.superblock.current().is_new() || view.cause == ViewCause::Forced
+        })
+    }
+
+    pub(crate) fn on_activation_recorded(&mut self, view: ViewNumber, out: &mut Outbox) {
+        if let Some(active) = &mut self.active
+            && active.began == view
+        {
+            active.recorded = true;
+            if core::mem::take(&mut active.is_first) {
+                // From now on a backup of the new replica is older than the voter store remembers.
+                self.note_written(out);
+            }
+        }
+        self.pump_serving(out);
+    }
+
+    /// Begins to serve once the activation is recorded and no operation of an earlier session or activation can
+    /// still reach the disk (R14). Otherwise a slow write of the old Primary could land after a flush that did
+    /// not cover it. Before a takeover the disk was drained, before this node's own view is renewed it was not.
+    pub(crate) fn pump_serving(&mut self, out: &mut Outbox) {
+        let drained = (self.old_ops == 0 && self.peer_work.is_empty()) || !self.local_usable();
+        crate::rare!(
+            "serving waits for operations of before (R14)",
+            if !drained && self.active.as_ref().is_some_and(|it| it.recorded)
+        );
+        if let Some(active) = &mut self.active
+            && active.recorded
+            && drained
+            && !active.serving
+        {
+            active.serving = true;
+            let lossy = active.view.lossy;
+            out.push(Action::Event(Event::Serving));
+            out.push(Action::Event(Event::Changed));
+            if lossy && self.local == LocalDisk::Attached {
+                crate::rare!("guests are served over a loss (R17)");
+                self.note_loss_shown(out);
+            }
+        }
+    }
+
+    /// Records that the loss in a lossy view has become visible, since guests are served. Nothing waits for this
+    /// record: if it is lost, the next activation is only lossy once more.
+    fn note_loss_shown(&mut self, out: &mut Outbox) {
+        if let Some(replica) = &mut self.replica {
+            replica.lost_volatile = false;
+        }
+        let boot_id = self.config.boot_id;
+        self.record(
+            |superblock| superblock.boot_id = boot_id,
+            MetaThen::Nothing,
+            out,
+        );
+    }
+
+    /// Ends the activation. Everything in flight fails for ever, and its blocks stay marked (R9).
+    pub(crate) fn step_down(&mut self, out: &mut Outbox) {
+        let Some(active) = self.active.take() else {
+            return;
+        };
+        self.note_served_alone(&active);
+        self.drop_guests(out);
+        // This comes first, or these writes would get the locks that a verify or a resync releases.
+        self.drop_waiting_writes(out);
+        self.forget_own_resync(out);
+        // Others may write to the peer's disk from now on.
+        self.missed = None;
+        self.end_verify(VerifyEnd::RoleChanged, out);
+        self.end_grow(GrowEnd::RoleChanged, out);
+        self.lose_shorten(out);
+        self.forget_repairs();
+        self.end_session(CloseReason::RoleChanged, out);
+        self.mark_unretired();
+        self.drop_waiting_writes(out);
+        self.drop_waiting_reads(out);
+        self.next_round = NextRound::default();
+        self.quiesce = None;
+        self.lease_until = Instant::ZERO;
+        out.push(Action::Event(Event::NotServing));
+        out.push(Action::Event(Event::Changed));
+    }
+
+    pub(crate) fn committed(&mut self, committed: &CommittedView, out: &mut Outbox) {
+        let view = *committed.view();
+        let node = self.config.node;
+        if !self.is_news(&view) {
+            return;
+        }
+        let Some(active) = &mut self.active else {
+            return self.learned(view, out);
+        };
+        if view.primary != node {
+            // The controller will step down; nothing here may depend on this view.
+            return;
+        }
+        self.view = Some(view);
+        // Whether the views before and now count on the peer.
+        let peer = node.peer();
+        let counted = active.view.in_sync.contains(peer);
+        let counts = view.in_sync.contains(peer);
+        let own_returns = view.in_sync.contains(node) && !active.view.in_sync.contains(node);
+        let add = active.add.take().map(|add| add.view);
+        let overtaken = add.filter(|add| *add != view.number || view.in_sync != InSync::BOTH);
+        let needed = counted || add.is_some();
+        let added = counts && !counted;
+        active.view = view;
+        self.note_view_of_growth(&view, out);
+        self.note_view_of_shortening(&view, out);
+        if overtaken.is_some() {
+            self.forget_add_round();
+            self.void_own_return(out);
+            self.tell_add_aborted(out);
+        }
+        if needed && !counts {
+            self.note_removed();
+            self.end_session(CloseReason::Removed, out);
+        }
+        if self.is_primary_alone_in_sync() && self.local == LocalDisk::Failed {
+            self.record_only(view.number, out);
+        }
+        if added && self.leaving() && !self.peer_is_equal() {
+            // This disk has failed since. In the next session the peer serves for it, or says that it lacks something.
+            self.end_session(CloseReason::DiskChanged, out);
+        } else if let Some(session) = &mut self.session
+            && added
+            && session.hello_sent.is_some()
+            && session.prepared != Some(view.number)
+        {
+            // A second guard behind `awaits_add`. The peer has no record of this Add, and would never count itself as
+            // in sync. It has to leave and be added again; until then no Leave may hand over to it.
+            session.stranger = true;
+            out.push(Action::Event(Event::PeerUnprepared));
+        }
+        let under_a = self.config.protocol == ReplicationProtocol::A;
+        if !under_a && !counts {
+            self.ahead_record.change(false);
+        }
+        let only_copy_in = self.only_copy_in(&view);
+        self.record(
+            |superblock| {
+                superblock.last_view = view.number;
+                superblock.only_copy_in = only_copy_in;
+                superblock.may_be_ahead &= under_a || counts;
+            },
+            MetaThen::Nothing,
+            out,
+        );
+        if own_returns {
+            self.end_own_resync(&view, out);
+        }
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// Takes note of a committed view that was heard by gossip. A Secondary brings its own record in line.
+    pub(crate) fn learned(&mut self, view: View, out: &mut Outbox) {
+        if !self.is_news(&view) || self.active.is_some() {
+            return;
+        }
+        let has_other_history = self.has_other_history(&view);
+        self.view = Some(view);
+        out.push(Action::Event(Event::Changed));
+        self.leave_superseded(&view, out);
+        // First: a crash after the record that it is outdated alone would hide this.
+        if has_other_history {
+            self.take_own_lineage(out);
+        }
+        self.align_with_view(out);
+    }
+
+    /// Brings a Secondary's own record in line with the newest view, after either of them has become known.
+    pub(crate) fn align_with_view(&mut self, out: &mut Outbox) {
+        let Some(view) = self.view.filter(|_| self.active.is_none()) else {
+            return;
+        };
+        if self.local == LocalDisk::Attached
+            && let Some(error) = self.unfit_for(&view)
+        {
+            crate::rare!("a replica lacks a volume of the view");
+            return self.give_back(error, out);
+        }
+        self.look_at_devices(&view, out);
+        self.forget_devices(out);
+        if self.record_rules_out(&view) {
+            self.take_own_lineage(out);
+        }
+        let named = view.in_sync.contains(self.config.node);
+        let Some(superblock) = self
+            .replica
+            .as_ref()
+            .map(|r| r.superblock.current().clone())
+        else {
+            return;
+        };
+        // The voter store may be older than what the replica had heard before its process died.
+        let newer = view.number > superblock.last_view;
+        let recorded = superblock
+            .in_sync_from
+            .is_some_and(|from| from <= view.number);
+        match superblock.state {
+            ReplicaState::InSync { .. } if !named && newer => {
+                crate::rare!("a replica hears that it is outdated (R10)");
+                let change = |s: &mut crate::meta::Superblock| {
+                    s.state = ReplicaState::Outdated;
+                    s.last_view = view.number;
+                };
+                self.record(change, MetaThen::Nothing, out);
+            }
+            ReplicaState::Outdated | ReplicaState::SyncTarget if named && recorded => {
+                crate::rare!("a replica hears from others that it was added (R19)");
+                let change = |s: &mut crate::meta::Superblock| {
+                    s.state = ReplicaState::InSync { since: view.number };
+                    s.in_sync_from = None;
+                    s.last_view = view.number;
+                };
+                self.record(change, MetaThen::Nothing, out);
+                self.record_in_store(ReplicaMark::Clean, out);
+            }
+            // Not a replica that was already failed when it was attached: its data may be old.
+            ReplicaState::Failed
+                if newer && self.local == LocalDisk::Failed && self.is_only_in_sync() =>
+            {
+                crate::rare!("a failed replica hears that it is the last");
+                self.record_only(view.number, out);
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether this replica may be promoted as far as its own record goes (R10). The register
+    /// decides whether a view names it.
+    pub(crate) fn eligible(&self) -> bool {
+        let Some(replica) = &self.replica else {
+            return false;
+        };
+        let superblock = replica.superblock.current();
+        let whole = matches!(superblock.state, ReplicaState::InSync { .. })
+            || (superblock.in_sync_from.is_some() && superblock.state != ReplicaState::Failed);
+        self.local == LocalDisk::Attached && whole && !replica.doubted
+    }
+
+    /// The controller reports that the Add or Leave prepared here, or the takeover that this engine drains for, will
+    /// never become a view.
+    pub(crate) fn on_proposal_aborted(&mut self, out: &mut Outbox) {
+        self.draining = None;
+        if let Some(active) = &mut self.active
+            && active.add.take().is_some()
+        {
+            crate::rare!("an add is given up by the controller (R19)");
+            self.forget_add_round();
+            self.void_own_return(out);
+            self.tell_add_aborted(out);
+            if self.leaving() && !self.strict() {
+                // Only this Add could have let the peer serve for the failed disk (`stop_local_disk`).
+                self.end_session(CloseReason::DiskChanged, out);
+            }
+        }
+        // `pump_leave` prepares another Leave.
+        self.leave_asked = None;
+    }
+
+    // --- Drain before a takeover -----------------------------------------------------------
+
+    /// Prepares a takeover (R13): ends the session and waits until nothing that was submitted can land later.
+    pub(crate) fn drain(&mut self, seal: ViewNumber, out: &mut Outbox) {
+        self.seal = self.seal.max(seal);
+        self.draining = Some(seal);
+        self.end_session(CloseReason::Drained, out);
+    }
+
+    pub(crate) fn pump_drain(&mut self, out: &mut Outbox) {
+        crate::rare!(
+            "a takeover waits for what was submitted (R13)",
+            if self.draining.is_some() && !self.disk_is_quiet()
+        );
+        if let Some(seal) = self.draining
+            && self.disk_is_quiet()
+            && self.peer_work.is_empty()
+        {
+            self.draining = None;
+            out.push(Action::Event(Event::Drained {
+                seal,
+                ok: self.eligible(),
+            }));
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! After a failure of the Primary's own disk, or if an operator takes it away: what is recorded about the replica, and
+//! how it leaves the view (R18).
+//!
+//! Invariant: a replica is recorded as failed only while the peer answers for every acknowledged write.
+
+use crate::engine::disk::attach::MetaThen;
+use crate::engine::replication::session::Phase;
+use crate::engine::{Action, CloseReason, Engine, Event, LocalDisk, Outbox, ReplicaMark};
+use crate::meta::recovery::note_lost_cache;
+use crate::meta::{ReplicaState, Superblock};
+use crate::protocol::Message;
+use crate::types::{DiskError, ReplicationProtocol, ViewNumber, WriteEpoch};
+
+/// What a Primary waits for before it gives up a working disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GiveUp {
+    /// The peer must flush the writes up to this epoch: with `flush-sync = false` guests may have flushed them here
+    /// alone.
+    PeerFlush(WriteEpoch),
+    /// The peer must confirm every acknowledged write.
+    PeerWrites,
+}
+
+impl Engine {
+    /// Records in two places that this replica failed (R23).
+    pub(crate) fn record_failed(&mut self, out: &mut Outbox) {
+        crate::rare!("a failed replica is recorded in two places (R23)");
+        self.record_in_store(ReplicaMark::Failed, out);
+        self.record(Superblock::note_failed, MetaThen::Nothing, out);
+    }
+
+    /// What the voter store records of a failure that an attach finds, if there was one.
+    ///
+    /// Of a new replica only the metadata remember it. The resource may begin with that replica, and if the voter store
+    /// still called it failed after the next crash, the only copy could not serve.
+    pub(crate) fn mark_of_old_failure(&self) -> Option<ReplicaMark> {
+        let replica = self.replica.as_ref()?;
+        let superblock = replica.superblock.current();
+        if superblock.state != ReplicaState::Failed {
+            return None;
+        }
+        match superblock.is_new() && !replica.doubted {
+            true => Some(ReplicaMark::Clean),
+            false => Some(ReplicaMark::Failed),
+        }
+    }
+
+    /// Records a replica that had failed before a Remove or Leave, then on its way, made it the only one. It is
+    /// recorded as `fail_local_disk` does with an only replica; otherwise no node could ever serve again.
+    pub(super) fn record_only(&mut self, view: ViewNumber, out: &mut Outbox) {
+        // In this order: whoever dies in between must not come back with a replica that seems whole.
+        self.record_in_store(ReplicaMark::LostCache, out);
+        self.record_in_store(ReplicaMark::Clean, out);
+        self.record(
+            |superblock| {
+                superblock.state = ReplicaState::InSync { since: view };
+                note_lost_cache(superblock);
+            },
+            MetaThen::Nothing,
+            out,
+        );
+    }
+
+    /// An operator takes a working disk away from this Primary, for example because it reports bad sectors. Guests wait
+    /// until the Leave is decided, so the peer must be there and have everything, apart from writes in flight.
+    pub(crate) fn begin_leave(&mut self, out: &mut Outbox) {
+        if !self.has_spare_disk() {
+            self.give_up = None;
+        } else if self.says_ahead() {
+            // Not only if `flush-sync` is off now: it may have been a moment ago, and so may protocol A.
+            self.give_up = Some(GiveUp::PeerFlush(self.epoch));
+            self.want_round(out);
+        } else {
+            self.give_up = Some(GiveUp::PeerWrites);
+        }
+    }
+
+    /// An equal peer has made the writes up to `epoch` durable. A round that began before the order does not count.
+    pub(crate) fn note_peer_flushed(&mut self, epoch: WriteEpoch) {
+        if matches!(self.give_up, Some(GiveUp::PeerFlush(awaited)) if awaited <= epoch) {
+            self.give_up = Some(GiveUp::PeerWrites);
+        }
+    }
+
+    /// Whether this Primary's guests could use the peer's disk instead of the one here.
+    fn has_spare_disk(&self) -> bool {
+        let is_calm = self.quiesce.is_none() && self.draining.is_none();
+        let serves = self.active.as_ref().is_some_and(|active| active.serving);
+        let is_spare = self.own_in_sync() && self.peer_in_sync() && self.peer_is_equal();
+        serves && is_calm && is_spare && self.local == LocalDisk::Attached
+    }
+
+    /// Gives up a working disk once the peer's has every acknowledged write, and durably what guests have flushed. If
+    /// the connection broke or the peer lost power before that, it would have to serve without some of them, although
+    /// this disk has them. Meanwhile new writes and flushes follow protocol C (`protocol_now`), so this ends.
+    pub(crate) fn pump_give_up(&mut self, out: &mut Outbox) {
+        self.give_up = self.give_up.filter(|_| self.has_spare_disk());
+        if self.give_up == Some(GiveUp::PeerWrites) && self.ahead_bytes == 0 {
+            self.give_up = None;
+            self.begin_missed();
+            self.stop_local_disk(DiskError::Gone, out);
+        }
+    }
+
+    /// After a failure of the local disk: prepares the Leave as soon as the peer is equal. Once it is committed, the
+    /// peer's replica serves. The peer is asked once for each session and view.
+    pub(crate) fn pump_leave(&mut self, out: &mut Outbox) {
+        if !self.leaving() {
+            return;
+        }
+        if !self.peer_is_equal() {
+            // A peer that was still being made equal gets a new handshake, as the only replica left.
+            if self.strict() && (self.session_is_source() || self.waits_for_remove()) {
+                self.end_session(CloseReason::DiskChanged, out);
+            }
+            return;
+        }
+        // After the Leave the view counts on the peer alone. Acknowledged writes that the peer has not confirmed
+        // could still be lost with the link, and this disk may work again later.
+        if self.ahead_bytes > 0 {
+            return;
+        }
+        let peer = self.config.node.peer();
+        let (Some(active), Some(session)) = (&self.active, &self.session) else {
+            return;
+        };
+        let asked = (session.id, active.view.number.next());
+        if self.leave_asked == Some(asked) || !active.view.in_sync.contains(peer) {
+            return;
+        }
+        self.leave_asked = Some(asked);
+        // Not before: had the link broken with acknowledged writes on their way, this disk alone would have them.
+        if self
+            .replica_state()
+            .is_some_and(|it| it != ReplicaState::Failed)
+        {
+            self.record_failed(out);
+        }
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        session.phase = Phase::ForwardSource;
+        session.agreed = ReplicationProtocol::C;
+        self.send(Message::LeaveMarks { view: asked.1 }, out);
+    }
+
+    /// The peer has recorded the Leave. Only an answer to this side's question counts: otherwise a wrong peer could have
+    /// a working disk taken out of the view.
+    pub(crate) fn on_leave_ready(&self, view: ViewNumber, out: &mut Outbox) {
+        let answered = self.session.as_ref().map(|session| (session.id, view));
+        if answered == self.leave_asked {
+            out.push(Action::Event(Event::LeavePrepared { view }));
+        }
+    }
+}

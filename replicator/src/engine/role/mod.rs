@@ -1,0 +1,7 @@
+//! Who is Primary, and which replicas the view counts on.
+
+pub(super) mod activation;
+pub(super) mod add;
+pub(super) mod leave;
+pub(super) mod quiesce;
+pub(super) mod split_brain;

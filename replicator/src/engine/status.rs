@@ -1,0 +1,441 @@
+//! The engine's state as users and the controller see it.
+
+use super::replication::handshake::Rule;
+use super::replication::session::{Phase, Session};
+use super::{Engine, LocalDisk, MarkRun, Progress, ReplicaFacts, Snapshot};
+use crate::meta::{ReplicaState, Superblock};
+use crate::protocol::Refusal;
+use crate::types::{
+    BlockCount, BlockRange, ConnectionState, DiskState, NodeId, ReplicationState, Role, View,
+    ViewNumber,
+};
+
+impl Engine {
+    /// Role of this node: Primary only while it serves guests. Cheap, unlike a whole snapshot.
+    #[must_use]
+    pub fn role(&self) -> Role {
+        match &self.active {
+            Some(active) if active.serving => Role::Primary,
+            _ => Role::Secondary,
+        }
+    }
+
+    /// The newest view that this node has heard of. Cheap, unlike a whole snapshot.
+    #[must_use]
+    pub fn view_number(&self) -> ViewNumber {
+        let view = self.view.as_ref();
+        view.map_or(ViewNumber::NONE, |view| view.number)
+    }
+
+    /// The whole state, for status and metrics.
+    #[must_use]
+    pub fn snapshot(&self) -> Snapshot {
+        let peer = self.peer_hello();
+        Snapshot {
+            role: self.role(),
+            disk: self.disk_state(),
+            connection: self.connection_state(),
+            disconnected_at: self
+                .disconnected_at
+                .filter(|_| self.connection_state() != ConnectionState::Connected),
+            link_stalled: self.link_is_stalled(),
+            refused: self.refused,
+            protocol: self.protocol_in_force(),
+            replication: self.replication_state(),
+            peer_role: match peer {
+                None => Role::Unknown,
+                Some(hello) if hello.active.is_some() => Role::Primary,
+                Some(_) => Role::Secondary,
+            },
+            peer_disk: self.peer_disk_state(),
+            view: self.view_number(),
+            out_of_sync_blocks: self.dirty_blocks() + self.own_resync_left(),
+            resync: self.awaited_resync().or(self.progress),
+            sync_paused: self.sync_is_paused_here(),
+            peer_sync_paused: self.sync_is_paused_there(),
+            sync_waits: self.resync_orders.waits,
+            resync_rate: self.resync_rate(),
+            resync_pace: self.told_pace(),
+            throttled: self.throttled(),
+            outside_writes: self
+                .replica
+                .as_ref()
+                .is_some_and(|it| it.superblock.current().has_outside_writes()),
+            blank: self
+                .replica
+                .as_ref()
+                .is_some_and(|it| it.superblock.current().is_new()),
+            invalidate_pending: self.invalidate_is_pending(),
+            invalidations: self.invalidations(),
+            snapshot_accepted: self.snapshot_accepted(),
+            rule: self.rule(),
+            equality: self.equality(),
+            verify: self.verify_report().cloned(),
+            verifies_begun: self.verifies_begun(),
+            held: self.held_reason(),
+            room: self.room(),
+            grow: self.grow_report(),
+            shortenings: self.shortenings(),
+            integrity: self.checks_integrity(),
+            suspension: self.suspension(),
+            resumes: self.resumes(),
+            size_blocks: Some(self.volume_blocks().0).filter(|blocks| *blocks > 0),
+            rtt: self.session.as_ref().and_then(|session| session.rtt),
+            lag_bytes: self.ahead_bytes,
+            lag_since: self.ahead_since(),
+            marked_since: self.marked_since,
+            inflight: self.requests.len()
+                + self.queues.held.len()
+                + self.suspended_len()
+                + self.queues.zeroing.held().count(),
+            counters: self.counters,
+            waits: self.waits.clone(),
+        }
+    }
+
+    /// Number of requests, writes and reads in memory, for guests here and for the peer. It is 0 once all have ended:
+    /// one that stayed would never be freed.
+    #[must_use]
+    pub fn under_way(&self) -> usize {
+        let for_guests =
+            self.requests.len() + self.writes.len() + self.reads.len() + self.remote_reads.len();
+        let for_resyncs =
+            self.source_reads.len() + self.target_requests.len() + self.target_writes.len();
+        for_guests + for_resyncs + self.own_copies() + self.peer_work.len()
+    }
+
+    /// Keeps `marked_since` up to date. The first mark, and the end of the last one, always lead to a call at once.
+    pub(super) fn note_marks(&mut self) {
+        let behind = self.active.is_some() && self.dirty_blocks() > 0;
+        let since = self.marked_since.or(Some(self.now));
+        self.marked_since = since.filter(|_| behind);
+    }
+
+    /// What the controller must know of the local replica; `None` while none is attached.
+    #[must_use]
+    pub fn replica_facts(&self) -> Option<ReplicaFacts> {
+        if self.local != LocalDisk::Attached {
+            return None;
+        }
+        let replica = self.replica.as_ref()?;
+        let superblock = replica.superblock.current();
+        let own = replica.bitmap.size().0;
+        let theirs = self.peer_claim().map(|claim| claim.size_blocks);
+        let founded = superblock.data_generation.is_some();
+        let is_in_sync = matches!(superblock.state, ReplicaState::InSync { .. });
+        let served_in = match replica.was_closed {
+            true => superblock.last_view,
+            false => ViewNumber::NONE,
+        };
+        let size_blocks = match theirs {
+            _ if founded => self.volume_blocks().0,
+            // The end of its data would be cut off. A smaller peer is refused instead (`replication/handshake.rs`).
+            Some(theirs) if !superblock.is_protected() => own.min(theirs),
+            Some(_) | None => own,
+        };
+        Some(ReplicaFacts {
+            replica: superblock.replica,
+            data_generation: superblock.data_generation,
+            eligible: self.eligible(),
+            size_blocks,
+            blank: superblock.state == ReplicaState::Blank,
+            failed_new: superblock.state == ReplicaState::Failed && superblock.is_new(),
+            protected: superblock.is_protected(),
+            stranger: self
+                .view
+                .as_ref()
+                .is_some_and(|view| is_stranger(view, self.config.node, superblock)),
+            lost_volatile: replica.lost_volatile,
+            unclean: !replica.bitmap.is_empty(),
+            other_device: replica.doubted,
+            outside_writes: superblock.has_outside_writes(),
+            doubtful: self.disk_is_doubtful(),
+            behind: superblock.may_be_behind,
+            ahead: superblock.may_be_ahead,
+            unvouched: (is_in_sync && superblock.bitmap_base.is_none()).then_some(served_in),
+        })
+    }
+
+    /// Whether guests read the local replica, so that it can be asked what the volume holds.
+    #[must_use]
+    pub fn reads_are_local(&self) -> bool {
+        self.active.is_some() && self.local_usable()
+    }
+
+    /// Splits `range` into alternating runs of marked and unmarked blocks, at most `count_max`. Marked: the peer
+    /// may lack them. `None` without a local replica, which keeps the marks. Writes on their way to the peer are
+    /// not marked.
+    #[must_use]
+    pub fn marks(&self, range: BlockRange, count_max: usize) -> Option<Vec<MarkRun>> {
+        // While everything is copied to this disk, it is not the peer that lacks something.
+        let replica = self.replica.as_ref().filter(|_| !self.resyncs_own());
+        let bitmap = &replica?.bitmap;
+        let mut runs = Vec::new();
+        let mut at = range.start();
+        while at < range.end() && runs.len() < count_max {
+            let marked = bitmap.next_run(at, range.count());
+            let (start, end) = marked.map_or((range.end(), range.end()), |run| {
+                (run.start().min(range.end()), run.end().min(range.end()))
+            });
+            let is_marked = start == at;
+            let stop = if is_marked { end } else { start };
+            runs.push(MarkRun {
+                count: BlockRange::between(at, stop).count(),
+                is_marked,
+            });
+            at = stop;
+        }
+        Some(runs)
+    }
+
+    /// Number of marked blocks in `range`, which the peer may lack, or which have yet to be copied to this Primary's
+    /// own disk; 0 without a local replica.
+    #[must_use]
+    pub fn marked_blocks(&self, range: BlockRange) -> BlockCount {
+        let replica = self.replica.as_ref();
+        let marked = replica.map_or(0, |replica| replica.bitmap.count_in(range).0);
+        BlockCount((marked + self.own_resync_left_in(range)).min(range.count().0))
+    }
+
+    /// Size of all volumes together: as the view says, but never more than the replica has.
+    #[must_use]
+    pub fn volume_blocks(&self) -> BlockCount {
+        let own = self.replica.as_ref().map(|_| self.replica_blocks().0);
+        let agreed = self
+            .view
+            .as_ref()
+            .map(|view| view.size_blocks)
+            .filter(|size| *size > 0);
+        BlockCount(match (agreed, own) {
+            (Some(agreed), Some(own)) => agreed.min(own),
+            (Some(only), None) | (None, Some(only)) => only,
+            (None, None) => 0,
+        })
+    }
+
+    /// Blocks that the replica has durably, at least those of the volumes. A Primary that already knows a view
+    /// with larger volumes writes only to these.
+    pub(super) fn replica_blocks(&self) -> BlockCount {
+        let replica = self.replica.as_ref();
+        replica.map_or(BlockCount(0), |it| it.bitmap.size().min(it.device))
+    }
+
+    /// State of the local replica. Cheap, unlike a whole snapshot.
+    #[must_use]
+    pub fn disk_state(&self) -> DiskState {
+        match self.local {
+            LocalDisk::Diskless => DiskState::Diskless,
+            LocalDisk::Attaching => DiskState::Attaching,
+            LocalDisk::Failed => DiskState::Failed,
+            // Callers that wait for `Diskless` rely on the last write having ended.
+            LocalDisk::Detaching | LocalDisk::LettingGo => DiskState::Detaching,
+            LocalDisk::Attached => self.attached_state(),
+        }
+    }
+
+    fn attached_state(&self) -> DiskState {
+        let named = self.view_names(self.config.node);
+        match self.replica_state() {
+            _ if self.is_doubted() => DiskState::Inconsistent,
+            Some(ReplicaState::InSync { .. }) => match named {
+                Some(true) => DiskState::UpToDate,
+                Some(false) => DiskState::Outdated,
+                None => DiskState::Consistent,
+            },
+            Some(ReplicaState::Outdated) => DiskState::Outdated,
+            Some(ReplicaState::Blank | ReplicaState::SyncTarget | ReplicaState::Failed) | None => {
+                DiskState::Inconsistent
+            }
+        }
+    }
+
+    fn peer_disk_state(&self) -> DiskState {
+        let session = self.session.as_ref();
+        let Some(hello) = self.peer_hello() else {
+            return DiskState::DUnknown;
+        };
+        // The view names nodes, not disks: a new disk in a named node holds nothing until it has been made equal.
+        let claim = hello.replica.as_ref();
+        let is_whole = claim.is_none_or(|it| !it.blank && !it.inconsistent)
+            || session.is_some_and(Session::is_equal);
+        if self.view_names(hello.node) == Some(true)
+            && (hello.replica.is_some() || hello.active.is_some())
+            && is_whole
+        {
+            return DiskState::UpToDate;
+        }
+        match &hello.replica {
+            None => DiskState::Diskless,
+            Some(claim) if claim.blank || claim.inconsistent => DiskState::Inconsistent,
+            Some(_) if self.is_copying_to_peer() => DiskState::Inconsistent,
+            Some(_) if self.view.is_none() => DiskState::Consistent,
+            Some(_) => DiskState::Outdated,
+        }
+    }
+
+    fn view_names(&self, node: NodeId) -> Option<bool> {
+        self.view.as_ref().map(|view| view.in_sync.contains(node))
+    }
+
+    fn connection_state(&self) -> ConnectionState {
+        let greeted = self
+            .session
+            .as_ref()
+            .is_some_and(|session| !matches!(session.phase, Phase::Greeting));
+        // If the peer only knows an older or newer view, this resolves itself.
+        let lasting = self
+            .refused
+            .is_some_and(|why| !matches!(why, Refusal::Sealed | Refusal::BothActive));
+        match (greeted, self.connect_wanted && !lasting) {
+            (true, _) => ConnectionState::Connected,
+            (false, true) => ConnectionState::Connecting,
+            (false, false) => ConnectionState::StandAlone,
+        }
+    }
+
+    /// The rule of the session, or else the one by which the last session was refused.
+    fn rule(&self) -> Option<Rule> {
+        let decided = self.session.as_ref().and_then(|session| session.rule);
+        decided.or_else(|| Rule::of_refusal(self.refused?))
+    }
+
+    fn peer_verifies(&self) -> bool {
+        self.session
+            .as_ref()
+            .is_some_and(|session| session.peer_verifies)
+    }
+
+    fn is_copying_to_peer(&self) -> bool {
+        let phase = self.session.as_ref().map(|session| &session.phase);
+        matches!(phase, Some(Phase::SyncSource(source)) if !source.is_exchanging())
+    }
+
+    /// The resync that its target has put off until it has its turn.
+    fn awaited_resync(&self) -> Option<Progress> {
+        let session = self.session.as_ref().filter(|_| self.awaits_turn())?;
+        Some(Progress {
+            total_blocks: self.marked_on_both(),
+            rule: session.rule,
+            // Nothing has been requested since the session began.
+            began: session.last_payment,
+            ..Progress::default()
+        })
+    }
+
+    fn replication_state(&self) -> ReplicationState {
+        match self.session.as_ref().map(|session| &session.phase) {
+            // Its turn has come, and must not go to another one meanwhile.
+            None | Some(Phase::Greeting) if self.waits_for_snapshot() => {
+                ReplicationState::WFBitMapT
+            }
+            Some(Phase::Idle) if self.awaits_turn() && self.active.is_some() => {
+                ReplicationState::PausedSyncS
+            }
+            Some(Phase::Idle) if self.awaits_turn() => ReplicationState::PausedSyncT,
+            Some(Phase::Idle) if self.is_left_behind() && self.active.is_some() => {
+                ReplicationState::Ahead
+            }
+            Some(Phase::Idle) if self.is_left_behind() => ReplicationState::Behind,
+            None | Some(Phase::Greeting | Phase::Idle) => ReplicationState::Off,
+            Some(Phase::SyncSource(source)) if source.is_exchanging() => {
+                ReplicationState::WFBitMapS
+            }
+            Some(Phase::SyncSource(_)) if self.sync_is_paused() => ReplicationState::PausedSyncS,
+            Some(Phase::SyncSource(_)) => ReplicationState::SyncSource,
+            Some(Phase::SyncTarget(target)) if !target.pulling => ReplicationState::WFBitMapT,
+            Some(Phase::SyncTarget(_)) if self.sync_is_paused() => ReplicationState::PausedSyncT,
+            Some(Phase::SyncTarget(_)) => ReplicationState::SyncTarget,
+            Some(Phase::ForwardSource) if self.resyncs_own() && self.sync_is_paused() => {
+                ReplicationState::PausedSyncT
+            }
+            Some(Phase::ForwardSource) if self.resyncs_own() => ReplicationState::SyncTarget,
+            Some(Phase::MirrorSource) if self.is_verifying() => ReplicationState::VerifyS,
+            Some(Phase::MirrorTarget) if self.peer_verifies() => ReplicationState::VerifyT,
+            Some(_) => ReplicationState::Established,
+        }
+    }
+}
+
+/// Whether a replica is left over from another resource of the same name: it is older than the view, which never
+/// counted on it, and it has another history. Not if the view was forced or decided by one node alone: then the
+/// other history may be the one to keep, and an operator has to choose.
+fn is_stranger(view: &View, node: NodeId, superblock: &Superblock) -> bool {
+    let since = match superblock.state {
+        ReplicaState::InSync { since } => since,
+        _ => ViewNumber::NONE,
+    };
+    let heard_of = superblock.last_view.max(since);
+    // The replica has heard of this view by now, or only of older ones.
+    let is_behind = heard_of > ViewNumber::NONE && heard_of <= view.number;
+    let is_agreed = !view.forced && heard_of.era() == view.number.era();
+    let is_named = view.replicas.get(node.index()) == Some(&Some(superblock.replica));
+    let lineage = superblock.data_generation;
+    let is_other = lineage.is_some_and(|own| own != view.data_generation);
+    is_behind && is_agreed && !is_named && is_other && !superblock.has_outside_writes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::MetaOptions;
+    use crate::meta::NewReplica;
+    use crate::types::{
+        DataGeneration, InSync, ReplicaId, ResourceId, ViewCause, VolumeId, VoterSet,
+    };
+
+    /// Story: a node that was cut off was promoted alone by force, and outranks the new guest's disk when it is
+    /// heard again. That disk is the good one: nobody may be advised to erase it.
+    #[test]
+    fn only_what_is_older_than_an_agreed_view_is_left_over() {
+        let view = View {
+            number: ViewNumber(12),
+            primary: NodeId::B,
+            in_sync: InSync::only(NodeId::B),
+            data_generation: DataGeneration(2),
+            replicas: [None, Some(ReplicaId(7))],
+            voters: VoterSet::default(),
+            size_blocks: 8,
+            held: false,
+            lossy: false,
+            forced: false,
+            cause: ViewCause::Removed,
+        };
+        let mut old = Superblock::blank(NewReplica {
+            resource: ResourceId(1),
+            volume: VolumeId(0),
+            node: NodeId::A,
+            replica: ReplicaId(1),
+            size: BlockCount(8),
+            options: MetaOptions::with_slots(0),
+            zero_proven: false,
+        });
+        old.data_generation = Some(DataGeneration(3));
+        old.state = ReplicaState::InSync {
+            since: ViewNumber(5),
+        };
+        assert!(is_stranger(&view, NodeId::A, &old));
+        let forced = View {
+            forced: true,
+            ..view
+        };
+        let alone = View {
+            number: ViewNumber(ViewNumber::ERA_LEN),
+            ..view
+        };
+        let named = View {
+            replicas: [Some(ReplicaId(1)), None],
+            ..view
+        };
+        for other in [forced, alone, named] {
+            assert!(!is_stranger(&other, NodeId::A, &old), "{other:?}");
+        }
+        let mut written = old.clone();
+        written.note_outside_writes(false);
+        assert!(
+            !is_stranger(&view, NodeId::A, &written),
+            "a guest's newest data may be on it"
+        );
+        old.last_view = ViewNumber(13);
+        assert!(!is_stranger(&view, NodeId::A, &old), "it knows more");
+    }
+}

@@ -1,0 +1,638 @@
+//! Online verify, the Primary's side: compares both replicas while guests use them.
+//!
+//! ```text
+//!   pass   both sides read a range and digest it, without a lock ── equal: done
+//!            │ some digests differ: perhaps only because of a write in between
+//!            ▼
+//!   look   one block, locked here against writes, read there after every write sent before
+//!            │ still differs: a real difference       (guests' writes of this block wait meanwhile)
+//!            ▼
+//!   repair if wanted: the block is written again as it is here, to both, like a guest's write
+//! ```
+//! A pass takes no lock, so it delays nothing, and it proves nothing but equality: equal digests come from equal
+//! bytes, and a write in between makes the block equal again. A look holds its block under a shared lock: earlier
+//! writes have ended here and were sent, later ones wait. The peer handles the request in stream order through
+//! its own tracker, so both sides read the result of exactly the same writes.
+//!
+//! Nothing is marked. A mark says that the peer lacks a write, and would hold up guests' reads of a block
+//! although nobody knows which copy is the good one. A repaired block goes through the activity log like any
+//! write, so a crash in the middle is handled like a crash during a write.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use super::digest::digests;
+use super::repair;
+use super::repair::RepairReason;
+use crate::engine::disk::ops::DiskOp;
+use crate::engine::replication::session::Phase;
+use crate::engine::request::alignment;
+use crate::engine::request::alignment::Part;
+use crate::engine::request::gate::Closed;
+use crate::engine::request::overlap::{Access, LockOwner, Ticket};
+use crate::engine::resync::control::time_of;
+use crate::engine::{
+    Action, CloseReason, DiskCommand, Engine, Event, Outbox, VerifyEnd, VerifyReport,
+};
+use crate::protocol::frame::DIGEST_LEN;
+use crate::protocol::{Message, WriteId};
+use crate::types::slab::{Key, Slab};
+use crate::types::{BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload};
+
+/// An order for an online verify.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VerifyOrder {
+    /// Compare every block. Ignored unless this is a Primary with a usable disk and an equal peer.
+    Start {
+        /// Whether blocks that differ are written again as they are here.
+        repair: bool,
+    },
+    /// Stop the running verify.
+    Stop,
+}
+
+/// The running verify, and the result of the last one.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Verify {
+    run: Option<Run>,
+    report: Option<VerifyReport>,
+    /// How many verifies have begun since the engine was made.
+    begun: u64,
+    compares: Slab<Compare>,
+    /// Digest requests of this session that the peer has not answered, including those of stopped verifies.
+    owed: usize,
+    /// Every block was marked since the last verify. Once none is, what it found to differ was copied.
+    outdated: bool,
+    /// An earlier verify found differences that nobody repaired, and no later one has compared every block.
+    unrepaired: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Run {
+    cursor: BlockIndex,
+    /// Blocks that differed in a pass and have to be looked at.
+    suspects: VecDeque<Suspect>,
+    looks: usize,
+    repairing: usize,
+    /// When the pace allows the next pass.
+    due: Instant,
+    /// Only the pace holds up the next pass.
+    paced: bool,
+}
+
+/// A block that is not known to be the same on both sides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Suspect {
+    block: BlockIndex,
+    /// Both sides could read the block, and its content differed. If this side cannot read it later, the peer's
+    /// data must not replace it.
+    differed: bool,
+}
+
+/// A range for which both sides compute digests.
+#[derive(Clone, Debug)]
+struct Compare {
+    range: BlockRange,
+    kind: Kind,
+    /// When both sides were asked for digests; `None` while the block is not locked yet.
+    asked: Option<Instant>,
+    ours: Option<Result<Payload, DiskError>>,
+    theirs: Option<Result<Payload, DiskError>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Pass,
+    Look { ticket: Ticket, differed: bool },
+}
+
+impl Engine {
+    /// Blocks in one pass: 512 KiB, read in one piece, and digested in less time than a guest
+    /// notices.
+    pub const VERIFY_BLOCKS_MAX: u64 = 128;
+    /// Blocks in one pass while guests have requests under way.
+    const VERIFY_BLOCKS_BUSY: u64 = 32;
+    /// Number of passes under way; only one while guests have requests under way.
+    const VERIFY_WINDOW: usize = 8;
+    /// Number of blocks looked at or repaired at a time. Guests' writes of these blocks wait.
+    const VERIFY_LOOKS: usize = 4;
+    /// Number of ranges with differences that a report lists; further differences are only counted.
+    pub const VERIFY_RANGES_MAX: usize = 16;
+    /// A verify that falls behind its pace, because of timers and full windows, makes up for at most this time.
+    const VERIFY_BURST: Duration = Duration::from_millis(100);
+
+    pub(crate) fn handle_verify_order(&mut self, order: VerifyOrder, out: &mut Outbox) {
+        match order {
+            VerifyOrder::Stop => self.end_verify(VerifyEnd::Stopped, out),
+            VerifyOrder::Start { repair } => self.begin_verify(repair, out),
+        }
+    }
+
+    fn begin_verify(&mut self, repair: bool, out: &mut Outbox) {
+        let mirrors = self
+            .session
+            .as_ref()
+            .is_some_and(|session| matches!(session.phase, Phase::MirrorSource));
+        // Until the peer has all that was acknowledged, the session still mirrors after this disk failed. Such a disk
+        // may have lost its cache: what differs then is no corruption, and no reason to doubt the peer's copy.
+        if !mirrors || !self.local_usable() || self.verify.run.is_some() || self.is_shortening() {
+            return;
+        }
+        self.verify.begun += 1;
+        self.verify.unrepaired = self.is_known_to_differ();
+        self.verify.outdated = false;
+        self.verify.report = Some(VerifyReport {
+            repair,
+            total_blocks: self.volume_blocks().0,
+            began: self.now,
+            ..VerifyReport::default()
+        });
+        self.verify.run = Some(Run {
+            cursor: BlockIndex(0),
+            suspects: VecDeque::new(),
+            looks: 0,
+            repairing: 0,
+            due: self.now,
+            paced: false,
+        });
+        let (running, same) = (true, false);
+        self.send(Message::VerifyState { running, same }, out);
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// The volume has grown: a running verify compares the new blocks, too.
+    pub(crate) fn widen_verify(&mut self) {
+        let blocks = self.volume_blocks().0;
+        if self.is_verifying()
+            && let Some(report) = &mut self.verify.report
+        {
+            crate::rare!("a volume grows during a verify");
+            report.total_blocks = blocks;
+        }
+    }
+
+    /// A resync begins; `full`: with every block marked. Returns whether everything is copied since the last verify, by
+    /// this resync and those that were interrupted before it.
+    pub(crate) fn outdate_verify(&mut self, full: bool) -> bool {
+        self.verify.outdated |= full;
+        self.verify.outdated
+    }
+
+    /// A resync has copied all marked blocks. Without this the differences that the last verify found would seem to be
+    /// back after the next resync, which copies only a few blocks.
+    pub(crate) fn settle_verify(&mut self) {
+        if core::mem::take(&mut self.verify.outdated)
+            && let Some(report) = &mut self.verify.report
+        {
+            report.repaired_blocks = report.differing_blocks + report.unreadable_blocks;
+            self.verify.unrepaired = false;
+        }
+    }
+
+    fn is_known_to_differ(&self) -> bool {
+        let report = self.verify.report.as_ref();
+        self.verify.unrepaired || report.is_some_and(|it| !it.is_same())
+    }
+
+    /// Whether both disks may differ where no mark says so: a verify found that, or is looking for it.
+    pub(crate) fn may_differ(&self) -> bool {
+        self.is_verifying() || self.is_known_to_differ()
+    }
+
+    /// Report of the running or the last verify.
+    pub(crate) fn verify_report(&self) -> Option<&VerifyReport> {
+        self.verify.report.as_ref()
+    }
+
+    pub(crate) fn verifies_begun(&self) -> u64 {
+        self.verify.begun
+    }
+
+    pub(crate) fn is_verifying(&self) -> bool {
+        self.verify.run.is_some()
+    }
+
+    /// Whether the peer has yet to send digests.
+    pub(crate) fn owes_digests(&self) -> bool {
+        self.verify.owed > 0
+    }
+
+    pub(crate) fn verify_deadline(&self) -> Option<Instant> {
+        let run = self.verify.run.as_ref()?;
+        run.paced.then_some(run.due)
+    }
+
+    /// Begins looks and passes until their windows are full, as long as a guest's write would be served, too.
+    pub(crate) fn pump_verify(&mut self, out: &mut Outbox) {
+        // A verify that is held needs no deadline: only another input can let it go on.
+        if let Some(run) = &mut self.verify.run {
+            run.paced = false;
+        }
+        while self.verify.run.is_some()
+            && self.may_admit().is_ok()
+            && !self.is_suspended()
+            && self.advance_verify(out)
+        {}
+        self.end_verify_when_done(out);
+    }
+
+    /// Begins one look or pass; `false` if there is nothing to begin now.
+    fn advance_verify(&mut self, out: &mut Outbox) -> bool {
+        let busy = !self.requests.is_empty();
+        let (volume, now) = (self.volume_blocks(), self.now);
+        let passes = self.verify.compares.len();
+        // Reads and requests of a stopped verify may still be under way.
+        let full = self.comparing_ops >= Self::COMPARING_OPS_MAX;
+        if full || self.verify.owed >= Self::DIGESTS_MAX / 2 {
+            return false;
+        }
+        let Some(run) = &mut self.verify.run else {
+            return false;
+        };
+        if run.looks + run.repairing < Self::VERIFY_LOOKS
+            && let Some(suspect) = run.suspects.pop_front()
+        {
+            run.looks += 1;
+            self.begin_look(suspect, out);
+            return true;
+        }
+        let window = if busy { 1 } else { Self::VERIFY_WINDOW };
+        let rest = BlockRange::between(run.cursor, BlockIndex(volume.0));
+        if !run.suspects.is_empty() || run.looks > 0 || passes >= window || rest.is_empty() {
+            return false;
+        }
+        if run.due > now {
+            run.paced = true;
+            return false;
+        }
+        let most = if busy {
+            Self::VERIFY_BLOCKS_BUSY
+        } else {
+            Self::VERIFY_BLOCKS_MAX
+        };
+        let range = alignment::pieces(rest, most).next().unwrap_or(rest);
+        run.cursor = range.end();
+        self.note_verify_pace(range.count());
+        self.begin_pass(range, out);
+        true
+    }
+
+    /// Delays the next pass by the limit for resyncs, which a verify keeps, too.
+    fn note_verify_pace(&mut self, blocks: BlockCount) {
+        let Some(rate) = self.limit() else {
+            return;
+        };
+        let age = self.now.since(Instant::ZERO.plus(Self::VERIFY_BURST));
+        if let Some(run) = &mut self.verify.run {
+            let from = run.due.max(Instant::ZERO.plus(age));
+            run.due = from.plus(time_of(blocks, rate));
+        }
+    }
+
+    /// The limit has changed: the next pass does not wait for the old one.
+    pub(crate) fn begin_verify_pace(&mut self) {
+        if let Some(run) = &mut self.verify.run {
+            run.due = self.now;
+        }
+    }
+
+    fn begin_pass(&mut self, range: BlockRange, out: &mut Outbox) {
+        let key = self.verify.compares.insert(Compare {
+            range,
+            kind: Kind::Pass,
+            asked: None,
+            ours: None,
+            theirs: None,
+        });
+        self.ask_digests(key, range, false, out);
+    }
+
+    fn begin_look(&mut self, suspect: Suspect, out: &mut Outbox) {
+        let Suspect { block, differed } = suspect;
+        let range = BlockRange::new(block, BlockCount(1));
+        let key = self.verify.compares.insert(Compare {
+            range,
+            kind: Kind::Look {
+                ticket: Ticket::default(),
+                differed,
+            },
+            asked: None,
+            ours: None,
+            theirs: None,
+        });
+        let owner = LockOwner::Verify(key);
+        let (ticket, held) = self.overlap.acquire(range, Access::Shared, owner);
+        if let Some(compare) = self.verify.compares.get_mut(key) {
+            compare.kind = Kind::Look { ticket, differed };
+        }
+        if held {
+            self.on_verify_locked(key, out);
+        }
+    }
+
+    pub(crate) fn on_verify_locked(&mut self, key: Key, out: &mut Outbox) {
+        if let Some(range) = self.verify.compares.get(key).map(|it| it.range) {
+            self.ask_digests(key, range, true, out);
+        }
+    }
+
+    fn ask_digests(&mut self, key: Key, range: BlockRange, in_turn: bool, out: &mut Outbox) {
+        let id = WriteId(key.to_u64());
+        if let Some(compare) = self.verify.compares.get_mut(key) {
+            compare.asked = Some(self.now);
+        }
+        self.note_debt();
+        self.verify.owed += 1;
+        self.send(Message::VerifyRequest { id, range, in_turn }, out);
+        self.disk(DiskOp::VerifyRead(key), DiskCommand::Read(range), out);
+    }
+
+    pub(crate) fn on_verify_read(
+        &mut self,
+        key: Key,
+        result: Result<Payload, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let digest_key = self.digest_key();
+        // A late read was given up before, and does not count any more.
+        if let Some(compare) = self.verify.compares.get_mut(key)
+            && compare.ours.is_none()
+        {
+            compare.ours = Some(result.map(|data| digests(&data, &digest_key)));
+            self.settle_compare(key, out);
+        }
+    }
+
+    pub(super) fn oldest_verify_read(&self) -> Option<Instant> {
+        let compares = self.verify.compares.iter();
+        let waiting = compares.filter(|(_, it)| it.ours.is_none());
+        waiting.filter_map(|(_, it)| it.asked).min()
+    }
+
+    pub(super) fn give_up_verify_reads(&mut self, patience: Duration, out: &mut Outbox) {
+        let is_late = |it: &Compare| it.asked.is_some_and(|at| self.now.since(at) >= patience);
+        let compares = self.verify.compares.iter();
+        let late: Vec<Key> = compares
+            .filter_map(|(key, it)| (it.ours.is_none() && is_late(it)).then_some(key))
+            .collect();
+        for key in late {
+            crate::rare!("a verify gives up a read");
+            self.on_verify_read(key, Err(DiskError::Timeout), out);
+        }
+    }
+
+    pub(crate) fn on_verify_digests(
+        &mut self,
+        id: WriteId,
+        range: BlockRange,
+        theirs: Result<Payload, DiskError>,
+        out: &mut Outbox,
+    ) {
+        // While the peer owes something else, digests do not show that it will come.
+        if self.owes_only_digests() {
+            self.note_payment();
+        }
+        if self.verify.owed == 0 {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        self.verify.owed -= 1;
+        let key = Key::from_u64(id.0);
+        // A verify that was stopped meanwhile had requested it.
+        let Some(compare) = self.verify.compares.get_mut(key) else {
+            crate::rare!("digests come for a verify that was stopped");
+            return;
+        };
+        if compare.range != range || compare.theirs.is_some() {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        compare.theirs = Some(theirs);
+        self.settle_compare(key, out);
+    }
+
+    /// Compares the digests once both sides have answered.
+    fn settle_compare(&mut self, key: Key, out: &mut Outbox) {
+        let over = self
+            .verify
+            .compares
+            .get(key)
+            .is_some_and(|it| it.ours.is_some() && it.theirs.is_some());
+        if !over {
+            return;
+        }
+        let Some(compare) = self.verify.compares.remove(key) else {
+            return;
+        };
+        match compare.kind {
+            Kind::Pass => self.end_pass(&compare),
+            Kind::Look { ticket, differed } => {
+                self.end_look(&compare, differed, out);
+                self.release_lock(ticket, out);
+            }
+        }
+    }
+
+    fn end_pass(&mut self, compare: &Compare) {
+        let Verify {
+            run: Some(run),
+            report: Some(report),
+            ..
+        } = &mut self.verify
+        else {
+            return;
+        };
+        report.checked_blocks += compare.range.count().0;
+        let differed = compare.both_read();
+        let suspects = compare.differing();
+        run.suspects
+            .extend(suspects.map(|block| Suspect { block, differed }));
+    }
+
+    fn end_look(&mut self, compare: &Compare, differed: bool, out: &mut Outbox) {
+        let held = self.is_suspended()
+            || matches!(self.may_admit(), Err(Closed::Held(_) | Closed::NotPrimary));
+        let assumed = self.is_assumed_equal();
+        let Verify {
+            run: Some(run),
+            report: Some(report),
+            begun,
+            ..
+        } = &mut self.verify
+        else {
+            return;
+        };
+        run.looks -= 1;
+        let Some(block) = compare.differing().next() else {
+            return;
+        };
+        let number = *begun;
+        let reason = match (&compare.ours, &compare.theirs) {
+            // A bad sector is repaired from the peer as after a guest's read, even without `repair`.
+            (Some(Err(error)), Some(Ok(_)))
+                if !assumed && !differed && repair::is_bad_sector(*error) =>
+            {
+                Some(RepairReason::UnreadableInVerify(number, block))
+            }
+            // The peer's own checksum says which copy is the bad one.
+            (Some(Ok(_)), Some(Err(DiskError::Corrupt))) if !assumed => {
+                Some(RepairReason::Differs(number))
+            }
+            // Only a block that can be read here can be copied from here.
+            (Some(Ok(_)), _) if report.repair => Some(RepairReason::Differs(number)),
+            _ => None,
+        };
+        if reason.is_some() && held {
+            crate::rare!("a repair waits while guests are held");
+            // The block is looked at again when guests may write again: an order may have closed the gate and
+            // reported that nothing is under way.
+            run.suspects.push_front(Suspect { block, differed });
+            return;
+        }
+        let both_read = compare.both_read();
+        match both_read {
+            true => report.note_difference(block),
+            false => report.unreadable_blocks += 1,
+        }
+        if both_read && !report.repair && assumed {
+            return self.refute_equality(out);
+        }
+        if let Some(reason) = reason {
+            run.repairing += 1;
+            let part = Part::reread(block, reason);
+            self.begin_write(Key::default(), part, false, out);
+        }
+    }
+
+    /// A block was written again for this verify; `both`: on this disk and on the peer's.
+    pub(crate) fn on_verify_repair_ended(&mut self, verify: u64, both: bool) {
+        // A repair for a verify that was stopped may still be under way.
+        if let Verify {
+            run: Some(run),
+            report: Some(report),
+            begun,
+            ..
+        } = &mut self.verify
+            && *begun == verify
+        {
+            run.repairing -= 1;
+            report.repaired_blocks += u64::from(both);
+        }
+    }
+
+    fn end_verify_when_done(&mut self, out: &mut Outbox) {
+        let volume = self.volume_blocks();
+        let done = self.verify.run.as_ref().is_some_and(|run| {
+            run.cursor.0 >= volume.0 && run.suspects.is_empty() && run.repairing == 0
+        });
+        if done && self.verify.compares.is_empty() {
+            self.end_verify(VerifyEnd::Done, out);
+        }
+    }
+
+    /// The session has ended, and with it the verify and all that the peer owed it.
+    pub(crate) fn lose_verify(&mut self, out: &mut Outbox) {
+        self.verify.owed = 0;
+        self.end_verify(VerifyEnd::SessionLost, out);
+    }
+
+    /// Ends the running verify, if there is one. Reads under way end by themselves.
+    pub(crate) fn end_verify(&mut self, end: VerifyEnd, out: &mut Outbox) {
+        if self.verify.run.take().is_none() {
+            return;
+        }
+        self.verify.unrepaired &= end != VerifyEnd::Done;
+        if let Some(report) = &mut self.verify.report {
+            report.end = Some((self.now, end));
+            out.push(Action::Event(Event::Verified(report.clone())));
+        }
+        let (running, same) = (false, self.proves_equality(end, out));
+        self.send(Message::VerifyState { running, same }, out);
+        out.push(Action::Event(Event::Changed));
+        let gone = self.verify.compares.remove_where(|_| true);
+        let tickets = gone.into_iter().filter_map(|it| match it.kind {
+            Kind::Look { ticket, .. } => Some(ticket),
+            Kind::Pass => None,
+        });
+        self.release_locks(tickets, out);
+    }
+}
+
+impl Compare {
+    fn both_read(&self) -> bool {
+        matches!((&self.ours, &self.theirs), (Some(Ok(_)), Some(Ok(_))))
+    }
+
+    /// The blocks whose digests differ; all of them if one side could not read the range.
+    fn differing(&self) -> impl Iterator<Item = BlockIndex> {
+        let (ours, theirs) = (self.ours.clone(), self.theirs.clone());
+        self.range
+            .iter()
+            .enumerate()
+            .filter_map(move |(nr, block)| {
+                let (ours, theirs) = (digest_at(&ours, nr), digest_at(&theirs, nr));
+                (ours.is_none() || ours != theirs).then_some(block)
+            })
+    }
+}
+
+/// The digest of block `nr` of the range that one side read.
+fn digest_at(side: &Option<Result<Payload, DiskError>>, nr: usize) -> Option<&[u8]> {
+    let digests = side.as_ref()?.as_ref().ok()?;
+    digests.get(nr * DIGEST_LEN..(nr + 1) * DIGEST_LEN)
+}
+
+impl VerifyReport {
+    /// Adds a differing block to the report. Blocks are looked at a few at a time, so they arrive nearly in order.
+    fn note_difference(&mut self, block: BlockIndex) {
+        self.differing_blocks += 1;
+        let next = BlockIndex(block.0 + 1);
+        let at = self.ranges.partition_point(|range| range.start() < block);
+        let joins_last = at > 0 && self.ranges[at - 1].end() == block;
+        let joins_next = self
+            .ranges
+            .get(at)
+            .is_some_and(|range| range.start() == next);
+        match (joins_last, joins_next) {
+            (true, true) => {
+                let end = self.ranges.remove(at).end();
+                self.ranges[at - 1] = BlockRange::between(self.ranges[at - 1].start(), end);
+            }
+            (true, false) => {
+                self.ranges[at - 1] = BlockRange::between(self.ranges[at - 1].start(), next);
+            }
+            (false, true) => {
+                self.ranges[at] = BlockRange::between(block, self.ranges[at].end());
+            }
+            (false, false) if self.ranges.len() < Engine::VERIFY_RANGES_MAX => {
+                self.ranges
+                    .insert(at, BlockRange::new(block, BlockCount(1)));
+            }
+            (false, false) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neighbours_are_one_range_whichever_came_first_and_their_number_is_bounded() {
+        let mut report = VerifyReport::default();
+        for block in [7, 5, 6, 9, 4, 20] {
+            report.note_difference(BlockIndex(block));
+        }
+        let found: Vec<_> = report
+            .ranges
+            .iter()
+            .map(|range| (range.start().0, range.count().0))
+            .collect();
+        assert_eq!(found, [(4, 4), (9, 1), (20, 1)]);
+        for block in 0..1000 {
+            report.note_difference(BlockIndex(100 + 2 * block));
+        }
+        assert_eq!(report.ranges.len(), Engine::VERIFY_RANGES_MAX);
+        assert_eq!(report.differing_blocks, 1006);
+    }
+}
