@@ -11,144 +11,50 @@
 //!
 //! An arbitrator has no shard, and its threads serve many clusters: see `arbitrator`.
 //!
-//! The files:
-//!
-//! | about | files |
+//! | folder | job |
 //! |---|---|
-//! | start | `args`, `start`, `prepare`, `binding`, `running`, `threads`, `restart_changes` |
-//! | | `listeners` (outlive the process), `socket_group`, `launch`, `notify` |
-//! | stop | `last_flush`, `parting`, `ending`, `last_words` |
-//! | shared state | `node`, `board`, `resources`, `mailbox`, `polling`, `process_stat` |
-//! | | `state_file`, `automation`, `answered` |
-//! | the controller's threads | `beacon`, `beacon_io`, `store_thread`, `reach`, `drill`, `lease_margin` |
-//! | the data path | `shard`, `shard_api`, `shard_liveness`, `forward`, `certificates`, `idle_clients`, `thin_holes` |
-//! | how requests arrive | `control_socket`, `orders` (which function carries out which verb), `voice` |
-//! | | `relay`, `incoming_calls`, `origin`, `wire`, `security`, `key_rotation`, `join_issuer` |
-//! | commands for a resource | `lifecycle` (`up`, `down`), `disk_orders`, `unattached`, `suspend_orders` |
-//! | | `role_orders`, `first_primary`, `equality`, `force_order`, `majority` |
-//! | | `move_order`, `catching_up`, `guest_orders`, `guest_arrival`, `guest_migration`, `guest_reception` |
-//! | | `resync_orders`, `verify_orders`, `invalidate_orders` |
-//! | | `resize_orders`, `volume_orders`, `volume_del`, `node_part`, `remove_order`, `reserve` |
-//! | commands for a node | `node_orders`, `draining`, `voter_orders`, `adjust`, `reexec_order` |
-//! | | `net_bench`, `net_stream` |
-//! | what acts without a command | `guests`, `placement`, `upkeep`, `resync_snapshots`, `hooks`, `drift`, `problems` |
-//! | what people read | `status`, `events`, `why`, `what_if`, `voters`, `host`, `health`, `metrics`, `tally` |
-//! | | `words`, `refusals`, `no_whole_copy`, `decisions`, `transitions`, `verdict` |
-//! | | `history`, `history_file`, `log` |
+//! | `runtime` | starts a node, connects its parts, stops it in order |
+//! | `arbitrator` | the same for an arbitrator |
+//! | `rpc` | the control socket, calls from other nodes, dispatch of verbs |
+//! | `monitors` | what acts without a command |
+//! | `commands` | the verbs |
+//! | `quorum` | the threads of the controller and of the voter store |
+//! | `shard` | the data path |
+//! | `hypervisor` | libvirt, QEMU, guardians, the watchdog |
+//! | `peer` | requests to other nodes |
+//! | `report` | status, metrics, error reports |
+//! | `state` | settings, snapshots, history |
+//! | `net` | UDP, TCP, TLS |
+//! | `os` | threads, child processes, small files, the log |
+//! | `compat` | the released paths |
 
-mod adjust;
-mod answered;
 mod arbitrator;
-pub mod args;
-mod automation;
-mod beacon;
-pub mod beacon_io;
-mod binding;
-pub mod board;
-mod catching_up;
-mod certificates;
-pub mod control_socket;
-mod decisions;
-mod disk_orders;
-mod draining;
-mod drift;
-mod drill;
-mod ending;
-mod equality;
-mod events;
-mod first_primary;
-pub mod force_order;
-mod forward;
-mod guest_arrival;
-mod guest_migration;
-mod guest_orders;
-mod guest_reception;
-mod guests;
-mod health;
-mod history;
-mod history_file;
-mod hooks;
-mod host;
-mod idle_clients;
-pub mod incoming_calls;
-mod invalidate_orders;
-pub mod join_issuer;
-mod key_rotation;
-mod last_flush;
-mod last_words;
-mod launch;
-mod lease_margin;
-mod lifecycle;
-pub mod listeners;
-mod log;
-pub mod mailbox;
-mod majority;
-mod metrics;
-mod move_order;
-mod net_bench;
-mod net_stream;
-mod no_whole_copy;
-mod node;
-mod node_orders;
-mod node_part;
-pub mod notify;
-mod orders;
-mod origin;
-mod parting;
-mod placement;
-mod polling;
-mod prepare;
-mod problems;
-mod process_stat;
-mod reach;
-mod reexec_order;
-mod refusals;
-mod relay;
-mod remove_order;
-mod reserve;
-mod resize_orders;
-mod resources;
-mod restart_changes;
-mod resync_orders;
-pub mod resync_snapshots;
-mod role_orders;
-mod running;
-pub mod security;
+mod commands;
+mod compat;
+mod hypervisor;
+mod monitors;
+mod net;
+mod os;
+mod peer;
+mod quorum;
+mod report;
+mod rpc;
+mod runtime;
 pub mod shard;
-pub mod shard_api;
-mod shard_liveness;
-mod socket_group;
-mod start;
-mod state_file;
-pub mod status;
-pub mod store_thread;
-mod suspend_orders;
-mod tally;
-mod thin_holes;
-mod threads;
-mod transitions;
-mod unattached;
-mod upkeep;
-mod verdict;
-mod verify_orders;
-mod voice;
-mod volume_del;
-mod volume_orders;
-mod voter_orders;
-mod voters;
-mod what_if;
-mod why;
-pub mod wire;
-mod words;
+mod state;
 
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use args::{Command, Flags};
+use commands::node::reexec;
+pub use compat::*;
+use os::{emergency_log, subprocess};
 use replicator::admin::exit;
-use running::End;
+use runtime::args::{Command, Flags};
+use runtime::running::End;
+use runtime::start;
 
 /// Which of the two daemons this process is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,23 +97,23 @@ pub fn arbitrator_main() -> ExitCode {
 
 /// Reads the arguments, runs, and returns the exit code.
 fn main(program: Program, run: fn(&Flags) -> Result<End, start::Failure>) -> ExitCode {
-    last_words::on_panic();
+    emergency_log::on_panic();
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     if let Some((first, rest)) = arguments.split_first() {
         // Tasks for which the daemon starts its own program; no help text names them.
         match first.to_str() {
-            Some(guests::guardian::GUARDIAN) => return guests::guardian::main(rest),
-            Some(guests::warden::WARDEN) => return guests::warden::main(rest),
-            Some(launch::LAUNCH) => return launch::main(rest),
-            Some(launch::LAUNCH_IN) => return launch::main_in(rest),
-            Some(launch::LAUNCH_TIED) => return launch::main_tied(rest),
-            Some(reexec_order::REHEARSAL) => return rehearsal(program, rest),
+            Some(hypervisor::guardian::GUARDIAN) => return hypervisor::guardian::main(rest),
+            Some(hypervisor::watchdog::WARDEN) => return hypervisor::watchdog::main(rest),
+            Some(subprocess::LAUNCH) => return subprocess::main(rest),
+            Some(subprocess::LAUNCH_IN) => return subprocess::main_in(rest),
+            Some(subprocess::LAUNCH_TIED) => return subprocess::main_tied(rest),
+            Some(reexec::REHEARSAL) => return rehearsal(program, rest),
             _ => {}
         }
     }
-    let code = match args::parse(arguments, defaults()) {
+    let code = match runtime::args::parse(arguments, defaults()) {
         Ok(Command::Help) => {
-            print(&args::help(program.name(), program.what()));
+            print(&runtime::args::help(program.name(), program.what()));
             exit::OK
         }
         Ok(Command::Version) => {
@@ -223,21 +129,21 @@ fn main(program: Program, run: fn(&Flags) -> Result<End, start::Failure>) -> Exi
             Ok(End::Again { program, sockets }) => {
                 let shown = program.display();
                 let complain = |error: &std::io::Error| {
-                    last_words::say(&format!(
+                    emergency_log::say(&format!(
                         "error: {shown} cannot be started: {error}; the previous program is started again\n"
                     ));
                 };
-                let error = listeners::become_again(&program, &sockets, complain);
-                last_words::say(&format!("error: {shown} cannot be started: {error}\n"));
+                let error = os::listeners::become_again(&program, &sockets, complain);
+                emergency_log::say(&format!("error: {shown} cannot be started: {error}\n"));
                 exit::FAILED
             }
             Err(failure) => {
-                last_words::say(&failure.text);
+                emergency_log::say(&failure.text);
                 failure.exit
             }
         },
         Err(wrong) => {
-            last_words::say(&format!(
+            emergency_log::say(&format!(
                 "error: {wrong}\n  next   {} --help\n",
                 program.name()
             ));
@@ -247,9 +153,9 @@ fn main(program: Program, run: fn(&Flags) -> Result<End, start::Failure>) -> Exi
     ExitCode::from(code)
 }
 
-/// Reports whether a start with these arguments would succeed, without serving; see [`reexec_order`].
+/// Reports whether a start with these arguments would succeed, without serving; see [`reexec`].
 fn rehearsal(program: Program, arguments: &[OsString]) -> ExitCode {
-    let failure = match args::parse(arguments.iter().cloned(), defaults()) {
+    let failure = match runtime::args::parse(arguments.iter().cloned(), defaults()) {
         Ok(Command::Run(flags)) => start::rehearse(program, &flags).err(),
         Ok(Command::Help | Command::Version) => None,
         Err(text) => Some(start::Failure {
@@ -258,10 +164,10 @@ fn rehearsal(program: Program, arguments: &[OsString]) -> ExitCode {
         }),
     };
     let Some(failure) = failure else {
-        print(reexec_order::WOULD_START);
+        print(reexec::WOULD_START);
         return ExitCode::SUCCESS;
     };
-    last_words::say(&failure.text);
+    emergency_log::say(&failure.text);
     ExitCode::from(failure.exit)
 }
 

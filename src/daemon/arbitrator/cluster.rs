@@ -10,20 +10,22 @@ use replicator::admin::ErrorReport;
 use super::control::Entrance;
 use super::ports::{Port, Ports};
 use super::shared::lock;
-use crate::daemon::args::Flags;
-use crate::daemon::beacon::Beacon;
-use crate::daemon::beacon_io::Carrier;
-use crate::daemon::control_socket::CONTROL_SOCKET;
-use crate::daemon::listeners::KeptListeners;
-use crate::daemon::metrics::{Server, Source};
-use crate::daemon::node::Node;
-use crate::daemon::running::{
+use crate::daemon::Program;
+use crate::daemon::net::security::LogRateLimiter;
+use crate::daemon::net::udp::Carrier;
+use crate::daemon::os::listeners::KeptListeners;
+use crate::daemon::os::log;
+use crate::daemon::quorum::beacon::Beacon;
+use crate::daemon::quorum::store::Watched;
+use crate::daemon::report::metrics::{Server, Source};
+use crate::daemon::rpc::control_socket::CONTROL_SOCKET;
+use crate::daemon::runtime::args::Flags;
+use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::prepare;
+use crate::daemon::runtime::running::{
     addresses_of_others, controller_settings, failed, make_controller, make_node,
 };
-use crate::daemon::security::Seldom;
-use crate::daemon::start::{NodeFiles, log_warnings};
-use crate::daemon::store_thread::Watched;
-use crate::daemon::{Program, log, prepare};
+use crate::daemon::runtime::start::{NodeFiles, log_warnings};
 
 /// A cluster that is served.
 pub(super) struct Cluster {
@@ -38,7 +40,7 @@ pub(super) struct Cluster {
     pub(super) store: Mutex<Watched>,
     pub(super) entrance: Entrance,
     /// Limits how often it is logged that its keys cannot be replaced.
-    pub(super) keys_logged: Seldom,
+    pub(super) keys_logged: LogRateLimiter,
     /// Only the first cluster has them: they take a port and a thread.
     metrics: Mutex<Option<Server>>,
     _run_lock: Flock<File>,
@@ -90,7 +92,7 @@ impl Cluster {
             ports,
             store: Mutex::new(Watched::new(store)),
             entrance,
-            keys_logged: Seldom::new(),
+            keys_logged: LogRateLimiter::new(),
             metrics: Mutex::new(metrics),
             _run_lock: run_lock,
         };

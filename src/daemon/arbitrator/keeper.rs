@@ -21,14 +21,16 @@ use super::ports::Ports;
 use super::shared::{CLUSTERS_MAX, Shared};
 use super::stores::try_if_due;
 use crate::config::FurtherCluster;
-use crate::daemon::args::Flags;
-use crate::daemon::log::about_cluster;
-use crate::daemon::polling::poll_until;
-use crate::daemon::running::{log_running, read_files_again};
-use crate::daemon::security::Seldom;
-use crate::daemon::start::{Failure, NodeFiles};
-use crate::daemon::threads::STACK_LEN;
-use crate::daemon::{Program, key_rotation, prepare};
+use crate::daemon::Program;
+use crate::daemon::monitors::key_rotation;
+use crate::daemon::net::security::LogRateLimiter;
+use crate::daemon::os::log::about_cluster;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::threads::STACK_LEN;
+use crate::daemon::runtime::args::Flags;
+use crate::daemon::runtime::prepare;
+use crate::daemon::runtime::running::{log_running, read_files_again};
+use crate::daemon::runtime::start::{Failure, NodeFiles};
 
 /// How often the directories and the keys are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -51,7 +53,7 @@ pub(super) struct Keeper {
     ports: Ports,
     /// The clusters that are configured but not served: when to try again, and the reason that was logged.
     failed: BTreeMap<Name, (Instant, String)>,
-    unlisted: Seldom,
+    unlisted: LogRateLimiter,
 }
 
 impl Keeper {
@@ -62,7 +64,7 @@ impl Keeper {
             program_path,
             ports: Ports::default(),
             failed: BTreeMap::new(),
-            unlisted: Seldom::new(),
+            unlisted: LogRateLimiter::new(),
         }
     }
 

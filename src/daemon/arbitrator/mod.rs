@@ -12,7 +12,7 @@
 //!
 //! Invariant: the cluster that a message names only chooses whose keys judge it. No state is shared behind that.
 //!
-//! [`Node`]: super::node::Node
+//! [`Node`]: crate::daemon::runtime::node::Node
 
 mod cluster;
 mod control;
@@ -33,13 +33,13 @@ use replicator::admin::{ErrorId, ErrorReport};
 
 use self::keeper::Keeper;
 use self::shared::Shared;
-use super::Program;
-use super::args::Flags;
-use super::ending::are_gone;
-use super::polling::poll_until;
-use super::running::{ENDING_PATIENCE, End, failed, tell_ready};
-use super::start::{Failure, NodeFiles, begin_process, program_path};
 use crate::config::{FurtherCluster, LogConfig, LogTarget};
+use crate::daemon::Program;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::runtime::args::Flags;
+use crate::daemon::runtime::hung_disk::are_gone;
+use crate::daemon::runtime::running::{ENDING_PATIENCE, End, failed, tell_ready};
+use crate::daemon::runtime::start::{Failure, NodeFiles, begin_process, program_path};
 
 /// Runs the arbitrator until a signal or an order ends it, or until it can vote in no cluster.
 pub(super) fn run(flags: &Flags) -> Result<End, Failure> {

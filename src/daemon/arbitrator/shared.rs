@@ -9,10 +9,10 @@ use std::thread::JoinHandle;
 use super::cluster::Cluster;
 use super::stores::Stores;
 use super::voting::Change;
-use crate::daemon::beacon::Beacon;
-use crate::daemon::control_socket;
-use crate::daemon::mailbox::Mailbox;
-use crate::daemon::threads::spawn_named;
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::os::threads::spawn_named;
+use crate::daemon::quorum::beacon::Beacon;
+use crate::daemon::rpc::control_socket;
 
 /// Most clusters of one arbitrator. Each has eight descriptors.
 pub(super) const CLUSTERS_MAX: usize = 1024;

@@ -16,9 +16,9 @@ use replicator::io::clock;
 
 use super::cluster::Cluster;
 use super::shared::{Shared, lock};
-use crate::daemon::mailbox::Mailbox;
-use crate::daemon::node::NodeSink;
-use crate::daemon::store_thread::{self, STACK_LEN};
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::quorum::store::{self, STACK_LEN};
+use crate::daemon::runtime::node::NodeSink;
 
 /// Most threads, and so most flushes at a time: a vote in each of 100 clusters takes as long as seven flushes.
 const THREADS_MAX: usize = 16;
@@ -63,9 +63,9 @@ impl Stores {
     }
 }
 
-/// Has the cluster's store tested if it is quiet for long enough: see [`store_thread::Watched::try_at`].
+/// Has the cluster's store tested if it is quiet for long enough: see [`store::Watched::try_at`].
 pub(super) fn try_if_due(cluster: &Cluster) {
-    let is_due = |store: &store_thread::Watched| clock::now() >= store.try_at();
+    let is_due = |store: &store::Watched| clock::now() >= store.try_at();
     if cluster.store.try_lock().is_ok_and(|store| is_due(&store)) {
         cluster.node.store.wake();
     }

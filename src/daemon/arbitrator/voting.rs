@@ -16,11 +16,11 @@ use replicator::types::Instant;
 use super::cluster::Cluster;
 use super::ports::{Port, ports_of};
 use super::shared::Shared;
-use crate::daemon::beacon::{Beacon, take_priority};
-use crate::daemon::beacon_io::DATAGRAM_LEN_MAX;
-use crate::daemon::polling::timeout_until;
-use crate::daemon::running::lock_memory;
-use crate::daemon::threads::STACK_LEN;
+use crate::daemon::net::udp::DATAGRAM_LEN_MAX;
+use crate::daemon::os::polling::timeout_until;
+use crate::daemon::os::threads::STACK_LEN;
+use crate::daemon::quorum::beacon::{Beacon, take_priority};
+use crate::daemon::runtime::running::lock_memory;
 use crate::identity::sealing::named_cluster;
 
 /// Most datagrams that are taken from one socket at a time: 2 MiB at worst.
@@ -70,7 +70,7 @@ struct Voter {
 struct Voting {
     /// A cluster's mailbox reports its key. Sockets and changes report 0: they are looked at in every round.
     ready: Epoll,
-    /// See [`BoardState::refused`](crate::daemon::board::BoardState::refused).
+    /// See [`BoardState::refused`](crate::daemon::state::board::BoardState::refused).
     refused: Vec<&'static str>,
     voters: BTreeMap<u64, Voter>,
     ports: BTreeMap<SocketAddr, Arc<Port>>,

@@ -6,10 +6,10 @@ use replicator::types::slab::Key;
 use replicator::types::{BLOCK_LEN, BlockCount, DiskError};
 
 use super::Shard;
+use super::api::{AttachFailure, ShardEvent};
 use super::client::Client;
 use super::exports::still_has;
 use super::token::Place;
-use crate::daemon::shard_api::{AttachFailure, ShardEvent};
 
 impl Shard {
     pub(super) fn act(&mut self, key: Key, action: Action) {

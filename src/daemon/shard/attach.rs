@@ -18,13 +18,13 @@ use replicator::types::slab::Key;
 use replicator::types::{BLOCK_LEN, ByteLen, DiskState, ResourceId, VolumeRow};
 
 use super::Shard;
+use super::api::{AttachFailure, AttachSetup, ShardCommand, ShardEvent, ShardHandle};
 use super::foreign_disks::{Expected, is_filled};
 use super::past_writes::may_be_written;
 use super::resource::Attaching;
 use super::token::{Owner, Place};
 use crate::config::MetaPlace;
 use crate::config::size_text;
-use crate::daemon::shard_api::{AttachFailure, AttachSetup, ShardCommand, ShardEvent, ShardHandle};
 use crate::disk_identity::{self, Identified};
 use crate::disk_users;
 

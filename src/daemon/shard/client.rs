@@ -8,6 +8,7 @@ use replicator::io::{AlignedBuf, SendQueue, Socket};
 use replicator::types::slab::Key;
 use replicator::types::{ByteOffset, Instant, Payload};
 
+use super::api::NbdClient;
 use super::counts::Counted;
 use super::delivery::Delivery;
 use super::guest_buffers::{GuestBuffers, Want, room_of};
@@ -17,7 +18,6 @@ use super::stalled::Arrival;
 use super::standing::Standing;
 use super::successors::{Entry, TURNS_TO_LOOK};
 use super::tls::Tls;
-use crate::daemon::shard_api::NbdClient;
 
 /// Greatest length of a receive buffer in bytes: the requests of a deep queue of small writes arrive at once.
 pub(super) const RECEIVE_LEN: usize = 256 << 10;

@@ -9,7 +9,7 @@ use replicator::types::slab::Key;
 use super::client::Incoming;
 use super::token::Owner;
 use super::{Shard, Timer};
-use crate::daemon::security::Seldom;
+use crate::daemon::net::security::LogRateLimiter;
 
 /// A client whose session is over is cut off if it takes none of its queued answers for this long. One that goes on
 /// reading gets all of them, since a DISC comes after the requests before it. An answer of 64 MiB counts only when
@@ -46,7 +46,7 @@ impl Shard {
         let Some((has_requests, _, key)) = first else {
             return;
         };
-        static TOLD: Seldom = Seldom::new();
+        static TOLD: LogRateLimiter = LogRateLimiter::new();
         if has_requests && TOLD.may_log_unknown_caller() {
             tracing::warn!(
                 "too many NBD clients wait after their goodbye: the last requests of some are dropped"

@@ -8,9 +8,9 @@ use replicator::io::Socket;
 use replicator::types::slab::Key;
 use replicator::types::{NodeId, ResourceId, ViewNumber};
 
+use super::api::{InheritedSocket, ResourceSetup, ShardCommand, ShardEvent};
 use super::resource::{Accept, Dial, Resource};
 use super::{Shard, nbd};
-use crate::daemon::shard_api::{InheritedSocket, ResourceSetup, ShardCommand, ShardEvent};
 use crate::dialer::Dialer;
 
 impl Shard {

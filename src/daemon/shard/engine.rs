@@ -3,7 +3,7 @@
 use replicator::engine::{Engine, EngineConfig, HeldReason, Input, MarkRun, Outbox, Snapshot};
 use replicator::types::{BlockCount, BlockRange, Instant, Role, VolumeRow};
 
-use crate::daemon::shard_api::{ResourceSetup, ShardSetup};
+use super::api::{ResourceSetup, ShardSetup};
 
 /// The state machine of one resource, as the shard drives it.
 pub trait ReplicationEngine {

@@ -3,8 +3,8 @@
 use nbd_frontend::{Export, Refusal};
 use replicator::types::VolumeId;
 
+use super::api::READ_ONLY_SUFFIX;
 use super::resource::Resource;
-use crate::daemon::shard_api::READ_ONLY_SUFFIX;
 
 /// End of the description of an export that cannot be written to.
 pub(super) const READ_ONLY: &str = ", read-only";

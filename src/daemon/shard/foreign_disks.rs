@@ -21,9 +21,9 @@ use replicator::meta::{PAGE_LEN, ReplicaState, Superblock, probe};
 use replicator::types::{BlockCount, DeviceIdentity, DiskError, NodeId, ResourceId, VolumeRow};
 
 use super::attach::Devices;
+use super::offline_metadata::{change_locked, change_superblock};
 use super::past_writes::first_written;
 use crate::config::MetaPlace;
-use crate::daemon::unattached::{change_locked, change_superblock};
 use crate::disk_identity::{self, path_of};
 use crate::disk_owner::{Content, Neighbour, content_of, is_still_zero, owner_among};
 use crate::disk_users;

@@ -22,15 +22,15 @@ use replicator::protocol::{ForwardPreamble, PreambleReply, PreambleStatus, Versi
 use replicator::types::slab::Key;
 use replicator::types::{ConnectionState, Instant, ResourceId, Role, View};
 
+use super::api::{NbdClient, ShardCommand, ShardHandle};
 use super::client::Client;
 use super::counts::Counted;
 use super::tls::Tls;
 use super::token::Owner;
 use super::{Shard, Timer};
-use crate::daemon::forward;
-use crate::daemon::process_stat::process_began;
-use crate::daemon::shard_api::{NbdClient, ShardCommand, ShardHandle};
-use crate::daemon::wire::Wire;
+use crate::daemon::net::forward;
+use crate::daemon::net::wire::Wire;
+use crate::daemon::os::process_stat::process_began;
 
 /// Most clients passed on at once, of all resources. A guest that migrates has one or a few connections, and each
 /// takes a privileged port. With [`BUFFER_LEN`] to receive and as much to send, in both directions, this limits

@@ -9,13 +9,13 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use replicator::types::ResourceId;
 
+use super::api::{ShardCommand, ShardHandle};
 use super::assignment::ShardAssignment;
 use super::counts::Counts;
 use super::memory::{InUse, Memory};
 use super::moving::Moved;
 use super::offers::Offer;
 use super::queue::ShardQueue;
-use crate::daemon::shard_api::{ShardCommand, ShardHandle};
 
 /// The shard that listens by TCP, for clients and for the peer.
 pub(super) const LISTENER: usize = 0;

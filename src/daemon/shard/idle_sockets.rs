@@ -12,13 +12,13 @@ use replicator::io::{Completion, Done, Op, OpKey, Socket};
 use replicator::types::slab::Key;
 use replicator::types::{Instant, ResourceId, Role};
 
+use super::api::{InheritedSocket, ShardEvent};
 use super::group::LISTENER;
 use super::moving::Moved;
 use super::nbd::ACCEPT_PAUSE;
 use super::resource::{Accept, Resource};
 use super::token::Owner;
 use super::{Shard, Timer};
-use crate::daemon::shard_api::{InheritedSocket, ShardEvent};
 
 /// How long clients wait after a restart for this node to serve again, before they are refused. Below one second,
 /// within which every client should have an answer.

@@ -19,6 +19,7 @@ use replicator::protocol::{Message, Opening, Purpose};
 use replicator::types::slab::Key;
 use replicator::types::{Instant, NodeId, PathFault, ResourceId, SessionId};
 
+use super::api::{ShardEvent, ShardHandle};
 use super::link::{Arrived, Link, LinkPhase, Receive};
 use super::link_end::{LinkEnd, close_words, refusal_words};
 use super::nbd::ACCEPT_PAUSE;
@@ -26,10 +27,9 @@ use super::secure_link::Opened;
 use super::tcp::peer_address;
 use super::token::Owner;
 use super::{Shard, Timer};
-use crate::daemon::beacon_io::{address_of_path, source_for};
-use crate::daemon::incoming_calls::{Call, IncomingCall};
-use crate::daemon::security::Seldom;
-use crate::daemon::shard_api::{ShardEvent, ShardHandle};
+use crate::daemon::net::incoming::{Call, IncomingCall};
+use crate::daemon::net::security::LogRateLimiter;
+use crate::daemon::net::udp::{address_of_path, source_for};
 use crate::dialer::{Attempt, Dialer};
 
 /// Time for the preamble of a connection that does not come from one of the peer's addresses.
@@ -325,7 +325,7 @@ impl Shard {
                 }
                 Ok(Opening::Secure(opening)) => self.hand_call_over(key, Call::Secure(opening)),
                 Err(error) => {
-                    static TOLD: Seldom = Seldom::new();
+                    static TOLD: LogRateLimiter = LogRateLimiter::new();
                     if TOLD.may_log_unknown_caller() {
                         tracing::warn!(%error, "a connection to the data port does not come from the peer");
                     }
@@ -372,7 +372,7 @@ impl Shard {
         match resource {
             Some(resource) => self.link_is_up(key, resource, preamble.session),
             None => {
-                static TOLD: Seldom = Seldom::new();
+                static TOLD: LogRateLimiter = LogRateLimiter::new();
                 if preamble.resource != PROBED_RESOURCE && TOLD.may_log_unknown_caller() {
                     let reason = refusal_words(status);
                     tracing::info!(reason, "the peer's connection is refused");
@@ -390,7 +390,7 @@ impl Shard {
         };
         // The caller must wait for an answer before it sends more: bytes received here could not be handed over.
         if !link.is_taken() || link.tls.is_some() {
-            static TOLD: Seldom = Seldom::new();
+            static TOLD: LogRateLimiter = LogRateLimiter::new();
             if TOLD.may_log_unknown_caller() {
                 tracing::warn!("a forwarded connection did not wait for the answer");
             }

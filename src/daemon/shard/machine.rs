@@ -5,8 +5,8 @@
 use std::fs;
 use std::sync::{Arc, OnceLock};
 
-use crate::daemon::process_stat::ProcessStat;
-use crate::daemon::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::daemon::os::process_stat::ProcessStat;
+use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 
 /// A process that connects again by itself, and then relies on what it has in memory: usually a guest.
 #[derive(Clone, Debug)]

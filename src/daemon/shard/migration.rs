@@ -14,10 +14,10 @@ use replicator::types::slab::Key;
 use replicator::types::{BLOCK_LEN, DiskState, ResourceId, Role};
 
 use super::Shard;
+use super::api::{MigrationSide, NbdClient};
 use super::machine::Machine;
 use super::resource::Resource;
 use super::token::Owner;
-use crate::daemon::shard_api::{MigrationSide, NbdClient};
 
 impl Resource {
     /// Whether a guest is being migrated here, and its volume has not followed yet.

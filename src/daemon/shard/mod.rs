@@ -18,6 +18,7 @@
 //! its socket.
 
 mod actions;
+pub(crate) mod api;
 mod assignment;
 mod attach;
 mod block_status;
@@ -43,6 +44,7 @@ mod migration;
 mod moving;
 mod nbd;
 mod offers;
+pub(crate) mod offline_metadata;
 mod one_guest;
 mod past_writes;
 mod queue;
@@ -82,7 +84,7 @@ use replicator::io::{Backend, BufferPool, Completion, OpKey, Wait, clock, open_b
 use replicator::types::slab::{Key, Slab};
 use replicator::types::{Instant, Payload, ResourceId, Role, time::earliest};
 
-use crate::daemon::shard_api::{ShardCommand, ShardEvent, ShardSetup, ShardSink};
+use self::api::{ShardCommand, ShardEvent, ShardSetup, ShardSink};
 pub(in crate::daemon) use assignment::{SHARDS_MAX, shards_for};
 pub use attach::{Devices, Opener};
 use block_status::StatusQuery;

@@ -18,6 +18,7 @@ use replicator::io::{AlignedBuf, Backend, Completion, Done, Op, Socket};
 use replicator::types::slab::Key;
 use replicator::types::{Payload, RequestId};
 
+use super::api::{NbdClient, ShardHandle};
 use super::block_status::StatusQuery;
 use super::client::{Choice, Chosen, Client, GuestRef, Incoming};
 use super::closing::LEFTOVERS_MAX;
@@ -30,8 +31,7 @@ use super::tls::Tls;
 use super::token::Owner;
 use super::{Shard, Timer};
 use crate::bridge::{self, Order};
-use crate::daemon::shard_api::{NbdClient, ShardHandle};
-use crate::daemon::socket_group;
+use crate::daemon::os::socket_group;
 
 /// Pause before accepting again when the process is out of file descriptors.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(200);

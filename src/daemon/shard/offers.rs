@@ -10,11 +10,11 @@ use replicator::types::slab::Key;
 use replicator::types::{ResourceId, Role};
 
 use super::Shard;
+use super::api::NbdClient;
 use super::client::{Choice, Client};
 use super::exports::{READ_ONLY, exports, still_has};
 use crate::config::NbdAllow;
-use crate::daemon::security::Seldom;
-use crate::daemon::shard_api::NbdClient;
+use crate::daemon::net::security::LogRateLimiter;
 
 /// Refusal of a volume that was offered before its resource, or itself, was removed.
 const TAKEN_DOWN: &str = "this volume was taken down on this node";
@@ -22,7 +22,7 @@ const TAKEN_DOWN: &str = "this volume was taken down on this node";
 /// The offer of one resource.
 pub(super) struct Offer {
     pub(super) name: String,
-    /// See [`ResourceSetup::nbd_allow`](crate::daemon::shard_api::ResourceSetup::nbd_allow).
+    /// See [`ResourceSetup::nbd_allow`](super::api::ResourceSetup::nbd_allow).
     pub(super) allow: Option<NbdAllow>,
     exports: Vec<(Export, Choice)>,
 }
@@ -147,7 +147,7 @@ impl Shard {
             tracing::warn!(resource, "{} is refused: {why}", machine.words());
         } else if let Refusal::NotAllowed(why) = refusal {
             // It may ask again and again.
-            static TOLD: Seldom = Seldom::new();
+            static TOLD: LogRateLimiter = LogRateLimiter::new();
             if TOLD.may_log_unknown_caller() {
                 let address = client.identity.address.map(tracing::field::display);
                 tracing::warn!(address, "an NBD client is refused: {why}");

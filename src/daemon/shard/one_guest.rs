@@ -21,11 +21,11 @@ use replicator::types::slab::Key;
 use replicator::types::{DataGeneration, NodeId, Role, View, ViewNumber};
 
 use super::Shard;
+use super::api::NbdClient;
 use super::client::{Choice, Client};
 use super::machine::{Machine, Program, lives};
 use super::resource::Resource;
-use crate::daemon::shard_api::NbdClient;
-use crate::daemon::state_file;
+use crate::daemon::os::state_file;
 
 /// The processes that have a resource's volumes to write to, connected or not: after a restart of the daemon, QEMU
 /// reconnects only with the guest's next request.
@@ -539,7 +539,7 @@ mod tests {
     use replicator::types::{InSync, ViewCause, VoterSet};
 
     use super::*;
-    use crate::daemon::process_stat::ProcessStat;
+    use crate::daemon::os::process_stat::ProcessStat;
     use crate::stand_in::StandIn;
     use crate::test_dir::TestDir;
 

@@ -14,7 +14,7 @@ use replicator::io::{Disk, DiskNumber, clock};
 use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ReplicaId, ReplicaMark};
 
-use crate::daemon::state_file;
+use crate::daemon::os::state_file;
 use crate::disk_identity;
 
 /// What the engine has last said about the metadata of its replica.

@@ -6,8 +6,8 @@
 use replicator::types::ResourceId;
 
 use super::Shard;
+use super::api::NbdClient;
 use super::resource::Resource;
-use crate::daemon::shard_api::NbdClient;
 
 impl Resource {
     /// Why this client may not attach, in words for it; `None` if it may.

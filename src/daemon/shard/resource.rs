@@ -15,16 +15,16 @@ use replicator::types::{
     ReplicationState, Role, View, ViewNumber, VolumeRow, time::earliest,
 };
 
+use super::api::{
+    AttachFailure, AttachSetup, MigrationSide, OpenDevices, PathTraffic, ResourceSetup,
+    ShardSnapshot, Traffic, VolumeSnapshot,
+};
 use super::engine::ReplicationEngine;
 use super::one_guest::VolumeOwners;
 use super::past_writes::LastRecord;
 use super::resources::Watch;
 use super::standing::Standings;
 use super::{IDLE_PUBLISH_INTERVAL, PUBLISH_INTERVAL};
-use crate::daemon::shard_api::{
-    AttachFailure, AttachSetup, MigrationSide, OpenDevices, PathTraffic, ResourceSetup,
-    ShardSnapshot, Traffic, VolumeSnapshot,
-};
 use crate::dialer::{Attempt, Dialer};
 
 /// A resource on the shard that runs it.

@@ -19,7 +19,7 @@ use super::link::{Incoming, LinkPhase, Partial};
 use super::link_end::{LinkEnd, refusal_words};
 use super::tls::Tls;
 use super::{Shard, Timer};
-use crate::daemon::security::Seldom;
+use crate::daemon::net::security::LogRateLimiter;
 
 /// Messages that anybody can cause are logged at most this often, for each cause.
 const TELL_INTERVAL: Duration = Duration::from_secs(10);
@@ -93,7 +93,7 @@ impl Shard {
         link.queue.push(&reply.encode());
         self.note_dirty_link(key);
         if status != PreambleStatus::Accepted {
-            static TOLD: Seldom = Seldom::new();
+            static TOLD: LogRateLimiter = LogRateLimiter::new();
             let due = TOLD.is_due(self.now, TELL_INTERVAL);
             if due && status == PreambleStatus::Tls {
                 tracing::warn!(
@@ -113,7 +113,7 @@ impl Shard {
 
     fn judge_secure(&self, opening: &SecurePreamble) -> PreambleStatus {
         let covers_links =
-            |it: &std::sync::Arc<crate::daemon::security::Security>| it.covers_links();
+            |it: &std::sync::Arc<crate::daemon::net::security::Security>| it.covers_links();
         if opening
             .versions
             .newest_common(VersionRange::SECURE)
@@ -227,7 +227,7 @@ impl Shard {
         match opened {
             Ok(taken) => *start += taken,
             Err(error) => {
-                static TOLD: Seldom = Seldom::new();
+                static TOLD: LogRateLimiter = LogRateLimiter::new();
                 let due = TOLD.is_due(self.now, TELL_INTERVAL);
                 if due && handshaking {
                     tracing::warn!(%error, "the TLS handshake with the peer failed");
@@ -253,7 +253,7 @@ impl Shard {
             let security = self.setup.security.as_ref();
             let shown = secure.tls.peer_certificate();
             if !security.is_some_and(|it| it.peers(peer).is_of(shown, peer.index())) {
-                static TOLD: Seldom = Seldom::new();
+                static TOLD: LogRateLimiter = LogRateLimiter::new();
                 if TOLD.is_due(self.now, TELL_INTERVAL) {
                     tracing::warn!("the caller has the certificate of a node other than the peer");
                 }

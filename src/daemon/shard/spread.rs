@@ -10,11 +10,11 @@ use std::thread::JoinHandle;
 
 use replicator::types::ResourceId;
 
+use super::api::{ShardCommand, ShardHandle, ShardSetup, ShardSink};
 use super::engine::engines;
 use super::group::{LISTENER, ShardGroup};
 use super::queue::ShardQueue;
 use super::{ShardThread, Surroundings, start_in};
-use crate::daemon::shard_api::{ShardCommand, ShardHandle, ShardSetup, ShardSink};
 
 /// The running shards.
 pub struct Spread {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use replicator::types::slab::Key;
 
-use crate::daemon::shard_api::NbdClient;
+use super::api::NbdClient;
 
 /// The published list is rebuilt when more than a sixteenth of it may have changed. So each change costs about
 /// sixteen copied entries, however many clients there are.

@@ -29,10 +29,10 @@ use replicator::io::AlignedBuf;
 use replicator::types::slab::Key;
 use replicator::types::{Instant, Payload};
 
+use super::api::{NbdClient, ShardHandle};
 use super::client::{Client, Presence};
 use super::delivery::LOOK_INTERVAL;
 use super::{Shard, Timer};
-use crate::daemon::shard_api::{NbdClient, ShardHandle};
 
 /// Turns of the event loop before the check for clients that have left: this one, which may have completions left, and
 /// two more, since one may pass without a look at the sockets. By then, everything that had arrived before the

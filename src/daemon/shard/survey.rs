@@ -10,9 +10,9 @@ use replicator::types::Instant;
 use replicator::types::slab::Key;
 
 use super::Shard;
-use crate::daemon::shard_api::{ShardCommand, ShardHandle};
-use crate::daemon::thin_holes;
-use crate::daemon::threads::{STACK_LEN, spawn_named};
+use super::api::{ShardCommand, ShardHandle};
+use crate::daemon::os::thin_holes;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 
 /// How long requests wait for a survey, from its beginning. If it takes longer, only later ones gain by it.
 const PATIENCE: Duration = Duration::from_secs(10);

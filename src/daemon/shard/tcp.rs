@@ -18,6 +18,7 @@ use replicator::io::{Completion, Done, Op, Socket, clock};
 use replicator::types::slab::Key;
 use replicator::types::{Instant, ResourceId};
 
+use super::api::{NbdAccess, NbdClient, NbdTcp};
 use super::client::{Choice, Chosen, Client, Incoming};
 use super::exports::still_has;
 use super::links::send_at_once;
@@ -27,9 +28,8 @@ use super::tls::Tls;
 use super::token::Owner;
 use super::{Shard, Timer};
 use crate::config::{CertificateSubject, NbdAllow};
-use crate::daemon::certificates::{Certificates, subject_of};
-use crate::daemon::security::Seldom;
-use crate::daemon::shard_api::{NbdAccess, NbdClient, NbdTcp};
+use crate::daemon::net::certificates::{Certificates, subject_of};
+use crate::daemon::net::security::LogRateLimiter;
 
 /// After a step of a TLS handshake, the next step of any client waits this many times as long as that step took:
 /// unknown clients cost at most a fifth of this thread, and never two steps in a row.
@@ -418,7 +418,7 @@ impl Shard {
         let client = address.map_or_else(|| "?".to_owned(), |address| address.to_string());
         let Some(tcp) = &mut self.tcp else {
             // The client came from another shard, or is passed on by the peer.
-            static TOLD: Seldom = Seldom::new();
+            static TOLD: LogRateLimiter = LogRateLimiter::new();
             if TOLD.is_due(self.now, TELL_INTERVAL) {
                 tracing::warn!(client, %error, "the TLS connection to an NBD client broke");
             }

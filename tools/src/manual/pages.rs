@@ -8,7 +8,7 @@ use replicator::admin::{ErrorId, METRICS};
 use super::markdown::{escaped, push_code, roff, text};
 
 /// What `twinblkd --help` prints.
-const DAEMON_HELP: &str = include_str!("../../../src/daemon/help.txt");
+const DAEMON_HELP: &str = include_str!("../../../src/daemon/runtime/help.txt");
 
 /// All pages, each with its file name.
 pub(super) fn all() -> Vec<(&'static str, String)> {

@@ -16,8 +16,8 @@ use replicator::types::NodeId;
 use super::rig::{Guest, NBD_CONNECTIONS_MAX, Node, RESOURCE, Register, SIZE, backends};
 use crate::config::NbdAllow;
 use crate::daemon::shard::Surroundings;
+use crate::daemon::shard::api::{AttachFailure, NbdAccess, ShardCommand, ShardEvent};
 use crate::daemon::shard::guest_buffers::SUSPENDED_BYTES_MAX;
-use crate::daemon::shard_api::{AttachFailure, NbdAccess, ShardCommand, ShardEvent};
 use crate::test_dir::TestDir;
 
 /// Runs the test on a node that serves alone, on each backend.

@@ -5,7 +5,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::sync::Arc;
 
 use super::rig::{Node, PATIENCE, backends};
-use crate::daemon::shard_api::InheritedSocket;
+use crate::daemon::shard::api::InheritedSocket;
 use crate::test_dir::TestDir;
 
 #[test]

@@ -14,8 +14,8 @@ use replicator::types::{BlockCount, BlockIndex, BlockRange, DiskState, InSync, I
 
 use super::faulty::Faults;
 use super::rig::{Node, Register};
+use crate::daemon::shard::api::{ResourceSetup, ShardEvent, ShardSetup};
 use crate::daemon::shard::{ReplicationEngine, Surroundings, engines};
-use crate::daemon::shard_api::{ResourceSetup, ShardEvent, ShardSetup};
 use crate::test_dir::TestDir;
 
 fn assert_removed(node: &mut Node) {

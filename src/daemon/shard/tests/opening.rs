@@ -15,9 +15,9 @@ use replicator::types::DiskState;
 
 use super::rig::Node;
 use crate::config::MetaPlace;
+use crate::daemon::shard::api::ShardEvent;
 use crate::daemon::shard::attach::open_devices;
 use crate::daemon::shard::{Surroundings, engines};
-use crate::daemon::shard_api::ShardEvent;
 use crate::test_dir::TestDir;
 
 /// Devices that open when the test says so.

@@ -18,10 +18,10 @@ use super::rig::{
     Guest, MakeBackend, NBD_CONNECTIONS_MAX, Node, PATIENCE, RESOURCE, Register, SIZE, backends,
 };
 use super::tap::Tap;
-use crate::daemon::security::Security;
+use crate::daemon::net::security::Security;
+use crate::daemon::net::wire::Wire;
+use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::shard::guest_buffers::GUEST_BYTES_MAX;
-use crate::daemon::shard_api::ShardCommand;
-use crate::daemon::wire::Wire;
 use crate::test_dir::TestDir;
 
 pub(super) struct Pair {

@@ -10,7 +10,7 @@ use nbd_frontend::{Client, ClientError};
 use replicator::types::{NodeId, ResourceId};
 
 use super::rig::{Guest, Node, RESOURCE, Register, backends};
-use crate::daemon::shard_api::ShardCommand;
+use crate::daemon::shard::api::ShardCommand;
 use crate::test_dir::TestDir;
 
 /// Tries to reserve a resource for a process; returns whether that succeeded.

@@ -25,12 +25,12 @@ use replicator::types::{
     ViewNumber, VolumeId, VolumeRow, VoterId, VoterSet,
 };
 
-use crate::daemon::security::Security;
-use crate::daemon::shard::{EngineFactory, ShardThread, Surroundings, engines, start_in};
-use crate::daemon::shard_api::{
+use crate::daemon::net::security::Security;
+use crate::daemon::shard::api::{
     AttachSetup, InheritedSocket, NbdClient, NbdTcp, ResourceSetup, ShardCommand, ShardEvent,
     ShardHandle, ShardSetup, ShardSink, ShardSnapshot, StoredMarks,
 };
+use crate::daemon::shard::{EngineFactory, ShardThread, Surroundings, engines, start_in};
 use crate::test_dir::TestDir;
 
 /// Limit for every wait, far longer than anything here takes.

@@ -17,8 +17,9 @@ use super::pair::Pair;
 use super::rig::{PATIENCE, backends};
 use super::tap::{Tap, play};
 use crate::config::Tls;
-use crate::daemon::security::{Security, tests::keys_of};
-use crate::daemon::wire::Wire;
+use crate::daemon::net::security::Security;
+use crate::daemon::net::security::tests::keys_of;
+use crate::daemon::net::wire::Wire;
 use crate::identity::authority::Authority;
 
 const CLUSTER: u64 = 0xc1;

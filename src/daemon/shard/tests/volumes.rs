@@ -20,8 +20,8 @@ use super::clients::{POLICY, asked, greeted, pattern};
 use super::faulty::Faults;
 use super::pair::Pair;
 use super::rig::{Guest, Node, PATIENCE, RESOURCE, Register, SIZE, backends};
+use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::shard::{Surroundings, engines};
-use crate::daemon::shard_api::ShardCommand;
 use crate::test_dir::TestDir;
 
 /// Where the second volume begins: at the boundary neither of an extent nor of a bitmap page.

@@ -7,8 +7,8 @@ use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVersion, version};
 
 use super::*;
-use crate::daemon::certificates::Certificates;
-use crate::daemon::certificates::tests::authority::{Authority, Issued, Use};
+use crate::daemon::net::certificates::Certificates;
+use crate::daemon::net::certificates::tests::authority::{Authority, Issued, Use};
 use crate::test_dir::TestDir;
 
 const VERSIONS: [&SupportedProtocolVersion; 2] = [&version::TLS12, &version::TLS13];

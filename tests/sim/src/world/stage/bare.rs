@@ -2,7 +2,7 @@
 //! a model answers at once, and finds nothing to copy.
 //!
 //! Their views must form a chain like any, and only one node may have a lease. A voter store writes all of their
-//! records that wait with one fsync, as `src/daemon/store_thread.rs` does.
+//! records that wait with one fsync, as `src/daemon/quorum/store.rs` does.
 
 use replicator::types::{InSync, NodeId, OpId, ReplicaId, ResourceId, View, ViewNumber};
 use twinblk::controller::{

@@ -1,5 +1,5 @@
 //! `move` with a guest: a model of the daemon's order. The guest is shut down or migrated, and then the production
-//! controller hands the resource over (`src/daemon/guest_migration.rs` has the real one).
+//! controller hands the resource over (`src/daemon/commands/guest/migrate.rs` has the real one).
 
 use replicator::types::NodeId;
 use twinblk::controller::{Input, Order};

@@ -68,7 +68,7 @@ fn change_of(view: &View) -> (PrimaryChange, bool) {
     }
 }
 
-/// As `src/daemon/beacon/succession.rs` and the daemon's board do it.
+/// As `src/daemon/quorum/beacon/succession.rs` and the daemon's board do it.
 impl Watch {
     fn note_view(&mut self, view: &View, me: NodeId) {
         self.view = Some(*view);

@@ -1,4 +1,4 @@
-//! The hooks that may say no, and what a daemon knows of the other host's guests: a model of `src/daemon/hooks`. The
+//! The hooks that may say no, and what a daemon knows of the other host's guests: a model of `src/daemon/monitors/hooks`. The
 //! production controller asks `pre-promote`, and the production machine of a guest waits for `fence`.
 
 use core::time::Duration;

@@ -1,0 +1,368 @@
+//! `attach` and `detach`: open or release this node's replica. Guests of a Primary use the peer's disk meanwhile.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::engine::AdminRequest;
+use replicator::io::clock;
+use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Role};
+
+use crate::config::ResourceConfig;
+use crate::controller::Input;
+use crate::daemon::commands::resource::up_down::Claim;
+use crate::daemon::commands::volume::resize::all_volumes;
+use crate::daemon::monitors::resync;
+use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::state::board::BoardState;
+
+/// How long `detach` waits for a peer that cannot serve now, but may in a moment.
+const PEER_PATIENCE: Duration = Duration::from_secs(4);
+
+impl Node {
+    pub(crate) fn attach_order(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Option<Duration>,
+    ) -> Outcome {
+        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+        let _claim = self.claim_running(resource, timeout)?;
+        let attached = |disk| {
+            !matches!(
+                disk,
+                DiskState::Diskless
+                    | DiskState::Detaching
+                    | DiskState::Attaching
+                    | DiskState::Failed
+            )
+        };
+        if self.engine(resource, |it| attached(it.disk)) {
+            return done(false, format!("{} is already attached", resource.name));
+        }
+        // An earlier `attach` or `detach` may have begun to release it, and still waits for the disk.
+        if self.engine(resource, |it| {
+            matches!(it.disk, DiskState::Failed | DiskState::Detaching)
+        }) {
+            self.let_failed_disk_go(resource, timeout)?;
+        }
+        self.attach(resource, timeout).map_err(|report| {
+            let serves = self.engine(resource, |it| it.role == Role::Primary);
+            or_another_disk(report, &resource.name, serves)
+        })?;
+        self.board
+            .update(|board| board.resource(resource.id()).retried = false);
+        done(
+            true,
+            format!("{}{} is attached", resource.name, all_volumes(resource)),
+        )
+    }
+
+    /// Takes the claim of a resource that is up. The order that had the claim before may have been a `down`.
+    fn claim_running(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+    ) -> Result<Claim<'_>, ErrorReport> {
+        let claim = Claim::take(self, resource, timeout)?;
+        self.check_running(resource)?;
+        Ok(claim)
+    }
+
+    /// `up` of a resource that is up: attaches and connects it again if that was undone by hand. Returns whether
+    /// anything was done. The caller must hold the resource's claim.
+    pub(crate) fn make_whole(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+    ) -> Result<bool, ErrorReport> {
+        // A Primary without a disk serves from its peer's, and this one may be dead: `attach` tries it.
+        let detached = self.engine(resource, |it| {
+            it.disk == DiskState::Diskless && it.role != Role::Primary
+        });
+        if detached {
+            self.attach(resource, timeout)?;
+            self.board
+                .update(|board| board.resource(resource.id()).retried = false);
+        }
+        // If the peer was refused, trying again does not help.
+        let alone = self.engine(resource, |it| {
+            it.connection == ConnectionState::StandAlone && it.refused.is_none()
+        });
+        if alone {
+            self.connection_order(resource, true, Some(timeout))?;
+        }
+        Ok(detached || alone)
+    }
+
+    /// Detaches a failed disk so that it can be attached from the beginning. Waits until no operation can land on it
+    /// any more.
+    fn let_failed_disk_go(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+    ) -> Result<(), ErrorReport> {
+        let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
+        // Guests of the only replica are held anyway, and are served again once it is attached.
+        let serves = self.engine(resource, |it| it.role == Role::Primary);
+        let serves_from_peer = self.serves_from_peer(resource);
+        if serves && !serves_from_peer && !self.is_only_replica(resource) {
+            let what = format!("{name} cannot be attached on {} now", self.name());
+            let why =
+                format!("it is Primary here, and {peer} does not serve for its failed disk yet");
+            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+                .next(format!("once {peer} does: twinadm attach {name}"))
+                .next(format!(
+                    "if {peer} is lost permanently, this says what helps: twinadm status {name}"
+                )));
+        }
+        self.admin(resource, AdminRequest::Detach);
+        let gone = |it: &replicator::engine::Snapshot| {
+            it.disk == DiskState::Diskless && (serves_from_peer || it.role != Role::Primary)
+        };
+        if self.wait_engine(resource, timeout, gone) {
+            return Ok(());
+        }
+        let what = format!("{name} is not attached on {}", self.name());
+        let why = "operations on the failed disk have not ended and could still change the disk";
+        Err(ErrorReport::new(ErrorId::TimedOut, what, why)
+            .next("fix the disk that does not answer")
+            .next(format!("then: twinadm attach {name}")))
+    }
+
+    /// Whether the newest view known here counts on this node's replica alone.
+    fn is_only_replica(&self, resource: &ResourceConfig) -> bool {
+        self.counts_on_only(resource, self.node)
+    }
+
+    /// Whether the newest view known here counts on the peer's replica alone. Then a Primary here serves from it, and
+    /// its own disk can be exchanged.
+    fn serves_from_peer(&self, resource: &ResourceConfig) -> bool {
+        self.counts_on_only(resource, self.node.peer())
+    }
+
+    /// Whether the newest view that is known here has only the replica of `node` in sync.
+    pub(crate) fn counts_on_only(&self, resource: &ResourceConfig, node: NodeId) -> bool {
+        self.board.update(|board| {
+            let controller = board.resource(resource.id()).controller.as_ref();
+            let view = controller.and_then(|it| it.view.as_ref());
+            view.is_some_and(|view| view.in_sync == InSync::only(node))
+        })
+    }
+
+    /// Refuses an order that would take the only up-to-date copy away while the peer, without a disk, serves guests
+    /// from it. Nothing else on a Secondary shows this.
+    pub(crate) fn check_no_guests_live_here(
+        &self,
+        resource: &ResourceConfig,
+        state: &str,
+        order: &str,
+    ) -> Result<(), ErrorReport> {
+        let peer_serves = self.peer_claim(resource).is_some_and(|it| it.active);
+        // If it is detached or has failed, no guest uses it.
+        let is_whole = self.engine(resource, |it| it.disk == DiskState::UpToDate);
+        if !is_whole || !peer_serves || !self.is_only_replica(resource) {
+            return Ok(());
+        }
+        let (name, node) = (&resource.name, self.name());
+        let peer = self.config.node_name(self.node.peer());
+        let what = format!("{name} stays {state} on {node}");
+        let why = format!("{peer} has no up-to-date copy: its guests read and write this disk");
+        Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!(
+                "on {peer}, once its disk works: twinadm attach {name}, then twinadm wait-sync {name}"
+            ))
+            .next(format!("then, here: twinadm {order} {name}"))
+            .next(format!(
+                "or, if the guests on {peer} may be left without their disk: twinadm down {name} --force"
+            )))
+    }
+
+    /// Whether this node is Primary and its guests use the peer's disk, also while everything is still being copied to
+    /// its own one.
+    pub(crate) fn needs_peers_disk(&self, resource: &ResourceConfig) -> bool {
+        let serves_from_peer = self.serves_from_peer(resource);
+        let needs_peer = |it: &replicator::engine::Snapshot| {
+            let is_away = matches!(it.disk, DiskState::Diskless | DiskState::Failed);
+            it.role == Role::Primary && (is_away || serves_from_peer)
+        };
+        self.engine(resource, needs_peer) && !self.is_only_replica(resource)
+    }
+
+    /// Refuses to disconnect a Primary from its peer while its guests use the peer's disk.
+    pub(crate) fn check_disk_is_here(&self, resource: &ResourceConfig) -> Result<(), ErrorReport> {
+        if !self.needs_peers_disk(resource) {
+            return Ok(());
+        }
+        let (name, node) = (&resource.name, self.name());
+        let peer = self.config.node_name(self.node.peer());
+        let what = format!("{name} stays connected on {node}");
+        let why = format!("no disk here is up to date: its guests read and write that of {peer}");
+        Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!("twinadm move {name} {peer}"))
+            .next(format!("then: twinadm disconnect {name}")))
+    }
+
+    pub(crate) fn detach_order(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Option<Duration>,
+    ) -> Outcome {
+        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+        let _claim = self.claim_running(resource, timeout)?;
+        let name = &resource.name;
+        let retried = self.board.update(|board| {
+            let known = board.resource(resource.id());
+            core::mem::replace(&mut known.retried, false)
+        });
+        if self.engine(resource, |it| it.disk == DiskState::Diskless) {
+            return match retried {
+                true => done(true, format!("{name} is no longer attached automatically")),
+                false => done(false, format!("{name} is already detached")),
+            };
+        }
+        let failed = self.engine(resource, |it| it.disk == DiskState::Failed);
+        let serves = self.engine(resource, |it| it.role == Role::Primary);
+        let serves_from_peer = self.serves_from_peer(resource);
+        let works = serves && !failed && !serves_from_peer;
+        let deadline = clock::now().plus(timeout);
+        if works {
+            self.leave_guests_to_peer(resource, timeout)?;
+        } else if serves && !(failed && (serves_from_peer || self.is_only_replica(resource))) {
+            let what = format!("{name} stays attached on {}", self.name());
+            let why = match failed {
+                true => "it is Primary here, and the view still counts on its failed disk",
+                false => "it is Primary here, and everything is being copied to this disk",
+            };
+            let peer = self.config.node_name(self.node.peer());
+            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+                .next(format!("twinadm move {name} {peer}"))
+                .next(format!("then: twinadm detach {name}")));
+        }
+        self.check_no_guests_live_here(resource, "attached", "detach")?;
+        self.admin(resource, AdminRequest::Detach);
+        let left = deadline.since(clock::now()).max(timeout / 4);
+        if self.wait_engine(resource, left, |it| it.disk == DiskState::Diskless) {
+            let guests = match works {
+                true => format!(
+                    "; its guests use the disk of {}, the only up-to-date copy until you attach one here",
+                    self.config.node_name(self.node.peer())
+                ),
+                false => String::new(),
+            };
+            let message = format!("{name}{} is detached{guests}", all_volumes(resource));
+            return done(true, message);
+        }
+        let what = format!("{name} is still attached on {}", self.name());
+        Err(ErrorReport::new(
+            ErrorId::TimedOut,
+            what,
+            "the engine did not release the disk",
+        ))
+    }
+
+    /// Has the guests of this Primary use the peer's disk, although the one here works. Refuses if they might have to
+    /// wait for that.
+    fn leave_guests_to_peer(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+    ) -> Result<(), ErrorReport> {
+        let deadline = clock::now().plus(timeout);
+        let (name, id, node) = (&resource.name, resource.id(), self.name());
+        let what = format!("{name} stays attached on {node}");
+        let again = format!("twinadm detach {name}");
+        if self.engine(resource, |it| it.suspension.is_some()) {
+            let why = "writes are suspended (suspend-io): snapshots of this disk may be under way";
+            let report = ErrorReport::new(ErrorId::IoSuspended, what, why);
+            return Err(report.next(format!("twinadm resume-io {name}, then: {again}")));
+        }
+        self.check_compared(resource)?;
+        let differs = |board: &BoardState| board.resources.get(&id).is_some_and(resync::differs);
+        if self.board.read(differs) {
+            // A `move` may choose the other copy, since guests are started again for it.
+            let peer = self.config.node_name(self.node.peer());
+            let why = format!("the copy of {peer} differs, and guests would continue with it");
+            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+                .next(format!(
+                    "if the copy of {node} is good: twinadm verify {name} --repair --keep {node}, then: {again}"
+                ))
+                .next(format!("if that of {peer} is: twinadm move {name} {peer}")));
+        }
+        // It must be as ready as for a `move`.
+        self.tell_controller(Input::PeerNeeded(id));
+        let mut blocker = None;
+        self.board.wait(PEER_PATIENCE.min(timeout / 2), |board| {
+            blocker = board.controller_state(id).and_then(|it| it.move_blocker);
+            blocker.is_none_or(|it| !it.may_pass()).then_some(())
+        });
+        if let Some(blocker) = blocker {
+            let why = format!(
+                "it is Primary here, and no other disk can serve its guests: {}",
+                blocker.why(&self.names(resource))
+            );
+            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+                .next(format!("twinadm wait-sync {name}"))
+                .next(format!("then: {again}")));
+        }
+        let left = || deadline.since(clock::now());
+        let _hurried = self.let_peer_catch_up(resource, &again, left())?;
+        self.admin(resource, AdminRequest::Leave);
+        let peer = self.node.peer();
+        let decided = self.board.wait(left(), |board| {
+            let view = board.controller_state(id)?.view?;
+            let engine = &board.shard_state(id)?.engine;
+            let is_left = view.in_sync == InSync::only(peer) && engine.view >= view.number;
+            is_left.then_some(())
+        });
+        decided.ok_or_else(|| {
+            let peer = self.config.node_name(peer);
+            let why = format!("its guests do not use the disk of {peer} yet");
+            ErrorReport::new(ErrorId::TimedOut, what, why)
+                .next(format!("twinadm status {name}"))
+                .next(format!("then: {again}"))
+        })
+    }
+}
+
+/// Adds how to attach another disk instead. The files are read by `adjust`, and `up` would leave a Primary without one.
+fn or_another_disk(mut report: ErrorReport, name: &str, serves: bool) -> ErrorReport {
+    if serves {
+        let (up, attach) = (
+            format!("twinadm up {name}"),
+            format!("twinadm adjust {name}, twinadm attach {name}"),
+        );
+        for step in &mut report.next {
+            *step = step.replace(&up, &attach);
+        }
+    }
+    let of_the_disk = [
+        ErrorId::DeviceUnusable,
+        ErrorId::DeviceTooSmall,
+        ErrorId::OtherDisk,
+        ErrorId::DiskOfOthers,
+    ];
+    if of_the_disk.iter().any(|id| id.code() == report.id) {
+        report.next.push(format!(
+            "if another disk is meant: write its path into the file of {name}, then: twinadm adjust {name}, and \
+             twinadm attach {name}"
+        ));
+    }
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Story: the disk of a Primary was detached and mounted, and could not be attached. `up` said that all was well.
+    #[test]
+    fn a_primary_is_not_told_to_attach_its_disk_by_up() {
+        let said = |serves| {
+            let report = ErrorReport::new(ErrorId::DeviceInUse, "", "it is mounted");
+            or_another_disk(report.next("then: twinadm up vm"), "vm", serves).next
+        };
+        assert_eq!(said(false), ["then: twinadm up vm"]);
+        let steps = ["then: twinadm adjust vm, twinadm attach vm"];
+        assert_eq!(said(true), steps);
+    }
+}

@@ -1,0 +1,3 @@
+//! Commands about this node's replica.
+
+pub(crate) mod attach;

@@ -1,0 +1,279 @@
+//! Reports to an order that moved a resource whether its guest runs on the other node.
+//!
+//! This only watches. The other node starts the guest, and gives the resource back if it cannot
+//! (`monitors/placement/failed_start.rs`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Status};
+use replicator::io::clock;
+use replicator::types::ResourceId;
+
+use crate::config::{GuestConfig, ResourceConfig};
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::runtime::node::Node;
+use crate::daemon::state::board::BoardState;
+use crate::guests::Stop;
+
+/// How long guests are waited for. The other node tries five times in a quarter of a minute; if it gives the resource
+/// back, the guest is started here after that. libvirt may be slow each time.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// How often the other node is asked.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+/// A guest counts as running once it was seen so this many times in a row: one that dies at once is seen only once.
+const LOOKS: u32 = 2;
+
+/// While a guest is waited for, the client hears something at least this often.
+const SPEAKS_AFTER: Duration = Duration::from_secs(5);
+
+/// A resource that an order moves away, and whose guest is waited for. While this value lives, this node would take
+/// the resource back even if it is in standby.
+pub(crate) struct Awaited<'a> {
+    node: &'a Node,
+    resource: Arc<ResourceConfig>,
+    /// Number of this node's newest activation before the move.
+    activation: u64,
+    /// How many times in a row the guest was seen running.
+    looks: u32,
+    /// The obstacle that was last reported to the client.
+    told: Option<String>,
+    /// Why the guest did not start on the other node, as that node said last.
+    failed: Option<String>,
+}
+
+/// A resource that was moved and whose guest does not run on the other node.
+pub(crate) struct Astray {
+    pub(crate) resource: Arc<ResourceConfig>,
+    /// The resource is served here again.
+    pub(crate) is_back: bool,
+    pub(crate) report: ErrorReport,
+}
+
+/// How far a guest has come on the other node.
+enum Arrival {
+    /// It does not run yet; why, if that is known.
+    Open(Option<String>),
+    /// It runs on the other node.
+    Runs,
+    /// It will not run on the other node without help.
+    Astray(Fate),
+}
+
+/// What became of a guest that does not run on the other node.
+enum Fate {
+    /// The resource came back, and the guest runs here again.
+    Back,
+    /// The resource came back, and the guest does not start here either. The text says why.
+    Nowhere(String),
+    /// The resource stays on the other node, and the guest does not start there. The text says why.
+    Stays(String),
+    /// An operator has demoted the resource since.
+    Held,
+    /// The guest was not seen running in time. The text is the last known reason.
+    Unseen(Option<String>),
+}
+
+impl Drop for Awaited<'_> {
+    fn drop(&mut self) {
+        self.node
+            .board
+            .update(|board| board.resource(self.resource.id()).guest.awaited -= 1);
+    }
+}
+
+impl Awaited<'_> {
+    pub(crate) fn domain(&self) -> &str {
+        let guest = self.resource.guest.as_ref();
+        guest.map_or("its guest", |it| it.domain.as_str())
+    }
+
+    /// Reports to the client what keeps the guest from running, if that is new.
+    fn tell(&mut self, why: Option<String>, peer: &str, voice: &mut Voice<'_>) {
+        if let Some(why) = why.filter(|why| self.told.as_ref() != Some(why)) {
+            voice.tell(format!(
+                "{} does not run on {peer} yet: {why}",
+                self.domain()
+            ));
+            self.told = Some(why);
+        }
+    }
+
+    /// Judges by what both nodes say; `there` is the other node's status of the resource.
+    fn look(&mut self, there: Option<&ResourceStatus>) -> Arrival {
+        if there.is_some_and(|it| it.held) {
+            return Arrival::Astray(Fate::Held);
+        }
+        let there = there.and_then(|it| it.guest.as_ref());
+        if let Some(why) = there.and_then(|it| it.failed.clone()) {
+            self.failed = Some(why);
+        }
+        let (id, before) = (self.resource.id(), self.activation);
+        let here = self.node.board.read(|board| here(board, id, before));
+        match (here, there) {
+            (Some(arrival), _) => arrival,
+            (None, Some(guest)) if guest.state.starts_with("running") => {
+                self.looks += 1;
+                match self.looks >= LOOKS {
+                    true => Arrival::Runs,
+                    false => Arrival::Open(None),
+                }
+            }
+            (None, Some(guest)) => {
+                self.looks = 0;
+                let why = guest.why.clone();
+                match guest.goes_back {
+                    Some(false) => {
+                        let why = why.unwrap_or_else(|| guest.state.clone());
+                        Arrival::Astray(Fate::Stays(why))
+                    }
+                    // In other states it only waits for its turn.
+                    _ => Arrival::Open(why.filter(|_| guest.state == "waiting-to-retry")),
+                }
+            }
+            (None, None) => Arrival::Open(None),
+        }
+    }
+
+    fn report(&self, fate: &Fate) -> ErrorReport {
+        let (name, domain) = (&self.resource.name, self.domain());
+        let here = self.node.name();
+        let there = self.node.config.node_name(self.node.node.peer());
+        let failed = match &self.failed {
+            Some(why) => format!("it did not start on {there}: {why}"),
+            None => format!("{there} no longer serves it"),
+        };
+        let again = format!("fix that on {there}, then: twinadm move {name} {there}");
+        let guest = self.resource.guest.as_ref();
+        let command = guest.map_or_else(String::new, GuestConfig::start_command);
+        let start = |node| format!("fix that on {node}, then there: {command}");
+        let report = |what, why: &str| ErrorReport::new(ErrorId::GuestNotStarted, what, why);
+        match fate {
+            Fate::Back => {
+                let what = format!("{name} is back on {here}, where {domain} runs");
+                report(what, &failed).next(again)
+            }
+            Fate::Nowhere(why) => {
+                let what =
+                    format!("{name} is back on {here}, but {domain} does not run on any node");
+                report(what, &format!("{failed}; nor on {here}: {why}"))
+                    .next(start(here))
+                    .next(format!("or {again}"))
+            }
+            Fate::Stays(why) => {
+                let what = format!("{name} is on {there}, where {domain} does not start");
+                report(what, why)
+                    .next(start(there))
+                    .next(format!("or move it back: twinadm move {name} {here}"))
+            }
+            Fate::Held => {
+                let what = format!("{name} was moved to {there}, but {domain} does not run");
+                report(
+                    what,
+                    "an operator has demoted it since, so no node serves it",
+                )
+                .next(format!("twinadm why {name}"))
+            }
+            Fate::Unseen(why) => {
+                let what = format!("{name} is on {there}, where {domain} does not run yet");
+                let why = why.as_deref().unwrap_or("the time for waiting is over");
+                ErrorReport::new(ErrorId::TimedOut, what, why)
+                    .next(format!("twinadm status {name} --node {there}"))
+            }
+        }
+    }
+}
+
+/// How the guest is, if this node serves the resource again since the activation number `before`.
+fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival> {
+    // Another order may have sent it there again.
+    board.controller_state(resource).filter(|it| it.activated)?;
+    let guest = &board.resources.get(&resource)?.guest;
+    let activation = guest.activation.filter(|it| it.number > before)?;
+    let shown = guest.shown.as_ref();
+    let shown = shown.filter(|it| it.activation == activation.number);
+    let given_up = shown.and_then(|it| it.given_up.clone());
+    Some(match (shown.is_some_and(|it| it.runs), given_up) {
+        (true, _) => Arrival::Astray(Fate::Back),
+        (false, Some(why)) => Arrival::Astray(Fate::Nowhere(why)),
+        (false, None) => Arrival::Open(None),
+    })
+}
+
+impl Node {
+    /// To be called before an order moves a resource away. `None` if the other node starts no guest, or if none runs or
+    /// is about to start here: one that was off before is no failure of the move. A migration waits for its guest itself.
+    pub(crate) fn await_guest(&self, stop: Stop, resource: &ResourceConfig) -> Option<Awaited<'_>> {
+        let guest = resource.guest.as_ref();
+        let resource = self.resources.named(&resource.name)?;
+        guest.filter(|it| it.start_on_failover && stop != Stop::Migrates)?;
+        let is_wanted = self.board.read(|board| {
+            let known = board.resources.get(&resource.id());
+            known.is_some_and(|it| it.guest.is_wanted())
+        });
+        if !is_wanted {
+            return None;
+        }
+        let activation = self.board.update(|board| {
+            let guest = &mut board.resource(resource.id()).guest;
+            guest.awaited += 1;
+            guest.activation.map_or(0, |it| it.number)
+        });
+        Some(Awaited {
+            node: self,
+            resource,
+            activation,
+            looks: 0,
+            told: None,
+            failed: None,
+        })
+    }
+
+    /// Waits until each guest runs on the other node or is back here, at most [`PATIENCE`]. Returns those that do not
+    /// run on the other node.
+    pub(crate) fn see_guests_start(
+        &self,
+        mut awaited: Vec<Awaited<'_>>,
+        voice: &mut Voice<'_>,
+    ) -> Vec<Astray> {
+        let peer = self.config.node_name(self.node.peer());
+        let deadline = clock::now().plus(PATIENCE);
+        let mut astray = Vec::new();
+        while !awaited.is_empty() {
+            let said = self.ask_peer(None);
+            let is_over = clock::now() >= deadline || self.board.read(|board| board.stopping);
+            awaited.retain_mut(|it| {
+                let there = resource_of(said.as_deref(), &it.resource.name);
+                let fate = match it.look(there) {
+                    Arrival::Runs => return false,
+                    Arrival::Open(why) if !is_over => {
+                        it.tell(why, peer, voice);
+                        return true;
+                    }
+                    Arrival::Open(why) => Fate::Unseen(why),
+                    Arrival::Astray(fate) => fate,
+                };
+                astray.push(Astray {
+                    resource: Arc::clone(&it.resource),
+                    is_back: matches!(fate, Fate::Back | Fate::Nowhere(_)),
+                    report: it.report(&fate),
+                });
+                false
+            });
+            if let Some(first) = awaited.first() {
+                voice.remind_after(SPEAKS_AFTER, || {
+                    format!("waiting until {} runs on {peer}", first.domain())
+                });
+                self.board
+                    .wait(ASK_EVERY, |board| board.stopping.then_some(()));
+            }
+        }
+        astray
+    }
+}
+
+fn resource_of<'a>(status: Option<&'a Status>, name: &str) -> Option<&'a ResourceStatus> {
+    status?.resources.iter().find(|it| it.name == name)
+}

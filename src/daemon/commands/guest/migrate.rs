@@ -1,0 +1,437 @@
+//! Moves a resource with its guest running: the source's side of a live migration (docs/design.md#live-migration). The
+//! target's side is [`super::receive`].
+//!
+//! ```text
+//! "await the guest" ──▶ virsh migrate ──▶ the guest has ended here ──▶ hand over ──▶ "release the guest"
+//!                            └── fails: the guest goes on here, and the target kills what it has of it
+//! ```
+//!
+//! Invariant: the guest is released only if libvirt has reported that all of it has arrived, and no guest has had the
+//! volume here since.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb};
+use replicator::io::clock;
+use replicator::types::{Role, ViewNumber};
+
+use super::receive::RELEASE_PATIENCE;
+use super::stop::GuestStopped;
+use crate::config::{GuestConfig, MigrationConfig, ResourceConfig};
+use crate::controller::{Automation, Blocker};
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::role::catch_up::Hurried;
+use crate::daemon::commands::role::move_resource::HandedOver;
+use crate::daemon::hypervisor::LiveMigration;
+use crate::daemon::monitors::placement::Chosen;
+use crate::daemon::net::wire::Wire;
+use crate::daemon::os::process_stat::ProcessStat;
+use crate::daemon::peer::relay;
+use crate::daemon::report::errors;
+use crate::daemon::rpc::control_socket::{Asker, ClientStream};
+use crate::daemon::rpc::dispatch::{Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::shard::api::{MigrationSide, ShardCommand};
+use crate::daemon::state::board::BoardState;
+use crate::guests::{Fault, Stop};
+
+/// How often a migration is checked, and a step after it that has failed is repeated.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+
+/// How often the client hears how far it is.
+const SPEAKS_AFTER: Duration = Duration::from_secs(2);
+
+/// How long the other node may take to say that it awaits the guest.
+const ANSWER_PATIENCE: Duration = Duration::from_secs(8);
+
+/// Time for each step while the guest is paused: for its process and virsh to end, for the volume to move, and for the
+/// release. If one takes longer, the guest boots. That takes about as long, and costs its memory.
+const STEP_PATIENCE: Duration = Duration::from_secs(20);
+
+/// A guest on its way to the other node. While this value lives, no other guest gets the volume on either node.
+struct Departure<'a> {
+    node: &'a Node,
+    resource: &'a ResourceConfig,
+    guest: &'a GuestConfig,
+    /// The guest's process.
+    pid: i32,
+    ticket: u64,
+    /// [`ActivationBoard::taken`](crate::daemon::state::board::ActivationBoard::taken) when it began.
+    taken: Option<u64>,
+    before: Circumstances,
+    /// Under protocols A and B the memory competes with the writes for the link. What the peer lacks in the end is
+    /// sent while the guest is paused.
+    hurried: Option<Hurried<'a>>,
+    /// The other node awaits the guest for as long as this is open.
+    awaited: Wire,
+    stopped: GuestStopped<'a>,
+}
+
+/// What a migration was decided on. It is given up when that changes for the worse.
+struct Circumstances {
+    /// What operators had switched off here.
+    automation: Automation,
+    /// Only for a failback: the pinged addresses that this host had lost.
+    failback: Option<Vec<IpAddr>>,
+}
+
+impl Drop for Departure<'_> {
+    fn drop(&mut self) {
+        self.node.tell_of_migration(self.resource, None);
+    }
+}
+
+impl Node {
+    /// What a move does to the guest here: it is migrated if it may be, and otherwise stopped as `stop` says.
+    pub(crate) fn migrate_or(&self, stop: Stop, resource: &ResourceConfig) -> Stop {
+        let may = resource.guest.iter().any(|it| it.migration.is_some());
+        let is_here = |board: &BoardState| Self::has_guest(board, resource.id());
+        match may && self.board.read(is_here) {
+            true => Stop::Migrates,
+            false => stop,
+        }
+    }
+
+    /// Migrates the guest, and moves its volume in the moment in which it is paused. `still` may refuse before that.
+    pub(crate) fn move_live(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+        voice: &mut Voice<'_>,
+        still: impl FnOnce() -> Result<(), ErrorReport>,
+    ) -> Outcome {
+        let guest = resource.guest.as_ref();
+        let (guest, how) = guest
+            .and_then(|it| Some((it, it.migration.as_ref()?)))
+            .expect("only a guest with `migrate-to` migrates");
+        let stays = |why: String| self.not_migrated(resource, guest, why);
+        let pid = match self.wait_until_ready(resource, timeout) {
+            Ok(pid) => pid,
+            // Another order has moved it meanwhile.
+            Err(_) if self.peer_claim(resource).is_some_and(|it| it.active) => {
+                let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
+                return done(false, format!("{name} is Primary on {peer} already"));
+            }
+            Err(why) => return Err(stays(why)),
+        };
+        // Read first, so that whatever `still` misses counts as a change.
+        let before = self.circumstances(resource);
+        still()?;
+        let departure = self.begin_departure(resource, guest, pid, before);
+        let mut departure = departure.map_err(stays)?;
+        let sent = departure.send(how, voice);
+        sent.map_err(|why| match departure.is_here() {
+            true => stays(why),
+            false => departure.lost(why),
+        })?;
+        let handed = departure.hand_over(timeout, voice);
+        let handed = handed.map_err(|why| departure.lost(why))?;
+        let released = departure.release(handed.ended.view, voice);
+        released.map_err(|why| departure.lost(why))?;
+        let mut outcome = self.see_successor_serve(resource, &handed);
+        if let Ok(Response::Done { message, .. }) = &mut outcome {
+            *message += &format!("; {} was migrated live, and runs there", guest.domain);
+        }
+        outcome
+    }
+
+    pub(crate) fn tell_of_migration(&self, resource: &ResourceConfig, side: Option<MigrationSide>) {
+        let resource = resource.id();
+        self.command(ShardCommand::Migration { resource, side });
+    }
+
+    /// Waits until the guest runs, and the other node could take its volume at once. Returns the guest's process id.
+    fn wait_until_ready(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+    ) -> Result<i32, String> {
+        let ready = |board: &BoardState| {
+            self.check_peer_could_serve(board, resource)?;
+            let known = board.resources.get(&resource.id()).map(|it| &it.guest);
+            if known.is_some_and(|it| it.incoming.is_some() || it.stop != Stop::No) {
+                return Err("another command for it is under way".to_owned());
+            }
+            let shown = known.and_then(|it| it.shown.as_ref());
+            let shown = shown.ok_or("it is not known whether it runs")?;
+            let pid = shown.pid.filter(|_| shown.runs);
+            pid.ok_or_else(|| format!("it is {}", shown.word))
+        };
+        let pid = self.board.wait(timeout / 2, |board| ready(board).ok());
+        pid.map_or_else(|| self.board.read(ready), Ok)
+    }
+
+    fn check_peer_could_serve(
+        &self,
+        board: &BoardState,
+        resource: &ResourceConfig,
+    ) -> Result<(), String> {
+        let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
+        let controller = board.controller_state(resource.id());
+        match controller.and_then(|it| it.move_blocker) {
+            None => Ok(()),
+            Some(Blocker::PeerSilent) => Err(format!("{peer} does not answer")),
+            Some(_) => Err(format!(
+                "{peer} could not serve {name} now; see: twinadm why {name} {peer}"
+            )),
+        }
+    }
+
+    fn circumstances(&self, resource: &ResourceConfig) -> Circumstances {
+        let (automation, moves) = self.board.read(|board| (board.automation, board.moves));
+        Circumstances {
+            automation,
+            failback: (moves == Some(resource.id())).then(|| self.lost_addresses()),
+        }
+    }
+
+    fn begin_departure<'a>(
+        &'a self,
+        resource: &'a ResourceConfig,
+        guest: &'a GuestConfig,
+        pid: i32,
+        before: Circumstances,
+    ) -> Result<Departure<'a>, String> {
+        let ticket = clock::now().0;
+        let awaited = self.have_peer_await(resource, ticket)?;
+        self.tell_of_migration(resource, Some(MigrationSide::Source { pid }));
+        Ok(Departure {
+            node: self,
+            resource,
+            guest,
+            pid,
+            ticket,
+            taken: self.board.read(|board| taken(board, resource)),
+            before,
+            hurried: None,
+            awaited,
+            stopped: self.ask_guest(resource, Stop::Migrates),
+        })
+    }
+
+    /// Asks the other node to await the guest, which it does until the connection is closed.
+    fn have_peer_await(&self, resource: &ResourceConfig, ticket: u64) -> Result<Wire, String> {
+        let peer = self.config.node_name(self.node.peer());
+        let resource = resource.name.clone();
+        let request = Request::from(Verb::AwaitGuest { resource, ticket });
+        let called = self.call(self.node.peer(), &request, Asker::DAEMON);
+        let mut wire = called.map_err(|it| format!("{}: {}", it.what, it.why))?;
+        match wire.first_answer(ANSWER_PATIENCE) {
+            Ok(Response::Progress { .. }) => Ok(wire),
+            Ok(Response::Error(it)) if it.id != ErrorId::BadRequest.code() => {
+                Err(format!("{}: {}", it.what, it.why))
+            }
+            Ok(_) => Err(format!(
+                "the daemon of {peer} is older, and cannot receive it"
+            )),
+            Err(error) => Err(format!("{peer}: {}", relay::words(&error))),
+        }
+    }
+
+    fn not_migrated(
+        &self,
+        resource: &ResourceConfig,
+        guest: &GuestConfig,
+        why: String,
+    ) -> ErrorReport {
+        let (name, domain) = (&resource.name, &guest.domain);
+        let (here, there) = (self.name(), self.config.node_name(self.node.peer()));
+        let what =
+            format!("{name} stays on {here}: its guest {domain} could not be migrated to {there}");
+        ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
+            .next(format!("fix that, then: twinadm move {name} {there}"))
+            .next(format!(
+                "or shut {domain} down, and start it there: twinadm move {name} {there} --restart"
+            ))
+    }
+}
+
+impl Departure<'_> {
+    /// Migrates the guest. Success means that the other host has all of it, and that it has ended here.
+    fn send(&mut self, how: &MigrationConfig, voice: &mut Voice<'_>) -> Result<(), String> {
+        let (node, domain) = (self.node, &self.guest.domain);
+        let [own, peer] = [node.node, node.node.peer()].map(|it| {
+            node.config
+                .node(it)
+                .expect("both data nodes are configured")
+        });
+        let target = how.arguments(&peer.name, MigrationConfig::address_among(&peer.addresses));
+        let mut migration = LiveMigration::begin(&own.libvirt, domain, &target).map_err(said)?;
+        voice.tell(format!("migrating {domain} to {}", peer.name));
+        let mut here_at = clock::now();
+        while !migration.ends_within(CHECK_EVERY) {
+            // Once libvirt ends the guest's process, giving up could only cost the guest its memory.
+            if self.is_here() {
+                here_at = clock::now();
+                if let Err(why) = migration.check().and_then(|()| self.check()) {
+                    return migration.abort().map_err(|_| why);
+                }
+                if self.hurried.is_none() {
+                    self.hurried = node.hurry_if_behind(self.resource);
+                }
+            } else if clock::now().since(here_at) >= STEP_PATIENCE {
+                break;
+            }
+            voice.remind_after(SPEAKS_AFTER, || match migration.line() {
+                Some(line) => format!("{domain} {line}"),
+                None => format!("waiting until {} takes {domain}", peer.name),
+            });
+        }
+        migration.end().map_err(said)
+    }
+
+    /// Whether the guest's process is here, and not about to end.
+    fn is_here(&self) -> bool {
+        ProcessStat::of(self.pid).is_ok_and(|it| !it.is_ending)
+    }
+
+    /// Why the migration must be given up, while the guest can still go on here.
+    fn check(&self) -> Result<(), String> {
+        let node = self.node;
+        self.check_failback()?;
+        node.board.read(|board| {
+            self.check_still_wanted(board)?;
+            let (before, now) = (self.before.automation, board.automation);
+            if before.standby && !now.standby || now.keeps_places() && !before.keeps_places() {
+                return Err(
+                    "an operator has ended the drain, or stopped automatic moves".to_owned(),
+                );
+            }
+            node.check_peer_could_serve(board, self.resource)
+        })?;
+        self.check_awaited()
+    }
+
+    fn check_failback(&self) -> Result<(), String> {
+        let Some(lost) = &self.before.failback else {
+            return Ok(());
+        };
+        // Automatic moves take turns, and this one must not keep the other guests from leaving.
+        if self
+            .node
+            .lost_addresses()
+            .iter()
+            .any(|it| !lost.contains(it))
+        {
+            return Err("this host has lost its network".to_owned());
+        }
+        match self.node.placement.mark(&self.resource.name) {
+            Some(mark) if mark.chosen == Chosen::Here => {
+                Err("an operator has chosen this host".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_awaited(&self) -> Result<(), String> {
+        let peer = self.node.config.node_name(self.node.node.peer());
+        match self.awaited.is_gone() {
+            true => Err(format!(
+                "{peer} awaits it no longer: it was drained or stopped, or a link has failed"
+            )),
+            false => Ok(()),
+        }
+    }
+
+    fn check_still_wanted(&self, board: &BoardState) -> Result<(), String> {
+        let known = board.resources.get(&self.resource.id());
+        match known.map(|it| it.guest.stop) {
+            _ if board.stopping => Err("the daemon is stopping".to_owned()),
+            Some(Stop::Migrates) => Ok(()),
+            _ => Err("another command stops it".to_owned()),
+        }
+    }
+
+    /// Moves the volume of the guest, which has left. What is in the way may pass, so this is repeated.
+    fn hand_over(&self, timeout: Duration, voice: &mut Voice<'_>) -> Result<HandedOver, String> {
+        let (node, resource) = (self.node, self.resource);
+        let deadline = clock::now().plus(STEP_PATIENCE);
+        if !self.stopped.is_off_within(STEP_PATIENCE) {
+            return Err("its process does not end".to_owned());
+        }
+        loop {
+            node.board.read(|board| self.check_still_wanted(board))?;
+            // Otherwise the other node has killed the guest, and may be about to be switched off.
+            self.check_awaited()?;
+            let report = match node.hand_over(resource, timeout, voice) {
+                Ok(handed) => return Ok(handed),
+                Err(report) => report,
+            };
+            let may_pass = node.board.read(|board| {
+                let blocker = board
+                    .controller_state(resource.id())
+                    .and_then(|it| it.move_blocker);
+                blocker.is_none_or(|it| it.may_pass())
+            });
+            let serves = node.engine(resource, |it| it.role == Role::Primary);
+            if !(serves && may_pass) || clock::now() >= deadline {
+                return Err(format!("{}: {}", report.what, report.why));
+            }
+            self.pause(voice);
+        }
+    }
+
+    /// Has the other node, which `view` names, let the guest run. That is repeated until that node answers.
+    fn release(&self, view: ViewNumber, voice: &mut Voice<'_>) -> Result<(), String> {
+        let node = self.node;
+        if node.board.read(|board| taken(board, self.resource)) != self.taken {
+            // The guest would take them for durable (R17).
+            return Err("acknowledged writes may have been lost meanwhile".to_owned());
+        }
+        let verb = Verb::ReleaseGuest {
+            resource: self.resource.name.clone(),
+            ticket: self.ticket,
+            view: view.0,
+        };
+        let (peer, deadline) = (node.node.peer(), clock::now().plus(STEP_PATIENCE));
+        while clock::now() < deadline && !node.board.read(|board| board.stopping) {
+            let patience = RELEASE_PATIENCE + SPEAKS_AFTER;
+            match node.ask_node_for(Asker::DAEMON, peer, verb.clone(), patience) {
+                Some(Response::Done { .. }) => return Ok(()),
+                Some(Response::Error(it)) if it.id == ErrorId::GuestNotMigrated.code() => {
+                    return Err(format!("{}: {}", it.what, it.why));
+                }
+                _ => self.pause(voice),
+            }
+        }
+        Err(format!("{} does not answer", node.config.node_name(peer)))
+    }
+
+    /// Waits before a step is repeated.
+    fn pause(&self, voice: &mut Voice<'_>) {
+        voice.remind_after(SPEAKS_AFTER, || {
+            format!("{} is paused until its volume has moved", self.guest.domain)
+        });
+        self.node
+            .board
+            .wait(CHECK_EVERY, |board| board.stopping.then_some(()));
+    }
+
+    /// The error for a guest that has ended on this host, and was not seen to continue on the other one.
+    fn lost(&self, why: String) -> ErrorReport {
+        let (name, domain) = (&self.resource.name, &self.guest.domain);
+        let here = self.node.name();
+        let what =
+            format!("{domain} has ended on {here}, and was not seen to continue on the other host");
+        let next = match self.guest.start_on_failover {
+            true => format!("unless somebody switched it off, it boots again where {name} is"),
+            false => format!(
+                "if it is off, start it where {name} is: {}",
+                self.guest.start_command()
+            ),
+        };
+        ErrorReport::new(ErrorId::GuestRestarted, what, why)
+            .next(next)
+            .next(format!("twinadm status {name}"))
+    }
+}
+
+fn said(fault: Fault) -> String {
+    errors::guest_fault(&fault)
+}
+
+/// Number of the newest activation before which guests must have ended.
+fn taken(board: &BoardState, resource: &ResourceConfig) -> Option<u64> {
+    Some(board.resources.get(&resource.id())?.guest.activation?.taken)
+}

@@ -1,0 +1,6 @@
+//! The steps of a move that concern the guest.
+
+pub(crate) mod arrival;
+pub(crate) mod migrate;
+pub(crate) mod receive;
+pub(crate) mod stop;

@@ -1,0 +1,284 @@
+//! Receives a guest that the other node migrates live: the target's side (docs/design.md#live-migration). The source's
+//! side is [`super::migrate`].
+//!
+//! A guest is awaited for as long as the source keeps one connection open, so nothing is left behind whatever happens
+//! to the source. What becomes of the guest's process is decided by its state machine ([`crate::guests`]).
+//!
+//! Invariant: a guest is released only if this node is the first to serve its volume after the source.
+
+use std::io;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Response};
+use replicator::io::clock;
+use replicator::types::{DiskState, Instant, NodeId, ResourceId, Role, ViewNumber};
+
+use crate::config::ResourceConfig;
+use crate::controller::Automation;
+use crate::daemon::rpc::control_socket::{Answers, Asker};
+use crate::daemon::rpc::dispatch::{Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::shard::api::MigrationSide;
+use crate::daemon::state::board::{BoardState, GuestBoard, Incoming, Presence};
+use crate::guests::{Arrival, Stop};
+
+/// How long a release may take: this node has to serve, and libvirt to resume the guest.
+pub(crate) const RELEASE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// How long a guest waits for its release once this node serves: longer than the source tries to give it. Then it
+/// is killed, and boots.
+const UNRELEASED_MAX: Duration = Duration::from_secs(30);
+
+/// How long the thread of the guests may take to note that one is awaited.
+const NOTE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// How often to check that the source is still there.
+const SOURCE_LOOK: Duration = Duration::from_millis(100);
+
+/// While this value lives, a guest is awaited.
+struct Reception<'a> {
+    node: &'a Node,
+    resource: &'a ResourceConfig,
+}
+
+impl Drop for Reception<'_> {
+    fn drop(&mut self) {
+        // The shard first: a process that it has let in is then there when the guest is checked.
+        self.node.tell_of_migration(self.resource, None);
+        let id = self.resource.id();
+        let board = &self.node.board;
+        board.update(|board| board.resource(id).guest.incoming = None);
+    }
+}
+
+impl Node {
+    /// Awaits the resource's guest until the source closes its connection, or the migration can no longer succeed.
+    ///
+    /// # Errors
+    /// When the source is gone.
+    pub(crate) fn receive_guest(
+        &self,
+        name: &str,
+        ticket: u64,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> io::Result<()> {
+        let resource = match self.check_source(asker).and_then(|()| self.resource(name)) {
+            Ok(resource) => resource,
+            Err(report) => return answers.send(&Response::Error(report)),
+        };
+        let automation = self.board.read(|board| board.automation);
+        let _reception = match self.begin_reception(&resource, ticket) {
+            Ok(reception) => reception,
+            Err(why) => return answers.send(&Response::Error(self.not_received(name, why))),
+        };
+        let message = format!("{} awaits the guest of {name}", self.name());
+        answers.send(&Response::Progress { message })?;
+        let mut watch = Watch {
+            source: self.node.peer(),
+            automation,
+            serves_since: None,
+        };
+        while !answers.is_gone() {
+            let is_over =
+                |board: &mut BoardState| watch.is_hopeless(board, resource.id()).then_some(());
+            if self.board.wait(SOURCE_LOOK, is_over).is_some() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_reception<'a>(
+        &'a self,
+        resource: &'a ResourceConfig,
+        ticket: u64,
+    ) -> Result<Reception<'a>, String> {
+        let id = resource.id();
+        if !self.engine(resource, |it| {
+            it.role != Role::Primary && it.disk == DiskState::UpToDate
+        }) {
+            return Err("it is no Secondary with an up-to-date disk".to_owned());
+        }
+        // What is left of a migration that has just failed may take a moment to end.
+        let is_free = |board: &mut BoardState| check_free(&board.resource(id).guest).ok();
+        self.board.wait(NOTE_PATIENCE, is_free);
+        self.board.update(|board| {
+            let guest = &mut board.resource(id).guest;
+            check_free(guest)?;
+            guest.incoming = Some(Incoming {
+                ticket,
+                after: guest.activation.map_or(0, |it| it.number),
+                arrival: Arrival::Awaited,
+            });
+            Ok::<(), String>(())
+        })?;
+        let reception = Reception {
+            node: self,
+            resource,
+        };
+        let noted = self.board.wait(NOTE_PATIENCE, |board| {
+            let shown = board.resource(id).guest.shown.as_ref()?;
+            shown.awaits_incoming.then_some(())
+        });
+        noted.ok_or("its thread for guests does not answer")?;
+        self.tell_of_migration(resource, Some(MigrationSide::Target));
+        Ok(reception)
+    }
+
+    /// Lets the guest of the migration `ticket` run, and waits until it does. `view` is the one by which the source
+    /// knows that this node follows it.
+    pub(crate) fn release_guest(
+        &self,
+        resource: &ResourceConfig,
+        ticket: u64,
+        view: ViewNumber,
+        asker: Asker,
+    ) -> Outcome {
+        self.check_source(asker)?;
+        let id = resource.id();
+        let refused = |why: &str| self.not_received(&resource.name, why.to_owned());
+        let deadline = clock::now().plus(RELEASE_PATIENCE);
+        let left = || deadline.since(clock::now());
+        let activation =
+            |board: &mut BoardState| activation_for(&board.resource(id).guest, ticket, view);
+        let number = self.board.wait(left(), activation);
+        let number = number
+            .unwrap_or(Err("it does not serve the volume"))
+            .map_err(refused)?;
+        self.board.update(|board| {
+            let incoming = board.resource(id).guest.incoming.as_mut();
+            if let Some(incoming) = incoming.filter(|it| it.ticket == ticket) {
+                incoming.arrival = Arrival::Released { activation: number };
+            }
+        });
+        let runs = self.board.wait(left(), |board| {
+            let guest = &board.resource(id).guest;
+            // Without the migration, a guest that runs has booted.
+            let is_on = guest.incoming.is_some_and(|it| it.ticket == ticket);
+            let runs = guest.shown.as_ref().is_some_and(|it| it.runs);
+            (runs || !is_on).then_some(is_on)
+        });
+        match runs {
+            Some(true) => done(true, "the guest runs"),
+            Some(false) | None => Err(refused("the guest does not continue there")),
+        }
+    }
+
+    fn check_source(&self, asker: Asker) -> Result<(), ErrorReport> {
+        if self.node.is_data() && asker.relayed_by == Some(self.node.peer()) {
+            return Ok(());
+        }
+        let why = "it is a step of `twinadm move`";
+        Err(ErrorReport::new(
+            ErrorId::BadRequest,
+            "only the other data node may request this",
+            why,
+        ))
+    }
+
+    fn not_received(&self, name: &str, why: String) -> ErrorReport {
+        let what = format!("{} does not take the guest of {name}", self.name());
+        ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
+    }
+}
+
+/// Why no guest can be migrated here now.
+fn check_free(guest: &GuestBoard) -> Result<(), String> {
+    let why = match guest.shown.as_ref() {
+        None => "its files have no [guest] table for it",
+        Some(shown) if !shown.looked => "its libvirt has not answered yet",
+        Some(shown) if shown.here => "a process of the guest is there already",
+        Some(shown) if shown.awaits_incoming || guest.incoming.is_some() => {
+            "another migration is under way"
+        }
+        Some(_) if guest.stop != Stop::No => "another command for it is under way",
+        Some(_) => return Ok(()),
+    };
+    Err(why.to_owned())
+}
+
+/// Number of the activation in which the guest of `ticket` may run, or why there will be none. `None` while this node
+/// does not serve yet. `handed`: the view by which the source knows that this node follows it.
+fn activation_for(
+    guest: &GuestBoard,
+    ticket: u64,
+    handed: ViewNumber,
+) -> Option<Result<u64, &'static str>> {
+    let Some(incoming) = guest.incoming.filter(|it| it.ticket == ticket) else {
+        return Some(Err("it no longer awaits the guest"));
+    };
+    let activation = guest.activation.filter(|it| it.number > incoming.after)?;
+    // The request may be late. If the source has served again meanwhile, that took one view, and its end another.
+    Some(match activation.view.0 <= handed.0.saturating_add(1) {
+        true => Ok(activation.number),
+        false => Err("the volume may have been used since the guest left"),
+    })
+}
+
+/// Judges whether a migration to this node can still succeed.
+struct Watch {
+    source: NodeId,
+    /// What operators had switched off here when it began.
+    automation: Automation,
+    /// From when on this node has served the volume.
+    serves_since: Option<Instant>,
+}
+
+impl Watch {
+    fn is_hopeless(&mut self, board: &BoardState, resource: ResourceId) -> bool {
+        let known = board.resources.get(&resource);
+        let known = known.filter(|it| it.presence == Presence::Running && !board.stopping);
+        let Some((guest, incoming)) = known.and_then(|it| Some((&it.guest, it.guest.incoming?)))
+        else {
+            return true;
+        };
+        let Some(activation) = guest.activation.filter(|it| it.number > incoming.after) else {
+            // An operator who has drained this host since may be about to switch it off.
+            let (before, now) = (self.automation, board.automation);
+            return now.standby && !before.standby || now.keeps_places() && !before.keeps_places();
+        };
+        let now = clock::now();
+        let waited = now.since(*self.serves_since.get_or_insert(now));
+        let voters = board.node.as_ref().map(|it| &it.voters);
+        let is_heard = voters.is_some_and(|it| it[self.source.index()].seen);
+        match incoming.arrival {
+            _ if activation.lossy => true,
+            Arrival::Released { .. } => waited >= UNRELEASED_MAX + RELEASE_PATIENCE,
+            // If the source has died, nobody is left to release the guest, and a new one should boot at once.
+            Arrival::None | Arrival::Awaited => !is_heard || waited >= UNRELEASED_MAX,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::guests::PrimaryChange;
+
+    /// Story: the target did not take the volume, so the source served again and booted the guest. Then it died, the
+    /// target took over, and the old release arrived.
+    #[test]
+    fn a_release_counts_only_for_the_activation_that_followed_its_source() {
+        let after_view = |view| {
+            let mut guest = GuestBoard::default();
+            guest.begin_activation(ViewNumber(2), PrimaryChange::Planned, false, false);
+            guest.incoming = Some(Incoming {
+                ticket: 77,
+                after: 1,
+                arrival: Arrival::Awaited,
+            });
+            assert_eq!(activation_for(&guest, 77, ViewNumber(5)), None);
+            guest.begin_activation(ViewNumber(view), PrimaryChange::Unplanned, true, false);
+            assert!(matches!(
+                activation_for(&guest, 76, ViewNumber(5)),
+                Some(Err(_))
+            ));
+            activation_for(&guest, 77, ViewNumber(5)).unwrap().ok()
+        };
+        assert_eq!(
+            [4, 5, 6, 7].map(after_view),
+            [Some(2), Some(2), Some(2), None]
+        );
+    }
+}

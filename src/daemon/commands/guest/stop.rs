@@ -1,0 +1,279 @@
+//! Stops a resource's guest before an order gives the resource away.
+
+use std::time::Duration;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::io::clock;
+use replicator::types::ResourceId;
+
+use crate::config::{DemoteStep, ResourceConfig};
+use crate::daemon::commands::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::state::board::{BoardState, GuestBoard};
+use crate::guests::Stop;
+
+/// Added to the time that `on-demote` allows: to give up a hung hypervisor, and to let the kernel end the process.
+const STOP_GRACE: Duration = Duration::from_secs(65);
+
+/// While this value lives, the guest stays stopped on this node.
+pub(crate) struct GuestStopped<'a> {
+    node: &'a Node,
+    resource: Option<ResourceId>,
+}
+
+impl Drop for GuestStopped<'_> {
+    /// If the order came to nothing and this node still serves, the guest starts again.
+    fn drop(&mut self) {
+        if let Some(resource) = self.resource {
+            self.node
+                .board
+                .update(|board| board.resource(resource).guest.end_stop());
+        }
+    }
+}
+
+impl GuestStopped<'_> {
+    /// Waits until the guest is off, at most `patience`. Returns whether it is.
+    pub(crate) fn is_off_within(&self, patience: Duration) -> bool {
+        self.resource.is_none_or(|id| {
+            let off = self.node.board.wait(patience, |board| {
+                let guest = &board.resource(id).guest;
+                stop_end(guest, guest.wish).filter(|end| *end == StopEnd::Off)
+            });
+            off.is_some()
+        })
+    }
+
+    /// Whether there is nothing to wait for: the guest is off, or does not stop as it was asked to.
+    pub(crate) fn is_over(&self) -> bool {
+        self.resource.is_none_or(|id| {
+            self.node.board.read(|board| {
+                let known = board.resources.get(&id);
+                known.is_none_or(|it| stop_end(&it.guest, it.guest.wish).is_some())
+            })
+        })
+    }
+}
+
+/// A request to a guest to stop.
+#[derive(Clone, Copy)]
+struct StopRequest<'a> {
+    resource: &'a ResourceConfig,
+    domain: &'a str,
+    stop: Stop,
+    /// How long the guest may take to shut down.
+    given: Duration,
+    /// Number of the request on the board.
+    wish: u64,
+}
+
+/// What became of a request to stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StopEnd {
+    Off,
+    /// The guest does not stop as it was asked to, or this node stops.
+    Stays,
+    TimedOut,
+}
+
+impl Node {
+    /// Stops the resource's guest on this node, if there is one. That may take a minute; the client hears of it by
+    /// `voice`.
+    pub(crate) fn stop_guest(
+        &self,
+        resource: &ResourceConfig,
+        stop: Stop,
+        voice: &mut Voice<'_>,
+    ) -> Result<GuestStopped<'_>, ErrorReport> {
+        let Some(guest) = &resource.guest else {
+            return Ok(GuestStopped {
+                node: self,
+                resource: None,
+            });
+        };
+        let request = StopRequest {
+            resource,
+            domain: &guest.domain,
+            stop,
+            given: match stop {
+                Stop::KeptOff | Stop::Forced => Duration::ZERO,
+                _ => time_to_shut_down(&guest.on_demote),
+            },
+            wish: self.begin_stop(resource.id(), stop),
+        };
+        let stopped = GuestStopped {
+            node: self,
+            resource: Some(resource.id()),
+        };
+        match self.await_stop(&request, voice) {
+            StopEnd::Off => Ok(stopped),
+            end => Err(self.still_runs_report(&request, end)),
+        }
+    }
+
+    /// Like [`Self::stop_guest`], but does not wait for the guest, so that others can be asked at the same time.
+    pub(crate) fn ask_guest(&self, resource: &ResourceConfig, stop: Stop) -> GuestStopped<'_> {
+        let id = resource.guest.is_some().then(|| resource.id());
+        if let Some(id) = id {
+            self.begin_stop(id, stop);
+        }
+        GuestStopped {
+            node: self,
+            resource: id,
+        }
+    }
+
+    /// Puts the request to stop on the board, for the thread of the guests. Returns its number.
+    fn begin_stop(&self, id: ResourceId, stop: Stop) -> u64 {
+        self.board
+            .update(|board| board.resource(id).guest.begin_stop(stop))
+    }
+
+    fn await_stop(&self, request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {
+        let (id, domain) = (request.resource.id(), request.domain);
+        let begun = clock::now();
+        let asked_until = begun.plus(request.given);
+        let until = asked_until.plus(STOP_GRACE);
+        loop {
+            let left = until.since(clock::now());
+            let ended = self.board.wait(left.min(SPEAKS_EVERY), |board| {
+                let end = stop_end(&board.resource(id).guest, request.wish);
+                end.or(board.stopping.then_some(StopEnd::Stays))
+            });
+            match ended {
+                Some(StopEnd::Off) if clock::now().since(begun) >= WORTH_TELLING => {
+                    // The client counts the time for the next step from the newest line.
+                    voice.tell(format!("{domain} is off"));
+                    return StopEnd::Off;
+                }
+                Some(end) => return end,
+                None if left.is_zero() => return StopEnd::TimedOut,
+                None => voice.tell(waits_for(domain, asked_until.since(clock::now()))),
+            }
+        }
+    }
+
+    /// Why the guest still runs, and what to do about it.
+    fn still_runs_report(&self, request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
+        let StopRequest {
+            resource,
+            domain,
+            stop,
+            given,
+            ..
+        } = *request;
+        let (name, node) = (&resource.name, self.name());
+        let what = format!("{name} stays on {node}: its guest {domain} runs there");
+        let astray = self.board.read(|board| {
+            let known = board.resources.get(&resource.id());
+            known.and_then(|it| it.guest.shown.as_ref()?.astray.clone())
+        });
+        if let (StopEnd::Stays, Some(why)) = (end, astray) {
+            let domain = quoted(domain);
+            return ErrorReport::new(ErrorId::GuestStays, what, why)
+                .next(format!(
+                    "bring its data back into the volume: virsh blockcommit {domain} DISK --active --pivot"
+                ))
+                .next(format!(
+                    "or shut it down first: virsh shutdown {domain}; --force kills it, and the data that is only \
+                     there stays there"
+                ));
+        }
+        let why = match (end, stop) {
+            (StopEnd::TimedOut, _) => "it could not be stopped in time",
+            (_, Stop::KeptOff) => "it runs again, and no command asked to stop it",
+            (_, Stop::Wished) if given.is_zero() => {
+                "`on-demote` has no `shutdown`, and no command asked to end it"
+            }
+            (_, Stop::Wished) => {
+                "it was asked to shut down, but has not done so yet; if it still does, the move follows"
+            }
+            _ => "it did not stop as `on-demote` says",
+        };
+        let report = ErrorReport::new(ErrorId::GuestStays, what, why);
+        if (end, stop) == (StopEnd::TimedOut, Stop::Forced) {
+            // The kernel ends the process as soon as the disk that it waits for answers.
+            return report.next(format!(
+                "it was killed, but waits for a disk: check which disk hangs on {node}"
+            ));
+        }
+        report
+            .next(format!(
+                "run the command again, and shut {domain} down from within the guest meanwhile"
+            ))
+            .next("or kill it: the same command with --force")
+    }
+
+    /// Whether the resource's guest is here, or was until it was stopped for a move.
+    pub(crate) fn had_guest(board: &BoardState, resource: ResourceId) -> bool {
+        let known = board.resources.get(&resource);
+        let shown = known.and_then(|it| it.guest.shown.as_ref());
+        shown.is_some_and(|it| it.here || it.went_late)
+    }
+
+    /// Whether a process of the resource's guest is on this node.
+    pub(crate) fn has_guest(board: &BoardState, resource: ResourceId) -> bool {
+        let known = board.resources.get(&resource);
+        let shown = known.and_then(|it| it.guest.shown.as_ref());
+        shown.is_some_and(|it| it.here)
+    }
+}
+
+/// What became of the request `wish`; `None`: the guest may still stop.
+fn stop_end(guest: &GuestBoard, wish: u64) -> Option<StopEnd> {
+    let shown = guest.shown.as_ref()?;
+    // Only what was seen after this wish counts: somebody may have started the guest since.
+    match shown.stopped >= Some(wish) {
+        true => Some(StopEnd::Off),
+        false => (shown.stop_failed == Some((wish, guest.stop))).then_some(StopEnd::Stays),
+    }
+}
+
+/// How long the resource's guest may take to stop. After that, its hypervisor or its process hangs.
+pub(crate) fn time_to_stop(resource: &ResourceConfig) -> Duration {
+    let steps = resource.guest.as_ref().map(|it| &it.on_demote[..]);
+    time_to_shut_down(steps.unwrap_or_default()).saturating_add(STOP_GRACE)
+}
+
+/// How long `on-demote` gives a guest to shut down, in total.
+fn time_to_shut_down(steps: &[DemoteStep]) -> Duration {
+    steps.iter().fold(Duration::ZERO, |sum, step| match step {
+        DemoteStep::Shutdown(time) => sum.saturating_add(*time),
+        DemoteStep::Destroy => sum,
+    })
+}
+
+fn waits_for(domain: &str, left: Duration) -> String {
+    match left.as_secs() {
+        0 => format!("waiting for {domain} to stop"),
+        seconds => format!("waiting for {domain} to shut down, {seconds} s left"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::state::board::GuestShown;
+
+    /// Story: a host had lost its uplink, and a guest did not shut down as it was asked to. `secondary --force` was
+    /// refused at once for that, and killed the guest all the same.
+    #[test]
+    fn a_guest_that_did_not_follow_one_order_may_follow_the_next() {
+        let mut guest = GuestBoard::default();
+        let asked = guest.begin_stop(Stop::Asked);
+        guest.shown = Some(GuestShown {
+            here: true,
+            stop_failed: Some((asked, Stop::Asked)),
+            ..GuestShown::default()
+        });
+        assert!(stop_end(&guest, asked) == Some(StopEnd::Stays));
+        let forced = guest.begin_stop(Stop::Forced);
+        assert!(stop_end(&guest, forced).is_none());
+        guest.end_stop();
+        guest.end_stop();
+        // Both have ended, and the thread of the guests has not noticed yet.
+        let again = guest.begin_stop(Stop::Asked);
+        assert!(stop_end(&guest, again).is_none());
+    }
+}

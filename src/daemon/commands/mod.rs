@@ -1,0 +1,11 @@
+//! The verbs of the control socket. A command runs on the thread of the client that gave it, and may block.
+
+pub(crate) mod disk;
+pub(crate) mod guest;
+pub(crate) mod node;
+pub(crate) mod progress;
+pub(crate) mod query;
+pub(crate) mod resource;
+pub(crate) mod resync;
+pub(crate) mod role;
+pub(crate) mod volume;

@@ -1,0 +1,304 @@
+//! `bench net`: measures the connection to another node.
+//!
+//! It uses the same kind of connection as requests that are passed on ([`crate::daemon::peer::relay`],
+//! docs/design.md#commands-between-nodes): to the port of the data links, and with a known caller. So it measures the
+//! path that writes take, and needs no listening socket. The other daemon answers on separate threads; neither event
+//! loop takes part.
+//!
+//! Invariant: a measurement ends by itself on both sides, whatever happens to the other side, and holds at most
+//! [`STREAMS`] messages in memory on each.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use nix::sys::socket::{getsockopt, setsockopt, sockopt};
+use replicator::admin::{
+    ErrorId, ErrorReport, NetCase, NetEnd, NetReport, Request, Response, Verb,
+};
+use replicator::io::clock;
+use replicator::types::{Histogram, NodeId};
+
+use super::bench_stream::{Load, Span, answer, measure};
+use crate::daemon::net::forward::forget_at_the_end;
+use crate::daemon::net::wire::Wire;
+use crate::daemon::peer::relay::words;
+use crate::daemon::rpc::control_socket::{Answers, Asker, ConnectionPermit};
+use crate::daemon::runtime::node::Node;
+
+/// Connections that together use the full bandwidth: a single one is limited by one core on each side, or by its
+/// window.
+const STREAMS: usize = 4;
+
+/// Load for measuring latency: one message at a time, as long as a block, which is the smallest write that is sent.
+const ECHO: Load = Load {
+    message_len: 4096,
+    window: 1,
+};
+
+/// Load for measuring throughput: 4 MiB in flight on each connection, 16 MiB in total. Enough for 10 Gbit/s with 13
+/// ms round trip.
+const FLOOD: Load = Load {
+    message_len: MESSAGE_LEN_MAX,
+    window: 16,
+};
+
+/// Longest message that is answered, in bytes.
+const MESSAGE_LEN_MAX: usize = 256 * 1024;
+
+/// How many connections are answered at once: enough for two measurements, as those of the previous one may not be
+/// closed yet.
+const ANSWERED_MAX: usize = 2 * STREAMS;
+
+/// Shortest and longest duration of a measurement, whatever was asked for.
+const TIME_MIN: Duration = Duration::from_secs(1);
+const TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The other side counts as gone after this time without a byte.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// How often to check that the client that asked is still there.
+const CLIENT_LOOK: Duration = Duration::from_millis(200);
+
+/// `TC_PRIO_BULK` (linux/pkt_sched.h): a kernel queue with priorities sends beacons and replicated writes first.
+const PRIORITY: i32 = 2;
+
+impl Node {
+    /// Measures the connection to `peer` for `time_ms`, at least 1 s and at most 60 s.
+    ///
+    /// # Errors
+    /// When the client is gone.
+    pub(crate) fn bench_net(
+        &self,
+        peer: &str,
+        time_ms: u64,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> io::Result<()> {
+        let time = Duration::from_millis(time_ms).clamp(TIME_MIN, TIME_MAX);
+        let report = self
+            .other_node(peer)
+            .and_then(|target| self.measure_way(target, time, asker, answers));
+        let report = report.map(|report| Response::Net(Box::new(report)));
+        answers.send(&report.unwrap_or_else(Response::Error))
+    }
+
+    fn other_node(&self, name: &str) -> Result<NodeId, ErrorReport> {
+        match self.config.node_id(name) {
+            Some(node) if node == self.node => {
+                let what = format!("{name} is the node that measures");
+                let why = "it can only measure the connection to another node";
+                Err(ErrorReport::new(ErrorId::NoSuchNode, what, why)
+                    .next("name another node: twinadm bench net PEER"))
+            }
+            Some(node) => Ok(node),
+            None => {
+                let what = format!("there is no node {name}");
+                Err(
+                    ErrorReport::new(ErrorId::NoSuchNode, what, "it is not configured")
+                        .next("twinadm quorum show lists the nodes"),
+                )
+            }
+        }
+    }
+
+    fn measure_way(
+        &self,
+        target: NodeId,
+        time: Duration,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> Result<NetReport, ErrorReport> {
+        let name = self.config.node_name(target);
+        let tell = |answers: &mut dyn Answers, message: String| {
+            // [`Self::run`] notices when the client is gone.
+            answers.send(&Response::Progress { message }).ok();
+        };
+        let echo_time = time / 4;
+        let flood_time = time - echo_time;
+        let wire = self.open_way(target, ECHO, asker)?;
+        let ends = [wire.socket().local_addr(), wire.socket().peer_addr()];
+        let [from, to] = ends.map(|it| it.map_or("?".to_owned(), |it| it.ip().to_string()));
+        let mtu = getsockopt(wire.socket(), sockopt::IpMtu).ok();
+        tell(
+            answers,
+            format!("{name}: sending one small message at a time"),
+        );
+        let echo = self.run(target, vec![wire], ECHO, echo_time, answers)?;
+        let wires: Result<Vec<_>, _> = (0..STREAMS)
+            .map(|_| self.open_way(target, FLOOD, asker))
+            .collect();
+        let seconds = flood_time.as_secs_f64();
+        tell(
+            answers,
+            format!(
+                "{name}: sending as much as possible for {seconds:.0} s; replicated writes and resyncs use the same \
+                 link and may be slower"
+            ),
+        );
+        let throughput = self.run(target, wires?, FLOOD, flood_time, answers)?;
+        let end = |node: &str, address| NetEnd {
+            node: node.to_owned(),
+            address,
+        };
+        Ok(NetReport {
+            from: end(self.name(), from),
+            to: end(name, to),
+            mtu: mtu.and_then(|mtu| u32::try_from(mtu).ok()),
+            tls: self.security.as_ref().is_some_and(|it| it.covers_links()),
+            replicates: self.node.is_data() && target.is_data(),
+            echo,
+            throughput,
+        })
+    }
+
+    /// Opens a connection on which `target` answers messages of this load.
+    fn open_way(&self, target: NodeId, load: Load, asker: Asker) -> Result<Wire, ErrorReport> {
+        let clear = self.security.as_ref().is_some_and(|it| !it.covers_links());
+        let verb = Verb::AnswerNet {
+            message_bytes: load.message_len as u64,
+            clear,
+        };
+        let mut wire = self.call(target, &Request::from(verb), asker)?;
+        let greeted = wire.first_answer(SILENCE_MAX).and_then(|greeting| {
+            prepare(&wire)?;
+            setsockopt(wire.socket(), sockopt::Priority, &PRIORITY)?;
+            forget_at_the_end(wire.socket())?;
+            Ok(greeting)
+        });
+        match greeted {
+            Ok(Response::Progress { .. }) if clear => Ok(Wire::Clear(wire.into_parts().1)),
+            Ok(Response::Progress { .. }) => Ok(wire),
+            Ok(Response::Error(report)) if report.id != ErrorId::BadRequest.code() => Err(report),
+            Ok(_) => Err(self.does_not_know(target)),
+            Err(error) => Err(self.cut(target, &error)),
+        }
+    }
+
+    fn does_not_know(&self, target: NodeId) -> ErrorReport {
+        let name = self.config.node_name(target);
+        let what = format!("the connection to {name} cannot be measured");
+        let why = format!("the daemon of {name} is older and does not support this");
+        ErrorReport::new(ErrorId::BadRequest, what, why)
+            .next(format!("install this version of twinblk on {name}, too"))
+    }
+
+    fn cut(&self, target: NodeId, error: &io::Error) -> ErrorReport {
+        let name = self.config.node_name(target);
+        let what = format!("{name} disconnected during the measurement");
+        ErrorReport::new(ErrorId::DaemonGone, what, words(error))
+            .next(format!(
+                "check whether its daemon runs, and the link to {name}"
+            ))
+            .next("then measure again: nothing was changed")
+    }
+
+    /// Sends `load` on all connections for `time`. The first tenth does not count, since TCP is still speeding up.
+    fn run(
+        &self,
+        target: NodeId,
+        wires: Vec<Wire>,
+        load: Load,
+        time: Duration,
+        answers: &dyn Answers,
+    ) -> Result<NetCase, ErrorReport> {
+        let streams = wires.len();
+        let now = clock::now();
+        let span = Span {
+            from: now.plus(time / 10),
+            until: now.plus(time),
+        };
+        let stop = AtomicBool::new(false);
+        let (done, results) = sync_channel(streams);
+        let mut latencies = Histogram::default();
+        let mut failed = None;
+        thread::scope(|scope| {
+            for mut wire in wires {
+                let (done, stop) = (done.clone(), &stop);
+                scope.spawn(move || done.send(measure(&mut wire, load, span, stop)));
+            }
+            drop(done);
+            loop {
+                match results.recv_timeout(CLIENT_LOOK) {
+                    Ok(Ok(more)) => latencies.merge(&more),
+                    Ok(Err(error)) => {
+                        stop.store(true, Ordering::Relaxed);
+                        failed.get_or_insert(error);
+                    }
+                    Err(RecvTimeoutError::Timeout) if answers.is_gone() => {
+                        stop.store(true, Ordering::Relaxed);
+                    }
+                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Disconnected) => break,
+                }
+            }
+        });
+        if let Some(error) = failed {
+            return Err(self.cut(target, &error));
+        }
+        let seconds = span.until.since(span.from).as_secs_f64();
+        Ok(case(&latencies, load, streams, seconds))
+    }
+
+    /// Answers the messages of another node until that node closes the connection.
+    ///
+    /// # Errors
+    /// When it is gone.
+    pub(crate) fn answer_net(
+        &self,
+        message_bytes: u64,
+        clear: bool,
+        answers: &mut dyn Answers,
+    ) -> io::Result<()> {
+        let len = usize::try_from(message_bytes).unwrap_or(usize::MAX);
+        if !(1..=MESSAGE_LEN_MAX).contains(&len) || answers.wire().is_none() {
+            let what = "only another node can request this, and only for short messages";
+            let why = format!(
+                "the request is for {message_bytes} bytes, and comes from another program or version"
+            );
+            let report = ErrorReport::new(ErrorId::BadRequest, what, why);
+            return answers.send(&Response::Error(report.next("twinadm bench net PEER")));
+        }
+        let Some(_permit) = ConnectionPermit::take(&self.measured, ANSWERED_MAX) else {
+            let what = format!("{} is already answering other measurements", self.name());
+            let why = format!("{ANSWERED_MAX} connections are open for them");
+            let report = ErrorReport::new(ErrorId::Busy, what, why);
+            return answers.send(&Response::Error(report));
+        };
+        let message = "messages are answered from now on".to_owned();
+        answers.send(&Response::Progress { message })?;
+        let Some(wire) = answers.wire() else {
+            return Ok(());
+        };
+        prepare(wire)?;
+        let deadline = clock::now().plus(TIME_MAX + SILENCE_MAX);
+        if clear {
+            answer(&mut wire.socket(), len, deadline)
+        } else {
+            answer(wire, len, deadline)
+        }
+    }
+}
+
+/// Sets timeouts, so that a side that hangs or is cut off ends the measurement on the other one, too.
+fn prepare(wire: &Wire) -> io::Result<()> {
+    wire.socket().set_read_timeout(Some(SILENCE_MAX))?;
+    wire.socket().set_write_timeout(Some(SILENCE_MAX))
+}
+
+#[allow(clippy::cast_precision_loss, reason = "microseconds for people")]
+fn case(latencies: &Histogram, load: Load, streams: usize, seconds: f64) -> NetCase {
+    let microseconds = |per_mille| latencies.per_mille(per_mille) as f64 / 1000.0;
+    NetCase {
+        streams: u32::try_from(streams).unwrap_or(u32::MAX),
+        message_bytes: load.message_len as u64,
+        depth: (load.window * streams) as u64,
+        messages: latencies.total(),
+        seconds,
+        p50_microseconds: microseconds(500),
+        p99_microseconds: microseconds(990),
+        p999_microseconds: microseconds(999),
+    }
+}

@@ -1,0 +1,181 @@
+//! Sends messages over one connection and times their answers, for `bench net`.
+//!
+//! One side sends messages of equal length, the other answers each with as many bytes as an acknowledgement has.
+//! With one unanswered message at a time this measures latency, with many it measures throughput. Only answered
+//! messages count: bytes in a buffer have not arrived.
+//!
+//! Neither side can block the other for ever: the answers fit into any socket's buffer, however many messages are
+//! unanswered.
+
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use replicator::io::clock;
+use replicator::types::{Histogram, Instant};
+
+/// Length of an answer in bytes: the header of a frame, which is all of an acknowledgement.
+pub(crate) const ANSWER_LEN: usize = 64;
+
+/// How messages are sent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Load {
+    /// Length of a message in bytes.
+    pub(crate) message_len: usize,
+    /// How many messages may be unanswered at once.
+    pub(crate) window: usize,
+}
+
+/// The period that counts: answers that arrive from `from` on, and before `until`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Span {
+    pub(crate) from: Instant,
+    pub(crate) until: Instant,
+}
+
+/// Sends messages until the span is over or `stop` is set. Returns how long each answer took, in nanoseconds.
+///
+/// # Errors
+/// If the connection fails; then nothing that was measured on it counts.
+pub(crate) fn measure(
+    stream: &mut (impl Read + Write),
+    load: Load,
+    span: Span,
+    stop: &AtomicBool,
+) -> io::Result<Histogram> {
+    let message = noise(load.message_len);
+    let mut answer = [0; ANSWER_LEN];
+    let mut unanswered = VecDeque::with_capacity(load.window);
+    let mut latencies = Histogram::default();
+    while clock::now() < span.until && !stop.load(Ordering::Relaxed) {
+        if unanswered.len() < load.window {
+            unanswered.push_back(clock::now());
+            stream.write_all(&message)?;
+            continue;
+        }
+        if !fill(stream, &mut answer, span.until)? {
+            break;
+        }
+        let now = clock::now();
+        let sent: Instant = unanswered.pop_front().unwrap_or(now);
+        if now >= span.from && now < span.until {
+            let nanos = now.since(sent).as_nanos();
+            latencies.add(u64::try_from(nanos).unwrap_or(u64::MAX));
+        }
+    }
+    Ok(latencies)
+}
+
+/// Answers messages of this length until the other side closes or `deadline` has come.
+///
+/// # Errors
+/// If the connection fails.
+pub(crate) fn answer(
+    stream: &mut (impl Read + Write),
+    message_len: usize,
+    deadline: Instant,
+) -> io::Result<()> {
+    let mut message = vec![0; message_len];
+    while fill(stream, &mut message, deadline)? {
+        stream.write_all(&[0; ANSWER_LEN])?;
+    }
+    Ok(())
+}
+
+/// Fills `bytes`. `false` if the connection ended before the first byte, or if `deadline` has come.
+fn fill(stream: &mut impl Read, bytes: &mut [u8], deadline: Instant) -> io::Result<bool> {
+    let mut filled = 0;
+    while filled < bytes.len() {
+        match stream.read(&mut bytes[filled..]) {
+            Ok(0) if filled == 0 => return Ok(false),
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(count) => filled += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+        if clock::now() >= deadline {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Pseudorandom bytes, which nothing on the way can compress.
+fn noise(len: usize) -> Vec<u8> {
+    let mut state = 1_u64;
+    let mut next = || {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
+        state.to_be_bytes()[0]
+    };
+    (0..len).map(|_| next()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+    use std::thread;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Runs both sides over a socket pair, and returns what was measured.
+    fn run(load: Load, millis: u64) -> Histogram {
+        let (mut here, mut there) = UnixStream::pair().unwrap();
+        let now = clock::now();
+        let span = Span {
+            from: now,
+            until: now.plus(Duration::from_millis(millis)),
+        };
+        let late = now.plus(Duration::from_secs(60));
+        let answering = thread::spawn(move || answer(&mut there, load.message_len, late));
+        let latencies = measure(&mut here, load, span, &AtomicBool::new(false)).unwrap();
+        drop(here);
+        // The connection was cut in the middle of a message or between two.
+        answering.join().unwrap().unwrap_or(());
+        latencies
+    }
+
+    #[test]
+    fn answers_are_counted_one_at_a_time_and_many_at_once() {
+        for (message_len, window) in [(4096, 1), (256 << 10, 16)] {
+            let load = Load {
+                message_len,
+                window,
+            };
+            // On a machine that is busy with other things it takes longer until there is something to count.
+            let latencies = (0..8)
+                .map(|doubled| run(load, 100 << doubled))
+                .find(|latencies| latencies.total() > 10)
+                .unwrap_or_else(|| panic!("too few answers: {load:?}"));
+            assert!(latencies.per_mille(500) > 0);
+        }
+    }
+
+    #[test]
+    fn what_is_never_answered_does_not_count() {
+        let (mut here, _there) = UnixStream::pair().unwrap();
+        here.set_read_timeout(Some(Duration::from_millis(20)))
+            .unwrap();
+        let now = clock::now();
+        let span = Span {
+            from: now,
+            until: now.plus(Duration::from_secs(60)),
+        };
+        let load = Load {
+            message_len: 64,
+            window: 4,
+        };
+        measure(&mut here, load, span, &AtomicBool::new(false)).unwrap_err();
+        let stopped = measure(&mut here, load, span, &AtomicBool::new(true)).unwrap();
+        assert_eq!(stopped.total(), 0);
+    }
+
+    #[test]
+    fn the_answering_side_ends_at_its_deadline() {
+        let (mut here, mut there) = UnixStream::pair().unwrap();
+        here.write_all(&[0; 128]).unwrap();
+        answer(&mut there, 64, clock::now()).unwrap();
+    }
+}

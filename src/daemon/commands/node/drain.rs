@@ -1,0 +1,269 @@
+//! `node drain`: moves everything that a node serves to its peer, and nothing comes back until `node resume`.
+//!
+//! Invariant: if both nodes are drained at the same time, at least one goes on serving. Each sets its own standby
+//! before it asks the other, so they cannot both find the other one ready to serve.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Status};
+use replicator::types::Role;
+
+use crate::config::{GuestConfig, ResourceConfig};
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::role::move_resource::starts_by_hand;
+use crate::daemon::rpc::control_socket::Answers;
+use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::guests::Stop;
+
+/// What happened to the resources that were served.
+#[derive(Default)]
+struct Drained {
+    moved: usize,
+    /// Resources that this node still serves, and why.
+    stay: Vec<(String, ErrorReport)>,
+    /// Resources whose NBD clients lost their volume by the move, with the clients.
+    cut_off: Vec<String>,
+    /// Guests that were shut down, and that nothing starts on the peer.
+    left_off: Vec<GuestConfig>,
+    /// Resources that the peer now serves but whose guests do not run there, and why.
+    off: Vec<(String, ErrorReport)>,
+}
+
+impl Node {
+    /// Sets standby first, so that nothing comes back meanwhile; then moves one resource after the other.
+    pub(crate) fn node_drain(
+        &self,
+        timeout: Option<Duration>,
+        answers: &mut dyn Answers,
+    ) -> Outcome {
+        let standby = self.change_automation(|now| now.standby = true);
+        let mut changed = standby.map_err(|report| self.or_move_each(report))?;
+        if self
+            .ask_peer(None)
+            .is_some_and(|peer| self.needs_this_node(&peer))
+        {
+            if changed {
+                self.change_automation(|now| now.standby = false)?;
+            }
+            return Err(self.nobody_left());
+        }
+        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
+        let each = timeout.unwrap_or(ORDER_TIMEOUT).min(ORDER_TIMEOUT);
+        let drained = self.move_all(peer, each, &mut Voice::new(answers));
+        let moved = drained.moved;
+        changed |= moved > 0;
+        let left_off = match drained.left_off.is_empty() {
+            true => String::new(),
+            false => starts_by_hand(&drained.left_off, peer),
+        };
+        // Nothing else names these guests: `status` takes them for switched off on purpose.
+        let refuse = |mut report: ErrorReport| {
+            report.why += &left_off;
+            Err(report)
+        };
+        if let Err(mut report) = self.check_drains() {
+            report.why += &format!("; {moved} moved to {peer} before that");
+            return refuse(report);
+        }
+        if !drained.stay.is_empty() {
+            return refuse(self.still_serves(&drained.stay, &drained.off));
+        }
+        if !drained.off.is_empty() {
+            return refuse(self.do_not_run(&drained.off));
+        }
+        let left = match drained.cut_off.is_empty() {
+            true => String::new(),
+            false => format!(
+                "; these clients were not moved, and have no disk until they connect to {peer}: {}",
+                drained.cut_off.join("; ")
+            ),
+        };
+        done(
+            changed,
+            match (changed, moved) {
+                (false, _) => format!("{node} is already in standby and serves nothing"),
+                (_, 0) => format!("{node} is in standby; it served nothing"),
+                _ => format!("{node} is in standby: {moved} moved to {peer}{left}{left_off}"),
+            },
+        )
+    }
+
+    /// Adds the way that is left if standby cannot be recorded: a `move` does not need that.
+    fn or_move_each(&self, mut report: ErrorReport) -> ErrorReport {
+        if self.node.is_data() {
+            let peer = self.config.node_name(self.node.peer());
+            // `ErrorReport::next` would replace the general steps of this error.
+            report.next.push(format!(
+                "or move each resource by itself: twinadm move RES {peer}"
+            ));
+        }
+        report
+    }
+
+    /// Moves all resources to the peer, also one that arrives meanwhile by an earlier order. One that comes back
+    /// because its guest did not start there is not moved again. All guests boot at the same time, and are waited for
+    /// together.
+    fn move_all(&self, peer: &str, each: Duration, voice: &mut Voice<'_>) -> Drained {
+        let mut drained = Drained::default();
+        let mut tried = BTreeSet::new();
+        let mut awaited = Vec::new();
+        while self.check_drains().is_ok() {
+            let mut serving = self.serving();
+            serving.retain(|it| tried.insert(it.id()));
+            if serving.is_empty() {
+                break;
+            }
+            for (index, resource) in serving.iter().enumerate() {
+                if self.check_drains().is_err() {
+                    break;
+                }
+                let name = &resource.name;
+                let place = format!("{} of {}", index + 1, serving.len());
+                voice.tell(format!("{place}: moving {name} to {peer}"));
+                let clients = self.clients_left_behind(resource);
+                let stop = self.migrate_or(Stop::Asked, resource);
+                let guest = self.await_guest(stop, resource);
+                let left_off = self.guest_left_off(stop, resource);
+                let drains = || self.check_drains();
+                match self.move_volume(stop, resource, peer, Some(each), voice, drains) {
+                    Ok(_) => {
+                        awaited.extend(guest);
+                        drained.moved += 1;
+                        let cut_off = clients.map(|clients| format!("{name}: {clients}"));
+                        drained.cut_off.extend(cut_off);
+                        if let Some(guest) = left_off {
+                            let domain = &guest.domain;
+                            voice.tell(format!("{domain} is off: nothing starts it on {peer}"));
+                            drained.left_off.push(guest);
+                        }
+                    }
+                    // Its migration failed after the volume had moved.
+                    Err(report) if stop == Stop::Migrates && !self.serves(resource) => {
+                        voice.tell(format!("{}: {}", report.what, report.why));
+                        drained.moved += 1;
+                        drained.off.push((name.clone(), report));
+                    }
+                    Err(report) => {
+                        voice.tell(format!("{place}: {name} stays: {}", report.why));
+                        drained.stay.push((name.clone(), report));
+                    }
+                }
+            }
+        }
+        for astray in self.see_guests_start(awaited, voice) {
+            let (name, report) = (astray.resource.name.clone(), astray.report);
+            voice.tell(format!("{}: {}", report.what, report.why));
+            match astray.is_back {
+                true => {
+                    drained.moved -= 1;
+                    drained.stay.push((name, report));
+                }
+                false => drained.off.push((name, report)),
+            }
+        }
+        drained
+    }
+
+    /// Refuses to go on once `node resume` has ended the standby: perhaps the other node should have been drained. A
+    /// client that is gone changes nothing, since its connection may just have failed.
+    fn check_drains(&self) -> Result<(), ErrorReport> {
+        if self.automation.now().standby {
+            return Ok(());
+        }
+        let node = self.name();
+        let what = format!("{node} is not drained");
+        let why = "`node resume` has ended its standby meanwhile";
+        Err(ErrorReport::new(ErrorId::NotDrained, what, why)
+            .next("to see where each resource is now: twinadm status")
+            .next(format!("to move one back: twinadm move RESOURCE {node}")))
+    }
+
+    fn serving(&self) -> Vec<Arc<ResourceConfig>> {
+        let mut all = self.resources.all();
+        all.retain(|it| self.serves(it));
+        all
+    }
+
+    fn serves(&self, resource: &ResourceConfig) -> bool {
+        self.engine(resource, |engine| engine.role == Role::Primary)
+    }
+
+    /// Whether the peer says that it is in standby; `None` if it does not answer.
+    pub(crate) fn peer_is_drained(&self) -> Option<bool> {
+        Some(self.ask_peer(None)?.cluster.standby)
+    }
+
+    /// Whether the peer is in standby, too, while either node serves something: then this node must not be drained.
+    fn needs_this_node(&self, peer: &Status) -> bool {
+        let mut theirs = peer.resources.iter();
+        let serves = theirs.any(|it| it.role == Some(Role::Primary));
+        peer.cluster.standby && (serves || !self.serving().is_empty())
+    }
+
+    fn nobody_left(&self) -> ErrorReport {
+        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
+        let what = format!("{node} is not drained");
+        let why = format!(
+            "{peer} is in standby, too: if resources moved there, no node could take them over"
+        );
+        ErrorReport::new(ErrorId::NotDrained, what, why)
+            .next(format!("twinadm node resume {peer}"))
+            .next(format!("then: twinadm node drain {node}"))
+    }
+
+    fn do_not_run(&self, off: &[(String, ErrorReport)]) -> ErrorReport {
+        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
+        let names: Vec<_> = off.iter().map(|(name, _)| name.as_str()).collect();
+        let reasons: Vec<_> = off
+            .iter()
+            .map(|(name, report)| format!("{name}: {}", report.why))
+            .collect();
+        let what = format!(
+            "{node} is in standby and serves nothing, but {peer} does not run the guests of {}",
+            names.join(", ")
+        );
+        // The same id as for a single `move` that only gave up waiting.
+        let is_slow = |(_, it): &(String, ErrorReport)| it.id == ErrorId::TimedOut.code();
+        let id = match off.iter().all(is_slow) {
+            true => ErrorId::TimedOut,
+            false => ErrorId::GuestNotStarted,
+        };
+        let report = ErrorReport::new(id, what, reasons.join("; "));
+        let steps = off.first().map(|(_, first)| first.next.as_slice());
+        let steps = steps.unwrap_or_default().iter().cloned();
+        steps.fold(report, ErrorReport::next)
+    }
+
+    /// `off`: resources that did move, but whose guests do not run on the peer.
+    fn still_serves(
+        &self,
+        stay: &[(String, ErrorReport)],
+        off: &[(String, ErrorReport)],
+    ) -> ErrorReport {
+        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
+        let names = |all: &[(String, ErrorReport)]| {
+            let names: Vec<_> = all.iter().map(|(name, _)| name.as_str()).collect();
+            names.join(", ")
+        };
+        let reasons: Vec<_> = stay
+            .iter()
+            .chain(off)
+            .map(|(name, report)| format!("{name}: {}", report.why))
+            .collect();
+        let mut what = format!("{node} is in standby and still serves {}", names(stay));
+        if !off.is_empty() {
+            what += &format!("; {peer} does not run the guests of {}", names(off));
+        }
+        let mut report = ErrorReport::new(ErrorId::NotDrained, what, reasons.join("; "));
+        let steps = stay.first().map(|(_, first)| first.next.as_slice());
+        for step in steps.unwrap_or_default() {
+            report = report.next(step.clone());
+        }
+        report
+            .next(format!("then: twinadm node drain {node}"))
+            .next(format!("or cancel the standby: twinadm node resume {node}"))
+    }
+}

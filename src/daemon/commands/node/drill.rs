@@ -1,0 +1,162 @@
+//! `drill isolate NODE --for 5s`: a node cuts itself off from the others, on purpose, for a while.
+
+use std::time::Duration;
+
+use replicator::admin::{
+    DRILL_DELAY, ErrorId, ErrorReport, Request, Response, Verb, WhatIfReport, drill_time_is_sane,
+};
+use replicator::io::clock;
+use replicator::types::NodeId;
+
+use crate::daemon::peer::relay::Kept;
+use crate::daemon::rpc::control_socket::Asker;
+use crate::daemon::rpc::dispatch::{Outcome, done};
+use crate::daemon::runtime::node::Node;
+
+impl Node {
+    /// Whether a drill cuts this node off from the others just now.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.isolation.holds(clock::now())
+    }
+
+    /// Carried out by the node that will be cut off. It sends the same order to the others, which only note it.
+    pub(crate) fn drill_isolate(&self, name: &str, time: Duration, asker: Asker) -> Outcome {
+        let seconds = time.as_secs_f64();
+        let what = || format!("{name} is not cut off");
+        let refused = |why: String| ErrorReport::new(ErrorId::DrillRefused, what(), why);
+        if name != self.name() {
+            // Only the node itself can announce that it will be cut off.
+            if asker
+                .relayed_by
+                .is_none_or(|by| self.config.node_name(by) != name)
+            {
+                return Err(refused(format!("only {name} itself can do that")));
+            }
+            let now = clock::now();
+            if !self.isolation.note_other(now, now.plus(DRILL_DELAY + time)) {
+                return Err(refused(format!(
+                    "{} reports that another drill is running",
+                    self.name()
+                )));
+            }
+            let text =
+                format!("{name} is cut off from the other nodes for {seconds} s, on purpose");
+            tracing::warn!("drill: {text}");
+            return done(true, text);
+        }
+        if !drill_time_is_sane(time) {
+            return Err(refused(format!("a drill cannot last {seconds} s")));
+        }
+        let others: Vec<NodeId> = [NodeId::A, NodeId::B]
+            .into_iter()
+            .filter(|node| *node != self.node)
+            .collect();
+        // The first one would have to serve, so it is asked what would happen.
+        let Some(&left) = others.first() else {
+            return Err(refused("there is no other node".to_owned()));
+        };
+        let kill = name.to_owned();
+        match self.ask_other(left, Verb::WhatIf { kill }, asker)? {
+            Response::WhatIf(report) => match harm(&report) {
+                None => {}
+                Some(why) => return Err(refused(why)),
+            },
+            _ => return Err(self.not_understood(left)),
+        }
+        for other in others {
+            let verb = Verb::DrillIsolate {
+                isolated: name.to_owned(),
+                time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
+            };
+            self.ask_other(other, verb, asker)?;
+        }
+        let now = clock::now();
+        if !self.isolation.begin(now, now.plus(DRILL_DELAY), time) {
+            return Err(refused("a drill is already running".to_owned()));
+        }
+        let text = format!("{name} is cut off from the other nodes for {seconds} s");
+        tracing::warn!("drill: {text}, by order of {}", self.asker_words(asker));
+        done(true, text)
+    }
+
+    /// Passes a request to another node and returns its final answer. Its refusal is returned as an error.
+    fn ask_other(&self, node: NodeId, verb: Verb, asker: Asker) -> Result<Response, ErrorReport> {
+        let request = Request {
+            verb,
+            node: Some(self.config.node_name(node).to_owned()),
+            timeout_ms: None,
+        };
+        let mut kept = Kept::default();
+        let passed = self.pass_on(node, &request, asker, &mut kept);
+        match (passed, kept.0) {
+            (Ok(()), Some(Response::Error(report))) => Err(report),
+            (Ok(()), Some(response)) => Ok(response),
+            _ => Err(self.not_understood(node)),
+        }
+    }
+
+    fn not_understood(&self, node: NodeId) -> ErrorReport {
+        let what = format!("{} is not cut off", self.name());
+        let why = format!(
+            "{} did not say what would happen to its resources",
+            self.config.node_name(node)
+        );
+        ErrorReport::new(ErrorId::DrillRefused, what, why)
+    }
+}
+
+/// What speaks against a drill: resources that are served now and would not be any more, and guests that it would kill
+/// for good.
+fn harm(report: &WhatIfReport) -> Option<String> {
+    let lost: Vec<String> = report
+        .resources
+        .iter()
+        .filter(|it| it.primary_now.is_some() && it.primary_then.is_none())
+        .map(|it| match it.why.first() {
+            Some(why) => format!("{}: {}, because {why}", it.resource, it.text),
+            None => format!("{}: {}", it.resource, it.text),
+        })
+        .chain(
+            report
+                .resources
+                .iter()
+                .filter_map(|it| it.guest_stays_off.clone()),
+        )
+        .collect();
+    (!lost.is_empty()).then(|| lost.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::{FateKind, FateReport};
+
+    use super::*;
+
+    #[test]
+    fn what_would_not_be_served_any_more_speaks_against_a_drill() {
+        let fate = |now: Option<&str>, then: Option<&str>| FateReport {
+            resource: "vm-web".to_owned(),
+            fate: FateKind::Moves,
+            text: "no node would serve it".to_owned(),
+            primary_now: now.map(str::to_owned),
+            primary_then: then.map(str::to_owned),
+            after_seconds: None,
+            why: vec!["it misses writes".to_owned()],
+            guest_stays_off: None,
+            help: Vec::new(),
+        };
+        let report = |fates: Vec<FateReport>| WhatIfReport {
+            schema: String::new(),
+            generated: String::new(),
+            node: "kvm-b".to_owned(),
+            dead: "kvm-a".to_owned(),
+            resources: fates,
+            outlook: String::new(),
+        };
+        let moves = fate(Some("kvm-a"), Some("kvm-b"));
+        assert_eq!(harm(&report(vec![moves.clone(), fate(None, None)])), None);
+        let why = harm(&report(vec![moves, fate(Some("kvm-a"), None)]));
+        let expected = "vm-web: no node would serve it, because it misses writes";
+        assert_eq!(why.as_deref(), Some(expected));
+    }
+}

@@ -1,0 +1,11 @@
+//! Commands about a node as a whole.
+
+pub(crate) mod adjust;
+pub(crate) mod bench_net;
+pub(crate) mod bench_stream;
+pub(crate) mod drain;
+pub(crate) mod drill;
+pub(crate) mod maintenance;
+pub(crate) mod reexec;
+pub(crate) mod restart_changes;
+pub(crate) mod voter;

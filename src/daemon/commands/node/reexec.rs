@@ -1,0 +1,399 @@
+//! `reexec`: the daemon replaces itself with its own program, which may be a newer version by now. NBD clients are
+//! disconnected once everything acknowledged is durable, and wait in the listening sockets, which stay open.
+//!
+//! Invariant: before anything is released, the program on the disk has confirmed that it would start with the
+//! current files, and these give no running resource another disk. From then on writes cannot be suspended here,
+//! since the next run would let them go on.
+
+use std::io;
+use std::io::Read;
+use std::mem::ManuallyDrop;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::Duration;
+
+use nix::sys::wait::waitpid;
+use nix::unistd::Pid;
+use replicator::admin::{ErrorId, ErrorReport, Response};
+use replicator::io::clock;
+use replicator::types::{Role, VoterSet};
+
+use super::restart_changes::{Harm, Runs, harms};
+use crate::config::{Config, ResourceConfig};
+use crate::daemon::commands::resource::suspend_io::Passing;
+use crate::daemon::commands::role::change_role::client_names;
+use crate::daemon::commands::role::majority::votes_seen;
+use crate::daemon::os::subprocess::ends_within;
+use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::daemon::quorum::store::StoreRequest;
+use crate::daemon::rpc::control_socket::Answers;
+use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::prepare::held_ports;
+use crate::daemon::shard::api::NbdClient;
+use crate::guests::Stop;
+
+/// First argument of a program that should only report whether it would start.
+pub(crate) const REHEARSAL: &str = "--rehearse";
+
+/// Printed on stdout by a program that would start. The exit code is not enough: any other program in its place
+/// might succeed, too.
+pub(crate) const WOULD_START: &str = "would start\n";
+
+/// Environment variable with the ports that the asking daemon holds and will release before the start.
+pub(crate) const HELD_PORTS: &str = "TWINBLK_HELD_PORTS";
+
+/// How long the rehearsal may take. The client that gave the order waits a little longer.
+const REHEARSAL_PATIENCE: Duration = Duration::from_secs(4);
+
+/// How long writing the voter store may take, counted from the start of the rehearsal.
+const STORE_PATIENCE: Duration = Duration::from_secs(4);
+
+const STORE_HANGS: &str = "the disk of the state directory does not answer";
+
+/// How much of the rehearsal's output is read, in bytes.
+const REHEARSAL_WORDS_MAX: u64 = 4096;
+
+impl Node {
+    /// Answers the client, then has the main thread restart the program: this thread ends with it, and the answer
+    /// would be lost.
+    pub(crate) fn reexec(&self, answers: &mut dyn Answers) -> io::Result<()> {
+        let passings = match self.check_reexec() {
+            Ok(passings) => passings,
+            Err(report) => return answers.send(&Response::Error(report)),
+        };
+        let taken = self.board.update(|board| {
+            let free = !board.stopping && !board.again;
+            board.again |= free;
+            free
+        });
+        if !taken {
+            let why = "the daemon is already about to stop";
+            let report = ErrorReport::new(ErrorId::OrderUnderWay, self.not_again(), why);
+            return answers.send(&Response::Error(report));
+        }
+        // Kept until this process ends.
+        let _held = ManuallyDrop::new(passings);
+        tracing::info!("reexec: restarting as {}", self.program_path.display());
+        let message = format!("{} is restarting its program", self.name());
+        let changed = true;
+        let told = answers.send(&Response::Done { changed, message });
+        self.ended.wake();
+        told
+    }
+
+    fn not_again(&self) -> String {
+        format!("{} is not restarted on {}", self.program, self.name())
+    }
+
+    fn check_reexec(&self) -> Result<Vec<Passing<'_>>, ErrorReport> {
+        let resources = self.resources.all();
+        // Snapshots that an operator is taking depend on the writes that are held here.
+        let passings = resources
+            .iter()
+            .map(|resource| self.check_not_suspended(resource, false))
+            .collect::<Result<_, _>>()?;
+        self.check_no_migration()?;
+        self.check_disks()?;
+        self.check_served_again()?;
+        let refused = |why| ErrorReport::new(ErrorId::RestartRefused, self.not_again(), why);
+        let begun = clock::now();
+        let written = self.begin_writing_votes().map_err(refused)?;
+        rehearse(&self.program_path, &held_ports(&self.config, self.node)).map_err(refused)?;
+        let left = STORE_PATIENCE.saturating_sub(clock::now().since(begun));
+        await_votes(&written, left).map_err(refused)?;
+        self.check_changes()?;
+        // The rehearsal took a while, so check again.
+        self.check_no_migration()?;
+        self.check_disks()?;
+        self.check_served_again()?;
+        Ok(passings)
+    }
+
+    /// Refuses while a guest is migrated live: that would be given up, and in its last moment the guest would boot.
+    fn check_no_migration(&self) -> Result<(), ErrorReport> {
+        let migrates = |resource: &&Arc<ResourceConfig>| {
+            self.board.read(|board| {
+                let guest = board.resources.get(&resource.id()).map(|it| &it.guest);
+                guest.is_some_and(|it| it.stop == Stop::Migrates || it.incoming.is_some())
+            })
+        };
+        let resources = self.resources.all();
+        let Some(resource) = resources.iter().find(migrates) else {
+            return Ok(());
+        };
+        let why = format!("the guest of {} is being migrated", resource.name);
+        let report = ErrorReport::new(ErrorId::RestartRefused, self.not_again(), why);
+        Err(report.next("run the command again when that has ended"))
+    }
+
+    /// Refuses while a disk hangs. The new program begins only when the last operation of this one has ended, so no
+    /// client here would be served until that disk answers.
+    fn check_disks(&self) -> Result<(), ErrorReport> {
+        let Some(disk) = self.hanging_disk() else {
+            return Ok(());
+        };
+        let why = format!(
+            "operations on {disk} have not ended: everything that is served here would wait for that disk"
+        );
+        Err(ErrorReport::new(
+            ErrorId::RestartRefused,
+            self.not_again(),
+            why,
+        ))
+    }
+
+    /// Begins to write the voter store, which is the first thing that a start does. If its disk hangs or takes no
+    /// writes, the next run could not start.
+    fn begin_writing_votes(&self) -> Result<Receiver<io::Result<()>>, String> {
+        let (answer, written) = sync_channel(1);
+        match self.store.push(StoreRequest::Rehearse(answer)) {
+            Ok(()) => Ok(written),
+            Err(_) => Err(STORE_HANGS.to_owned()),
+        }
+    }
+
+    /// Refuses if a start would apply changes that `adjust` holds back while a resource is up: they would take
+    /// effect under running guests.
+    fn check_changes(&self) -> Result<(), ErrorReport> {
+        // The arbitrator has no resources. Files that only the newer program can read are not compared.
+        if !self.node.is_data() {
+            return Ok(());
+        }
+        let Ok(files) = self.load_usable().map(|it| it.checked) else {
+            tracing::warn!(
+                "reexec: this version cannot read the files, so their changes are not checked"
+            );
+            return Ok(());
+        };
+        let harms = self.restart_harms(&files.config);
+        if harms.is_empty() {
+            return Ok(());
+        }
+        let why: Vec<_> = harms.iter().map(|it| it.why.as_str()).collect();
+        let why = format!(
+            "a restart applies the files as they are: {}",
+            why.join("; ")
+        );
+        let report = ErrorReport::new(ErrorId::RestartRefused, self.not_again(), why);
+        let report = harms
+            .into_iter()
+            .fold(report, |report, it| report.next(it.next));
+        Err(report.next("then: twinadm reexec"))
+    }
+
+    /// What a start with `files` would take away from what runs here.
+    pub(crate) fn restart_harms(&self, files: &Config) -> Vec<Harm> {
+        let in_force = self.config_in_force();
+        if in_force == *files {
+            return Vec::new();
+        }
+        let runs = |resource: &ResourceConfig| Runs {
+            up: !self.is_away(resource, true),
+            guest: self
+                .board
+                .read(|board| Self::has_guest(board, resource.id())),
+            clients: self.has_local_clients(resource),
+            blocks: self.size_in_force(resource),
+        };
+        let is_in_use = |resource: &_, key: &_, path: &_| self.is_in_use(resource, key, path);
+        harms(&in_force, files, self.node, runs, is_in_use)
+    }
+
+    /// Whether a client has the resource by its own Unix socket, connected or not.
+    fn has_local_clients(&self, resource: &ResourceConfig) -> bool {
+        let is_connected = self.board.read(|board| {
+            let shard = board.shard_state(resource.id());
+            let is_local = |it: &NbdClient| !it.forwarded && it.address.is_none();
+            shard.is_some_and(|it| it.nbd_clients.iter().any(is_local))
+        });
+        is_connected || !self.idle_clients(resource).is_empty()
+    }
+
+    /// Refuses if a client that has a disk here would not get it back after the restart.
+    fn check_served_again(&self) -> Result<(), ErrorReport> {
+        for resource in self.resources.all() {
+            let id = resource.id();
+            let connected = self.board.read(|board| {
+                let shard = board.shard_state(id);
+                let secondary = shard.filter(|it| it.engine.role != Role::Primary);
+                secondary.map(|it| it.nbd_clients.to_vec())
+            });
+            // A restart of the Primary cuts all of them off, and those that are idle do not connect again at once.
+            let idle = match connected {
+                Some(_) => self.idle_passed_on(&resource),
+                None => Vec::new(),
+            };
+            let passed_on = [connected.unwrap_or_default(), idle.clone()].concat();
+            if !passed_on.is_empty() {
+                let passed_on = client_names(&passed_on);
+                let why = format!(
+                    "clients of {} reach the Primary through this node, and would not be accepted after the restart: \
+                     what they know about the data could then be outdated ({passed_on})",
+                    resource.name
+                );
+                let report = ErrorReport::new(ErrorId::ClientsAttached, self.not_again(), why);
+                let report = report.next(format!(
+                    "move {} here, or move its guest away, or stop these clients; then: twinadm reexec",
+                    resource.name
+                ));
+                return Err(match idle.is_empty() {
+                    true => report,
+                    false => report.next(self.forget_idle_clients(&resource)),
+                });
+            }
+            self.check_own_disk_serves(&resource)?;
+            let serves = self.engine(&resource, |it| it.role == Role::Primary);
+            // A voter whose store is new answers, but has no vote. This node's own vote is not enough either, even if
+            // it once decided alone: after a start it would wait for a command.
+            let seen = self.board.read(|board| votes_seen(board, &resource));
+            if serves && seen < VoterSet::MAJORITY {
+                let why = format!(
+                    "it serves {}, and needs a majority of the voters to serve it again, but too few voters with a \
+                     vote answer",
+                    resource.name
+                );
+                return Err(ErrorReport::new(ErrorId::NoQuorum, self.not_again(), why)
+                    .next("to see which voters answer: twinadm quorum show")
+                    .next("bring back those that do not answer, or the link to them")
+                    .next("for one whose store is new: twinadm voter readmit NODE"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses while clients of this Primary use the peer's disk. Only a node whose own disk counts can begin to serve,
+    /// so the peer would take over, and what these clients know about the data would then be outdated.
+    fn check_own_disk_serves(&self, resource: &ResourceConfig) -> Result<(), ErrorReport> {
+        if !self.needs_peers_disk(resource) {
+            return Ok(());
+        }
+        let idle = self.idle_clients(resource);
+        let mut clients = self.board.read(|board| {
+            let shard = board.shard_state(resource.id());
+            shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec())
+        });
+        clients.retain(NbdClient::needs_this_node);
+        clients.extend(idle.iter().cloned());
+        if clients.is_empty() {
+            return Ok(());
+        }
+        let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
+        let why = format!(
+            "clients of {name} use the disk of {peer}, because the one here is not up to date: {peer} would serve \
+             after the restart, and they would lose their disk ({})",
+            client_names(&clients)
+        );
+        let report = ErrorReport::new(ErrorId::ClientsAttached, self.not_again(), why);
+        let report = report
+            .next(format!(
+                "once a disk works here: twinadm attach {name}, then twinadm wait-sync {name}"
+            ))
+            .next(format!("or: twinadm move {name} {peer}"))
+            .next("then: twinadm reexec");
+        Err(match idle.is_empty() {
+            true => report,
+            false => report.next(self.forget_idle_clients(resource)),
+        })
+    }
+}
+
+fn await_votes(written: &Receiver<io::Result<()>>, patience: Duration) -> Result<(), String> {
+    match written.recv_timeout(patience) {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(error)) => Err(format!("the voter store could not be written: {error}")),
+        Err(_) => Err(STORE_HANGS.to_owned()),
+    }
+}
+
+/// Waits, on a thread each, for the guardians that an earlier run has started: they are still children of this
+/// process and must be collected when they end. Call it before anything else is started.
+pub(crate) fn collect_children() {
+    let me = std::process::id();
+    let children = std::fs::read_to_string(format!("/proc/{me}/task/{me}/children"));
+    for pid in children.unwrap_or_default().split_ascii_whitespace() {
+        let Ok(pid) = pid.parse() else { continue };
+        let collect = move || waitpid(Pid::from_raw(pid), None).ok();
+        if let Err(error) = spawn_named("guardian", WAITER_STACK_LEN, collect) {
+            tracing::warn!(%error, pid, "nobody collects this child when it ends");
+        }
+    }
+}
+
+/// Runs the program that would be started, and has it report whether it would start.
+fn rehearse(program: &Path, held: &[u16]) -> Result<(), String> {
+    if program.as_os_str().is_empty() {
+        return Err(
+            "the path of the program could not be determined when the daemon started".to_owned(),
+        );
+    }
+    let shown = program.display();
+    let failed = |error: io::Error| format!("{shown}: {error}");
+    let held: Vec<String> = held.iter().map(u16::to_string).collect();
+    let mut child = Command::new(program)
+        .arg(REHEARSAL)
+        .env(HELD_PORTS, held.join(","))
+        .args(std::env::args_os().skip(1))
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(failed)?;
+    let ended = ends_within(&child, REHEARSAL_PATIENCE);
+    if !ended {
+        child.kill().map_err(failed)?;
+    }
+    let status = child.wait().map_err(failed)?;
+    if !ended {
+        return Err(format!("{shown} does not say whether it would start"));
+    }
+    if status.success() && said(child.stdout.take()) == WOULD_START {
+        return Ok(());
+    }
+    let words = said(child.stderr.take());
+    let words = words.trim();
+    Err(match words.is_empty() {
+        true => format!("{shown} would not start ({status})"),
+        false => format!("{shown} would not start:\n{words}"),
+    })
+}
+
+/// Output of the rehearsal. What cannot be read is left out.
+fn said(stream: Option<impl Read>) -> String {
+    let mut words = String::new();
+    if let Some(stream) = stream {
+        stream
+            .take(REHEARSAL_WORDS_MAX)
+            .read_to_string(&mut words)
+            .ok();
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_hangs_is_not_waited_for_and_one_that_takes_nothing_is_told() {
+        let (answer, written) = sync_channel(1);
+        let hangs = await_votes(&written, Duration::from_millis(1));
+        assert_eq!(hangs, Err(STORE_HANGS.to_owned()));
+        answer.send(Err(io::ErrorKind::StorageFull.into())).unwrap();
+        let full = await_votes(&written, Duration::ZERO).unwrap_err();
+        assert!(full.contains("no storage space"), "{full}");
+        answer.send(Ok(())).unwrap();
+        assert_eq!(await_votes(&written, Duration::ZERO), Ok(()));
+    }
+
+    #[test]
+    fn a_program_that_is_not_there_or_says_no_is_not_started() {
+        let missing = rehearse(Path::new("/nonexistent/twinblkd"), &[]).unwrap_err();
+        assert!(missing.contains("/nonexistent/twinblkd"), "{missing}");
+        let refused = rehearse(Path::new("/bin/false"), &[]).unwrap_err();
+        assert!(refused.contains("would not start"), "{refused}");
+        let other = rehearse(Path::new("/bin/true"), &[]).unwrap_err();
+        assert!(other.contains("would not start"), "{other}");
+    }
+}

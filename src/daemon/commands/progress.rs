@@ -1,0 +1,67 @@
+//! Progress lines for the client that gave an order, while it is carried out.
+//!
+//! `twinadm` takes a daemon for hung that is silent for longer than the timeout of the order. So an order that
+//! waits for a guest to shut down reports that again and again.
+
+use std::io;
+use std::time::Duration;
+
+use replicator::admin::Response;
+use replicator::io::clock;
+use replicator::types::Instant;
+
+use crate::daemon::rpc::control_socket::Answers;
+
+/// The longest silence of an order that waits.
+pub(crate) const SPEAKS_EVERY: Duration = Duration::from_secs(10);
+
+/// A wait that took at least this long is worth a line: the client counts its time from the newest one.
+pub(crate) const WORTH_TELLING: Duration = Duration::from_secs(1);
+
+/// Sends progress lines to a client. If the client is gone, what was begun for it is completed anyway.
+pub(crate) struct Voice<'a> {
+    answers: &'a mut dyn Answers,
+    last: Instant,
+}
+
+/// Takes the place of a client where the daemon acts on its own and nobody listens.
+pub(crate) struct Nobody;
+
+impl Answers for Nobody {
+    fn send_line(&mut self, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn is_gone(&self) -> bool {
+        false
+    }
+}
+
+impl<'a> Voice<'a> {
+    pub(crate) fn new(answers: &'a mut dyn Answers) -> Self {
+        let last = clock::now();
+        Self { answers, last }
+    }
+
+    pub(crate) fn tell(&mut self, message: String) {
+        self.last = clock::now();
+        self.answers.send(&Response::Progress { message }).ok();
+    }
+
+    /// Sends a line if none was sent for [`SPEAKS_EVERY`].
+    pub(crate) fn remind(&mut self, message: impl FnOnce() -> String) {
+        self.remind_after(SPEAKS_EVERY, message);
+    }
+
+    /// Sends a line if none was sent for `silence`. For use before a step that cannot report anything itself.
+    pub(crate) fn remind_after(&mut self, silence: Duration, message: impl FnOnce() -> String) {
+        if clock::now().since(self.last) >= silence {
+            self.tell(message());
+        }
+    }
+
+    /// Whether the client is gone.
+    pub(crate) fn is_unheard(&self) -> bool {
+        self.answers.is_gone()
+    }
+}

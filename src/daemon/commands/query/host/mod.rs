@@ -1,0 +1,382 @@
+//! Describes this machine for `doctor`: read when asked, never remembered. Nothing is decided by it.
+
+mod store;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::IpAddr;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::ifaddrs::getifaddrs;
+use nix::sys::stat::{major, minor};
+use nix::sys::statvfs::statvfs;
+use replicator::admin::{
+    AddressReport, ErrorId, ErrorReport, GuestReport, HOST_SCHEMA, HostReport, Response,
+    VotesReport,
+};
+use replicator::io::{Unmapping, clock, unmapping};
+
+use crate::controller::Timing;
+use crate::daemon::rpc::dispatch::Outcome;
+use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::running::timing;
+use crate::disk_users::Holders;
+use crate::guests::GuestTiming;
+
+/// Where the kernel describes devices.
+const SYS: &str = "/sys";
+
+impl Node {
+    /// Answers `host`.
+    pub(crate) fn host(&self) -> Outcome {
+        let addresses = self.config.node(self.node).map(|it| &it.addresses);
+        let addresses = addresses.into_iter().flatten();
+        // The state directory's disk matters, too: a vote counts only once it is written there.
+        let mut disks: BTreeSet<_> = disks_of(&self.state_dir).into_iter().collect();
+        for resource in self.resources.all().iter().filter(|_| self.node.is_data()) {
+            for volume in &resource.volumes {
+                let replica = volume.replica(self.node);
+                disks.extend(replica.all().flat_map(|it| disks_of(it)));
+            }
+        }
+        let unflushed = disks
+            .iter()
+            .filter(|disk| is_unflushed(Path::new(SYS), disk));
+        Ok(Response::Host(Box::new(HostReport {
+            schema: HOST_SCHEMA.to_owned(),
+            daemon: self.version(),
+            unix_millis: clock::unix_millis(),
+            kernel: line_of("/proc/sys/kernel/osrelease"),
+            clock_source: line_of(format!(
+                "{SYS}/devices/system/clocksource/clocksource0/current_clocksource"
+            )),
+            io_uring_disabled: line_of("/proc/sys/kernel/io_uring_disabled")
+                .and_then(|it| it.parse().ok()),
+            state_dir: self.state_dir.display().to_string(),
+            state_free_bytes: statvfs(&self.state_dir)
+                .ok()
+                .map(|it| it.blocks_available().saturating_mul(it.fragment_size())),
+            addresses: addresses
+                .map(|it| {
+                    let interface = interface_with(it.ip());
+                    AddressReport {
+                        address: it.to_string(),
+                        mtu: interface
+                            .as_ref()
+                            .and_then(|it| line_of(format!("{SYS}/class/net/{it}/mtu")))
+                            .and_then(|it| it.parse().ok()),
+                        interface,
+                    }
+                })
+                .collect(),
+            unflushed_disks: unflushed.cloned().collect(),
+            store: store::report(&self.state_dir),
+            thin_disks: self.thin_disks(),
+            findings: [self.hook_findings(), self.lvm_findings()].concat(),
+            votes: self
+                .board
+                .read(|board| board.vote_took)
+                .map(|took| VotesReport {
+                    seconds: took.as_secs_f64(),
+                    seconds_max: vote_time_max(&timing(self.config.quorum.timing)).as_secs_f64(),
+                }),
+            boot_id: line_of("/proc/sys/kernel/random/boot_id"),
+            cards: cards(Path::new(SYS)),
+            refused: self.board.read(|board| {
+                let refused = board.refused.iter();
+                refused.map(|it| (*it).to_owned()).collect()
+            }),
+            watchdog: self.watchdog(),
+            memory_bytes: fs::read_to_string("/proc/meminfo")
+                .ok()
+                .and_then(|it| memory_in(&it)),
+            guest_memory_bytes: self.guest_memory(),
+            guests: self.guests_to_start(),
+        })))
+    }
+
+    /// How many bytes of memory the guests of this node may have together; `None`: any number.
+    pub(crate) fn guest_memory(&self) -> Option<u64> {
+        self.config.node(self.node)?.guest_memory_bytes
+    }
+
+    /// Disks of this node's replicas in thin pools that a full resync may fill.
+    fn thin_disks(&self) -> Vec<String> {
+        // A resync that compares first does not write zeroes where the disk reads as zeroes already.
+        if !self.node.is_data() || self.resync().checksum_first {
+            return Vec::new();
+        }
+        let is_crowded = |disk: &&PathBuf| {
+            let found = fs::metadata(disk).ok();
+            let device = found.filter(|it| it.file_type().is_block_device());
+            // A volume that can free chunks gets no zeroes where it reads as zeroes already.
+            device.map(|it| it.rdev()).is_some_and(|it| {
+                is_in_crowded_pool(&place_of(it)) && unmapping::of_device(it) == Unmapping::Nothing
+            })
+        };
+        let resources = self.resources.all();
+        let volumes = resources.iter().flat_map(|it| &it.volumes);
+        let disks = volumes.map(|it| &it.replica(self.node).disk);
+        let crowded = disks.filter(is_crowded);
+        crowded.map(|it| it.display().to_string()).collect()
+    }
+
+    /// Disks of this node's replicas on which the host has activated a volume group.
+    fn lvm_findings(&self) -> Vec<ErrorReport> {
+        let resources = self.resources.all();
+        let volumes = resources
+            .iter()
+            .filter(|_| self.node.is_data())
+            .flat_map(|it| &it.volumes);
+        let findings = volumes.filter_map(|volume| {
+            let disk = &volume.replica(self.node).disk;
+            let holders = Some(Holders::of(disk)).filter(Holders::has_volume_group)?;
+            let (why, steps) = holders.explain(disk)?;
+            let what = format!("{} on {} cannot be attached", disk.display(), self.name());
+            let report = ErrorReport::new(ErrorId::DiskVisibleToLvm, what, why);
+            Some(steps.into_iter().fold(report, ErrorReport::next))
+        });
+        findings.collect()
+    }
+
+    /// The guests that start here if the other node dies.
+    fn guests_to_start(&self) -> Vec<GuestReport> {
+        let resources = self.resources.all();
+        self.board.read(|board| {
+            let guests = resources.iter().filter_map(|resource| {
+                let guest = resource.guest.as_ref().filter(|it| it.start_on_failover)?;
+                let shown = board.resources.get(&resource.id())?.guest.shown.as_ref()?;
+                let build = shown.build.clone();
+                Some(GuestReport {
+                    domain: guest.domain.clone(),
+                    memory_bytes: build.memory_bytes,
+                    processors: build.processors,
+                    cards: build.cards,
+                })
+            });
+            guests.collect()
+        })
+    }
+}
+
+/// How long a vote on all resources may take. When a host dies, the other one is alone in the views after two of them,
+/// and its guests live until then by what is left of their leases.
+fn vote_time_max(timing: &Timing) -> Duration {
+    let killed = timing.lease + GuestTiming::of(timing).kill_after;
+    killed.saturating_sub(timing.suspicion) / 2
+}
+
+/// Total memory in bytes, from the text of `/proc/meminfo`.
+fn memory_in(meminfo: &str) -> Option<u64> {
+    let mut lines = meminfo.lines();
+    let total = lines.find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kib: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
+    kib.checked_mul(1024)
+}
+
+fn line_of(path: impl AsRef<Path>) -> Option<String> {
+    let text = fs::read_to_string(path).ok()?;
+    Some(text.trim().to_owned())
+}
+
+/// Hardware addresses of all network interfaces, each once.
+fn cards(sys: &Path) -> Vec<String> {
+    let all = fs::read_dir(sys.join("class/net"));
+    let all = all.into_iter().flatten().flatten();
+    let cards: BTreeSet<_> = all
+        .filter_map(|it| line_of(it.path().join("address")))
+        .filter(|it| !it.is_empty())
+        .collect();
+    cards.into_iter().collect()
+}
+
+fn interface_with(address: IpAddr) -> Option<String> {
+    let mut all = getifaddrs().ok()?;
+    let found = all.find(|it| {
+        let own = it.address.as_ref();
+        let four = own
+            .and_then(|it| it.as_sockaddr_in())
+            .map(|it| IpAddr::V4(it.ip()));
+        let six = own
+            .and_then(|it| it.as_sockaddr_in6())
+            .map(|it| IpAddr::V6(it.ip()));
+        four.or(six) == Some(address)
+    });
+    found.map(|it| it.interface_name)
+}
+
+/// The disks below a device, or below the filesystem of a file.
+fn disks_of(path: &Path) -> Vec<String> {
+    let Ok(found) = fs::metadata(path) else {
+        return Vec::new();
+    };
+    let device = match found.file_type().is_block_device() {
+        true => found.rdev(),
+        false => found.dev(),
+    };
+    let mut disks = Vec::new();
+    push_disks(&place_of(device), &mut disks, 0);
+    disks
+}
+
+/// Where the kernel describes the device with this number.
+fn place_of(device: u64) -> PathBuf {
+    let place = format!("dev/block/{}:{}", major(device), minor(device));
+    Path::new(SYS).join(place)
+}
+
+/// Adds the physical disks below `place`, through volumes, mirrors and partitions.
+fn push_disks(place: &Path, disks: &mut Vec<String>, depth: usize) {
+    // Deeper than anybody stacks devices; the kernel allows no circles.
+    const DEPTH_MAX: usize = 16;
+    let Ok(mut place) = fs::canonicalize(place) else {
+        return;
+    };
+    if place.join("partition").exists() {
+        place.pop();
+    }
+    let below = fs::read_dir(place.join("slaves"));
+    let below: Vec<PathBuf> = below
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path())
+        .collect();
+    if below.is_empty() || depth == DEPTH_MAX {
+        disks.extend(
+            place
+                .file_name()
+                .map(|it| it.to_string_lossy().into_owned()),
+        );
+    }
+    for place in below.iter().filter(|_| depth < DEPTH_MAX) {
+        push_disks(place, disks, depth + 1);
+    }
+}
+
+/// Whether the disk says that it has a write cache, and the kernel does not flush it.
+fn is_unflushed(sys: &Path, disk: &str) -> bool {
+    let place = sys.join("block").join(disk);
+    let kernel = line_of(place.join("queue/write_cache"));
+    let scsi = fs::read_dir(place.join("device/scsi_disk"));
+    let scsi = scsi.into_iter().flatten().flatten();
+    let own = scsi.map(|it| it.path()).chain([place.clone()]);
+    let own = own.filter_map(|it| line_of(it.join("cache_type"))).next();
+    kernel.as_deref() == Some("write through") && own.is_some_and(|it| it.starts_with("write back"))
+}
+
+/// Whether the device described at `place` is a volume in a thin pool of LVM that has less room than all its volumes
+/// need together.
+fn is_in_crowded_pool(place: &Path) -> bool {
+    let listed = |list: PathBuf| {
+        let entries = fs::read_dir(list).into_iter().flatten().flatten();
+        entries.map(|it| it.path())
+    };
+    let is_named = |place: &PathBuf, end: &str| {
+        let uuid = line_of(place.join("dm/uuid"));
+        uuid.is_some_and(|it| it.ends_with(end))
+    };
+    let sectors = |place: &PathBuf| {
+        let size = line_of(place.join("size"));
+        size.and_then(|it| it.parse().ok()).unwrap_or(0_u64)
+    };
+    let mut pools = listed(place.join("slaves")).filter(|it| is_named(it, "-tpool"));
+    pools.any(|pool| {
+        // LVM lists the pool itself among its volumes.
+        let volumes = listed(pool.join("holders")).filter(|it| !is_named(it, "-pool"));
+        let needed = volumes.fold(0, |sum: u64, it| sum.saturating_add(sectors(&it)));
+        needed > sectors(&pool)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    #[test]
+    fn only_a_cache_that_the_kernel_denies_is_told() {
+        let sys = TestDir::new("sys");
+        let disk = |name: &str, kernel: &str, own: Option<&str>| {
+            let place = sys.join("block").join(name);
+            fs::create_dir_all(place.join("queue")).unwrap();
+            fs::write(place.join("queue/write_cache"), format!("{kernel}\n")).unwrap();
+            if let Some(own) = own {
+                let scsi = place.join("device/scsi_disk/0:0:0:0");
+                fs::create_dir_all(&scsi).unwrap();
+                fs::write(scsi.join("cache_type"), format!("{own}\n")).unwrap();
+            }
+            is_unflushed(&sys, name)
+        };
+        assert!(!disk("sda", "write back", Some("write back")));
+        assert!(disk("sdb", "write through", Some("write back")));
+        assert!(!disk("sdc", "write through", Some("write through")));
+        assert!(!disk("nvme0n1", "write through", None));
+        assert!(!is_unflushed(&sys, "absent"));
+    }
+
+    #[test]
+    fn a_thin_pool_is_crowded_if_its_volumes_need_more_than_it_has() {
+        let sys = TestDir::new("thin");
+        let device = |place: &str, uuid: &str, sectors: u64| {
+            let place = sys.join(place);
+            fs::create_dir_all(place.join("dm")).unwrap();
+            fs::write(place.join("dm/uuid"), format!("LVM-{uuid}\n")).unwrap();
+            fs::write(place.join("size"), format!("{sectors}\n")).unwrap();
+        };
+        let volume = sys.join("dm-4");
+        device("dm-4", "web", 600);
+        device("dm-4/slaves/dm-2", "p0-tpool", 1000);
+        device("dm-4/slaves/dm-2/holders/dm-3", "p0-pool", 1000);
+        device("dm-4/slaves/dm-2/holders/dm-4", "web", 600);
+        assert!(!is_in_crowded_pool(&volume));
+        device("dm-4/slaves/dm-2/holders/dm-5", "db", 400);
+        assert!(!is_in_crowded_pool(&volume), "everything fits");
+        device("dm-4/slaves/dm-2/holders/dm-6", "log", 1);
+        assert!(is_in_crowded_pool(&volume));
+        // Below a thick volume is a disk.
+        device("dm-4/slaves/dm-2", "p0", 1000);
+        assert!(!is_in_crowded_pool(&volume));
+        assert!(!is_in_crowded_pool(&sys.join("absent")));
+    }
+
+    /// docs/concepts.md names these two seconds for two votes.
+    #[test]
+    fn two_votes_have_to_fit_between_the_suspicion_and_the_end_of_guests() {
+        assert_eq!(vote_time_max(&Timing::DEFAULT), Duration::from_secs(1));
+        assert!(vote_time_max(&Timing::FAST) < Duration::from_millis(250));
+        assert!(vote_time_max(&Timing::RELAXED) > Duration::from_secs(3));
+    }
+
+    #[test]
+    fn the_memory_of_a_host_is_read() {
+        let meminfo = "MemTotal:       16303420 kB\nMemFree:          611232 kB\n";
+        assert_eq!(memory_in(meminfo), Some(16_303_420 * 1024));
+        assert_eq!(memory_in("MemFree: 1 kB\n"), None);
+    }
+
+    #[test]
+    fn the_cards_of_a_host_are_read_and_those_for_its_guests() {
+        let sys = TestDir::new("cards");
+        for (name, address) in [
+            ("vnet0", "fe:54:00:0a:0b:0c"),
+            ("eth0", "d0:50:99:01:02:03"),
+            ("br0", "d0:50:99:01:02:03"),
+        ] {
+            let place = sys.join("class/net").join(name);
+            fs::create_dir_all(&place).unwrap();
+            fs::write(place.join("address"), format!("{address}\n")).unwrap();
+        }
+        // A file among the interfaces.
+        fs::write(sys.join("class/net/bonding_masters"), "").unwrap();
+        assert_eq!(cards(&sys), ["d0:50:99:01:02:03", "fe:54:00:0a:0b:0c"]);
+    }
+
+    #[test]
+    fn the_interface_of_an_address_is_found() {
+        assert!(interface_with(IpAddr::from([127, 0, 0, 1])).is_some());
+        assert_eq!(interface_with(IpAddr::from([192, 0, 2, 1])), None);
+    }
+}

@@ -1,0 +1,431 @@
+//! `why RES [NODE]`: puts the controller's own facts into words. The controller decides by the same checks; nothing
+//! here judges.
+
+use std::time::Duration;
+
+use replicator::admin::text::size;
+use replicator::admin::{
+    ErrorId, ErrorReport, GrantReport, LeaseReport, PeerReport, PreconditionReport, Response,
+    Verdict, ViewReport, WHY_SCHEMA, WhyReport, rfc3339_seconds,
+};
+use replicator::engine::Snapshot;
+use replicator::types::{
+    BLOCK_LEN, ConnectionState, DiskState, NodeId, View, ViewNumber, VoterSet,
+};
+
+use crate::config::{Config, ResourceConfig};
+use crate::controller::{Blocker, Check, ForceLoss, Keeper, Order, PeerClaim, Precondition, Why};
+use crate::daemon::report::refusals::Names;
+use crate::daemon::rpc::dispatch::Outcome;
+use crate::daemon::runtime::node::{Answer, Node, Question};
+
+/// How many past decisions are shown with the answer.
+const HISTORY_SHOWN: usize = 3;
+
+/// How many votes change a view.
+pub(crate) fn votes_needed() -> u8 {
+    u8::try_from(VoterSet::MAJORITY).unwrap_or(u8::MAX)
+}
+
+impl Node {
+    pub(crate) fn why(&self, resource: &ResourceConfig) -> Outcome {
+        let name = &resource.name;
+        let Some(Answer::Why(why)) = self.ask(Question::Why(resource.id())) else {
+            return Err(self.controller_silent());
+        };
+        let Some(why) = why else {
+            let what = format!("{} knows nothing about {name}", self.name());
+            return Err(ErrorReport::new(
+                ErrorId::NoSuchResource,
+                what,
+                "it is not configured",
+            ));
+        };
+        let (engine, claim, mismatch) = self.board.read(|board| {
+            let shard = board.shard_state(resource.id());
+            let engine = shard.map(|it| it.engine.clone());
+            let controller = board.controller_state(resource.id());
+            let claim = controller.and_then(|it| it.peer);
+            let mismatch = board.version_mismatch.clone();
+            (
+                engine,
+                claim,
+                mismatch.or_else(|| board.tls_mismatch.clone()),
+            )
+        });
+        let not_understood = mismatch.map(|text| PreconditionReport {
+            name: "understood".to_owned(),
+            met: Some(false),
+            text,
+        });
+        let not_understood = Vec::from_iter(not_understood);
+        let told = self.told(resource, &why, engine.as_ref());
+        let mut preconditions = told.preconditions();
+        for row in &mut preconditions {
+            row.text = self.quote_hook(resource, &row.text);
+        }
+        Ok(Response::Why(Box::new(WhyReport {
+            schema: WHY_SCHEMA.to_owned(),
+            generated: rfc3339_seconds(Self::moment().unix_millis),
+            node: self.name().to_owned(),
+            resource: name.clone(),
+            verdict: told.verdict(),
+            summary: self.quote_hook(resource, &told.summary()),
+            preconditions: [preconditions, not_understood].concat(),
+            view: why
+                .view
+                .map(|view| view_report(&self.config, &view, why.committed)),
+            voters: self.voter_reports(),
+            votes_needed: votes_needed(),
+            lease: LeaseReport {
+                needed: why.lease.needed,
+                lapsed: why.lease.lapsed,
+                remaining_seconds: why.lease.remaining.map(|left| left.as_secs_f64()),
+            },
+            grant: GrantReport {
+                remaining_seconds: why.grant.remaining.map(|left| left.as_secs_f64()),
+                boot_wait: why.grant.boot_wait && why.grant.remaining.is_some(),
+                seal: why.grant.seal.0,
+            },
+            failover: why.failover,
+            order: why.order.map(|order| order.word().to_owned()),
+            proposal: why.proposal.map(|kind| kind.to_string()),
+            last_abort: why
+                .last_abort
+                .map(|(kind, abort)| format!("{kind}: {abort}")),
+            peer: claim.map(|claim| peer_report(&self.config, self.node.peer(), claim)),
+            force_loses: told.force_loses().0,
+            force_loses_bytes: told.force_loses().1,
+            placement: self.place_of(resource),
+            guest: {
+                let mut shown = self.status(Some(name)).resources;
+                shown.pop().and_then(|it| it.guest)
+            },
+            history: self.newest_history(resource.id(), HISTORY_SHOWN),
+            help: match self.steps_without_vote(resource) {
+                Some(steps) => steps.to_vec(),
+                None => self
+                    .steps_without_copy(resource, &why.order_blockers)
+                    .unwrap_or_else(|| told.help()),
+            },
+        })))
+    }
+
+    pub(crate) fn told<'a>(
+        &'a self,
+        resource: &'a ResourceConfig,
+        why: &'a Why,
+        engine: Option<&'a Snapshot>,
+    ) -> Told<'a> {
+        Told {
+            config: &self.config,
+            node: self.node,
+            names: self.names(resource),
+            why,
+            engine,
+        }
+    }
+
+    pub(crate) fn controller_silent(&self) -> ErrorReport {
+        let what = format!("the controller of {} does not answer", self.name());
+        ErrorReport::new(
+            ErrorId::TimedOut,
+            what,
+            "its thread is busy, or the daemon is stopping",
+        )
+        .next("see the daemon's log, then try again")
+    }
+}
+
+/// A view as reports show it.
+pub(crate) fn view_report(config: &Config, view: &View, committed: ViewNumber) -> ViewReport {
+    let in_sync = [NodeId::A, NodeId::B].into_iter();
+    ViewReport {
+        number: view.number.0,
+        committed: view.number <= committed,
+        primary: config.node_name(view.primary).to_owned(),
+        in_sync: in_sync
+            .filter(|node| view.in_sync.contains(*node))
+            .map(|node| config.node_name(node).to_owned())
+            .collect(),
+        held: view.held,
+        lossy: view.lossy,
+        cause: format!("{:?}", view.cause),
+    }
+}
+
+fn peer_report(config: &Config, peer: NodeId, claim: PeerClaim) -> PeerReport {
+    PeerReport {
+        node: config.node_name(peer).to_owned(),
+        up: claim.up,
+        active: claim.active,
+        attached: claim.attached,
+        view: claim.view.0,
+    }
+}
+
+/// The controller's facts about a resource, and the names needed to describe them.
+pub(crate) struct Told<'a> {
+    config: &'a Config,
+    node: NodeId,
+    names: Names<'a>,
+    why: &'a Why,
+    engine: Option<&'a Snapshot>,
+}
+
+impl Told<'_> {
+    fn verdict(&self) -> Verdict {
+        if self.why.active.is_some() {
+            return Verdict::Primary;
+        }
+        match self.why.first_blocker() {
+            None => Verdict::Proposing,
+            Some(Blocker::PeerActive { .. }) => Verdict::Secondary,
+            Some(_) if self.why.awaits_order() => Verdict::AwaitsOrder,
+            Some(blocker) if blocker.may_pass() => Verdict::Waiting,
+            Some(_) => Verdict::Blocked,
+        }
+    }
+
+    fn summary(&self) -> String {
+        let Names { resource, node, .. } = &self.names;
+        if let Some(view) = &self.why.active {
+            let text = format!("{node} is Primary for {resource} in view {}", view.number);
+            return format!("{text}: {}", self.lease_words());
+        }
+        let blocker = self.why.first_blocker();
+        let reason = blocker.map(|blocker| blocker.why(&self.names));
+        match (self.verdict(), reason) {
+            (Verdict::Secondary, Some(reason)) => {
+                format!("{node} is Secondary for {resource}: {reason}")
+            }
+            (_, Some(reason)) => format!("{node} is not Primary for {resource}: {reason}"),
+            (_, None) => {
+                let deciding = self.why.proposal.map_or_else(
+                    || "it is asking the voters".to_owned(),
+                    |kind| format!("{kind} is being decided"),
+                );
+                format!("{node} is about to be Primary for {resource}: {deciding}")
+            }
+        }
+    }
+
+    fn lease_words(&self) -> String {
+        let peer = self.names.peer;
+        let lease = &self.why.lease;
+        let seconds = |left: Duration| format!("{:.1} s", left.as_secs_f64());
+        match lease.remaining {
+            _ if !lease.needed => {
+                format!("the view does not count on {peer}, so no lease is needed")
+            }
+            _ if lease.lapsed => {
+                format!("its lease is over, so requests wait until {peer} is heard or left behind")
+            }
+            Some(left) => format!("{peer} promised not to take over for {}", seconds(left)),
+            None => format!("it waits for {peer} to promise for the first time not to take over"),
+        }
+    }
+
+    /// For a Primary: what allows it to go on. For another node: what must hold before it may become Primary.
+    fn preconditions(&self) -> Vec<PreconditionReport> {
+        let Some(view) = &self.why.active else {
+            let checks = self.why.checks.iter();
+            return checks
+                .map(|(it, check)| self.precondition(*it, *check))
+                .collect();
+        };
+        let row = |name: &str, met, text| PreconditionReport {
+            name: name.to_owned(),
+            met,
+            text,
+        };
+        let lease = &self.why.lease;
+        let held = self.engine.and_then(|it| it.held);
+        let gate = match held {
+            None => "requests are answered".to_owned(),
+            Some(_) => "requests are held: see twinadm status".to_owned(),
+        };
+        vec![
+            row(
+                "activated",
+                Some(true),
+                format!(
+                    "the node committed view {} itself, since its daemon started",
+                    view.number
+                ),
+            ),
+            row(
+                "lease",
+                lease.needed.then_some(!lease.lapsed),
+                self.lease_words(),
+            ),
+            row("gate", self.engine.map(|_| held.is_none()), gate),
+        ]
+    }
+
+    fn precondition(&self, it: Precondition, check: Check) -> PreconditionReport {
+        let (met, text) = match check {
+            Check::Met => (Some(true), it.when_met(&self.names)),
+            Check::Unmet(blocker) => (Some(false), self.evidence(blocker)),
+            Check::NotAsked => (None, "does not apply now".to_owned()),
+        };
+        PreconditionReport {
+            name: it.word().to_owned(),
+            met,
+            text,
+        }
+    }
+
+    /// Whether the peer serves and this node receives what it misses: neither has refused the other, and no
+    /// operator has disconnected them.
+    fn is_made_equal(&self) -> bool {
+        let joins =
+            |it: &&Snapshot| it.refused.is_none() && it.connection != ConnectionState::StandAlone;
+        if self.engine.filter(joins).is_none() {
+            return false;
+        }
+        let unmet = || (self.why.checks.iter()).filter_map(|(_, check)| check.blocker());
+        let served = unmet().any(|it| matches!(it, Blocker::PeerActive { .. }));
+        let mut others = unmet().filter(|it| !matches!(it, Blocker::PeerActive { .. }));
+        served && matches!(others.next(), Some(Blocker::NotInSync { .. }))
+    }
+
+    fn waits_for_lease(&self) -> bool {
+        let mut unmet = self
+            .why
+            .checks
+            .iter()
+            .filter_map(|(_, check)| check.blocker());
+        unmet.all(|blocker| matches!(blocker, Blocker::LeaseWait { .. }))
+    }
+
+    fn evidence(&self, blocker: Blocker) -> String {
+        let text = blocker.why(&self.names);
+        match blocker {
+            Blocker::LeaseWait { .. } if self.why.grant.boot_wait => {
+                format!("{text} (the daemon here has just started, and may have granted it before)")
+            }
+            _ => text,
+        }
+    }
+
+    /// What would be lost by making this node Primary by force, and how many bytes, if known.
+    pub(crate) fn force_loses(&self) -> (String, Option<u64>) {
+        let Names { node, peer, .. } = self.names;
+        let Some(view) = &self.why.view else {
+            return ("nothing: it never had a Primary".to_owned(), Some(0));
+        };
+        let number = view.number;
+        let text = match self.why.force_loss(self.node) {
+            ForceLoss::NeverServed | ForceLoss::LeftOut => None,
+            ForceLoss::Replica(blocker) => Some(format!(
+                "{}: {}. {peer} may have this data",
+                self.lacks_at_most(view, &blocker),
+                blocker.why(&self.names)
+            )),
+            ForceLoss::MayBeOverruled => Some(format!(
+                "the writes that other nodes acknowledged since view {number} was forced on {node} alone, if there \
+                 are any: this is not known here"
+            )),
+            ForceLoss::MayBeOld => Some(format!(
+                "nothing that is known here, since view {number} counts on {node}; but too few voters answer to be \
+                 sure that this view is the newest"
+            )),
+            ForceLoss::Nothing => {
+                let text = format!("no acknowledged write: view {number} counts on {node}");
+                return (text, Some(0));
+            }
+        };
+        if let Some(text) = text {
+            return (text, None);
+        }
+        let known = self
+            .engine
+            .filter(|it| it.disk != DiskState::Diskless && it.out_of_sync_blocks > 0)
+            .map(|it| it.out_of_sync_blocks.saturating_mul(BLOCK_LEN));
+        let amount = known.map_or_else(
+            || "their size is not known here".to_owned(),
+            |bytes| format!("at least {} are known here", size(bytes)),
+        );
+        let only = [NodeId::A, NodeId::B]
+            .into_iter()
+            .find(|it| view.in_sync.contains(*it))
+            .map_or("", |it| self.config.node_name(it));
+        let more = match self.is_left_unwhole() {
+            true => format!(
+                "more than the newest writes: the replica on {node} is incomplete (a resync into it did not end, or \
+                 its disk failed), so it may be part old and part new, and files on it may be damaged; and "
+            ),
+            false => String::new(),
+        };
+        let text = format!(
+            "{more}the writes acknowledged on {only} since it left {node} out: {amount}. They stay on {only}, which is \
+             refused from then on"
+        );
+        (text, known)
+    }
+
+    /// Whether the view leaves out the replica here, which is no state that the volume ever had (promise 8). A
+    /// replica that is only outdated is one.
+    pub(crate) fn is_left_unwhole(&self) -> bool {
+        let left_out = self.why.force_loss(self.node) == ForceLoss::LeftOut;
+        let disk = self.engine.map(|it| it.disk);
+        left_out && disk == Some(DiskState::Inconsistent)
+    }
+
+    /// How much the replica here may lack. Writes that a Primary had acknowledged but its peer had not made durable
+    /// are marked here, and a power cut loses no more than those. The marks of a replica that may have been restored
+    /// from a backup say nothing.
+    fn lacks_at_most(&self, view: &View, blocker: &Blocker) -> String {
+        let marked = self
+            .engine
+            .filter(|it| it.disk != DiskState::Diskless && it.out_of_sync_blocks > 0)
+            .filter(|_| {
+                let lost_cache = matches!(blocker, Blocker::PeerKeptMore { keeper, .. } if *keeper != Keeper::Newer);
+                lost_cache && view.primary == self.node
+            })
+            .map(|it| it.out_of_sync_blocks.saturating_mul(BLOCK_LEN));
+        match marked {
+            Some(bytes) => format!("at most {} of the latest writes", size(bytes)),
+            None => "an unknown amount of the latest writes".to_owned(),
+        }
+    }
+
+    fn help(&self) -> Vec<String> {
+        let Names {
+            resource,
+            peer,
+            node,
+            ..
+        } = &self.names;
+        match self.verdict() {
+            Verdict::Primary if self.why.lease.lapsed => vec![
+                match self.names.arbitrator {
+                    Some(_) => format!(
+                        "bring back {peer} or the link to it; or bring back the arbitrator, to continue without {peer}"
+                    ),
+                    None => format!("bring back {peer} or the link to it"),
+                },
+                "twinadm quorum show".to_owned(),
+                self.names.last_resort(),
+            ],
+            Verdict::Primary | Verdict::Proposing => Vec::new(),
+            Verdict::Waiting if self.why.first_blocker() == Some(Blocker::HookAsked) => {
+                vec!["none: it takes over automatically unless the hook refuses".to_owned()]
+            }
+            // The operator has nothing to do: the wait ends by itself.
+            Verdict::Waiting if self.waits_for_lease() => {
+                vec!["none: it then takes over automatically".to_owned()]
+            }
+            _ if self.is_made_equal() => vec![
+                format!("none: {node} automatically gets from {peer} what it lacks"),
+                format!("twinadm wait-sync {resource}"),
+            ],
+            _ => {
+                let blocker = self.why.first_blocker();
+                let next = blocker.map(|blocker| blocker.next(Order::Primary, &self.names));
+                next.unwrap_or_else(|| vec![format!("twinadm status {resource}")])
+            }
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Commands about a resource as a whole.
+
+pub(crate) mod idle_clients;
+pub(crate) mod provision;
+pub(crate) mod remove;
+pub(crate) mod reserve;
+pub(crate) mod suspend_io;
+pub(crate) mod up_down;

@@ -1,0 +1,309 @@
+//! `suspend-io` and `resume-io`: guests' writes wait while an administrator takes snapshots.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::engine::{AdminRequest, Snapshot, Suspension};
+use replicator::types::{DiskState, ResourceId, Role};
+
+use crate::config::ResourceConfig;
+use crate::daemon::rpc::control_socket::Asker;
+use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::state::board::BoardState;
+
+/// Counts the orders under way of two kinds that would undo each other. Without force only one kind runs at a time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Passage {
+    suspending: u32,
+    leaving: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Way {
+    /// Guests' writes are being suspended.
+    Suspending,
+    /// The node gives up its role, and the guest is stopped for that; or a suspension is being ended.
+    Leaving,
+}
+
+impl Passage {
+    /// Begins an order, unless one of the other kind is under way. Returns whether it may go on; if so,
+    /// [`Self::end`] must follow.
+    fn begin(&mut self, way: Way, force: bool) -> bool {
+        let (own, other) = self.sides(way);
+        let free = force || *other == 0;
+        *own += u32::from(free);
+        free
+    }
+
+    /// Whether nothing of either kind is under way.
+    pub(crate) fn is_free(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn end(&mut self, way: Way) {
+        *self.sides(way).0 -= 1;
+    }
+
+    /// Makes an order that suspends writes one that ends a suspension. Returns whether writes may go on: no other order
+    /// waits until they are suspended.
+    fn give_up(&mut self) -> bool {
+        self.end(Way::Suspending);
+        self.leaving += 1;
+        self.suspending == 0
+    }
+
+    fn sides(&mut self, way: Way) -> (&mut u32, &mut u32) {
+        match way {
+            Way::Suspending => (&mut self.suspending, &mut self.leaving),
+            Way::Leaving => (&mut self.leaving, &mut self.suspending),
+        }
+    }
+}
+
+/// Keeps orders of the other kind from beginning. An order holds it until its end.
+pub(crate) struct Passing<'a> {
+    node: &'a Node,
+    resource: ResourceId,
+    way: Way,
+}
+
+impl Drop for Passing<'_> {
+    fn drop(&mut self) {
+        let change = |board: &mut BoardState| board.resource(self.resource).passage.end(self.way);
+        self.node.board.update(change);
+    }
+}
+
+impl Node {
+    /// Suspends guests' writes. Succeeds once nothing is under way and everything is durable; otherwise writes go
+    /// on.
+    pub(crate) fn suspend_order(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Option<Duration>,
+    ) -> Outcome {
+        self.check_running(resource)?;
+        self.check_serves(resource)?;
+        let name = &resource.name;
+        let mut passing = self.pass(resource, Way::Suspending, false).ok_or_else(|| {
+            let what = format!("writes to {name} are not suspended");
+            let why = "a command is running that ends an earlier suspension or the role as Primary";
+            ErrorReport::new(ErrorId::OrderUnderWay, what, why)
+        })?;
+        let is_settled = |it: &Snapshot| it.suspension == Some(Suspension::Settled);
+        if self.engine(resource, is_settled) {
+            return done(false, format!("writes to {name} are suspended already"));
+        }
+        self.admin(resource, AdminRequest::SuspendIo);
+        self.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_settled);
+        // Decided in one step: another order may just have been told that writes are suspended.
+        let given_up = self.board.update(|board| {
+            let known = board.resource(resource.id());
+            if known
+                .shard
+                .as_ref()
+                .is_some_and(|it| is_settled(&it.engine))
+            {
+                known.resumed_by = None;
+                return None;
+            }
+            Some(known.passage.give_up())
+        });
+        let Some(is_last) = given_up else {
+            return done(true, self.suspended_words(resource));
+        };
+        passing.way = Way::Leaving;
+        if is_last {
+            self.withdraw_suspension(resource);
+        }
+        let serves = |it: &Snapshot| it.role == Role::Primary;
+        if !self.engine(resource, serves) {
+            return Err(self.no_longer_primary(resource));
+        }
+        if !self.has_lease(resource, Duration::ZERO) {
+            let what = format!("writes to {name} are not suspended, but they wait already");
+            return Err(self.without_lease(what));
+        }
+        let then = match is_last {
+            true => "they continue",
+            false => "they wait, but only for another suspend-io",
+        };
+        let what = format!("writes to {name} are not suspended: {then}");
+        let why = "earlier writes are still not durable on every replica in sync";
+        Err(ErrorReport::new(ErrorId::TimedOut, what, why).next(format!("twinadm status {name}")))
+    }
+
+    /// Lets writes go on, and waits for that: until then the engine may still report that they are suspended.
+    fn withdraw_suspension(&self, resource: &ResourceConfig) {
+        self.admin(resource, AdminRequest::ResumeIo);
+        self.board.wait(ORDER_TIMEOUT, |board| {
+            let shard = board.shard_state(resource.id());
+            shard
+                .is_none_or(|it| it.engine.suspension.is_none())
+                .then_some(())
+        });
+    }
+
+    fn suspended_words(&self, resource: &ResourceConfig) -> String {
+        let name = &resource.name;
+        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
+        let whole = |disk| disk == DiskState::UpToDate;
+        let here = self.engine(resource, |it| whole(it.disk));
+        let there = self.engine(resource, |it| whole(it.peer_disk));
+        let disks = match (here, there) {
+            (true, true) => "both disks durably hold the same data".to_owned(),
+            (false, true) => format!("only the disk of {peer} durably holds all data"),
+            (true | false, false) => format!("only the disk of {node} durably holds all data"),
+        };
+        format!("writes to {name} are suspended, and {disks}")
+    }
+
+    pub(crate) fn resume_order(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Option<Duration>,
+        asker: Asker,
+    ) -> Outcome {
+        self.check_running(resource)?;
+        let name = &resource.name;
+        let before = self.newest(resource).map_or(0, |it| it.resumes);
+        let goes_on = |it: &Snapshot| it.suspension.is_none();
+        if self.engine(resource, goes_on) {
+            self.check_serves(resource)?;
+            let known = |board: &BoardState| {
+                let known = board.resources.get(&resource.id())?;
+                known.resumed_by.clone()
+            };
+            return Err(not_suspended(resource, self.board.read(known)));
+        }
+        // Until this has ended, no `suspend-io` may find that writes are suspended already.
+        let _passing = self.pass(resource, Way::Leaving, true);
+        let by = self.asker_words(asker);
+        self.board
+            .update(|board| board.resource(resource.id()).resumed_by = Some(by));
+        self.admin(resource, AdminRequest::ResumeIo);
+        // Without a lease, the peer may have taken over and served guests, also while the snapshots were taken.
+        let is_proven = |it: &Snapshot| it.resumes > before;
+        let ends = |it: &Snapshot| is_proven(it) || it.role != Role::Primary;
+        let has_ended = self.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), ends);
+        if self.engine(resource, is_proven) {
+            return done(true, format!("writes to {name} continue"));
+        }
+        if has_ended {
+            return Err(not_suspended(resource, None));
+        }
+        if self.engine(resource, goes_on) {
+            let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
+            let what = format!("writes to {name} may have continued before this command");
+            let why = format!("{node} has lost its lease, and {peer} may have taken over");
+            let report = ErrorReport::new(ErrorId::NoQuorum, what, why);
+            return Err(report
+                .next("discard the snapshots taken since suspend-io")
+                .next(format!("twinadm status {name}")));
+        }
+        let what = format!("no answer about the writes to {name}");
+        let why = "the engine did not accept the command in time";
+        Err(ErrorReport::new(ErrorId::TimedOut, what, why))
+    }
+
+    /// Refuses unless this node is Primary: guests write only there, so only there can writes be held.
+    fn check_serves(&self, resource: &ResourceConfig) -> Result<(), ErrorReport> {
+        if self.engine(resource, |it| it.role == Role::Primary) {
+            return Ok(());
+        }
+        Err(self.no_longer_primary(resource))
+    }
+
+    fn no_longer_primary(&self, resource: &ResourceConfig) -> ErrorReport {
+        let (name, node) = (&resource.name, self.name());
+        let peer = self.config.node_name(self.node.peer());
+        let what = format!("no writes to {name} are held on {node}");
+        if self.engine(resource, |it| it.peer_role == Role::Primary) {
+            let why = format!("{peer} is Primary, so guests write there");
+            let report = ErrorReport::new(ErrorId::PeerIsPrimary, what, why);
+            return report.next(format!("run the command with --node {peer}"));
+        }
+        let why = format!("{node} is not Primary, so no guest writes here");
+        ErrorReport::new(ErrorId::NoPrimary, what, why)
+    }
+
+    fn pass(&self, resource: &ResourceConfig, way: Way, force: bool) -> Option<Passing<'_>> {
+        let id = resource.id();
+        let change = |board: &mut BoardState| board.resource(id).passage.begin(way, force);
+        // Made only if it was begun: dropping it ends it.
+        self.board.update(change).then(|| Passing {
+            node: self,
+            resource: id,
+            way,
+        })
+    }
+
+    /// Refuses if writes are suspended: the operator who did that relies on it. While the result is kept nobody can
+    /// suspend them, since a guest may take its time to stop before the role is given up.
+    pub(crate) fn check_not_suspended(
+        &self,
+        resource: &ResourceConfig,
+        force: bool,
+    ) -> Result<Passing<'_>, ErrorReport> {
+        let passing = self.pass(resource, Way::Leaving, force);
+        if let Some(passing) = passing
+            // Without an engine there is no suspension: the resource may be halfway up or down.
+            && (force || !self.engine(resource, |it| it.suspension.is_some()))
+        {
+            return Ok(passing);
+        }
+        let what = format!("{} stays Primary on {}", resource.name, self.name());
+        let why = "writes are suspended (suspend-io), but the next Primary would let them continue";
+        let next = format!("twinadm resume-io {}, then try again", resource.name);
+        Err(ErrorReport::new(ErrorId::IoSuspended, what, why).next(next))
+    }
+}
+
+/// `resumed_by`: who has ended the newest suspension by an order.
+fn not_suspended(resource: &ResourceConfig, resumed_by: Option<String>) -> ErrorReport {
+    let what = format!("writes to {} were no longer suspended", resource.name);
+    let ended = match resumed_by {
+        Some(by) => format!("{by} has ended that with resume-io"),
+        None => "they were not suspended, or a new role or a restart ended that".to_owned(),
+    };
+    let why = format!("{ended}, and guests have written since");
+    ErrorReport::new(ErrorId::NotSuspended, what, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_suspends_and_who_gives_the_role_up_keep_out_of_each_others_way() {
+        for (one, other) in [
+            (Way::Suspending, Way::Leaving),
+            (Way::Leaving, Way::Suspending),
+        ] {
+            let mut passage = Passage::default();
+            assert!(passage.begin(one, false) && passage.begin(one, false));
+            assert!(!passage.begin(other, false));
+            passage.end(one);
+            assert!(!passage.begin(other, false), "one of them is still at it");
+            assert!(passage.begin(other, true), "by force");
+            passage.end(other);
+            passage.end(one);
+            assert_eq!(passage, Passage::default());
+            assert!(passage.begin(other, false));
+        }
+    }
+
+    #[test]
+    fn writes_go_on_when_the_last_order_to_suspend_them_gives_up() {
+        let mut passage = Passage::default();
+        assert!(passage.begin(Way::Suspending, false) && passage.begin(Way::Suspending, false));
+        assert!(!passage.give_up(), "the other one still waits");
+        passage.end(Way::Leaving);
+        assert!(passage.give_up());
+        assert!(!passage.begin(Way::Suspending, false), "not until they do");
+        passage.end(Way::Leaving);
+        assert_eq!(passage, Passage::default());
+    }
+}

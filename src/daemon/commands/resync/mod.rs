@@ -1,0 +1,5 @@
+//! Commands about resync and online verify.
+
+pub(crate) mod control;
+pub(crate) mod invalidate;
+pub(crate) mod verify;

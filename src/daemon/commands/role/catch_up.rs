@@ -1,0 +1,83 @@
+//! Lets the peer catch up while guests continue, before the Primary moves. Under protocols A and B the peer may lack
+//! many seconds of writes, and `Quiesce` would hold guests until it has them.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::engine::{AdminRequest, Snapshot};
+use replicator::io::clock;
+
+use crate::config::ResourceConfig;
+use crate::daemon::runtime::node::Node;
+
+/// Guests are held for the move once the peer is less than this far behind.
+const LAG_MAX: Duration = Duration::from_secs(1);
+
+/// Part of the order's timeout that is reserved for the move itself, but at most half of it.
+const MOVE_TAKES: Duration = Duration::from_secs(10);
+
+/// Guests are slowed down until this is dropped.
+pub(crate) struct Hurried<'a> {
+    node: &'a Node,
+    resource: &'a ResourceConfig,
+}
+
+impl Drop for Hurried<'_> {
+    fn drop(&mut self) {
+        self.node.admin(self.resource, AdminRequest::Hurry(false));
+    }
+}
+
+/// Whether the peer is at most [`LAG_MAX`] behind.
+fn is_close(engine: &Snapshot) -> bool {
+    engine
+        .lag_since
+        .is_none_or(|at| clock::now().since(at) <= LAG_MAX)
+}
+
+impl Node {
+    /// Slows guests down until the returned value is dropped, if the peer is more than [`LAG_MAX`] behind.
+    pub(crate) fn hurry_if_behind<'a>(
+        &'a self,
+        resource: &'a ResourceConfig,
+    ) -> Option<Hurried<'a>> {
+        if self.engine(resource, is_close) {
+            return None;
+        }
+        self.admin(resource, AdminRequest::Hurry(true));
+        Some(Hurried {
+            node: self,
+            resource,
+        })
+    }
+
+    /// Waits until the peer is at most [`LAG_MAX`] behind. If it is further behind, guests are slowed down until the
+    /// returned value is dropped. `command` has the peer serve, and is named if it cannot.
+    pub(crate) fn let_peer_catch_up<'a>(
+        &'a self,
+        resource: &'a ResourceConfig,
+        command: &str,
+        timeout: Duration,
+    ) -> Result<Option<Hurried<'a>>, ErrorReport> {
+        let Some(hurried) = self.hurry_if_behind(resource) else {
+            return Ok(None);
+        };
+        let patience = timeout.saturating_sub(MOVE_TAKES).max(timeout / 2);
+        if self.wait_engine(resource, patience, is_close) {
+            return Ok(Some(hurried));
+        }
+        let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
+        let what = format!("{peer} cannot serve {name} yet");
+        let why = format!(
+            "{peer} is more than {} s behind the guests' writes, and did not catch up within {} s although the guests \
+             were slowed down",
+            LAG_MAX.as_secs(),
+            patience.as_secs()
+        );
+        Err(ErrorReport::new(ErrorId::TimedOut, what, why)
+            .next(format!("give it more time: {command} --timeout 5m"))
+            .next(format!(
+                "to see how far behind it is: lag_seconds in twinadm status {name} --json"
+            )))
+    }
+}

@@ -1,0 +1,265 @@
+//! `primary` and `secondary`: change the role of this node.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Response};
+use replicator::engine::HeldReason;
+use replicator::io::clock;
+use replicator::types::Role;
+
+use crate::config::ResourceConfig;
+use crate::controller::Order;
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::report::errors;
+use crate::daemon::rpc::control_socket::Answers;
+use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, PRIMARY_TIMEOUT, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::running::timing;
+use crate::daemon::shard::api::NbdClient;
+use crate::guests::Stop;
+
+/// How long `primary` waits for its first lease beyond the suspicion timeout: by then the peer has connected, or
+/// the view leaves it out.
+const FIRST_LEASE_GRACE: Duration = Duration::from_secs(1);
+
+/// How long `secondary` and `down` wait for NBD clients to leave by themselves.
+const CLIENTS_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often to check whether a process without a connection has ended.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+impl Node {
+    /// Carries out `primary`. With `skips_hook` the hook `pre-promote` is not asked.
+    pub(crate) fn primary(
+        &self,
+        resource: &ResourceConfig,
+        order: Order,
+        skips_hook: bool,
+        timeout: Option<Duration>,
+        answers: &mut dyn Answers,
+    ) -> Outcome {
+        self.check_running(resource)?;
+        self.check_said_equal(resource)?;
+        let timeout = timeout.unwrap_or(PRIMARY_TIMEOUT);
+        let deadline = clock::now().plus(timeout);
+        let mut told = String::new();
+        if skips_hook {
+            self.waive_hook(resource);
+        }
+        let outcome = self.order(resource, order, timeout, || {
+            let waiting = self.waiting_for(resource);
+            if !waiting.is_empty() && waiting != told {
+                answers
+                    .send(&Response::Progress {
+                        message: waiting.clone(),
+                    })
+                    .ok();
+                told = waiting;
+            }
+            // If the client has left, only its connection slot is freed: the controller goes on with the order.
+            !answers.is_gone()
+        });
+        let ended = self.order_result(resource, order, timeout, outcome)?;
+        // The view is committed. The engine is informed, and serves within a few turns of its loop.
+        let patience = deadline
+            .since(clock::now())
+            .clamp(FIRST_LEASE_GRACE, ORDER_TIMEOUT);
+        let serves = self.wait_engine(resource, patience, |engine| engine.role == Role::Primary);
+        let (name, node) = (&resource.name, self.name());
+        if !ended.already {
+            self.wait_first_lease(resource, timeout);
+        } else if !self.has_lease(resource, timeout) {
+            // A guest that is started now would hang.
+            let what = format!("{name} is Primary on {node}, but its requests are held now");
+            return Err(self.without_lease(what));
+        }
+        if !serves {
+            let what = format!("{name} does not serve on {node}");
+            let why = format!(
+                "view {} is committed, but the engine has not started to serve",
+                ended.view
+            );
+            return Err(
+                ErrorReport::new(ErrorId::TimedOut, what, why).next(format!("twinadm why {name}"))
+            );
+        }
+        match ended.already {
+            true => done(false, format!("{name} is Primary on {node} already")),
+            false => {
+                let (id, view) = (resource.id(), ended.view);
+                let missing = self.board.read(|board| errors::what_is_missing(board, id));
+                let text = format!("{name} is Primary on {node} in view {view}{missing}");
+                done(true, text)
+            }
+        }
+    }
+
+    /// Waits until a new Primary answers guests, for which its peer must have connected again and granted a lease.
+    /// If the peer is gone, the view leaves it out by then.
+    fn wait_first_lease(&self, resource: &ResourceConfig, timeout: Duration) {
+        let suspicion = timing(self.config.quorum.timing).suspicion;
+        let patience = (suspicion + FIRST_LEASE_GRACE).min(timeout);
+        let waits = |held| matches!(held, Some(HeldReason::Lease | HeldReason::Peer));
+        self.wait_engine(resource, patience, |engine| !waits(engine.held));
+    }
+
+    /// Whether this Primary has a lease, or needs none, within `patience`. An engine whose peer is gone does not notice
+    /// the end of its lease; the controller does.
+    pub(crate) fn has_lease(&self, resource: &ResourceConfig, patience: Duration) -> bool {
+        let id = resource.id();
+        let has_one = self.board.wait(patience, |board| {
+            let lapsed = board.controller_state(id)?.lease_lapsed;
+            let held = board.shard_state(id)?.engine.held;
+            (!lapsed && held != Some(HeldReason::Lease)).then_some(())
+        });
+        has_one.is_some()
+    }
+
+    /// The refusal of a command that is of no use without a lease.
+    pub(crate) fn without_lease(&self, what: String) -> ErrorReport {
+        let why = format!("{} has no lease: too few voters answer", self.name());
+        ErrorReport::new(ErrorId::NoQuorum, what, why)
+    }
+
+    /// What stands in the way of `primary`, for the progress line; empty if nothing is known.
+    fn waiting_for(&self, resource: &ResourceConfig) -> String {
+        let names = self.names(resource);
+        self.board.read(|board| {
+            let controller = board.controller_state(resource.id());
+            controller.map_or_else(String::new, |it| errors::waiting_for(&it.blockers, names))
+        })
+    }
+
+    pub(crate) fn secondary(
+        &self,
+        resource: &ResourceConfig,
+        force: bool,
+        timeout: Option<Duration>,
+        answers: &mut dyn Answers,
+    ) -> Outcome {
+        let mut voice = Voice::new(answers);
+        self.check_running(resource)?;
+        let _passing = self.check_not_suspended(resource, force)?;
+        self.check_majority(resource, Order::Secondary)?;
+        // Dropped at the end of this function: if the order failed, the guest then starts again.
+        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+        self.tools_leave(resource, Order::Secondary, force, timeout)?;
+        let _stopped = self.stop_guest(resource, Stop::ordered(force), &mut voice)?;
+        self.clients_leave(resource, Order::Secondary, force, timeout)?;
+        let outcome = self.order(resource, Order::Secondary, timeout, || {
+            voice.remind(|| errors::waits_for_demotion(resource));
+            !voice.is_unheard()
+        });
+        let ended = self.order_result(resource, Order::Secondary, timeout, outcome)?;
+        self.wait_engine(resource, ORDER_TIMEOUT, |engine| {
+            engine.role != Role::Primary
+        });
+        let (name, node) = (&resource.name, self.name());
+        match ended.already {
+            true => done(false, format!("{name} is Secondary on {node} already")),
+            false => done(
+                true,
+                format!("{name} is Secondary on {node}, and an operator holds it there"),
+            ),
+        }
+    }
+
+    /// Waits for clients other than the guest to leave, before the guest is stopped. If they stay, the order is
+    /// refused while the guest still runs, and not after it was stopped for nothing.
+    pub(crate) fn tools_leave(
+        &self,
+        resource: &ResourceConfig,
+        order: Order,
+        force: bool,
+        timeout: Duration,
+    ) -> Result<(), ErrorReport> {
+        let id = resource.id();
+        match self.board.read(|board| Self::has_guest(board, id)) {
+            true => self.clients_leave(resource, order, force, timeout),
+            false => Ok(()),
+        }
+    }
+
+    /// Waits a while for NBD clients to leave that the order would cut off: those of a Primary, and for `down` also
+    /// those that a Secondary forwards. Refuses, naming them, if they stay. The same applies to processes that will
+    /// connect again. A running guest does not count, since the order stops it.
+    pub(crate) fn clients_leave(
+        &self,
+        resource: &ResourceConfig,
+        order: Order,
+        force: bool,
+        timeout: Duration,
+    ) -> Result<(), ErrorReport> {
+        if force {
+            return Ok(());
+        }
+        let until = clock::now().plus(CLIENTS_LEAVE_TIMEOUT.min(timeout));
+        let (mut clients, mut role) = (Vec::new(), Role::Primary);
+        let (mut counts, mut guest) = (false, None);
+        let idle = loop {
+            let left = self.board.wait(until.since(clock::now()), |board| {
+                let known = board.resources.get(&resource.id());
+                let shard = board.shard_state(resource.id());
+                let shard =
+                    shard.filter(|it| order == Order::Down || it.engine.role == Role::Primary);
+                counts = shard.is_some();
+                role = shard.map_or(role, |it| it.engine.role);
+                clients = shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec());
+                // A guest that counts as stopped but runs was migrated here: no order stops it, so it counts as a
+                // client.
+                let shown = known.and_then(|it| it.guest.shown.as_ref());
+                guest = shown
+                    .filter(|it| it.stopped.is_none())
+                    .and_then(|it| it.pid);
+                clients.retain(|it| guest.is_none() || it.pid != guest);
+                // A backup does not hold up a change of roles.
+                clients.retain(|it| order == Order::Down || !it.only_reads);
+                clients.is_empty().then_some(())
+            });
+            if left.is_none() {
+                break Vec::new();
+            }
+            let mut idle = match role {
+                _ if !counts => Vec::new(),
+                Role::Primary => self.idle_clients(resource),
+                Role::Secondary | Role::Unknown => self.idle_passed_on(resource),
+            };
+            idle.retain(|it| guest.is_none() || it.pid != guest);
+            if idle.is_empty() {
+                return Ok(());
+            }
+            if clock::now() >= until {
+                break idle;
+            }
+            self.board.wait(LOOK_EVERY, |_| None::<()>);
+        };
+        let stays = match role {
+            Role::Primary => "stays Primary",
+            Role::Secondary | Role::Unknown => "stays up",
+        };
+        let what = format!("{} {stays} on {}", resource.name, self.name());
+        if !idle.is_empty() {
+            let why = format!("{} has it, and will connect again", client_names(&idle));
+            return Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
+                .next("stop that process, or use --force")
+                .next(self.forget_idle_clients(resource)));
+        }
+        let why = format!("NBD clients are attached: {}", client_names(&clients));
+        Err(ErrorReport::new(ErrorId::ClientsAttached, what, why))
+    }
+}
+
+pub(crate) fn client_names(clients: &[NbdClient]) -> String {
+    let names = clients
+        .iter()
+        .map(|client| match (client.pid, client.address) {
+            (Some(pid), _) => format!("process {pid}"),
+            (None, Some(address)) => format!("a client at {address}"),
+            (None, None) if client.forwarded => "a client passed on by the peer".to_owned(),
+            (None, None) => "an unknown client".to_owned(),
+        });
+    // One guest may have several connections.
+    let mut names: Vec<_> = names.collect();
+    names.dedup();
+    names.join(", ")
+}

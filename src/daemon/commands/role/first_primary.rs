@@ -1,0 +1,579 @@
+//! The first `primary` of a resource decides whose data count: they are copied over those of the peer. So the disks
+//! of both nodes are examined first (docs/design.md#disk-ownership).
+//!
+//! The order is refused only where data could be lost. They cannot if both disks are empty or seem to hold the same,
+//! or if only this node's disk has data. A peer that is away is left out of account: data that `create-md` found on its
+//! disk are protected by its metadata, until the order is given with the peer there, or its metadata are made anew.
+//! A peer that is alive but does not say what it has is not away: somebody there can find out why (`Said`).
+
+use core::time::Duration;
+use std::path::PathBuf;
+use std::sync::mpsc;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport, NewDisk, Response, Verb};
+use replicator::engine::AdminRequest;
+use replicator::meta::{ReplicaState, Superblock};
+use replicator::types::{ByteLen, NodeId};
+
+use super::assumed_clean::WORD_PATIENCE;
+use crate::config::MetaPlace;
+use crate::config::{ResourceConfig, size_text};
+use crate::daemon::rpc::control_socket::Asker;
+use crate::daemon::rpc::dispatch::{Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::running::timing;
+use crate::daemon::shard::offline_metadata::change_superblock;
+use crate::daemon::state::board::{BoardState, Presence};
+use crate::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
+
+/// How long the disks of this node are examined. A hard disk that is busy with a resync needs some seconds for a few
+/// dozen reads.
+const LOOK_PATIENCE: Duration = Duration::from_secs(8);
+/// How long to wait for the peer, which examines its own disks.
+const PEER_PATIENCE: Duration = Duration::from_secs(9);
+
+/// How much longer than usual a peer that did not answer may take to count as lost.
+const LOSS_GRACE: Duration = Duration::from_secs(1);
+
+/// What the peer says about its disks of a new resource.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Said {
+    /// What is on them. Nothing is listed if its replica is not new, was declared equal, or has no metadata yet.
+    Disks(Vec<NewDisk>),
+    /// It examines them, but one does not answer in time.
+    DisksSilent,
+    /// It has no disks to speak for: it is away, or has no such resource yet. `create-md` protects what it finds there.
+    Nothing,
+    /// It is alive, but what is on its disks is not known, for this reason.
+    Unclear(String),
+}
+
+impl Said {
+    /// `is_alive`: whether the peer is still heard. Asked only if it did not answer.
+    fn by(answer: Option<Response>, is_alive: impl Fn() -> bool) -> Self {
+        let report = match answer {
+            Some(Response::Room(room)) if room.disks_silent => return Self::DisksSilent,
+            Some(Response::Room(room)) => return Self::Disks(room.new_disks),
+            Some(Response::Error(report)) => report,
+            Some(_) => return Self::Unclear("its answer is not understood".to_owned()),
+            None if is_alive() => {
+                let reason = "no answer that this version understands came in time";
+                return Self::Unclear(reason.to_owned());
+            }
+            None => return Self::Nothing,
+        };
+        match ErrorId::from_code(&report.id) {
+            Some(ErrorId::NoSuchResource) => Self::Nothing,
+            Some(ErrorId::NodeUnreachable | ErrorId::DaemonGone) if !is_alive() => Self::Nothing,
+            Some(ErrorId::BadRequest) => Self::Unclear(format!(
+                "its daemon may have another version: {}",
+                report.why
+            )),
+            _ => Self::Unclear(format!("{} ({})", report.what, report.why)),
+        }
+    }
+}
+
+/// Why a node should not become the first Primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Objection<'d> {
+    /// All disks count as zeroed, so nothing would be copied, but this one was written to since.
+    Written { here: bool, disk: &'d str },
+    /// Only the peer's disk holds data.
+    There(&'d NewDisk),
+    /// Both nodes' disks hold data.
+    Both {
+        here: &'d NewDisk,
+        there: &'d NewDisk,
+    },
+    /// This node's disk holds data, and the peer's is smaller. The first view would have the smaller size: guests
+    /// would miss the end of their data, and a later `resize` would overwrite it with zeroes.
+    Shorter {
+        here: &'d NewDisk,
+        there: &'d NewDisk,
+    },
+}
+
+/// Decides by what is on the disks of both nodes. `there`: `None` if that is not known of the peer.
+fn objection<'d>(
+    here: &'d [NewDisk],
+    there: Option<&'d [NewDisk]>,
+    force: bool,
+) -> Option<Objection<'d>> {
+    // One of the replicas is not new, so the view says whose data count.
+    if here.is_empty() || there.is_some_and(<[_]>::is_empty) {
+        return None;
+    }
+    let there = there.unwrap_or_default();
+    let mut all = here.iter().chain(there);
+    if all.all(|it| it.still_zeroes.is_some()) {
+        let written = |disks: &'d [NewDisk]| disks.iter().find(|it| it.still_zeroes == Some(false));
+        let of = |here| {
+            move |it: &'d NewDisk| Objection::Written {
+                here,
+                disk: &it.disk,
+            }
+        };
+        let found = written(here).map(of(true));
+        // `force` does not help here: it decides whose data are copied, and these would not be copied at all.
+        return found.or_else(|| written(there).map(of(false)));
+    }
+    let with_data = |disks: &'d [NewDisk]| disks.iter().find(|it| it.content.is_some());
+    let whose = match (with_data(here), with_data(there)) {
+        _ if force => None,
+        (_, None) => None,
+        (None, Some(there)) => Some(Objection::There(there)),
+        // They are clones of one image, or another mirror kept them equal.
+        _ if are_alike(here, there) => None,
+        (Some(here), Some(there)) => Some(Objection::Both { here, there }),
+    };
+    // `force` decides whose data count, not how much of them.
+    whose.or_else(|| shorter(here, there))
+}
+
+fn shorter<'d>(here: &'d [NewDisk], there: &'d [NewDisk]) -> Option<Objection<'d>> {
+    let is_cut = |(here, there): &(&NewDisk, &NewDisk)| {
+        here.content.is_some() && (1..here.volume_bytes).contains(&there.volume_bytes)
+    };
+    let (here, there) = here.iter().zip(there).find(is_cut)?;
+    Some(Objection::Shorter { here, there })
+}
+
+fn are_alike(here: &[NewDisk], there: &[NewDisk]) -> bool {
+    let mut pairs = here.iter().zip(there);
+    pairs.all(|(here, there)| here.likeness.is_some() && here.likeness == there.likeness)
+}
+
+impl Node {
+    /// Refuses the first Primary of a resource if that could lose data that the operator did not mention.
+    pub(crate) fn check_first_primary(
+        &self,
+        resource: &ResourceConfig,
+        force: bool,
+        asker: Asker,
+    ) -> Result<(), ErrorReport> {
+        let (id, peer) = (resource.id(), self.node.peer());
+        let is_founded = self.board.read(|board| {
+            let controller = board.controller_state(id);
+            controller.is_some_and(|it| it.view.is_some())
+        });
+        if is_founded || self.check_running(resource).is_err() {
+            return Ok(());
+        }
+        let heard = self
+            .board
+            .wait(WORD_PATIENCE, |board| self.hears_peer(board).then_some(()));
+        let ask = |gives_way| {
+            let verb = Verb::Room {
+                resource: resource.name.clone(),
+                size: None,
+                gives_way,
+            };
+            self.ask_node_for(asker, peer, verb, PEER_PATIENCE)
+        };
+        let said = match heard {
+            Some(()) => Said::by(ask(false), || self.still_hears_peer()),
+            None => Said::Nothing,
+        };
+        let there = match said {
+            Said::Disks(disks) => Some(disks),
+            Said::DisksSilent if !force => {
+                return Err(self.disks_silent(&resource.name, peer));
+            }
+            Said::Unclear(reason) if !force => {
+                return Err(self.peer_unclear(&resource.name, &reason));
+            }
+            Said::Nothing | Said::DisksSilent | Said::Unclear(_) => None,
+        };
+        let here = match self.new_disks(resource) {
+            None if !force => return Err(self.disks_silent(&resource.name, self.node)),
+            here => here.unwrap_or_default(),
+        };
+        if let Some(objection) = objection(&here, there.as_deref(), force) {
+            return Err(self.refused_first(&resource.name, objection));
+        }
+        let has_data = |it: &NewDisk| it.content.is_some();
+        if !here.is_empty() && there.is_some_and(|there| there.iter().any(has_data)) {
+            // Without an answer the peer refuses to have its data overwritten, and `status` says what to do.
+            ask(true);
+        }
+        Ok(())
+    }
+
+    fn hears_peer(&self, board: &BoardState) -> bool {
+        let peer = self.node.peer().index();
+        board.node.as_ref().is_some_and(|it| it.voters[peer].seen)
+    }
+
+    /// Whether the peer, which did not answer, is alive all the same. One that has just died still counts as seen, so
+    /// this waits until it would be lost.
+    fn still_hears_peer(&self) -> bool {
+        let patience = timing(self.config.quorum.timing).suspicion + LOSS_GRACE;
+        let lost = self
+            .board
+            .wait(patience, |board| (!self.hears_peer(board)).then_some(()));
+        lost.is_none()
+    }
+
+    /// Lets the data of the peer, which becomes the first Primary, be copied over those on this node's new disks.
+    pub(crate) fn give_way(&self, resource: &ResourceConfig) -> Outcome {
+        let (name, node) = (&resource.name, self.name());
+        match self.presence(resource) {
+            Presence::Away => {
+                let names = resource.replica_ids();
+                let change = |it: &mut Superblock| {
+                    if it.node == self.node && names.contains(&it.resource) {
+                        it.give_way();
+                    }
+                };
+                change_superblock(&resource.meta(self.node), change).map_err(|error| {
+                    let what = format!("the metadata of {name} on {node} cannot be changed");
+                    crate::system_error::report(what, &error)
+                })?;
+            }
+            _ => self.admin(resource, AdminRequest::GiveWay),
+        }
+        done(true, format!("{name} on {node} may be overwritten"))
+    }
+
+    fn disks_silent(&self, name: &str, node: NodeId) -> ErrorReport {
+        let node = self.config.node_name(node);
+        let why = format!(
+            "a disk of {node} does not answer in time, so it is not known whether it holds data"
+        );
+        self.not_yet_first(name, ErrorId::TimedOut, why)
+    }
+
+    fn peer_unclear(&self, name: &str, reason: &str) -> ErrorReport {
+        let peer = self.config.node_name(self.node.peer());
+        let why = format!(
+            "{peer} is alive, but does not say whether its disk holds data, which could be overwritten: {reason}"
+        );
+        self.not_yet_first(name, ErrorId::DataElsewhere, why)
+    }
+
+    fn not_yet_first(&self, name: &str, id: ErrorId, why: String) -> ErrorReport {
+        let here = self.name();
+        let what = format!("{here} does not become the first Primary of {name} yet");
+        ErrorReport::new(id, what, why)
+            .next(format!("try again: twinadm primary {name}"))
+            .next(format!(
+                "if the data of {here} is good, and that of the other node may be lost: twinadm primary {name} --force"
+            ))
+    }
+
+    /// What is on this node's disks of a new resource. Empty if the replica is not new or was declared equal; `None`
+    /// if a disk does not answer in time.
+    pub(crate) fn new_disks(&self, resource: &ResourceConfig) -> Option<Vec<NewDisk>> {
+        let replicas = resource.volumes.iter().map(|it| it.replica(self.node));
+        let meta = resource.meta(self.node);
+        let disks: Vec<_> = replicas.map(|it| it.disk.clone()).collect();
+        let (found, told) = mpsc::channel();
+        // Fails if the caller has given up waiting for a disk that hung.
+        let look = move || found.send(look_at(&meta, &disks)).unwrap_or_default();
+        let thread = std::thread::Builder::new().name("look".to_owned());
+        thread.spawn(look).ok()?;
+        told.recv_timeout(LOOK_PATIENCE).ok()
+    }
+
+    fn refused_first(&self, name: &str, objection: Objection<'_>) -> ErrorReport {
+        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
+        let what = format!("{node} does not become the first Primary of {name}");
+        let said = |it: &NewDisk, on: &str| {
+            let content = it.content.as_deref().unwrap_or("something");
+            format!("{content} is on {} of {on}", it.disk)
+        };
+        let primary = format!("twinadm primary {name}");
+        match objection {
+            Objection::Written { here, disk } => {
+                let on = if here { node } else { peer };
+                let why = format!(
+                    "{disk} of {on} was all zeroes when it was attached, but was written to since: this data would \
+                     not be copied"
+                );
+                ErrorReport::new(ErrorId::DataElsewhere, what, why)
+                    .next(format!(
+                        "on {on}, so that the disk is checked again: twinadm down {name}; twinadm up {name}"
+                    ))
+                    .next(format!("then, on the node that has the data: {primary}"))
+            }
+            Objection::There(there) => {
+                let why = format!(
+                    "{}, but no data is recognised on the disk here, which would be copied over it",
+                    said(there, peer)
+                );
+                ErrorReport::new(ErrorId::DataElsewhere, what, why)
+                    .next(format!("on {peer}: {primary}"))
+                    .next(format!(
+                        "if you need nothing on {} of {peer}: {primary} --force",
+                        there.disk
+                    ))
+            }
+            Objection::Both { here, there } => {
+                let why = format!(
+                    "{}, and {}: one would be copied over the other",
+                    said(here, node),
+                    said(there, peer)
+                );
+                ErrorReport::new(ErrorId::DataElsewhere, what, why)
+                    .next(format!(
+                        "if the data of {node} is good, and that of {peer} may be lost: {primary} --force"
+                    ))
+                    .next(format!(
+                        "if the data of {peer} is good, and that of {node} may be lost, on {peer}: {primary} --force"
+                    ))
+            }
+            Objection::Shorter { here, there } => {
+                let why = format!(
+                    "{}, which has {}, and {} of {peer} has only {}: the end of the data would be cut off",
+                    said(here, node),
+                    size_text(here.volume_bytes),
+                    there.disk,
+                    size_text(there.volume_bytes)
+                );
+                let (bytes, disk) = (here.volume_bytes, quoted(&there.disk));
+                ErrorReport::new(ErrorId::DataElsewhere, what, why)
+                    .next(format!(
+                        "on {peer}: lvextend -L {bytes}b {disk} (a file: truncate -s {bytes} {disk})"
+                    ))
+                    .next(format!(
+                        "then, on {peer}: twinadm down {name}; twinadm create-md {name} --force; twinadm up {name}"
+                    ))
+                    .next(format!("then, on {node}: {primary}"))
+                    .next(format!(
+                        "if that disk cannot be enlarged: shrink the data on {node}, write size = \"{}B\" in the file \
+                         on both nodes, then, on {node}: twinadm down {name}; twinadm wipe-md {name} --yes; twinadm \
+                         create-md {name} --yes-overwrite={}; twinadm up {name}; {primary}",
+                        there.volume_bytes, quoted(&here.disk)
+                    ))
+            }
+        }
+    }
+}
+
+fn look_at(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
+    let own = superblock_in(meta);
+    let own = own.filter(|it| it.is_new() && !it.assumed_equal);
+    let Some(own) = own else {
+        return Vec::new();
+    };
+    // After a failure of its disk everything is copied, be it from this replica or to it.
+    let zero_proven = own.zero_proven && own.state == ReplicaState::Blank;
+    let disk = |(place, disk): (usize, &PathBuf)| NewDisk {
+        disk: disk.display().to_string(),
+        content: match content_of(disk) {
+            Ok(Content::Known(what)) => Some(what.to_owned()),
+            // The metadata may know of data that are not recognised, such as what a guest wrote directly.
+            Ok(Content::Nothing | Content::Unknown) | Err(_) => {
+                own.is_protected().then(|| "data".to_owned())
+            }
+        },
+        likeness: likeness_of(disk, meta.before(disk)).ok(),
+        // Counts as written to only if a block is certainly not zero: the attach has examined the disk, too.
+        still_zeroes: zero_proven.then(|| is_still_zero(disk, meta.before(disk)).unwrap_or(true)),
+        volume_bytes: volume_len(&own, place).0,
+    };
+    disks.iter().enumerate().map(disk).collect()
+}
+
+/// Length of the volume at `place` among those of the replica.
+fn volume_len(own: &Superblock, place: usize) -> ByteLen {
+    let start = |place: usize| match &own.row {
+        Some(row) if place < row.count() => row.offset(place).0,
+        _ if place == 0 => 0,
+        _ => own.size.bytes().0,
+    };
+    ByteLen(start(place + 1).saturating_sub(start(place)))
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::meta::MetaOptions;
+    use std::fs::{self, File};
+    use std::os::unix::fs::FileExt;
+
+    use replicator::admin::RoomReport;
+    use replicator::meta::{NewReplica, format};
+    use replicator::types::{BlockCount, ReplicaId, ResourceId, VolumeId};
+
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    fn disk(content: Option<&str>, still_zeroes: Option<bool>) -> [NewDisk; 1] {
+        [NewDisk {
+            disk: "/dev/vg0/vm-web".to_owned(),
+            content: content.map(str::to_owned),
+            likeness: None,
+            still_zeroes,
+            volume_bytes: 40 << 30,
+        }]
+    }
+
+    fn error(id: ErrorId) -> Option<Response> {
+        let report = ErrorReport::new(id, "vm-web is not up on kvm-b", "its disk hangs");
+        Some(Response::Error(report))
+    }
+
+    fn room(disks_silent: bool) -> Option<Response> {
+        Some(Response::Room(RoomReport {
+            disk: String::new(),
+            disk_bytes: 0,
+            meta: String::new(),
+            meta_bytes: 0,
+            meta_needed_bytes: None,
+            volumes: 0,
+            occupied: Vec::new(),
+            new_disks: disk(Some("a partition table"), None).to_vec(),
+            disks_silent,
+        }))
+    }
+
+    /// Story: kvm-b is alive and its disk has the data, but its daemon refuses to say so. kvm-a must not begin with an
+    /// empty disk as if kvm-b were off.
+    #[test]
+    fn only_a_peer_that_is_away_or_has_no_such_resource_has_no_say() {
+        let unclear = |answer: Option<Response>| match Said::by(answer, || true) {
+            Said::Unclear(reason) => reason,
+            other => panic!("its disk may hold data: {other:?}"),
+        };
+        for id in [
+            ErrorId::Busy,
+            ErrorId::NotUp,
+            ErrorId::NotAttached,
+            ErrorId::Permission,
+            ErrorId::NodeUnreachable,
+            ErrorId::DaemonGone,
+        ] {
+            assert!(unclear(error(id)).contains("its disk hangs"), "{id:?}");
+        }
+        assert!(unclear(error(ErrorId::BadRequest)).contains("another version"));
+        assert!(unclear(None).contains("in time"));
+        let message = String::new();
+        let done = Response::Done {
+            changed: true,
+            message,
+        };
+        assert!(unclear(Some(done)).contains("not understood"));
+
+        // Its disk is not used for the resource yet, and `create-md` will find what is on it.
+        let unknown = error(ErrorId::NoSuchResource);
+        assert_eq!(Said::by(unknown, || true), Said::Nothing);
+        // It has died since it was last heard.
+        for answer in [
+            None,
+            error(ErrorId::NodeUnreachable),
+            error(ErrorId::DaemonGone),
+        ] {
+            assert_eq!(Said::by(answer, || false), Said::Nothing);
+        }
+        // It was alive when it refused.
+        let refused = Said::by(error(ErrorId::NotUp), || false);
+        assert!(matches!(refused, Said::Unclear(_)));
+    }
+
+    #[test]
+    fn what_the_peer_says_of_its_disks_counts() {
+        let alive = || -> bool { panic!("it has answered") };
+        let disks = disk(Some("a partition table"), None).to_vec();
+        assert_eq!(Said::by(room(false), alive), Said::Disks(disks));
+        assert_eq!(Said::by(room(true), alive), Said::DisksSilent);
+    }
+
+    #[test]
+    fn only_what_could_be_lost_or_left_out_is_asked_about() {
+        let (empty, table) = (disk(None, None), disk(Some("a partition table"), None));
+        let said = |here: &[_], there: &[_], force| objection(here, Some(there), force).is_some();
+        assert!(!said(&empty, &empty, false));
+        assert!(!said(&table, &empty, false), "`adopt`, and disks by hand");
+        assert!(said(&empty, &table, false) && said(&table, &table, false));
+        assert!(!said(&empty, &table, true) && !said(&table, &table, true));
+        let mut alike = table.clone();
+        alike[0].likeness = Some(7);
+        assert!(!said(&alike, &alike, false) && said(&alike, &table, false));
+        // An empty list stands for a replica that is not new. Right after a start, the view may not say so yet.
+        assert!(!said(&empty, &[], false) && !said(&[], &table, false));
+        // The peer is away or slow.
+        for here in [&empty, &table] {
+            assert_eq!(objection(here, None, false), None);
+        }
+    }
+
+    /// Story: both disks were made by hand, kvm-b's a little smaller, and the files have no `size`.
+    #[test]
+    fn data_are_never_cut_to_the_smaller_disk_of_the_peer() {
+        let (empty, table) = (disk(None, None), disk(Some("a partition table"), None));
+        let with = |disk: &[NewDisk; 1], volume_bytes| {
+            let [disk] = disk.clone();
+            [NewDisk {
+                volume_bytes,
+                ..disk
+            }]
+        };
+        for force in [false, true] {
+            let small = with(&empty, 39 << 30);
+            let found = objection(&table, Some(&small), force);
+            assert!(matches!(found, Some(Objection::Shorter { .. })));
+            // Two new disks have the size of the smaller one. A larger disk, or an old daemon, is no obstacle.
+            assert_eq!(objection(&empty, Some(&small), force), None);
+            for other in [with(&empty, 41 << 30), with(&empty, 0)] {
+                assert_eq!(objection(&table, Some(&other), force), None);
+            }
+        }
+    }
+
+    /// Story: kvm-b's disk failed while the resource was new, and works again. Somebody has put data on it, and a first
+    /// `primary` on kvm-a would copy an empty disk over them.
+    #[test]
+    fn a_new_disk_that_has_failed_is_examined_too() {
+        let directory = TestDir::new("failed-new");
+        let [meta, image] = ["meta", "image"].map(|name| directory.join(name));
+        let mut begin = vec![0; 1 << 20];
+        begin[510..512].copy_from_slice(b"\x55\xaa");
+        fs::write(&image, begin).unwrap();
+        let mut own = Superblock::blank(NewReplica {
+            resource: ResourceId(7),
+            volume: VolumeId(0),
+            node: NodeId::B,
+            replica: ReplicaId(9),
+            size: BlockCount(256),
+            options: MetaOptions::with_slots(67),
+            zero_proven: true,
+        });
+        own.note_failed();
+        let plan = format(&own).unwrap();
+        let file = File::create(&meta).unwrap();
+        file.set_len(plan.zero.len().0).unwrap();
+        for page in plan.pages {
+            file.write_all_at(&page.bytes, page.offset.0).unwrap();
+        }
+        let there = look_at(&MetaPlace::external(meta), &[image]);
+        // Everything will be copied, so it does not matter what the disk held when it was made.
+        assert_eq!(there[0].still_zeroes, None);
+        let here = disk(None, Some(true));
+        let found = objection(&here, Some(&there[..]), false);
+        assert!(matches!(found, Some(Objection::There(_))));
+    }
+
+    #[test]
+    fn zeroes_that_were_written_to_count_only_where_nothing_would_be_copied() {
+        let (zeroes, written) = (disk(None, Some(true)), disk(None, Some(false)));
+        for there in [None, Some(&zeroes[..])] {
+            assert_eq!(objection(&zeroes, there, false), None);
+        }
+        for force in [false, true] {
+            // The peer's disk may count as zeroed, too, when it appears.
+            for there in [None, Some(&zeroes[..])] {
+                let found = objection(&written, there, force);
+                assert!(matches!(found, Some(Objection::Written { here: true, .. })));
+            }
+            let found = objection(&zeroes, Some(&written), force);
+            assert!(matches!(
+                found,
+                Some(Objection::Written { here: false, .. })
+            ));
+        }
+        // The peer's disk does not count as zeroed, so everything is copied to it.
+        assert_eq!(objection(&written, Some(&disk(None, None)), false), None);
+    }
+}

@@ -1,0 +1,281 @@
+//! `primary RES --force` first says what would be lost. It is carried out only when the operator confirms that with
+//! the resource's name and the number of the view that is given up. What can be forced at all is decided by the
+//! controller.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::types::NodeId;
+
+use crate::config::ResourceConfig;
+use crate::controller::{Blocker, ForceLoss, Keeper, Order, Why};
+use crate::daemon::rpc::control_socket::Answers;
+use crate::daemon::rpc::dispatch::Outcome;
+use crate::daemon::runtime::node::{Answer, Node, Question};
+use crate::daemon::runtime::running::timing;
+
+/// Waited in addition to the longest lease: by then a silent voter counts as absent, and a replica that may have more
+/// data had time to appear.
+const SILENCE_TELLS: Duration = Duration::from_secs(6);
+
+/// Whether the node serves, or should, and cannot go on without force: its lease is over, or too few voters are left
+/// that could ever add a peer to its view.
+fn is_stuck(why: &Why) -> bool {
+    why.lease.lapsed || (why.active.is_some() && why.votes_lost)
+}
+
+/// Whether the order without force would fail, or wait for voters that may never come.
+fn is_needed(why: &Why) -> bool {
+    let stays = |blocker: &Blocker| {
+        let in_vain = blocker.awaits_force() || matches!(blocker, Blocker::NoQuorum { .. });
+        // With `--force` the hook is not asked, and no data need to be given up for that.
+        in_vain || (!blocker.may_pass() && *blocker != Blocker::HookRefused)
+    };
+    why.view.is_some() && (is_stuck(why) || why.order_blockers.iter().any(stays))
+}
+
+/// Whether the controller refuses the order even if the loss is confirmed.
+fn is_hopeless(why: &Why) -> bool {
+    let hopeless =
+        |blocker: &Blocker| matches!(blocker, Blocker::PeerActive { .. } | Blocker::NotUp);
+    why.order_blockers.iter().any(hopeless)
+}
+
+/// How long `primary --force` tries to do without force; `grant` is the longest lease. `None`: as long as any other
+/// order, since force cannot replace a missing disk.
+fn patience(blockers: &[Blocker], grant: Duration) -> Option<Duration> {
+    let no_disk = blockers.contains(&Blocker::NoReplica);
+    (!no_disk).then_some(grant + SILENCE_TELLS)
+}
+
+/// What the operator must type: the resource, and the view that is given up.
+fn word_for(resource: &ResourceConfig, why: &Why) -> String {
+    let number = why.view.map_or(0, |view| view.number.0);
+    format!("{}@{number}", resource.name)
+}
+
+impl Node {
+    /// The controller's order for `primary --force`. It is [`Order::Force`] only if the loss was confirmed.
+    pub(crate) fn forced_order(
+        &self,
+        resource: &ResourceConfig,
+        yes_lose: Option<&str>,
+    ) -> Result<Order, ErrorReport> {
+        self.check_running(resource)?;
+        let is_left_over = self.board.read(|board| {
+            let controller = board.controller_state(resource.id());
+            controller.is_some_and(|it| it.removed)
+        });
+        if is_left_over {
+            let (name, node) = (&resource.name, self.name());
+            let what = format!("{name} cannot be served from {node}, not even by force");
+            let why = format!("{node} only has data of a removed resource that had the same name");
+            return Err(
+                ErrorReport::new(ErrorId::Unrelated, what, why).next(format!(
+                    "to see what to do with it: twinadm status {name} --node {node}"
+                )),
+            );
+        }
+        let Some(Answer::Why(Some(why))) = self.ask(Question::Why(resource.id())) else {
+            return Err(self.controller_silent());
+        };
+        // The name alone could confirm the loss of another view than the one that was reported. Whether the order can
+        // do without force is decided by the controller.
+        if why.view.is_some() && yes_lose == Some(word_for(resource, &why).as_str()) {
+            return Ok(Order::Force);
+        }
+        if !is_needed(&why) || is_hopeless(&why) {
+            // A peer that serves makes the order fail without force, too. Force is never used without the
+            // confirmation.
+            return Ok(Order::Primary);
+        }
+        Err(self.would_lose(resource, &why))
+    }
+
+    /// Carries out `primary --force`.
+    pub(crate) fn forced_primary(
+        &self,
+        resource: &ResourceConfig,
+        yes_lose: Option<&str>,
+        timeout: Option<Duration>,
+        answers: &mut dyn Answers,
+    ) -> Outcome {
+        let order = self.forced_order(resource, yes_lose)?;
+        if order == Order::Force {
+            return self.primary(resource, order, true, timeout, answers);
+        }
+        // A node that has just died still seems alive, and then there may be no majority. The order would wait in
+        // vain, so it waits only until that is clear, and then says what force would lose.
+        let grant = timing(self.config.quorum.timing).grant;
+        let patience = match self.ask(Question::Why(resource.id())) {
+            Some(Answer::Why(Some(why))) if why.view.is_some() => patience(
+                &why.order_blockers,
+                grant.max(why.grant.remaining.unwrap_or_default()),
+            ),
+            _ => None,
+        };
+        let timeout = match (timeout, patience) {
+            (Some(wanted), Some(patience)) => Some(wanted.min(patience)),
+            (wanted, patience) => wanted.or(patience),
+        };
+        self.primary(resource, order, true, timeout, answers)
+            .map_err(|refusal| match self.ask(Question::Why(resource.id())) {
+                Some(Answer::Why(Some(why))) if is_needed(&why) && !is_hopeless(&why) => {
+                    self.would_lose(resource, &why)
+                }
+                // The operator has used `--force`, so the refusal must not suggest it.
+                _ => refusal.without_step("--force"),
+            })
+    }
+
+    fn would_lose(&self, resource: &ResourceConfig, why: &Why) -> ErrorReport {
+        let (name, node) = (&resource.name, self.name());
+        let peer = self.config.node_name(self.node.peer());
+        let (engine, kept) = self.board.read(|board| {
+            let known = board.resources.get(&resource.id());
+            let engine = known.and_then(|it| it.shard.as_ref());
+            let kept = known.and_then(|it| it.snapshot.clone());
+            (engine.map(|it| it.engine.clone()), kept)
+        });
+        let told = self.told(resource, why, engine.as_ref());
+        let mut reasons = vec![format!("this would lose {}", told.force_loses().0)];
+        reasons.push(self.peer_words(why));
+        if let Some(view) = &why.view {
+            let counts = view.in_sync.contains(self.node);
+            let since = if counts {
+                "the view that counts on"
+            } else {
+                "the view that left out"
+            };
+            reasons.push(format!(
+                "{since} {node} is {}{}",
+                view.number,
+                self.noted_at(resource, view.number.0)
+            ));
+        }
+        if why
+            .order_blockers
+            .iter()
+            .any(|it| matches!(it, Blocker::NoQuorum { .. }))
+            || is_stuck(why)
+        {
+            reasons.push(format!(
+                "too few voters with a vote answer: after waiting, {node} would decide alone, and overrule anything \
+                 that the other voters have agreed on since"
+            ));
+        }
+        if why.force_loss(self.node) == ForceLoss::Nothing {
+            reasons.push(format!(
+                "but it begins another history: the disk of {peer} may be refused until its data are given up"
+            ));
+        }
+        if why.active.is_some() && !why.lease.lapsed {
+            reasons
+                .push("its guests lose their disk for a moment, and must be restarted".to_owned());
+        }
+        let what = format!("refusing `primary {name} --force` on {node}");
+        let mut report = ErrorReport::new(ErrorId::WouldLose, what, reasons.join("; "));
+        let see_peer =
+            format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}");
+        let instead = match why.force_loss(self.node) {
+            ForceLoss::Replica(
+                Blocker::PeerKeptMore { ahead: true, .. }
+                | Blocker::PeerKeptMore {
+                    keeper: Keeper::Newer,
+                    ..
+                }
+                | Blocker::OutsideWrites,
+            ) => {
+                format!("to continue with the data of {peer}, on {peer}: twinadm primary {name}")
+            }
+            // A peer that answers and does not serve has a reason of its own.
+            ForceLoss::LeftOut | ForceLoss::Replica(_) if self.peer_answers() => see_peer,
+            ForceLoss::LeftOut | ForceLoss::Replica(_) => {
+                format!("to lose nothing: bring {peer} back; it then serves automatically")
+            }
+            ForceLoss::MayBeOverruled => see_peer,
+            _ => "to lose nothing: bring another voter back".to_owned(),
+        };
+        report = match self.steps_without_vote(resource) {
+            Some(steps) => steps.into_iter().fold(report, ErrorReport::next),
+            None => report.next(instead),
+        };
+        if told.is_left_unwhole() && kept.is_some_and(|it| it.is_way_back()) {
+            report = report.next(format!(
+                "if {peer} is lost permanently, first go back to the complete copy from before the resync, on {node}: \
+                 twinadm undo-resync {name}"
+            ));
+        }
+        report
+            .next(format!("to see all details: twinadm why {name} {node}"))
+            .next(format!(
+                "if that may be lost: twinadm primary {name} --force --yes-lose={}",
+                word_for(resource, why)
+            ))
+    }
+
+    fn peer_answers(&self) -> bool {
+        self.board.read(|board| {
+            let node = board.node.as_ref();
+            node.is_some_and(|node| node.voters[self.node.peer().index()].seen)
+        })
+    }
+
+    /// Whether the peer may be serving, as far as this node can tell.
+    fn peer_words(&self, why: &Why) -> String {
+        let peer = self.node.peer();
+        let name = self.config.node_name(peer);
+        let seen = self.board.read(|board| {
+            let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
+            voter.map(|voter| (voter.seen, voter.last_seen))
+        });
+        let alone = why.view.is_some_and(|view| {
+            view.primary == peer && !view.in_sync.contains(self.node) && peer != NodeId::ARBITRATOR
+        });
+        let serves = if alone {
+            "it can serve alone, and may be doing so"
+        } else {
+            "it may be serving"
+        };
+        match seen {
+            Some((true, _)) => format!("{name} answers, and reports that it does not serve"),
+            Some((false, Some(ago))) => {
+                format!("{name} was last seen {} ago: {serves}", seconds(ago))
+            }
+            _ => format!("{name} has not been seen since the daemon here started: {serves}"),
+        }
+    }
+
+    /// When this node noted the view, if it still knows.
+    fn noted_at(&self, resource: &ResourceConfig, view: u64) -> String {
+        let noted = self.newest_history(resource.id(), usize::MAX);
+        let entry = noted
+            .into_iter()
+            .rev()
+            .find(|entry| entry.view == Some(view));
+        entry.map_or_else(String::new, |entry| {
+            format!(
+                ", known here since {}",
+                replicator::admin::rfc3339_seconds(entry.unix_millis)
+            )
+        })
+    }
+}
+
+fn seconds(span: Duration) -> String {
+    format!("{:.1} s", span.as_secs_f64())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If voters are missing, the loss is reported soon. If the disk is missing, force would not help.
+    #[test]
+    fn a_price_is_told_once_silence_counts() {
+        let grant = Duration::from_secs(14);
+        let silent = Blocker::NoQuorum { seen: 1 };
+        assert_eq!(patience(&[silent], grant), Some(grant + SILENCE_TELLS));
+        assert_eq!(patience(&[Blocker::NoReplica, silent], grant), None);
+    }
+}

@@ -1,0 +1,9 @@
+//! Commands that change which node is Primary.
+
+pub(crate) mod assumed_clean;
+pub(crate) mod catch_up;
+pub(crate) mod change_role;
+pub(crate) mod first_primary;
+pub(crate) mod force_primary;
+pub(crate) mod majority;
+pub(crate) mod move_resource;

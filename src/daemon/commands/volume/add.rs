@@ -1,0 +1,439 @@
+//! `volume add`: a further volume joins a running resource (docs/design.md#growing-adding-and-removing).
+//!
+//! This takes two steps. First each node takes the volume from its files and opens its disk (`adjust`, which this
+//! order gives on both): the volume waits. Then the Primary extends the view over it, as for a volume that grows
+//! (`resize_orders`). Nothing here decides about safety.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::time::Duration;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ChangeEffect, ErrorId, ErrorReport, Request, Response, RoomReport, Verb};
+use replicator::engine::AdminRequest;
+use replicator::io::{Disk, OpenError, clock};
+use replicator::types::{BlockCount, NodeId, VolumeId};
+
+use super::resize::{Growing, growing};
+use crate::config::{ResourceConfig, VolumeConfig, size_text};
+use crate::daemon::peer::relay::Kept;
+use crate::daemon::report::errors;
+use crate::daemon::rpc::control_socket::{Answers, Asker};
+use crate::daemon::rpc::dispatch::{Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::shard::api::{AttachFailure, ShardCommand};
+use crate::disk_identity;
+use crate::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
+use crate::disk_users;
+
+/// How long opening a busy device is retried: the process that held it may still be exiting (R14).
+const BUSY_PATIENCE: Duration = Duration::from_secs(5);
+const BUSY_PAUSE: Duration = Duration::from_millis(100);
+/// How long to wait for the event loop, which answers in its next turn.
+const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+
+impl Node {
+    // --- Each node knows the volume ------------------------------------------------------------
+
+    /// Opens the disks of the volumes that `new` has beyond `old`. Refuses if they would not begin where the
+    /// resource ends.
+    pub(crate) fn open_further(
+        &self,
+        old: &ResourceConfig,
+        new: &ResourceConfig,
+    ) -> Result<Vec<Disk>, ErrorReport> {
+        self.check_ends(old, new)?;
+        let further = new.volumes.iter().skip(old.volumes.len());
+        further
+            .map(|volume| self.open_volume(new, volume))
+            .collect()
+    }
+
+    /// `old` without the volumes that `new` lacks, if all of them wait behind the end of the view.
+    pub(crate) fn without_waiting_volumes(
+        &self,
+        old: &ResourceConfig,
+        new: &ResourceConfig,
+    ) -> Option<ResourceConfig> {
+        let fewer = old.without_last_volumes_of(new)?;
+        let total = self.size_in_force(old)?;
+        (old.row().up_to(total) == fewer.row().up_to(total)).then_some(fewer)
+    }
+
+    /// What `adjust` does about the volumes that only one of the two configurations has. `None` if they differ in
+    /// more than volumes that wait.
+    pub(crate) fn effect_on_volumes(
+        &self,
+        old: &ResourceConfig,
+        new: &ResourceConfig,
+    ) -> Option<ChangeEffect> {
+        let further = old.with_further_volumes_of(new);
+        let further = further.map(|_| ChangeEffect::Waits);
+        further.or_else(|| {
+            let fewer = self.without_waiting_volumes(old, new);
+            fewer.map(|_| ChangeEffect::WaitsNoMore)
+        })
+    }
+
+    /// Size of the view, if one is known.
+    pub(crate) fn size_in_force(&self, resource: &ResourceConfig) -> Option<BlockCount> {
+        let total = self.board.read(|board| {
+            let shard = board.shard_state(resource.id())?;
+            shard.engine.size_blocks.map(BlockCount)
+        });
+        total.filter(|total| total.0 > 0)
+    }
+
+    /// Refuses a further volume that would not begin where the last one ends, which only the view knows.
+    fn check_ends(&self, old: &ResourceConfig, new: &ResourceConfig) -> Result<(), ErrorReport> {
+        let Some(total) = self.size_in_force(old) else {
+            return Ok(());
+        };
+        let (row, wanted) = (old.row(), new.row());
+        let is_less = row.up_to(total) != wanted.up_to(total);
+        if !is_less && wanted.goes_on_at(total) {
+            return Ok(());
+        }
+        let place = row.up_to(total).last_place();
+        let (name, size) = (&old.name, size_text(row.blocks(place, total).len().0));
+        let last = old.volumes.get(place).map_or(0, |it| it.id.0);
+        let what = format!("{name} cannot get another volume");
+        let than = if is_less { "less" } else { "more" };
+        let why = format!("volume {last} is {size}, but its file says {than}");
+        let next = format!("write size = \"{size}\" for volume {last}, on both nodes");
+        Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(next))
+    }
+
+    fn open_volume(
+        &self,
+        resource: &ResourceConfig,
+        volume: &VolumeConfig,
+    ) -> Result<Disk, ErrorReport> {
+        let path = &volume.replica(self.node).disk;
+        self.check_nobodys(resource, path)?;
+        let busy_until = clock::now().plus(BUSY_PATIENCE);
+        let opened = loop {
+            match Disk::open(path) {
+                Err(error) if error.is_transient() && clock::now() < busy_until => {
+                    self.board.wait(BUSY_PAUSE, |_| None::<()>);
+                }
+                opened => break opened,
+            }
+        };
+        let checked = opened.and_then(|disk| match volume.size {
+            Some(needed) if disk.len() < needed => Err(OpenError::TooShort {
+                path: path.clone(),
+                len: disk.len(),
+                needed,
+            }),
+            _ => Ok(disk),
+        });
+        checked.map_err(|error| {
+            let failure = AttachFailure::Open(error);
+            errors::attach_report(&failure, resource, self.node, self.name())
+        })
+    }
+
+    /// Informs the event loop of the volumes, and gives it the disks of further ones.
+    pub(crate) fn take_volumes(
+        &self,
+        new: &ResourceConfig,
+        disks: Vec<Disk>,
+    ) -> Result<(), ErrorReport> {
+        let (answer, answered) = sync_channel(1);
+        let begun = Arc::new(AtomicBool::new(false));
+        self.command(ShardCommand::Volumes {
+            resource: new.id(),
+            row: new.row(),
+            disks,
+            begun: Arc::clone(&begun),
+            answer,
+        });
+        let taken = match answered.recv_timeout(ANSWER_PATIENCE) {
+            // Too late to give up: the event loop has begun, and the configuration in force must match its volumes.
+            Err(RecvTimeoutError::Timeout) if begun.swap(true, Ordering::AcqRel) => {
+                answered.recv().unwrap_or(false)
+            }
+            answer => answer.unwrap_or(false),
+        };
+        if taken {
+            return Ok(());
+        }
+        let what = format!("the volumes of {} cannot be changed now", new.name);
+        let why = "its disks are being attached or detached, or a volume is being enlarged";
+        Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
+    }
+
+    // --- The Primary lets it join --------------------------------------------------------------
+
+    pub(crate) fn volume_add_order(
+        &self,
+        name: &str,
+        (volume, force): (u16, bool),
+        timeout: Option<Duration>,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> Outcome {
+        let label = format!("{name}/{volume}");
+        let has = |it: &ResourceConfig| it.volumes.iter().any(|it| it.id == VolumeId(volume));
+        // The files may have other disks or fewer volumes than are in force. Other differences that cannot be applied
+        // do not matter.
+        let adjusted = self.adjust(Some(name), false);
+        if !has(&*self.resource(name)?) {
+            adjusted?;
+        }
+        let resource = &*self.resource(name)?;
+        if !has(resource) {
+            return Err(self.not_known(resource, volume));
+        }
+        self.check_running(resource)?;
+        let engine = self.snapshot_of(resource)?;
+        let size = engine.size_blocks.unwrap_or(0);
+        let place = resource.volumes.iter().position(|it| it.id.0 == volume);
+        let own = resource.row().blocks(place.unwrap_or(0), BlockCount(size));
+        if !own.is_empty() {
+            return done(false, format!("{label} already belongs to {name}"));
+        }
+        // If the daemon was started since, its volumes are those of the files, and were never compared with the
+        // view.
+        self.check_ends(resource, resource)?;
+        self.check_may_resize(resource, &engine, &format!("{label} cannot be added"))?;
+        // All waiting volumes join together, since there are no gaps between volumes.
+        let growing = growing(resource, resource.volumes.last().map(|it| it.id.0))?;
+        let before = engine.grow.map_or(0, |report| report.number);
+        let since = if engine.grow.is_some_and(|report| report.end.is_none()) {
+            // An earlier order is under way, with disks half zeroed: wait for its end. A waiting volume grows only
+            // by joining.
+            before - 1
+        } else {
+            self.check_both_know(&growing, force.then_some(volume), asker)?;
+            let listed = growing.volume.size.map(|it| it.0);
+            let Ok(wanted) = self.size_to_be(&growing, listed, 0, asker)? else {
+                return done(false, format!("{label} already belongs to {name}"));
+            };
+            let to = growing.total(wanted);
+            let joins = resource.row().check(resource.id());
+            self.admin(resource, AdminRequest::Grow { to, joins });
+            before
+        };
+        let report = self.await_growth(&growing, since, timeout, answers)?;
+        if report
+            .end
+            .is_some_and(|end| end != replicator::engine::GrowEnd::Done)
+        {
+            return self.grown_outcome(&growing, &report, 0);
+        }
+        let waited = resource.volumes.iter().enumerate();
+        let joined = waited.filter(|(nr, _)| resource.row().start(*nr).0 >= size);
+        let joined: Vec<_> = joined
+            .map(|(_, it)| format!("{name}/{}", it.id.0))
+            .collect();
+        let joined = joined.join(" and ");
+        done(
+            true,
+            format!("{joined} was added: empty, in sync, and exported under this name"),
+        )
+    }
+
+    fn not_known(&self, resource: &ResourceConfig, volume: u16) -> ErrorReport {
+        let name = &resource.name;
+        let what = format!("{name} has no volume {volume}");
+        let last = resource.volumes.last().map_or(0, |it| it.id.0);
+        let why = format!(
+            "the files of {} define no volume after volume {last}",
+            self.name()
+        );
+        ErrorReport::new(ErrorId::NoSuchPart, what, why)
+            .next(format!(
+                "write [[resource.{name}.volume]] with id = {volume}, size and disk, on both nodes"
+            ))
+            .next(format!(
+                "a number below {last} cannot be added: volumes lie in the order of their numbers"
+            ))
+    }
+
+    /// Refuses unless both nodes have the same volumes, and the disks of the waiting ones are empty. Only those of
+    /// the volume `forced` need not be empty: the others join with it, but the operator has not named them.
+    fn check_both_know(
+        &self,
+        growing: &Growing<'_>,
+        forced: Option<u16>,
+        asker: Asker,
+    ) -> Result<(), ErrorReport> {
+        let target = self.node.peer();
+        self.adjust_there(&growing.resource.name, asker)?;
+        let (here, there) = (
+            self.room_here(growing.resource, None)?,
+            self.room_there(growing.resource, None, asker)?,
+        );
+        self.check_same_volumes(growing, &here, &there)?;
+        let mut volumes = growing.resource.volumes.iter();
+        let forced = volumes.find(|it| forced == Some(it.id.0));
+        let in_the_way = |node, mut disks: Vec<String>| {
+            let given = forced.map(|it| it.replica(node).disk.display().to_string());
+            disks.retain(|disk| Some(disk) != given.as_ref());
+            (node, disks)
+        };
+        let mut occupied = vec![
+            in_the_way(self.node, here.occupied),
+            in_the_way(target, there.occupied),
+        ];
+        occupied.retain(|(_, disks)| !disks.is_empty());
+        match occupied.is_empty() {
+            true => Ok(()),
+            false => Err(self.not_empty(growing, forced, &occupied)),
+        }
+    }
+
+    fn check_same_volumes(
+        &self,
+        growing: &Growing<'_>,
+        here: &RoomReport,
+        there: &RoomReport,
+    ) -> Result<(), ErrorReport> {
+        let peer = self.config.node_name(self.node.peer());
+        let what = format!("{} cannot be added", growing.name);
+        if there.volumes == 0 {
+            let why = format!("the daemon of {peer} does not support this");
+            return Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why)
+                .next(format!("install this version of twinblk on {peer}, too")));
+        }
+        if here.volumes != there.volumes {
+            let why = format!("{peer} does not have the same volumes in its files");
+            return Err(
+                ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(format!(
+                    "compare the files of {}: twinadm dump on both nodes",
+                    growing.resource.name
+                )),
+            );
+        }
+        Ok(())
+    }
+
+    /// Names all disks that are not empty, since the operator has to check each. `forced`: the volume whose disks were
+    /// given up already.
+    fn not_empty(
+        &self,
+        growing: &Growing<'_>,
+        forced: Option<&VolumeConfig>,
+        occupied: &[(NodeId, Vec<String>)],
+    ) -> ErrorReport {
+        let name = &growing.resource.name;
+        let node_name = |node: &NodeId| self.config.node_name(*node);
+        let named = occupied
+            .iter()
+            .map(|(node, disks)| format!("{} on {}", disks.join(", "), node_name(node)));
+        let named: Vec<_> = named.collect();
+        let what = format!("{} cannot be added", growing.name);
+        let why = format!(
+            "these disks are not empty, but would be zeroed: {}",
+            named.join(", ")
+        );
+        let mut report = ErrorReport::new(ErrorId::DiskNotEmpty, what, why);
+        for (node, disks) in occupied {
+            let disks: Vec<_> = disks.iter().map(|disk| quoted(disk)).collect();
+            let (node, disks) = (node_name(node), disks.join(" "));
+            report = report.next(format!("to see what is on it, on {node}: blkid -p {disks}"));
+        }
+        let is_full = |it: &&VolumeConfig| {
+            let disk = |node: &NodeId| it.replica(*node).disk.display().to_string();
+            let mut all = occupied.iter();
+            all.any(|(node, disks)| disks.contains(&disk(node)))
+        };
+        let mut volumes = growing.resource.volumes.iter();
+        let full = volumes.find(is_full).unwrap_or(growing.volume).id;
+        let full_name = format!("{name}/{}", full.0);
+        let add = format!("twinadm volume add {full_name} --force");
+        let Some(forced) = forced else {
+            return report.next(format!("if you need none of it: {add}"));
+        };
+        // `adjust` drops waiting volumes only from the end.
+        let [leave, join] = match full < forced.id {
+            true => [
+                format!(
+                    "to leave {full_name} out: delete it and all volumes behind it from the files of both nodes; then, \
+                     on each node: twinadm adjust {name}; then write the others back, and run the command again"
+                ),
+                format!("to add {full_name} as well, if you need none of it, add it first: {add}"),
+            ],
+            false => [
+                format!(
+                    "to leave {full_name} out: delete it from the files of both nodes, then run the command again"
+                ),
+                format!("to add {full_name} as well, write it back into the files afterwards"),
+            ],
+        };
+        report.next(leave).next(join)
+    }
+
+    /// Runs `adjust` for the resource on the other node. Differences that this cannot apply do not matter here.
+    ///
+    /// # Errors
+    /// If the other node cannot take or release a volume.
+    pub(crate) fn adjust_there(&self, name: &str, asker: Asker) -> Result<(), ErrorReport> {
+        let target = self.node.peer();
+        let request = Request {
+            verb: Verb::Adjust {
+                resource: Some(name.to_owned()),
+                dry_run: false,
+            },
+            node: Some(self.config.node_name(target).to_owned()),
+            timeout_ms: None,
+        };
+        let mut kept = Kept::default();
+        match (self.pass_on(target, &request, asker, &mut kept), kept.0) {
+            (Ok(()), Some(Response::Error(report))) => Err(report),
+            _ => Ok(()),
+        }
+    }
+
+    /// The disks of waiting volumes that are not empty.
+    ///
+    /// # Errors
+    /// If one of them belongs to something else: `--force` only overwrites what nobody needs.
+    pub(crate) fn occupied(&self, resource: &ResourceConfig) -> Result<Vec<String>, ErrorReport> {
+        let size = self
+            .snapshot_of(resource)
+            .ok()
+            .and_then(|it| it.size_blocks);
+        let row = resource.row();
+        let volumes = resource.volumes.iter().enumerate();
+        let waiting = volumes.filter(|(nr, _)| size.is_some_and(|size| row.start(*nr).0 >= size));
+        let disks = waiting.map(|(_, volume)| &volume.replica(self.node).disk);
+        let mut occupied = Vec::new();
+        for disk in disks {
+            self.check_nobodys(resource, disk)?;
+            // A disk that cannot be read may not be empty.
+            if !matches!(content_of(disk), Ok(Content::Nothing)) {
+                occupied.push(disk.display().to_string());
+            }
+        }
+        Ok(occupied)
+    }
+
+    /// Refuses the disk of a running guest, of a loop device, or of another resource.
+    fn check_nobodys(&self, resource: &ResourceConfig, disk: &Path) -> Result<(), ErrorReport> {
+        let others = self.resources.all();
+        let others = neighbours(others.iter().map(|it| &**it), self.node, &resource.name);
+        let facts = Facts {
+            writer: disk_users::guest_or_loop(&[disk.to_owned()]).map(|(_, user)| user),
+            resource: owner_among(&others, disk, &disk_identity::at(disk)).map(str::to_owned),
+            ..Facts::default()
+        };
+        let Ownership::Owned(owner) = facts.ownership() else {
+            return Ok(());
+        };
+        let (name, disk) = (&resource.name, disk.display());
+        let what = format!(
+            "{disk} cannot be used as a disk of {name} on {}",
+            self.name()
+        );
+        Err(
+            ErrorReport::new(ErrorId::DiskOfOthers, what, owner.to_string()).next(format!(
+                "write the right disk into the file of {name}, on both nodes"
+            )),
+        )
+    }
+}

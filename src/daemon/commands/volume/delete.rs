@@ -1,0 +1,531 @@
+//! `volume del`: the last volume leaves its resource, while the others are served or while none is
+//! (docs/design.md#growing-adding-and-removing).
+//!
+//! The voters decide a view that ends where the volume begins. From then on the volume waits, like one that has not
+//! joined yet: no client can open it, and each node releases its disk once its files do not define the volume any more
+//! (`adjust`).
+//!
+//! Invariant: nothing is written to the disks of the volume. The operator is asked to change the files only after both
+//! nodes have recorded the view, because a replica whose files lack a volume of the view is not attached.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb, VolumeUse};
+use replicator::engine::{AdminRequest, Snapshot};
+use replicator::io::clock;
+use replicator::types::{BlockCount, ConnectionState, DiskState, NodeId, Role, View, VolumeId};
+
+use crate::config::ResourceConfig;
+use crate::controller::Order;
+use crate::daemon::commands::resource::up_down::Claim;
+use crate::daemon::peer::relay::Kept;
+use crate::daemon::report::errors;
+use crate::daemon::rpc::control_socket::{Answers, Asker};
+use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::{hypervisor, shard};
+
+/// How long to wait until both nodes have recorded the view, which every beacon repeats.
+const RECORD_PATIENCE: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+
+/// How long to wait for the connection between the nodes, which is made again after a demotion.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The volume that an order removes from its resource.
+struct Leaving<'a> {
+    resource: &'a ResourceConfig,
+    volume: u16,
+    /// `RESOURCE/VOLUME`, for messages.
+    label: String,
+    /// Total size of the volumes before it.
+    before: BlockCount,
+}
+
+impl Leaving<'_> {
+    /// Whether a resource of `blocks` has the volume.
+    fn is_in(&self, blocks: Option<u64>) -> bool {
+        blocks.is_none_or(|blocks| blocks > self.before.0)
+    }
+
+    fn stays(&self) -> String {
+        format!("{} is not removed", self.label)
+    }
+
+    fn again(&self) -> String {
+        format!("then: twinadm volume del {}", self.label)
+    }
+}
+
+impl Node {
+    pub(crate) fn volume_del_order(
+        &self,
+        name: &str,
+        volume: u16,
+        timeout: Option<Duration>,
+        asker: Asker,
+        answers: &dyn Answers,
+    ) -> Outcome {
+        let resource = &*self.resource(name)?;
+        let leaving = self.leaving(resource, volume)?;
+        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+        let claim = Claim::take(self, resource, timeout)?;
+        self.check_attached(resource)?;
+        // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
+        // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
+        let view = self.view_known(resource)?;
+        let is_in = leaving.is_in(Some(view.size_blocks));
+        if is_in {
+            self.check_may_leave(&leaving, &view, asker)?;
+            match view.held {
+                true => self.shorten(&leaving, &view, timeout, answers)?,
+                false => self.shorten_served(&leaving, &view, timeout)?,
+            }
+        }
+        let was_named = self.await_records(&leaving, asker)?;
+        // `adjust` takes it again.
+        drop(claim);
+        let adjusted = self
+            .adjust(Some(name), false)
+            .and_then(|_| self.adjust_there(name, asker));
+        let named = self.naming(&self.uses(&leaving, false, asker)?);
+        let label = &leaving.label;
+        if named.is_empty() {
+            let message = format!("{label} is gone: both nodes have released its disks");
+            return done(true, message);
+        }
+        if !is_in {
+            adjusted?;
+        }
+        let changed = is_in || named.len() < was_named.len();
+        done(
+            changed,
+            format!(
+                "{label} was removed: no client can open it, and its disks keep their data; now delete it from the \
+                 files of {}, then run again: twinadm volume del {label}",
+                named.join(" and ")
+            ),
+        )
+    }
+
+    /// Whether the volume is in the files here, but in no view any more. What remains to be done needs no Primary, whose
+    /// files may have forgotten the volume already.
+    pub(crate) fn has_left(&self, resource: &ResourceConfig, volume: u16) -> bool {
+        let leaving = self.leaving(resource, volume);
+        leaving.is_ok_and(|leaving| self.engine(resource, |it| !leaving.is_in(it.size_blocks)))
+    }
+
+    /// The volume, if it is one that can leave.
+    fn leaving<'a>(
+        &self,
+        resource: &'a ResourceConfig,
+        volume: u16,
+    ) -> Result<Leaving<'a>, ErrorReport> {
+        let name = &resource.name;
+        let volumes = &resource.volumes;
+        let Some(place) = volumes.iter().position(|it| it.id == VolumeId(volume)) else {
+            let what = format!("{name} has no volume {volume}");
+            let why = format!("it is not configured on {}", self.name());
+            let peer = self.config.node_name(self.node.peer());
+            return Err(
+                ErrorReport::new(ErrorId::NoSuchPart, what, why).next(format!(
+                    "if {peer} still has it: twinadm adjust {name} --node {peer}"
+                )),
+            );
+        };
+        let leaving = Leaving {
+            resource,
+            volume,
+            label: format!("{name}/{volume}"),
+            before: BlockCount(resource.row().start(place).0),
+        };
+        let refused = |why: String, next: String| {
+            Err(ErrorReport::new(ErrorId::NotTheLast, leaving.stays(), why).next(next))
+        };
+        let last = volumes.last().map_or(volume, |it| it.id.0);
+        if place == 0 {
+            let why = "a resource cannot exist without its first volume".to_owned();
+            return refused(
+                why,
+                format!("to remove the whole resource: twinadm remove {name}"),
+            );
+        }
+        if last != volume {
+            let why = format!("{name}/{last} lies behind it");
+            return refused(why, format!("first: twinadm volume del {name}/{last}"));
+        }
+        Ok(leaving)
+    }
+
+    /// The engine's state, if the replica here is attached. Only then do the sizes in the files, which say where each
+    /// volume begins, agree with the metadata.
+    fn check_attached(&self, resource: &ResourceConfig) -> Result<Snapshot, ErrorReport> {
+        self.check_running(resource)?;
+        let engine = self.snapshot_of(resource)?;
+        if !matches!(
+            engine.disk,
+            DiskState::Diskless | DiskState::Attaching | DiskState::Detaching | DiskState::Failed
+        ) {
+            return Ok(engine);
+        }
+        let (name, node) = (&resource.name, self.name());
+        let what = format!("no volume of {name} can be removed now");
+        let why = format!("no disk is attached on {node}");
+        let report = ErrorReport::new(ErrorId::NotAttached, what, why);
+        Err(report
+            .next(format!("twinadm attach {name} --node {node}"))
+            .next(format!(
+                "if only the disk of a removed volume is missing: delete that volume from the files, then on {node}: \
+                 twinadm down {name}, twinadm adjust {name}, twinadm up {name}"
+            )))
+    }
+
+    /// The newest view that this node knows to be committed.
+    fn view_known(&self, resource: &ResourceConfig) -> Result<View, ErrorReport> {
+        let id = resource.id();
+        let view = self.board.read(|board| board.controller_state(id)?.view);
+        view.ok_or_else(|| {
+            let what = format!("no volume of {} can be removed", resource.name);
+            ErrorReport::new(ErrorId::NoPrimary, what, "it has never had a Primary")
+        })
+    }
+
+    // --- Before it leaves --------------------------------------------------------------------
+
+    /// Refuses unless this node serves the resource or none may, both replicas are up to date, and no known guest has the volume.
+    fn check_may_leave(
+        &self,
+        leaving: &Leaving<'_>,
+        view: &View,
+        asker: Asker,
+    ) -> Result<(), ErrorReport> {
+        let (resource, name) = (leaving.resource, &leaving.resource.name);
+        let node = self.config.node_name(view.primary);
+        let peer = self.config.node_name(self.node.peer());
+        if !view.held && self.snapshot_of(resource)?.role != Role::Primary {
+            let why = format!("{node} may serve {name}, and does not answer for it now");
+            let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), why);
+            return Err(report
+                .next(format!("twinadm status {name}"))
+                .next(leaving.again()));
+        }
+        let is_connected = |it: &Snapshot| {
+            it.connection == ConnectionState::Connected && it.peer_disk != DiskState::DUnknown
+        };
+        if !self.wait_engine(resource, CONNECT_PATIENCE, is_connected) {
+            let why = format!("{peer} is not connected, and both nodes must agree");
+            let report = ErrorReport::new(ErrorId::NodeUnreachable, leaving.stays(), why);
+            return Err(report
+                .next(format!("twinadm wait-connect {name}"))
+                .next(leaving.again()));
+        }
+        let engine = self.snapshot_of(resource)?;
+        if [engine.disk, engine.peer_disk] != [DiskState::UpToDate; 2] {
+            let why = format!(
+                "both replicas must be up to date: here {}, on {peer} {}",
+                engine.disk, engine.peer_disk
+            );
+            let report = ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why);
+            if !view.held {
+                return Err(self.until_in_sync(report, resource, &engine));
+            }
+            let node = self.config.node_name(source_of(view));
+            return Err(report
+                .next(format!(
+                    "twinadm primary {name} --node {node}, twinadm wait-sync {name}, twinadm secondary {name} --node {node}"
+                ))
+                .next(leaving.again()));
+        }
+        let [here, there] = self.uses(leaving, true, asker)?;
+        if here.volumes != there.volumes {
+            let why = format!("{peer} does not have the same volumes in its files");
+            let report = ErrorReport::new(ErrorId::VolumesDiffer, leaving.stays(), why);
+            return Err(report.next(format!(
+                "compare the files of {name}: twinadm dump on both nodes"
+            )));
+        }
+        let of = |node: &str, users: &[String]| -> Vec<String> {
+            users.iter().map(|it| format!("{node}: {it}")).collect()
+        };
+        let users = [of(self.name(), &here.users), of(peer, &there.users)].concat();
+        if users.is_empty() {
+            return Ok(());
+        }
+        let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), users.join("; "));
+        Err(report
+            .next("if a guest runs with it: virsh detach-disk GUEST TARGET --persistent, or shut it down")
+            .next(format!(
+                "if a process is named that no longer uses it: remove .{name}.guests beside the NBD socket there"
+            ))
+            .next("if a guest is defined with it: virsh detach-disk GUEST TARGET --config")
+            .next(
+                "if a guest was saved with it, discard its memory: virsh managedsave-remove GUEST",
+            )
+            .next(leaving.again()))
+    }
+
+    /// What this node and its peer know about the volume.
+    fn uses(
+        &self,
+        leaving: &Leaving<'_>,
+        may_leave: bool,
+        asker: Asker,
+    ) -> Result<[VolumeUse; 2], ErrorReport> {
+        let (name, volume) = (&leaving.resource.name, leaving.volume);
+        let target = self.node.peer();
+        let peer = self.config.node_name(target);
+        let request = Request {
+            verb: Verb::VolumeUse {
+                resource: name.clone(),
+                volume,
+                may_leave,
+            },
+            node: Some(peer.to_owned()),
+            timeout_ms: None,
+        };
+        let mut kept = Kept::default();
+        let passed = self.pass_on(target, &request, asker, &mut kept);
+        let what = || format!("{peer} does not say which guests have {}", leaving.label);
+        let there = match (passed, kept.0) {
+            (Ok(()), Some(Response::VolumeUse(there))) => there,
+            (Ok(()), Some(Response::Error(report))) if report.id == ErrorId::BadRequest.code() => {
+                let why = format!("its daemon does not support this: {}", report.why);
+                let report = ErrorReport::new(ErrorId::BadRequest, what(), why);
+                return Err(report.next(format!("install this version of twinblk on {peer}, too")));
+            }
+            (Ok(()), Some(Response::Error(report))) => return Err(report),
+            _ => {
+                let why = "its answer did not arrive";
+                return Err(ErrorReport::new(ErrorId::NodeUnreachable, what(), why));
+            }
+        };
+        Ok([self.volume_use(name, volume, may_leave)?, there])
+    }
+
+    pub(crate) fn volume_use_order(&self, name: &str, volume: u16, may_leave: bool) -> Outcome {
+        let known = self.volume_use(name, volume, may_leave);
+        known.map(Response::VolumeUse)
+    }
+
+    /// What this node knows about the volume; `may_leave`: also which guests have it, which takes longer.
+    ///
+    /// # Errors
+    /// If its replica is not attached, or with `may_leave` if its files lack the volume.
+    fn volume_use(
+        &self,
+        name: &str,
+        volume: u16,
+        may_leave: bool,
+    ) -> Result<VolumeUse, ErrorReport> {
+        let resource = &*self.resource(name)?;
+        let engine = self.check_attached(resource)?;
+        if may_leave {
+            self.check_in_files(name, volume)?;
+        }
+        let place = resource.volumes.iter().position(|it| it.id.0 == volume);
+        // The engine hears of a view later than the voter store. Until then the peer must not forget the volume either:
+        // the two nodes would refuse each other.
+        let in_force = engine.size_blocks.unwrap_or(0);
+        let recorded_blocks = self.marks(resource.id()).known.blocks;
+        let recorded_blocks = recorded_blocks.map(|blocks| blocks.max(in_force));
+        let asked = place.filter(|_| may_leave);
+        Ok(VolumeUse {
+            recorded_blocks,
+            volumes: resource.row().check(resource.id()),
+            is_named: place.is_some(),
+            users: asked.map_or_else(Vec::new, |place| self.users_of(resource, place)),
+        })
+    }
+
+    /// Refuses if the files of this node already lack the volume, which is still part of the resource. If the daemon
+    /// restarted before this node had recorded the shorter view, its replica would not be attached.
+    fn check_in_files(&self, name: &str, volume: u16) -> Result<(), ErrorReport> {
+        let files = self.read_files()?;
+        let resource = files.resource(name);
+        if resource.is_some_and(|it| it.volumes.iter().any(|it| it.id.0 == volume)) {
+            return Ok(());
+        }
+        let (label, node) = (format!("{name}/{volume}"), self.name());
+        let what = format!("{label} is not removed");
+        let why = format!(
+            "it is still part of {name}, but the files of {node} do not define it any more"
+        );
+        Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why)
+            .next("write it back into the files of both nodes")
+            .next(format!(
+                "then: twinadm volume del {label}, which says when to delete it from the files"
+            )))
+    }
+
+    /// Guests of this host that have the last volume, at `place`, or get it when they are started. Connections alone
+    /// would not show them: a guest reconnects only with its next request.
+    fn users_of(&self, resource: &ResourceConfig, place: usize) -> Vec<String> {
+        let name = &resource.name;
+        let socket = self.config.nbd_socket(self.node, &self.run_dir, name);
+        let processes = shard::guests_on_record(&socket, place).into_iter();
+        let processes = processes.map(|it| format!("{it} has it"));
+        let export = format!("{name}/{}", resource.volumes[place].id.0);
+        let libvirt = self.config.node(self.node).map(|it| it.libvirt.as_str());
+        let (known, fault) = libvirt.map_or_else(Default::default, |uri| {
+            hypervisor::guests_with(uri, &export)
+        });
+        // Unless libvirt has its guest, the resource may be on a host without libvirt.
+        let guest = resource.guest.as_ref();
+        let fault = fault.filter(|_| guest.is_some_and(|it| it.qemu.is_none()));
+        let fault = fault.map(|it| {
+            let why = errors::guest_fault(&it);
+            format!("libvirt does not say which guests have it ({why})")
+        });
+        let clients = self.board.read(|board| {
+            let clients = board
+                .shard_state(resource.id())
+                .map(|it| &it.nbd_clients[..]);
+            clients
+                .unwrap_or_default()
+                .iter()
+                .filter(|it| it.place == place)
+                .count()
+        });
+        let clients = (clients > 0).then(|| format!("it has connections of clients ({clients})"));
+        processes.chain(known).chain(fault).chain(clients).collect()
+    }
+
+    // --- It leaves ---------------------------------------------------------------------------
+
+    fn shorten(
+        &self,
+        leaving: &Leaving<'_>,
+        view: &View,
+        timeout: Duration,
+        answers: &dyn Answers,
+    ) -> Result<(), ErrorReport> {
+        let resource = leaving.resource;
+        let order = Order::Shorten {
+            blocks: leaving.before.0,
+            about: view.number,
+        };
+        let report = match self.order(resource, order, timeout, || !answers.is_gone()) {
+            Some(Ok(_)) => return Ok(()),
+            Some(Err(refusal)) => errors::refusal_report(&refusal, order, self.names(resource)),
+            None => {
+                let why = format!("no answer within {}", crate::config::duration_text(timeout));
+                ErrorReport::new(ErrorId::TimedOut, String::new(), why)
+            }
+        };
+        // If voters accepted the view, but their answers were lost, it may still be decided.
+        let open = [ErrorId::NoQuorum, ErrorId::TimedOut].map(ErrorId::code);
+        let what = match open.contains(&report.id.as_str()) {
+            true => format!("{} may still be removed", leaving.label),
+            false => leaving.stays(),
+        };
+        let next = vec![format!("twinadm status {}", resource.name), leaving.again()];
+        Err(ErrorReport {
+            what,
+            next,
+            ..report
+        })
+    }
+
+    /// Has the engine close the volume, and propose the view without it.
+    fn shorten_served(
+        &self,
+        leaving: &Leaving<'_>,
+        view: &View,
+        timeout: Duration,
+    ) -> Result<(), ErrorReport> {
+        let resource = leaving.resource;
+        let before = self.snapshot_of(resource)?.shortenings;
+        let (to, view) = (leaving.before, view.number);
+        self.admin(resource, AdminRequest::Shorten { to, view });
+        let has_ended = self.wait_engine(resource, timeout, |it| it.shortenings > before);
+        let engine = self.snapshot_of(resource)?;
+        if !leaving.is_in(engine.size_blocks) {
+            return Ok(());
+        }
+        let report = match has_ended && engine.role == Role::Primary {
+            true => {
+                let why =
+                    "meanwhile a client has opened it, the view has changed, or the peer was lost";
+                ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why)
+            }
+            false => {
+                let what = format!("{} may still be removed", leaving.label);
+                let why = "its last requests have not ended, or the voters have not decided yet";
+                ErrorReport::new(ErrorId::TimedOut, what, why)
+            }
+        };
+        Err(report
+            .next(format!("twinadm status {}", resource.name))
+            .next(leaving.again()))
+    }
+
+    /// Waits until both nodes have recorded a view without the volume. Returns the names of the nodes whose
+    /// configuration in force still defines it.
+    fn await_records(&self, leaving: &Leaving<'_>, asker: Asker) -> Result<Vec<&str>, ErrorReport> {
+        let until = clock::now().plus(RECORD_PATIENCE);
+        loop {
+            let has_it = |it: &VolumeUse| leaving.is_in(it.recorded_blocks);
+            let why = match self.uses(leaving, false, asker) {
+                Ok(uses) if !uses.iter().any(has_it) => return Ok(self.naming(&uses)),
+                Ok(_) => "one of the nodes has not recorded the removal".to_owned(),
+                Err(report) => report.why,
+            };
+            if clock::now() >= until {
+                let what = format!(
+                    "{} was removed, but its disks are not free yet",
+                    leaving.label
+                );
+                return Err(ErrorReport::new(ErrorId::TimedOut, what, why)
+                    .next("do not change the files until both nodes are up and connected")
+                    .next(leaving.again()));
+            }
+            self.board.wait(LOOK_EVERY, |_| None::<()>);
+        }
+    }
+
+    fn naming(&self, [here, there]: &[VolumeUse; 2]) -> Vec<&str> {
+        let peer = self.config.node_name(self.node.peer());
+        let nodes = [(here, self.name()), (there, peer)];
+        let naming = nodes.into_iter().filter(|(it, _)| it.is_named);
+        naming.map(|(_, node)| node).collect()
+    }
+}
+
+/// The node that can serve the resource after `view`, so that the other one gets what it lacks. It is not the last
+/// Primary if that one's guests used the peer's disk.
+fn source_of(view: &View) -> NodeId {
+    match view.in_sync.contains(view.primary) {
+        true => view.primary,
+        false => view.primary.peer(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::types::{DataGeneration, InSync, ViewCause, ViewNumber, VoterSet};
+
+    use super::*;
+
+    /// Story: the Primary's disk died, and its guests were shut down before it had a new one.
+    #[test]
+    fn a_node_that_lacks_writes_is_not_named_as_their_source() {
+        let source = |in_sync| {
+            source_of(&View {
+                number: ViewNumber(3),
+                primary: NodeId::A,
+                in_sync,
+                data_generation: DataGeneration(1),
+                replicas: [None; 2],
+                voters: VoterSet::default(),
+                size_blocks: 1,
+                held: true,
+                lossy: false,
+                forced: false,
+                cause: ViewCause::Held,
+            })
+        };
+        assert_eq!(source(InSync::only(NodeId::B)), NodeId::B);
+        assert_eq!(source(InSync::only(NodeId::A)), NodeId::A);
+        assert_eq!(source(InSync::BOTH), NodeId::A);
+    }
+}

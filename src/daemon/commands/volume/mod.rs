@@ -1,0 +1,5 @@
+//! Commands that add, grow and delete volumes.
+
+pub(crate) mod add;
+pub(crate) mod delete;
+pub(crate) mod resize;

@@ -1,0 +1,578 @@
+//! `resize`: makes a volume larger. The Primary measures both nodes' devices, refuses a size for which there is no
+//! room, and leaves the rest to the engines and the controller. Nothing here decides about safety.
+
+use std::path::Path;
+use std::time::Duration;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport, Request, Response, RoomReport, Verb};
+use replicator::engine::{AdminRequest, GrowEnd, GrowReport, Room, Snapshot};
+use replicator::io::clock;
+use replicator::meta::Layout;
+use replicator::types::{
+    BLOCK_LEN, BlockCount, ByteLen, ConnectionState, DiskState, ReplicationState, Role,
+};
+
+use crate::config::{ResourceConfig, VolumeConfig, size_text};
+use crate::daemon::peer::relay::Kept;
+use crate::daemon::rpc::control_socket::{Answers, Asker};
+use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::shard::api::ShardCommand;
+use crate::daemon::state::board::Presence;
+
+/// How often the client gets a progress line.
+const TELL_EVERY: Duration = Duration::from_secs(1);
+
+/// What a `resize` asks for.
+pub(crate) struct ResizeOrder {
+    /// Number of the volume; `None` if the resource has only one.
+    pub(crate) volume: Option<u16>,
+    /// New size in bytes; `None`: as large as both disks allow.
+    pub(crate) size: Option<u64>,
+}
+
+/// The volume that can grow: the last one of its resource, since the others lie before it.
+pub(crate) struct Growing<'a> {
+    pub(crate) resource: &'a ResourceConfig,
+    pub(crate) volume: &'a VolumeConfig,
+    /// Name for people: `RESOURCE/VOLUME`, or only the resource if it has one volume.
+    pub(crate) name: String,
+    /// Total size of the volumes before it, in bytes.
+    before: u64,
+}
+
+impl Growing<'_> {
+    /// Size of this volume in bytes, if all volumes together have `blocks` blocks.
+    fn own(&self, blocks: u64) -> u64 {
+        let total = blocks.saturating_mul(BLOCK_LEN);
+        total.saturating_sub(self.before)
+    }
+
+    /// Blocks of all volumes together, if this one has `own` bytes.
+    pub(crate) fn total(&self, own: u64) -> BlockCount {
+        BlockCount::whole_blocks_in(ByteLen(self.before.saturating_add(own)))
+    }
+}
+
+/// The volume that `volume` names, if it can grow.
+pub(crate) fn growing(
+    resource: &ResourceConfig,
+    volume: Option<u16>,
+) -> Result<Growing<'_>, ErrorReport> {
+    let name = &resource.name;
+    let row = resource.row();
+    let Some(last) = resource.volumes.last() else {
+        let what = format!("{name} is not resized");
+        return Err(ErrorReport::new(
+            ErrorId::NoSuchPart,
+            what,
+            "it has no volume",
+        ));
+    };
+    let next = format!("twinadm resize {name}/{} [--size SIZE]", last.id.0);
+    match volume {
+        None if row.is_several() => {
+            let what = format!("the command does not say which volume of {name} to enlarge");
+            let why = "only the last one can be enlarged, since the others lie before it";
+            return Err(ErrorReport::new(ErrorId::NotTheLast, what, why).next(next));
+        }
+        Some(wanted) if resource.volumes.iter().all(|it| it.id.0 != wanted) => {
+            let what = format!("{name} has no volume {wanted}");
+            let why = "it is not configured";
+            return Err(ErrorReport::new(ErrorId::NoSuchPart, what, why));
+        }
+        Some(wanted) if wanted != last.id.0 => {
+            let what = format!("{name}/{wanted} stays as large as it is");
+            let why =
+                "another volume lies behind it: only the last volume of a resource can be enlarged";
+            return Err(ErrorReport::new(ErrorId::NotTheLast, what, why)
+                .next(next)
+                .next("or create a separate resource for what needs the space"));
+        }
+        Some(_) | None => {}
+    }
+    if resource.has_internal_meta() && !row.is_several() {
+        let what = format!("{name} stays as large as it is");
+        let why = "its metadata is internal, and lies behind it";
+        let next = "make it external first, one node after the other: /usr/share/doc/twinblk/metadata.md, \"Internal \
+         metadata\"";
+        return Err(ErrorReport::new(ErrorId::NotTheLast, what, why).next(next));
+    }
+    Ok(Growing {
+        resource,
+        volume: last,
+        name: match row.is_several() {
+            true => format!("{name}/{}", last.id.0),
+            false => name.clone(),
+        },
+        before: row.offset(row.last_place()).0,
+    })
+}
+
+impl Node {
+    pub(crate) fn resize_order(
+        &self,
+        name: &str,
+        order: &ResizeOrder,
+        timeout: Option<Duration>,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> Outcome {
+        let resource = &*self.resource(name)?;
+        let growing = growing(resource, order.volume)?;
+        let (name, size) = (growing.name.as_str(), order.size);
+        self.check_running(resource)?;
+        let engine = self.snapshot_of(resource)?;
+        self.check_may_resize(
+            resource,
+            &engine,
+            &format!("{} is not resized", resource.name),
+        )?;
+        let now = growing.own(engine.size_blocks.unwrap_or(0));
+        if now == 0 {
+            let what = format!("{name} cannot be resized yet");
+            let why = format!("it does not belong to {} yet", resource.name);
+            let report = ErrorReport::new(ErrorId::VolumeWaits, what, why);
+            return Err(report.next(format!("twinadm volume add {name}")));
+        }
+        let running = engine.grow.filter(|report| report.end.is_none());
+        let before = engine.grow.map_or(0, |report| report.number);
+        let wanted = match running {
+            Some(report) => growing.own(report.to_blocks),
+            None => match self.size_to_be(&growing, size, now, asker)? {
+                Ok(wanted) => wanted,
+                Err(already) => return done(false, already),
+            },
+        };
+        if running.is_some() && size.is_some_and(|size| size != wanted) {
+            let why = format!("it is being enlarged to {}", size_text(wanted));
+            let report = ErrorReport::new(ErrorId::OrderUnderWay, stays(name, now), why);
+            return Err(report.next("wait until that has ended, then run the command again"));
+        }
+        let since = if running.is_some() {
+            before - 1
+        } else {
+            let to = growing.total(wanted);
+            self.admin(resource, AdminRequest::Grow { to, joins: 0 });
+            before
+        };
+        let report = self.await_growth(&growing, since, timeout, answers)?;
+        let to = growing.own(report.to_blocks);
+        if to != wanted {
+            // Of two orders at the same time the engine takes one.
+            let why = format!("another command enlarged it to {}", size_text(to));
+            let what = format!(
+                "the command to enlarge it to {} was not carried out",
+                size_text(wanted)
+            );
+            let report = ErrorReport::new(ErrorId::OrderUnderWay, what, why);
+            return Err(report.next("run the command again if it should be larger still"));
+        }
+        self.grown_outcome(&growing, &report, now)
+    }
+
+    /// The size in bytes that the volume will get, after a check that both nodes have room for it. If it has that size
+    /// already: an answer that says so.
+    pub(crate) fn size_to_be(
+        &self,
+        growing: &Growing<'_>,
+        size: Option<u64>,
+        now: u64,
+        asker: Asker,
+    ) -> Result<Result<u64, String>, ErrorReport> {
+        let Growing { resource, name, .. } = growing;
+        let peer = self.config.node_name(self.node.peer());
+        let here = self.room_here(resource, None)?;
+        let there = self.room_there(resource, None, asker)?;
+        let both = here.disk_bytes.min(there.disk_bytes);
+        let listed = growing.volume.size;
+        if let Some(listed) = listed.filter(|listed| size.is_none() && both > listed.0) {
+            // What lies behind the configured size may belong to something else, such as DRBD's metadata.
+            let (listed, both) = (size_text(listed.0), size_text(both - both % BLOCK_LEN));
+            let why =
+                format!("size = \"{listed}\" in its file is less than the space on both disks");
+            let report = ErrorReport::new(ErrorId::BadRequest, stays(name, now), why);
+            let next =
+                format!("to use all space on both disks: twinadm resize {name} --size {both}");
+            return Err(report.next(next));
+        }
+        let wanted = size.unwrap_or(both - both % BLOCK_LEN);
+        if !wanted.is_multiple_of(BLOCK_LEN) {
+            let why = format!("a size must be a multiple of {BLOCK_LEN} bytes");
+            let report = ErrorReport::new(ErrorId::BadRequest, stays(name, now), why);
+            return Err(report.next("round it up"));
+        }
+        if wanted == now {
+            let disks = [(self.name(), &here), (peer, &there)];
+            let disks = disks.map(|(node, room)| (node, room.disk.as_str(), room.disk_bytes));
+            let hint = smaller_disk(disks, now).filter(|_| size.is_none());
+            let hint = hint.unwrap_or_default();
+            return Ok(Err(format!("{name} is {} already{hint}", size_text(now))));
+        }
+        if wanted < now {
+            let why = match size {
+                Some(_) => format!(
+                    "{} is smaller: guests may have data beyond that",
+                    size_text(wanted)
+                ),
+                None => "a disk is shorter than the volume".to_owned(),
+            };
+            return Err(ErrorReport::new(
+                ErrorId::WouldShrink,
+                stays(name, now),
+                why,
+            ));
+        }
+        for (node, room) in [(self.name(), &here), (peer, &there)] {
+            if room.disk_bytes < wanted {
+                let device = (room.disk.as_str(), room.disk_bytes);
+                return Err(no_room(stays(name, now), node, device, wanted, false));
+            }
+        }
+        let here = self.room_here(resource, Some(wanted))?;
+        let there = self.room_there(resource, Some(wanted), asker)?;
+        for (node, room) in [(self.name(), &here), (peer, &there)] {
+            let needed = room.meta_needed_bytes.unwrap_or(u64::MAX);
+            if room.meta_bytes < needed {
+                let device = (room.meta.as_str(), room.meta_bytes);
+                return Err(no_room(stays(name, now), node, device, needed, true));
+            }
+        }
+        Ok(Ok(wanted))
+    }
+
+    pub(crate) fn check_may_resize(
+        &self,
+        resource: &ResourceConfig,
+        engine: &Snapshot,
+        what: &str,
+    ) -> Result<(), ErrorReport> {
+        let name = &resource.name;
+        let peer = self.config.node_name(self.node.peer());
+        if engine.role != Role::Primary {
+            let why = "only the Primary can resize, and as far as is known here no node is Primary";
+            return Err(ErrorReport::new(ErrorId::NoPrimary, what, why));
+        }
+        if engine.connection != ConnectionState::Connected {
+            let why = format!("{peer} is not connected, and both nodes must have the space");
+            let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
+            return Err(report
+                .next(format!("twinadm connect {name}"))
+                .next(format!("then: twinadm wait-connect {name}")));
+        }
+        let whole = engine.disk == DiskState::UpToDate && engine.peer_disk == DiskState::UpToDate;
+        let mirrors = matches!(
+            engine.replication,
+            ReplicationState::Established | ReplicationState::VerifyS
+        );
+        if !whole || !mirrors {
+            let why = format!(
+                "both replicas must be up to date: here {}, on {peer} {}",
+                engine.disk, engine.peer_disk
+            );
+            let report = ErrorReport::new(ErrorId::NotUpToDate, what, why);
+            return Err(self.until_in_sync(report, resource, engine));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn snapshot_of(&self, resource: &ResourceConfig) -> Result<Snapshot, ErrorReport> {
+        let found = self
+            .board
+            .read(|board| Some(board.shard_state(resource.id())?.engine.clone()));
+        found.ok_or_else(|| {
+            let what = format!("no answer about {}", resource.name);
+            ErrorReport::new(
+                ErrorId::TimedOut,
+                what,
+                "its engine has not reported anything yet",
+            )
+        })
+    }
+
+    // --- Room --------------------------------------------------------------------------------
+
+    /// Reports how much room the disks here have. With `gives_way` they may be overwritten instead: the asking node
+    /// becomes the first Primary, and an operator has agreed.
+    pub(crate) fn room_order(
+        &self,
+        resource: &ResourceConfig,
+        size: Option<u64>,
+        gives_way: bool,
+    ) -> Outcome {
+        if gives_way {
+            return self.give_way(resource);
+        }
+        if size.is_none() && self.presence(resource) == Presence::Away {
+            return Ok(Response::Room(self.room_away(resource)?));
+        }
+        self.room_here(resource, size).map(Response::Room)
+    }
+
+    /// The report for a resource that is not up: it has no room. The other node asks for it before it becomes the
+    /// first Primary, to learn what is on the new disks here.
+    fn room_away(&self, resource: &ResourceConfig) -> Result<RoomReport, ErrorReport> {
+        let new_disks = self.new_disks(resource);
+        Ok(RoomReport {
+            disk: String::new(),
+            disk_bytes: 0,
+            meta: String::new(),
+            meta_bytes: 0,
+            meta_needed_bytes: None,
+            volumes: resource.row().check(resource.id()),
+            occupied: self.occupied(resource)?,
+            disks_silent: new_disks.is_none(),
+            new_disks: new_disks.unwrap_or_default(),
+        })
+    }
+
+    /// Measures the devices here. With a `size`, a metadata file is first made long enough for it.
+    pub(crate) fn room_here(
+        &self,
+        resource: &ResourceConfig,
+        size: Option<u64>,
+    ) -> Result<RoomReport, ErrorReport> {
+        self.check_running(resource)?;
+        let mut room = self.measure(resource, None)?;
+        let row = resource.row();
+        let before = row.offset(row.last_place()).0;
+        let needed = size.map(|size| {
+            let blocks = BlockCount::whole_blocks_in(ByteLen(before.saturating_add(size)));
+            Layout::for_volume(blocks, room.options).map_or(u64::MAX, |it| it.total().0)
+        });
+        // A sparse file may be long enough and still have no space allocated.
+        if let Some(needed) = needed.filter(|needed| *needed < u64::MAX) {
+            room = self.measure(resource, Some(needed))?;
+        }
+        let path = |path: &Path| path.display().to_string();
+        let paths = resource.volumes.last().map(|it| it.replica(self.node));
+        let new_disks = self.new_disks(resource);
+        Ok(RoomReport {
+            disk: paths.map_or_else(String::new, |it| path(&it.disk)),
+            disk_bytes: room.device.0.saturating_sub(before),
+            meta: resource.meta(self.node).to_string(),
+            meta_bytes: room.meta.0,
+            meta_needed_bytes: needed,
+            volumes: row.check(resource.id()),
+            occupied: self.occupied(resource)?,
+            disks_silent: new_disks.is_none(),
+            new_disks: new_disks.unwrap_or_default(),
+        })
+    }
+
+    fn measure(&self, resource: &ResourceConfig, meta: Option<u64>) -> Result<Room, ErrorReport> {
+        let id = resource.id();
+        let before = self.snapshot_of(resource)?.room.map_or(0, |it| it.number);
+        self.command(ShardCommand::Measure {
+            resource: id,
+            meta: meta.map(ByteLen),
+        });
+        let measured = self.board.wait(ORDER_TIMEOUT, |board| {
+            let engine = board.shard_state(id).map(|it| &it.engine);
+            let room = engine.and_then(|it| it.room.filter(|it| it.number > before));
+            let is_attached = engine.is_some_and(|it| it.disk != DiskState::Diskless);
+            (room.is_some() || !is_attached).then_some(room)
+        });
+        measured.flatten().ok_or_else(|| {
+            let what = format!("the devices of {} could not be measured", resource.name);
+            let why = format!("no backing device is attached on {}", self.name());
+            ErrorReport::new(ErrorId::NotAttached, what, why)
+        })
+    }
+
+    pub(crate) fn room_there(
+        &self,
+        resource: &ResourceConfig,
+        size: Option<u64>,
+        asker: Asker,
+    ) -> Result<RoomReport, ErrorReport> {
+        let target = self.node.peer();
+        let peer = self.config.node_name(target);
+        let request = Request {
+            verb: Verb::Room {
+                resource: resource.name.clone(),
+                size,
+                gives_way: false,
+            },
+            node: Some(peer.to_owned()),
+            timeout_ms: None,
+        };
+        let mut kept = Kept::default();
+        let passed = self.pass_on(target, &request, asker, &mut kept);
+        let what = || format!("{} is not resized", resource.name);
+        match (passed, kept.0) {
+            (Ok(()), Some(Response::Room(room))) => Ok(room),
+            (Ok(()), Some(Response::Error(report))) if report.id == ErrorId::BadRequest.code() => {
+                let why = format!("the daemon of {peer} does not support this: {}", report.why);
+                let report = ErrorReport::new(ErrorId::BadRequest, what(), why);
+                Err(report.next(format!("install this version of twinblk on {peer}, too")))
+            }
+            (Ok(()), Some(Response::Error(report))) => Err(report),
+            _ => {
+                let why = format!("{peer} did not say how much space it has");
+                Err(ErrorReport::new(ErrorId::NodeUnreachable, what(), why))
+            }
+        }
+    }
+
+    // --- The end -----------------------------------------------------------------------------
+
+    /// Waits for the end of the first growth whose number is above `since`.
+    pub(crate) fn await_growth(
+        &self,
+        growing: &Growing<'_>,
+        since: u64,
+        timeout: Option<Duration>,
+        answers: &mut dyn Answers,
+    ) -> Result<GrowReport, ErrorReport> {
+        let (id, name) = (growing.resource.id(), &growing.name);
+        let deadline = clock::now().plus(timeout.unwrap_or(ORDER_TIMEOUT));
+        let mut told = None;
+        loop {
+            let left = deadline.since(clock::now());
+            let mut newest = None;
+            let ended = self.board.wait(left.min(TELL_EVERY), |board| {
+                let shard = board.shard_state(id)?;
+                newest = shard.engine.grow.filter(|it| it.number > since);
+                newest.filter(|it| it.end.is_some())
+            });
+            if let Some(report) = ended {
+                return Ok(report);
+            }
+            let percent = newest.map(|it| it.zeroed_blocks * 100 / it.new_blocks.max(1));
+            if percent.is_some() && percent != told {
+                told = percent;
+                let percent = percent.unwrap_or(0);
+                let message =
+                    format!("{name}: {percent} % of the new space is zeroed on this node");
+                answers.send(&Response::Progress { message }).ok();
+            }
+            // If the client has left, only its connection slot is freed: the engines go on.
+            if left.is_zero() || answers.is_gone() {
+                let what = format!("{name} is still being enlarged");
+                let why = "this continues automatically; NBD clients see the new size when it has finished";
+                let report = ErrorReport::new(ErrorId::TimedOut, what, why);
+                return Err(report.next("to wait for it, run the command again with --timeout"));
+            }
+        }
+    }
+
+    pub(crate) fn grown_outcome(
+        &self,
+        growing: &Growing<'_>,
+        report: &GrowReport,
+        now: u64,
+    ) -> Outcome {
+        let name = &growing.name;
+        let peer = self.config.node_name(self.node.peer());
+        let size = size_text(growing.own(report.to_blocks));
+        let why = match report.end {
+            Some(GrowEnd::Undecided) => {
+                let what = format!("it is not known yet whether {name} is {size}");
+                let why = "its new size was being decided when this node lost its role or its disk";
+                let report = ErrorReport::new(ErrorId::NotResized, what, why);
+                return Err(report.next(format!("twinadm status {}", growing.resource.name)));
+            }
+            Some(GrowEnd::Done) | None => {
+                let message = format!(
+                    "{name} is {size} now; NBD clients see this when they connect again; write size = \"{size}\" \
+                     into the files of both nodes"
+                );
+                return done(true, message);
+            }
+            Some(GrowEnd::NotMirrored) => "both replicas must be in sync and connected".to_owned(),
+            Some(GrowEnd::NoRoom) => {
+                format!("a device of {} no longer has enough space", self.name())
+            }
+            Some(GrowEnd::OtherVolumes) => {
+                "the volumes that wait to join have changed since this command began".to_owned()
+            }
+            Some(GrowEnd::PeerFailed(error)) => format!("{peer} could not do its part: {error}"),
+            Some(GrowEnd::DiskFailed(error)) => {
+                format!("the disk of {} failed: {error}", self.name())
+            }
+            Some(GrowEnd::SessionLost) => format!("the connection to {peer} was lost"),
+            Some(GrowEnd::ViewChanged) => "something else was decided in the meantime".to_owned(),
+            Some(GrowEnd::RoleChanged) => format!("{} is no longer Primary", self.name()),
+        };
+        Err(ErrorReport::new(ErrorId::NotResized, stays(name, now), why))
+    }
+}
+
+fn stays(name: &str, now: u64) -> String {
+    match now {
+        0 => format!("{name} was not added"),
+        now => format!("{name} stays {}", size_text(now)),
+    }
+}
+
+/// Says which disk keeps a volume of `now` bytes from growing, if only the other node's was enlarged. `disks`: node,
+/// path and length of both.
+fn smaller_disk(disks: [(&str, &str, u64); 2], now: u64) -> Option<String> {
+    let [one, other] = disks;
+    let ((node, path, _), (.., larger)) = match one.2 < other.2 {
+        true => (one, other),
+        false => (other, one),
+    };
+    let is_enlarged = larger >= now + BLOCK_LEN;
+    is_enlarged.then(|| format!("; to enlarge it, first enlarge {path} on {node}, too"))
+}
+
+/// The refusal if a device of `node`, given by path and length, is shorter than `needed`.
+fn no_room(
+    what: String,
+    node: &str,
+    device: (&str, u64),
+    needed: u64,
+    is_meta: bool,
+) -> ErrorReport {
+    let (path, len) = device;
+    let why = format!(
+        "{path} is {} on {node}, but {} are needed",
+        size_text(len),
+        size_text(needed)
+    );
+    let is_device = Path::new(path).starts_with("/dev") && !Path::new(path).starts_with("/dev/shm");
+    if is_meta && !is_device {
+        let needed = size_text(needed);
+        let why = format!("{path} on {node} cannot grow to {needed}: its filesystem is too full");
+        let report = ErrorReport::new(ErrorId::NoRoom, what, why);
+        return report
+            .next(format!("free space on the filesystem of {path} on {node}"))
+            .next("then run the command again");
+    }
+    let path = quoted(path);
+    let extend = match is_device {
+        true => format!("on {node}: lvextend -L {needed}b {path}"),
+        false => format!("on {node}: truncate -s {needed} {path}"),
+    };
+    ErrorReport::new(ErrorId::NoRoom, what, why)
+        .next(extend)
+        .next("then run the command again")
+}
+
+/// Words that say that all volumes of the resource are affected: they are attached and detached together, whichever
+/// one was named.
+pub(crate) fn all_volumes(resource: &ResourceConfig) -> String {
+    match resource.volumes.len() {
+        1 => String::new(),
+        count => format!(", with its {count} volumes,"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Story: only one logical volume was extended before `resize`.
+    #[test]
+    fn the_disk_that_was_not_enlarged_is_named() {
+        const NOW: u64 = 64 << 20;
+        let told = |a, b| smaller_disk([("kvm-a", "/d/a", a), ("kvm-b", "/d/b", b)], NOW);
+        assert!(told(NOW * 2, NOW).unwrap().contains("/d/b on kvm-b"));
+        assert!(told(NOW, NOW * 2).unwrap().contains("/d/a on kvm-a"));
+        assert_eq!(told(NOW, NOW), None);
+        assert_eq!(told(NOW + BLOCK_LEN - 1, NOW), None, "no whole block");
+    }
+}

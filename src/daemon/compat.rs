@@ -1,0 +1,94 @@
+//! The paths under which the released version exports parts of the daemon. Nothing in this tree uses them.
+
+#[doc(hidden)]
+pub mod args {
+    pub use crate::daemon::runtime::args::{Command, Flags, help, parse};
+}
+
+#[doc(hidden)]
+pub mod beacon_io {
+    pub use crate::daemon::net::udp::{Carrier, DATAGRAM_LEN_MAX};
+}
+
+#[doc(hidden)]
+pub mod board {
+    pub use crate::daemon::state::board::{
+        ActivationBoard, Board, BoardState, GuestBoard, GuestShown, Incoming, PlacementShown,
+        Presence, RateMeter, ResourceBoard, WayBackShown,
+    };
+}
+
+#[doc(hidden)]
+pub mod control_socket {
+    pub use crate::daemon::rpc::control_socket::{
+        Answers, Asker, CLIENTS_MAX, CONTROL_SOCKET, ControlHandler, ControlServer,
+    };
+}
+
+#[doc(hidden)]
+pub mod force_order {}
+
+#[doc(hidden)]
+pub mod incoming_calls {
+    pub use crate::daemon::net::incoming::{Call, INCOMING_CALLS_MAX, IncomingCall};
+    pub use crate::daemon::rpc::incoming_calls::{CallPolicy, IncomingCalls};
+}
+
+#[doc(hidden)]
+pub mod join_issuer {
+    pub use crate::daemon::rpc::join_issuer::Issuer;
+}
+
+#[doc(hidden)]
+pub mod listeners {
+    pub use crate::daemon::os::listeners::{
+        Inherited, InheritedSockets, KeptListeners, ListenAddress, become_again,
+    };
+}
+
+#[doc(hidden)]
+pub mod mailbox {
+    pub use crate::daemon::os::mailbox::Mailbox;
+}
+
+#[doc(hidden)]
+pub mod notify {
+    pub use crate::daemon::os::sd_notify::{VARIABLE, forget, keep, notify, tell_manager};
+}
+
+#[doc(hidden)]
+pub mod resync_snapshots {
+    pub use crate::daemon::monitors::snapshots::{Kept, Question};
+}
+
+#[doc(hidden)]
+pub mod security {
+    pub use crate::daemon::net::security::{Mismatch, Security};
+}
+
+#[doc(hidden)]
+pub mod shard_api {
+    pub use crate::daemon::shard::api::{
+        AttachFailure, AttachSetup, InheritedSocket, MigrationSide, NbdAccess, NbdClient, NbdTcp,
+        OpenDevices, PathTraffic, READ_ONLY_SUFFIX, ResourceSetup, SHARD_COMMANDS_MAX,
+        ShardCommand, ShardEvent, ShardHandle, ShardSetup, ShardSink, ShardSnapshot, StoredMarks,
+        Traffic, VolumeSnapshot,
+    };
+}
+
+#[doc(hidden)]
+pub mod status {
+    pub use crate::daemon::report::status::{Moment, StatusContext, assemble, refusal_words};
+}
+
+#[doc(hidden)]
+pub mod store_thread {
+    pub use crate::daemon::quorum::store::{
+        Persisted, STORE_REQUESTS_MAX, StoreRequest, StoreSink, start,
+    };
+}
+
+#[doc(hidden)]
+pub mod wire {
+    pub use crate::daemon::net::wire::Wire;
+}

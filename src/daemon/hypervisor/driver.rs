@@ -1,0 +1,543 @@
+//! One guest's driver: a thread that carries out one job at a time and may hang with it.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::io::pidfd::PidFd;
+use replicator::types::{Instant, ResourceId};
+
+use super::disk_presence::Presence;
+use super::guardian::{self, Charge};
+use super::guardian_links::{GuardLinks, guests_in, socket_of};
+use super::memory::SharedRoom;
+use super::overview::Answer;
+use super::process::{Mark, hold};
+use super::stopped::Stopped;
+use super::supervisor::Finished;
+use super::virsh::Hypervisor;
+use super::watchdog::{Ward, Warden};
+use crate::daemon::monitors::placement::NewerThere;
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::guests::definition::{Build, build_of, check_disk, disks_needed};
+use crate::guests::{Bound, DomainState, Fault, Order, OrderId, PauseReason, ProcessId, Seen};
+
+/// A guest's state machine has at most one job under way.
+const JOBS_MAX: usize = 1;
+
+/// How often a guest's definition is read when no order needs it. Backups, which may put a file in front of the disk,
+/// come daily.
+const INSPECT_EVERY: Duration = Duration::from_secs(60);
+
+/// An order for a driver.
+pub(super) type Job = (OrderId, Order);
+
+/// One guest as its driver knows it.
+pub(super) struct Driver {
+    pub(super) id: ResourceId,
+    pub(super) resource: String,
+    pub(super) hypervisor: Box<dyn Hypervisor>,
+    pub(super) mark: Mark,
+    pub(super) links: Arc<GuardLinks>,
+    /// Directory of the guardians' sockets.
+    pub(super) guardians: PathBuf,
+    pub(super) warden: Arc<Warden>,
+    pub(super) kill_after: Duration,
+    pub(super) answers: Arc<Mailbox<Finished>>,
+    pub(super) inspection: Option<Inspection>,
+    /// What the guest is made of, by the definition that was read last.
+    pub(super) build: Build,
+    pub(super) presence: Presence,
+    pub(super) stopped: Stopped,
+    pub(super) newer: Arc<NewerThere>,
+    pub(super) room: SharedRoom,
+}
+
+/// What was found behind the guest's disk.
+pub(super) struct Inspection {
+    at: Instant,
+    /// The process that was checked; `None`: the definition for the next start.
+    of: Option<ProcessId>,
+    astray: Option<Fault>,
+}
+
+impl Driver {
+    /// Starts the thread; it ends when the sender is dropped and its last job is over.
+    pub(super) fn start(self) -> io::Result<SyncSender<Job>> {
+        let (sender, jobs) = sync_channel(JOBS_MAX);
+        spawn_named("guest", STACK_LEN, move || self.run(&jobs))?;
+        Ok(sender)
+    }
+
+    fn run(mut self, jobs: &Receiver<Job>) {
+        while let Ok((id, order)) = jobs.recv() {
+            let result = self.contained(|it| it.carry_out(order));
+            let looked = self.contained(|it| Ok(it.look(order == Order::Glance)));
+            let (process, seen) = looked.unwrap_or_else(|fault| self.look_at_process(fault));
+            let finished = Finished::Job {
+                resource: self.id,
+                order: id,
+                result,
+                seen: Box::new(seen),
+                process,
+                build: self.build.clone(),
+            };
+            if self.answers.push(finished).is_err() {
+                tracing::error!(
+                    resource = self.resource,
+                    "the thread for guests does not answer"
+                );
+            }
+        }
+    }
+
+    /// Carries out a step of a job. A panic in it is a bug that must not end the daemon, on which other guests depend.
+    /// But the job needs an answer: until then this guest would be neither started nor stopped.
+    fn contained<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        catch_unwind(AssertUnwindSafe(|| step(self))).unwrap_or_else(|_| {
+            let what = "a bug in twinblk: the driver of the guest panicked";
+            tracing::error!(resource = self.resource, "{what}; its message is above");
+            Err(Fault::Said(what.to_owned()))
+        })
+    }
+
+    fn carry_out(&mut self, order: Order) -> Result<(), Fault> {
+        match order {
+            Order::Look | Order::Glance => Ok(()),
+            Order::Inspect => {
+                let process = self.mark.find().ok().flatten();
+                self.inspect(process.map(|(id, _)| id)).map(drop)
+            }
+            Order::Forget => self.forget(),
+            Order::Create => match self.other_guest() {
+                Some(other) => Err(Fault::OtherGuest(other.pid)),
+                None => self.create(),
+            },
+            Order::Guard(process) => {
+                self.stopped.forget();
+                self.guard(process)
+            }
+            Order::Resume => self.hypervisor.resume(),
+            Order::Shutdown => {
+                self.stopped.note();
+                self.hypervisor.shutdown()
+            }
+            Order::Destroy => {
+                self.stopped.note();
+                self.hypervisor.destroy()
+            }
+            Order::Freeze(_) | Order::Thaw(_) | Order::Kill(_) => {
+                unreachable!("signals are not sent by the driver")
+            }
+        }
+    }
+
+    /// Why the guest must not be started from the volume, if it has newer data on the other host.
+    fn newer_there(&self) -> Option<Fault> {
+        self.newer.place(&self.resource).map(Fault::NewerThere)
+    }
+
+    /// Creates the guest, but not with a disk other than the resource: it would continue with what that held when the
+    /// resource left this host.
+    fn create(&mut self) -> Result<(), Fault> {
+        if let Some(newer) = self.newer_there() {
+            return Err(newer);
+        }
+        // A time-out here must not count as one of the start: nothing was begun that may still appear.
+        let silent = |fault| match fault {
+            Fault::TimedOut => Fault::Said("libvirt does not report its disk".to_owned()),
+            fault => fault,
+        };
+        match self.inspect(None).map_err(silent)? {
+            // A hook of libvirt may bring a missing disk; if not, libvirt itself reports it.
+            None | Some(Fault::NotHere { .. }) => {
+                // Here, and not in the state machine: the definition has just been read.
+                let needed = self.build.memory_bytes.unwrap_or(0);
+                self.room
+                    .lock()
+                    .claim(self.id, needed)
+                    .map_err(Fault::NoRoom)?;
+                self.hypervisor.create()
+            }
+            Some(astray) => Err(astray),
+        }
+    }
+
+    fn forget(&mut self) -> Result<(), Fault> {
+        // With a new `[guest]` table, the domain may still be that of another guest, whose memory is as new as its
+        // disk.
+        if self.inspect(None)? == Some(Fault::OtherDisk) {
+            return Ok(());
+        }
+        if self.hypervisor.forget()? {
+            tracing::warn!(
+                resource = self.resource,
+                "the saved memory of its guest is discarded, because the volume has been served elsewhere since"
+            );
+        }
+        Ok(())
+    }
+
+    /// Why the guest's disk is not the resource, by its definition as it is now; `None` if it is.
+    fn inspect(&mut self, process: Option<ProcessId>) -> Result<Option<Fault>, Fault> {
+        let definition = self.hypervisor.definition(process.is_some())?;
+        Ok(self.judge(process, clock::now(), &definition))
+    }
+
+    /// Like [`Self::inspect`], with a definition that was read `at` this time.
+    fn judge(
+        &mut self,
+        process: Option<ProcessId>,
+        at: Instant,
+        definition: &str,
+    ) -> Option<Fault> {
+        self.build = build_of(definition);
+        let socket = self.mark.socket().to_string_lossy();
+        let mut astray = check_disk(definition, &socket).err();
+        if astray.is_none() && process.is_none() {
+            astray = self.presence.missing(disks_needed(definition));
+        }
+        self.inspection = Some(Inspection {
+            at,
+            of: process,
+            astray: astray.clone(),
+        });
+        astray
+    }
+
+    /// Like [`Self::inspect`], but uses a result of the last minute if nothing was wrong then, or else what the
+    /// hypervisor has said about all guests since.
+    fn astray(&mut self, process: Option<ProcessId>, answer: Option<Answer>) -> Option<Fault> {
+        let known = self.inspection.as_ref().filter(|it| it.of == process);
+        let was_fine = known.is_some_and(|it| it.astray.is_none());
+        let is_new = known.is_some_and(|it| clock::now().since(it.at) < INSPECT_EVERY);
+        let is_due = !(was_fine && is_new);
+        // After a fault the guest is asked about alone, so that a repair is noticed soon.
+        let answer = answer.filter(|it| was_fine && known.is_some_and(|known| known.at < it.at));
+        if is_due && let Some(answer) = answer {
+            self.judge(process, answer.at, &answer.definition);
+        } else if is_due && self.inspect(process).is_err() {
+            // A result for another process says nothing about this one.
+            self.inspection.take_if(|it| it.of != process);
+        }
+        self.inspection.as_ref()?.astray.clone()
+    }
+
+    /// A running process that was this resource's guest under the previous daemon. `domain` may have been changed in
+    /// the configuration since, and libvirt lets two domains have the same disk.
+    fn other_guest(&self) -> Option<ProcessId> {
+        let known = guests_in(&self.guardians, &self.resource);
+        known.into_iter().find(|guest| hold(*guest).is_some())
+    }
+
+    /// What the hypervisor has said about all guests, if the kernel agrees that this one runs, or that it does not.
+    fn glance(&mut self) -> Option<(Answer, Option<(ProcessId, PidFd)>)> {
+        let answer = self.hypervisor.known()?;
+        let process = self.mark.find_again().ok()?;
+        let is_off = matches!(answer.state, DomainState::Off(_));
+        (process.is_none() == is_off).then_some((answer, process))
+    }
+
+    /// Checks the guest: first its state by the hypervisor, then its process by the kernel, which does not hang.
+    /// `glances`: the hypervisor need not be asked if no guest has changed.
+    fn look(&mut self, glances: bool) -> (Option<(ProcessId, PidFd)>, Seen) {
+        let glimpse = if glances { self.glance() } else { None };
+        let (domain, answer, process) = match glimpse {
+            Some((answer, process)) => (Ok(answer.state), Some(answer), process),
+            None => {
+                let domain = self.hypervisor.state();
+                let process = self.mark.find().unwrap_or_else(|error| {
+                    tracing::error!(%error, resource = self.resource, "processes cannot be examined");
+                    None
+                });
+                (domain, None, process)
+            }
+        };
+        let domain = self.stopped.explain(domain);
+        let guarded = process.as_ref().map(|(id, _)| {
+            let socket = self.socket_of(*id);
+            let there = GuardLinks::is_there(&socket);
+            if !there {
+                self.links.forget(&socket);
+            }
+            there
+        });
+        let id = process.as_ref().map(|(id, _)| *id);
+        // A hypervisor that does not answer is not asked more questions, and what it said last counts.
+        let astray = match domain.is_ok() {
+            true => self.astray(id, answer),
+            false => {
+                let known = self.inspection.as_ref().filter(|it| it.of == id);
+                known.and_then(|it| it.astray.clone())
+            }
+        };
+        if id.is_some() && self.links.until().is_some() {
+            self.newer.note_started(&self.resource);
+        }
+        let newer = self.newer_there().filter(|_| id.is_none());
+        let disk_error = match domain {
+            Ok(DomainState::Paused(PauseReason::IoError)) => self.hypervisor.disk_error(),
+            _ => Ok(None),
+        };
+        let seen = Seen {
+            process: id,
+            domain,
+            guarded,
+            astray: newer.or(astray),
+            disk_error: disk_error.unwrap_or_default(),
+        };
+        (process, seen)
+    }
+
+    /// Replaces [`Self::look`] when that failed with a `fault`: a guest that runs must not count as stopped.
+    fn look_at_process(&mut self, fault: Fault) -> (Option<(ProcessId, PidFd)>, Seen) {
+        let found = self.contained(|it| Ok(it.mark.find().ok().flatten()));
+        let process = found.unwrap_or_default();
+        let seen = Seen {
+            process: process.as_ref().map(|(id, _)| *id),
+            domain: Err(fault),
+            guarded: None,
+            astray: None,
+            disk_error: None,
+        };
+        (process, seen)
+    }
+
+    fn socket_of(&self, process: ProcessId) -> PathBuf {
+        socket_of(&self.guardians, &self.resource, process, self.kill_after)
+    }
+
+    fn guard(&self, process: ProcessId) -> Result<(), Fault> {
+        self.begin_guardian(process)?;
+        // This node is no longer active, and the guardian knows until when the guest may run.
+        let Some(until) = self.links.until() else {
+            return Ok(());
+        };
+        let ward = Ward {
+            resource: self.id,
+            name: self.resource.clone(),
+            process,
+            bound: Bound {
+                until,
+                kill_after: self.kill_after,
+            },
+        };
+        let guarded = self.warden.guard(&ward, || self.links.until());
+        guarded.map_err(Fault::NoGuardian)
+    }
+
+    fn begin_guardian(&self, process: ProcessId) -> Result<(), Fault> {
+        let socket = self.socket_of(process);
+        if self.links.add(&socket) {
+            return Ok(());
+        }
+        let not_active = || Fault::NoGuardian("this node no longer serves the volume".to_owned());
+        let charge = Charge {
+            process,
+            socket,
+            until: self.links.until().ok_or_else(not_active)?,
+            kill_after: self.kill_after,
+            name: self.resource.clone(),
+        };
+        guardian::start(&charge).map_err(Fault::NoGuardian)?;
+        // This also tells it what may have changed since it was started.
+        match self.links.add(&charge.socket) {
+            true => Ok(()),
+            false => Err(Fault::NoGuardian("it does not answer".to_owned())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::fd::AsFd;
+    use std::path::Path;
+    use std::process::Command;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use nix::poll::{PollFd, PollFlags};
+
+    use super::*;
+    use crate::config::WatchdogMode;
+    use crate::daemon::hypervisor::process::start_of;
+    use crate::daemon::os::polling::poll_until;
+    use crate::guests::Ended;
+    use crate::stand_in::StandIn;
+    use crate::test_dir::TestDir;
+
+    /// Counts the orders to create the guest.
+    struct Counting(Arc<AtomicUsize>);
+
+    const SOCKET: &str = "/run/vm-web.sock";
+    const KILL_AFTER: Duration = Duration::from_millis(500);
+
+    impl Hypervisor for Counting {
+        fn definition(&self, _runs: bool) -> Result<String, Fault> {
+            Ok(format!("<disk ><source path='{SOCKET}'/></disk>"))
+        }
+
+        fn state(&self) -> Result<DomainState, Fault> {
+            Ok(DomainState::Off(Ended::Never))
+        }
+
+        /// Differs from [`Self::state`], so that tests can see which of the two was used.
+        fn known(&self) -> Option<Answer> {
+            Some(Answer {
+                at: clock::now(),
+                state: DomainState::Off(Ended::ByHand),
+                definition: self.definition(false).ok()?.into(),
+            })
+        }
+
+        fn disk_error(&self) -> Result<Option<String>, Fault> {
+            Ok(None)
+        }
+
+        fn create(&self) -> Result<(), Fault> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Ok(())
+        }
+
+        fn forget(&self) -> Result<bool, Fault> {
+            Ok(false)
+        }
+
+        fn resume(&self) -> Result<(), Fault> {
+            Ok(())
+        }
+
+        fn shutdown(&self) -> Result<(), Fault> {
+            Ok(())
+        }
+
+        fn destroy(&self) -> Result<(), Fault> {
+            Ok(())
+        }
+    }
+
+    fn driver(guardians: &Path, made: &Arc<AtomicUsize>) -> Driver {
+        let dir = guardians.to_owned();
+        Driver {
+            id: ResourceId::of_name("vm-web"),
+            resource: "vm-web".to_owned(),
+            hypervisor: Box::new(Counting(Arc::clone(made))),
+            mark: Mark::new("web-q35", Path::new(SOCKET)),
+            links: Arc::default(),
+            guardians: dir.clone(),
+            warden: Arc::new(Warden::new(dir.clone(), dir, WatchdogMode::Off, None)),
+            kill_after: KILL_AFTER,
+            answers: Arc::new(Mailbox::new(1).unwrap()),
+            inspection: None,
+            build: Build::default(),
+            presence: Presence::default(),
+            stopped: Stopped::new(guardians, "vm-web"),
+            newer: Arc::default(),
+            room: SharedRoom::default(),
+        }
+    }
+
+    /// Story: since a snapshot the guest had written to a file of the other host, which died. `blockcommit` had copied
+    /// half of the file into the volume, and the guest booted from that.
+    #[test]
+    fn no_guest_is_made_from_a_volume_that_lacks_its_newest_data() {
+        let dir = TestDir::new("newest-elsewhere");
+        let made = Arc::new(AtomicUsize::new(0));
+        let mut driver = driver(&dir, &made);
+        let place = "kvm-a, where vda is /images/web.b".to_owned();
+        let newer = Fault::NewerThere(place.clone());
+        driver.newer.note("vm-web", Some(place.clone()));
+        assert_eq!(driver.look(false).1.astray, Some(newer.clone()));
+        assert_eq!(driver.carry_out(Order::Create), Err(newer));
+        assert_eq!(made.load(Ordering::Relaxed), 0);
+        driver.newer.note("vm-web", None);
+        assert_eq!(driver.look(false).1.astray, None);
+        assert_eq!(driver.carry_out(Order::Create), Ok(()));
+
+        // Somebody starts it all the same. That decides, if this node serves the volume.
+        driver.newer.note("vm-web", Some(place));
+        let _guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=web-q35", SOCKET]);
+        for serves in [false, true] {
+            driver.links.set_until(serves.then_some(Instant::NEVER));
+            assert!(driver.look(false).0.is_some());
+            assert_eq!(driver.newer.place("vm-web").is_none(), serves);
+        }
+    }
+
+    /// Story: a bug ended the driver of one guest. Nobody noticed until a failover, which could not stop that guest.
+    #[test]
+    fn a_job_that_panics_is_answered_and_the_next_one_is_done() {
+        let dir = TestDir::new("driver-panics");
+        let driver = driver(&dir, &Arc::default());
+        let answers = Arc::clone(&driver.answers);
+        let jobs = driver.start().unwrap();
+        // The driver sends no signals: this order stands for any bug.
+        let bug = Order::Freeze(ProcessId { pid: 1, start: 0 });
+        for (nr, job, fails) in [(0, bug, true), (1, Order::Look, false)] {
+            jobs.send((OrderId(nr), job)).unwrap();
+            let deadline = clock::now().plus(Duration::from_secs(60));
+            let answer = loop {
+                if let Some(answer) = answers.drain().pop_front() {
+                    break answer;
+                }
+                assert!(clock::now() < deadline, "no answer to {job:?}");
+                let mut fds = [PollFd::new(answers.as_fd(), PollFlags::POLLIN)];
+                poll_until(&mut fds, Some(deadline));
+            };
+            let Finished::Job { order, result, .. } = answer else {
+                panic!("not an answer to a job");
+            };
+            assert_eq!((order, result.is_err()), (OrderId(nr), fails));
+        }
+    }
+
+    /// Fifty idle guests need no `virsh` each. But libvirt is asked when it matters, and when the kernel disagrees.
+    #[test]
+    fn a_glance_asks_nothing_unless_something_has_changed() {
+        let dir = TestDir::new("glance");
+        let mut driver = driver(&dir, &Arc::default());
+        driver.mark = Mark::new("glanced-at", Path::new(SOCKET));
+        let (known, asked) = (Ended::ByHand, Ended::Never);
+        let mut is_said = |how, glances| {
+            let (process, seen) = driver.look(glances);
+            assert_eq!(seen.domain, Ok(DomainState::Off(how)));
+            process.is_some()
+        };
+        assert!(!is_said(known, true));
+        assert!(!is_said(asked, false));
+        let guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=glanced-at", SOCKET]);
+        assert!(is_said(asked, false));
+        assert!(is_said(asked, true), "libvirt has it off, and it runs");
+        drop(guest);
+        assert!(!is_said(known, true));
+    }
+
+    /// Story: the configuration names another domain, and the daemon was killed and started again. The previous guest
+    /// still has the disk; a second one would destroy its filesystem.
+    #[test]
+    fn no_guest_is_made_while_one_of_another_domain_lives() {
+        let dir = TestDir::new("other-guest");
+        let made = Arc::new(AtomicUsize::new(0));
+        let mut driver = driver(&dir, &made);
+        let mut web = Command::new("sleep").arg("1000").spawn().unwrap();
+        let pid = i32::try_from(web.id()).unwrap();
+        let start = start_of(pid).unwrap();
+        let guest = ProcessId { pid, start };
+        fs::write(socket_of(&dir, "vm-web", guest, KILL_AFTER), "its guardian").unwrap();
+        let refused = driver.carry_out(Order::Create);
+        assert_eq!(refused, Err(Fault::OtherGuest(pid)));
+        assert_eq!(made.load(Ordering::Relaxed), 0);
+        web.kill().unwrap();
+        web.wait().unwrap();
+        assert_eq!(driver.carry_out(Order::Create), Ok(()));
+        assert_eq!(made.load(Ordering::Relaxed), 1);
+    }
+}

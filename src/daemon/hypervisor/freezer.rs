@@ -1,0 +1,128 @@
+//! Freezes a guest's cgroup after its SIGSTOP, and thaws it after its SIGCONT or SIGKILL (docs/design.md#guests).
+//!
+//! Anybody's SIGCONT undoes a SIGSTOP, and helper processes get neither. But the kernel has one lock for all cgroups,
+//! which others may hold for long. So a thread of its own does everything that concerns the cgroup.
+//!
+//! Invariant: no signal waits for a cgroup.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock};
+use std::thread::JoinHandle;
+
+use nix::sys::signal::Signal;
+
+use super::cgroup::{Cgroup, Version};
+use super::process::hold;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::guests::ProcessId;
+
+/// What `status` says of a guest that only gets signals.
+const BY_SIGNAL: &str = "signal";
+
+/// The freezer of one process of a guest. Its thread ends when this is dropped.
+pub(super) struct Freezer {
+    process: ProcessId,
+    shared: Arc<Shared>,
+    wake: SyncSender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// Whether the cgroup should be frozen. Only the newest wish counts.
+    frozen: AtomicBool,
+    way: OnceLock<&'static str>,
+}
+
+impl Freezer {
+    /// Begins to look for the cgroup of `process`, which is the guest of `resource`. It is left as it is found.
+    pub(super) fn start(resource: &str, process: ProcessId) -> Self {
+        let shared = Arc::new(Shared::default());
+        let (wake, woken) = sync_channel(1);
+        let (own, name) = (Arc::clone(&shared), resource.to_owned());
+        let run = move || own.serve(&name, process, &woken);
+        let thread = spawn_named("freezer", STACK_LEN, run).inspect_err(|error| {
+            tracing::warn!(%error, resource, "no thread for its guest's cgroup: only SIGSTOP can freeze it");
+            shared.way.set(BY_SIGNAL).ok();
+        });
+        Self {
+            process,
+            shared,
+            wake,
+            thread: thread.ok(),
+        }
+    }
+
+    /// Makes `freezer` that of `process`, or none without one.
+    pub(super) fn follow(freezer: &mut Option<Self>, resource: &str, process: Option<ProcessId>) {
+        if freezer.as_ref().map(|it| it.process) != process {
+            *freezer = process.map(|process| Self::start(resource, process));
+        }
+    }
+
+    /// Does to the cgroup what belongs to a signal that the guest has just got. Never blocks.
+    ///
+    /// After SIGKILL it is thawed: cgroup v1 lets no frozen process die, and helpers have to notice their guest's end.
+    /// The guest executes no more instructions then.
+    pub(super) fn note_signal(&self, signal: Signal) {
+        let frozen = signal == Signal::SIGSTOP;
+        self.shared.frozen.store(frozen, Ordering::SeqCst);
+        // If the channel is full, the thread has yet to read the wish.
+        self.wake.try_send(()).ok();
+    }
+
+    /// How the guest is frozen, in the words of `status`; `None` until that is known.
+    pub(super) fn way(&self) -> Option<&'static str> {
+        self.shared.way.get().copied()
+    }
+
+    /// Waits until all wishes are carried out, for a process that is about to end. May block.
+    pub(super) fn finish(self) {
+        drop(self.wake);
+        if let Some(thread) = self.thread {
+            thread.join().ok();
+        }
+    }
+}
+
+impl Shared {
+    fn serve(&self, resource: &str, process: ProcessId, woken: &Receiver<()>) {
+        let by_signal = |why| {
+            self.way.set(BY_SIGNAL).ok();
+            tracing::info!(resource, "only SIGSTOP can freeze its guest: {why}");
+        };
+        let cgroup = match Cgroup::of(process.pid) {
+            // Otherwise its id may have been that of another process.
+            Ok(cgroup) if hold(process).is_some() => cgroup,
+            Ok(_) => return,
+            Err(why) => return by_signal(why),
+        };
+        match cgroup.check() {
+            Ok(()) => {
+                let way = match cgroup.version {
+                    Version::Two => "cgroup2",
+                    Version::One => "cgroup1",
+                };
+                self.way.set(way).ok();
+                let dir = cgroup.dir.display();
+                tracing::info!(resource, "its guest can be frozen by the cgroup {dir}");
+            }
+            // It may have been frozen before the stranger came, so it is thawed all the same.
+            Err(why) => by_signal(why),
+        }
+        while woken.recv().is_ok() {
+            let (done, what) = match self.frozen.load(Ordering::SeqCst) {
+                true => (cgroup.freeze(), "frozen, so SIGSTOP has to do"),
+                false => (cgroup.thaw(), "thawed"),
+            };
+            if let Err(why) = done {
+                tracing::warn!(resource, "the cgroup of its guest is not {what}: {why}");
+            }
+        }
+        // Somebody else may have killed a frozen guest. Its helpers would stay frozen for ever.
+        if hold(process).is_none() {
+            cgroup.thaw().ok();
+        }
+    }
+}

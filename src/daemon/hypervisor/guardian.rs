@@ -1,0 +1,446 @@
+//! The guardian: a process that holds one guest and one deadline, and kills the guest when the
+//! deadline passes. It outlives the daemon, which may hang or die, and ends with the guest.
+//!
+//! It knows nothing about views. Datagrams tell it until when the guest may run: eight bytes, little-endian
+//! nanoseconds of `CLOCK_MONOTONIC_RAW`. The newest one counts; all ones mean *for ever*.
+//!
+//! If it has not run for a while, the newest may be missing: a full queue refuses it, and keeps the older ones. Then a
+//! guest whose lease seems over is only frozen, and killed if the daemon stays silent.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags};
+use nix::sys::signal::Signal;
+use replicator::admin::exit;
+use replicator::io::clock::SuspendWatch;
+use replicator::io::pidfd::PidFd;
+use replicator::io::{clock, realtime};
+use replicator::types::Instant;
+
+use super::freezer::Freezer;
+use super::process;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::subprocess::name_process;
+use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::guests::ProcessId;
+
+/// First argument with which the daemon's program runs as a guardian.
+pub(crate) const GUARDIAN: &str = "--guardian";
+
+/// What a guardian prints once it guards.
+const READY: &str = "guards";
+
+/// How long a guardian may take to start.
+const START_PATIENCE: Duration = Duration::from_secs(5);
+
+/// How long a guardian waits for the daemon's next word before it kills, if it starts late or may have missed messages.
+/// Meanwhile its guest is frozen. A daemon that works extends leases at least twice a second, and repeats as soon what
+/// was refused.
+const FIRST_WORD: Duration = Duration::from_secs(1);
+
+/// If fewer messages are waiting, none was refused: this is the kernel's default for `net.unix.max_dgram_qlen`, and
+/// some distributions have a higher one.
+const QUEUE_LEN: usize = 10;
+
+/// How often it checks the clock, so that a suspension of the machine is noticed soon.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// What a guardian is started with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Charge {
+    pub(super) process: ProcessId,
+    /// Path of its socket.
+    pub(super) socket: PathBuf,
+    /// Until when the guest may run.
+    pub(super) until: Instant,
+    /// Time from `until` to the kill.
+    pub(super) kill_after: Duration,
+    /// Name of the resource, for messages.
+    pub(super) name: String,
+}
+
+/// Starts a guardian and waits until it guards.
+pub(super) fn start(charge: &Charge) -> Result<(), String> {
+    let nanos = u64::try_from(charge.kill_after.as_nanos()).unwrap_or(u64::MAX);
+    let numbers = [charge.process.start, charge.until.0, nanos].map(|number| number.to_string());
+    let mut child = Command::new("/proc/self/exe")
+        .arg0("twinblk-guardian")
+        .args([GUARDIAN, &charge.name, &charge.process.pid.to_string()])
+        .args(numbers)
+        .arg(&charge.socket)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        // In its own process group, signals to the daemon's group do not reach it.
+        .process_group(0)
+        .spawn()
+        .map_err(|error| error.to_string())?;
+    let said = first_line(&mut child);
+    if said.as_deref() != Some(READY) {
+        child.kill().ok();
+        child.wait().ok();
+        return Err("the guardian does not start; see the daemon's log".to_owned());
+    }
+    // A thread waits for it, so that it does not stay a zombie when it ends with its guest.
+    spawn_named("guardian", WAITER_STACK_LEN, move || child.wait().ok())
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+/// The first line that a child prints, if that comes within [`START_PATIENCE`].
+pub(super) fn first_line(child: &mut Child) -> Option<String> {
+    let stdout = child.stdout.take()?;
+    let (sender, line) = mpsc::channel();
+    // The thread ends with the child at the latest.
+    let reader = thread::Builder::new().stack_size(64 * 1024).spawn(move || {
+        let mut text = String::new();
+        BufReader::new(stdout).read_line(&mut text).ok();
+        sender.send(text).ok();
+    });
+    reader.ok()?;
+    let text = line.recv_timeout(START_PATIENCE).ok()?;
+    Some(text.trim_end().to_owned())
+}
+
+/// The `main` function of a guardian process.
+pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
+    name_process(c"twinblk-guardian");
+    let Some(charge) = parse(arguments) else {
+        complain("only the daemon starts the guardian");
+        return ExitCode::from(exit::USAGE);
+    };
+    match guard(&charge) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            complain(&format!("{}: no guardian: {error}", charge.name));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn parse(arguments: &[OsString]) -> Option<Charge> {
+    let [name, pid, start, until, kill_after, socket] = arguments else {
+        return None;
+    };
+    let number = |text: &OsString| text.to_str()?.parse::<u64>().ok();
+    Some(Charge {
+        process: ProcessId {
+            pid: i32::try_from(number(pid)?).ok()?,
+            start: number(start)?,
+        },
+        socket: socket.into(),
+        until: Instant(number(until)?),
+        kill_after: Duration::from_nanos(number(kill_after)?),
+        name: name.to_str()?.to_owned(),
+    })
+}
+
+fn guard(charge: &Charge) -> io::Result<()> {
+    let gone = || io::Error::other("its process has ended");
+    let guest = process::hold(charge.process).ok_or_else(gone)?;
+    let socket = listen(&charge.socket)?;
+    // Before the memory is locked, which may leave no room for its thread.
+    let freezer = Freezer::start(&charge.name, charge.process);
+    // Both make it react faster; without them it is as fast as any other process.
+    realtime::lock_memory().ok();
+    realtime::schedule_current_thread().ok();
+    writeln!(io::stdout(), "{READY}")?;
+    let mut guardian = Guardian::new(charge.until, charge.kill_after, clock::now());
+    loop {
+        // Before it listens: if this process is stopped in between, it must listen again before it judges.
+        let now = clock::now();
+        guardian.listen(&socket, clock::now);
+        if let Some(why) = guardian.verdict(now, clock::suspended()) {
+            // Logged only after the kill, since the log may be slow.
+            let result = guest.signal(Signal::SIGKILL);
+            freezer.note_signal(Signal::SIGKILL);
+            if !guardian.killed {
+                let name = &charge.name;
+                complain(&match result {
+                    Ok(()) => format!("{name}: guest killed: {why}"),
+                    Err(errno) => format!("{name}: {why}, but the guest cannot be killed: {errno}"),
+                });
+            }
+            guardian.killed = true;
+        } else if let Some(signal) = guardian.freeze_or_thaw(now) {
+            // Not logged: a slow log would keep it from guarding.
+            guest.signal(signal).ok();
+            freezer.note_signal(signal);
+        }
+        if wait(&socket, &guest, guardian.patience(clock::now())) {
+            fs::remove_file(&charge.socket).ok();
+            freezer.finish();
+            return Ok(());
+        }
+    }
+}
+
+fn listen(path: &Path) -> io::Result<UnixDatagram> {
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir)?;
+        // Anybody who can write here can keep guests alive.
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
+    }
+    // The daemon has checked that nobody listens there.
+    fs::remove_file(path).ok();
+    let socket = UnixDatagram::bind(path)?;
+    socket.set_nonblocking(true)?;
+    Ok(socket)
+}
+
+/// Waits for a datagram, the guest's end, or the end of `patience`; returns whether the guest has ended.
+fn wait(socket: &UnixDatagram, guest: &PidFd, patience: Duration) -> bool {
+    let mut fds = [socket.as_fd(), guest.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+    poll_until(&mut fds, Some(clock::now().plus(patience)));
+    guest.has_ended()
+}
+
+struct Guardian {
+    until: Instant,
+    kill_after: Duration,
+    suspend: SuspendWatch,
+    killed: bool,
+    /// Whether its guest is frozen; `None`: a guardian that was killed may have frozen it.
+    frozen: Option<bool>,
+    /// Its guest is not killed earlier than this, unless the daemon says something.
+    spared_until: Option<Instant>,
+}
+
+impl Guardian {
+    /// Begins to guard `now`. On a busy host that may be later than `until`, which the daemon has renewed since: it
+    /// says so as soon as somebody listens.
+    fn new(until: Instant, kill_after: Duration, now: Instant) -> Self {
+        let is_late = now >= until.plus(kill_after);
+        Self {
+            until,
+            kill_after,
+            suspend: SuspendWatch::new(clock::suspended),
+            killed: false,
+            frozen: None,
+            spared_until: is_late.then(|| now.plus(FIRST_WORD)),
+        }
+    }
+
+    /// Reads all messages. `now` is called after that: the daemon has its time from when the queue has room again.
+    fn listen(&mut self, socket: &UnixDatagram, now: impl FnOnce() -> Instant) {
+        let mut bytes = [0; 8];
+        let mut count = 0;
+        while let Ok(len) = socket.recv(&mut bytes) {
+            count += 1;
+            if len == bytes.len() {
+                self.until = Instant(u64::from_le_bytes(bytes));
+                self.spared_until = None;
+            }
+        }
+        if count >= QUEUE_LEN {
+            self.spared_until = Some(now().plus(FIRST_WORD));
+        }
+    }
+
+    /// When the guest is killed if nothing more is heard.
+    fn end(&self) -> Instant {
+        let end = self.until.plus(self.kill_after);
+        self.spared_until.map_or(end, |spared| end.max(spared))
+    }
+
+    /// Why the guest must be killed now, if it must.
+    fn verdict(&mut self, now: Instant, suspended: Duration) -> Option<&'static str> {
+        let slept = self.suspend.look(suspended).is_some();
+        if self.until == Instant::NEVER {
+            return None;
+        }
+        let over = now >= self.end();
+        match (self.killed, over, slept) {
+            (_, true, _) => Some("the lease was not renewed"),
+            (true, _, _) => Some("it is being killed"),
+            (_, _, true) => Some("this machine was suspended, so its lease is void"),
+            _ => None,
+        }
+    }
+
+    /// The signal for a guest that need not be killed now, if it needs one. A guest that is spared is frozen when it
+    /// would otherwise be killed: it may already run on the other host.
+    fn freeze_or_thaw(&mut self, now: Instant) -> Option<Signal> {
+        let (freezes, signal) = if now >= self.until.plus(self.kill_after) {
+            (true, Signal::SIGSTOP)
+        } else if now < self.until {
+            (false, Signal::SIGCONT)
+        } else {
+            // The daemon, too, may have frozen a guest whose lease is over.
+            return None;
+        };
+        (self.frozen.replace(freezes) != Some(freezes)).then_some(signal)
+    }
+
+    fn patience(&self, now: Instant) -> Duration {
+        let next = match (self.killed, self.frozen) {
+            (true, _) => return LOOK_EVERY,
+            (false, Some(true)) => self.end(),
+            (false, _) => self.until.plus(self.kill_after),
+        };
+        next.since(now).min(LOOK_EVERY)
+    }
+}
+
+fn complain(what: &str) {
+    // If nobody reads it, nothing is lost.
+    writeln!(io::stderr(), "twinblk-guardian: {what}").ok();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KILL_AFTER: Duration = Duration::from_millis(100);
+
+    fn guardian(until: Instant) -> Guardian {
+        Guardian {
+            until,
+            kill_after: KILL_AFTER,
+            suspend: SuspendWatch::new(|| Duration::ZERO),
+            killed: false,
+            frozen: None,
+            spared_until: None,
+        }
+    }
+
+    #[test]
+    fn a_lease_that_is_renewed_lets_the_guest_live() {
+        let end = Instant(1_000_000_000);
+        let mut guardian = guardian(end);
+        assert_eq!(guardian.verdict(end, Duration::ZERO), None);
+        let late = end.plus(KILL_AFTER);
+        assert!(guardian.patience(end) == KILL_AFTER);
+        guardian.until = late;
+        assert_eq!(guardian.verdict(late, Duration::ZERO), None);
+        assert!(
+            guardian
+                .verdict(late.plus(KILL_AFTER), Duration::ZERO)
+                .is_some()
+        );
+    }
+
+    #[test]
+    fn alone_there_is_no_deadline_and_a_suspension_is_none() {
+        let mut alone = guardian(Instant::NEVER);
+        assert_eq!(
+            alone.verdict(Instant(u64::MAX - 1), Duration::from_secs(9)),
+            None
+        );
+        let mut leased = guardian(Instant(u64::MAX / 2));
+        assert!(leased.verdict(Instant(1), Duration::from_secs(9)).is_some());
+    }
+
+    /// Story: a host started many guests at once. A guardian took longer to start than the lease lasted that it was
+    /// started with, and killed its guest at once, although the lease had been renewed.
+    #[test]
+    fn a_guardian_that_starts_late_first_hears_the_daemon() {
+        let end = Instant(1_000_000_000).plus(KILL_AFTER);
+        let begins = |now| Guardian::new(Instant(1_000_000_000), KILL_AFTER, now);
+        let mut late = begins(end);
+        assert_eq!(late.verdict(end, Duration::ZERO), None);
+        assert_eq!(late.freeze_or_thaw(end), Some(Signal::SIGSTOP));
+        assert_eq!(late.patience(end), FIRST_WORD);
+        let silent = end.plus(FIRST_WORD);
+        assert!(late.verdict(silent, Duration::ZERO).is_some());
+
+        // What the daemon says counts at once.
+        let (daemon, socket) = UnixDatagram::pair().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        for (until, lives) in [(end, true), (Instant(1), false)] {
+            let mut late = begins(end);
+            daemon.send(&until.0.to_le_bytes()).unwrap();
+            late.listen(&socket, || end);
+            assert_eq!(late.verdict(end, Duration::ZERO).is_none(), lives);
+        }
+        // One that starts in time waits for nobody.
+        let mut early = begins(Instant(1_000_000_000));
+        assert!(early.verdict(end, Duration::ZERO).is_some());
+    }
+
+    /// Story: a guardian was stopped for some seconds. Its queue was full of old leases and had refused the newer ones,
+    /// so it killed a healthy guest when it continued.
+    #[test]
+    fn a_guardian_that_may_have_missed_messages_freezes_its_guest_and_waits_for_one() {
+        let (daemon, socket) = UnixDatagram::pair().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let tell = |until: Instant| {
+            daemon.send(&until.0.to_le_bytes()).unwrap();
+        };
+        let old = Instant(1_000_000_000);
+        let woke = old.plus(10 * FIRST_WORD);
+        let silent = woke.plus(FIRST_WORD);
+        // What the daemon says next, when the guardian looks again, and whether the guest lives.
+        let cases = [
+            (Some(silent), woke, true),
+            (Some(Instant::NEVER), woke, true),
+            (Some(old), woke, false),
+            (None, silent, false),
+        ];
+        for (next, then, lives) in cases {
+            let mut guardian = guardian(old);
+            for _ in 0..QUEUE_LEN {
+                tell(old);
+            }
+            guardian.listen(&socket, || woke);
+            assert_eq!(guardian.verdict(woke, Duration::ZERO), None);
+            assert_eq!(guardian.freeze_or_thaw(woke), Some(Signal::SIGSTOP));
+            assert_eq!(guardian.freeze_or_thaw(woke), None, "once");
+            assert_eq!(guardian.patience(woke), FIRST_WORD);
+            if let Some(until) = next {
+                tell(until);
+            }
+            guardian.listen(&socket, || then);
+            assert_eq!(guardian.verdict(then, Duration::ZERO).is_none(), lives);
+            let thawed = guardian.freeze_or_thaw(then) == Some(Signal::SIGCONT);
+            assert_eq!(thawed, lives);
+        }
+        // One that cannot have missed any kills at once.
+        let mut informed = guardian(old);
+        for _ in 1..QUEUE_LEN {
+            tell(old);
+        }
+        informed.listen(&socket, || woke);
+        assert!(informed.verdict(woke, Duration::ZERO).is_some());
+    }
+
+    /// It wakes up while its last lease still runs: the guest is frozen when that ends, not a second later.
+    #[test]
+    fn a_guest_that_is_spared_runs_no_longer_than_its_lease_allows() {
+        let until = Instant(1_000_000_000);
+        let mut guardian = guardian(until);
+        guardian.spared_until = Some(until.plus(FIRST_WORD));
+        assert_eq!(guardian.freeze_or_thaw(until), None);
+        assert_eq!(guardian.patience(until), KILL_AFTER);
+        let end = until.plus(KILL_AFTER);
+        assert_eq!(guardian.verdict(end, Duration::ZERO), None);
+        assert_eq!(guardian.freeze_or_thaw(end), Some(Signal::SIGSTOP));
+        // A lease that has ended by now lets nobody continue.
+        guardian.until = end;
+        assert_eq!(guardian.freeze_or_thaw(end), None);
+        guardian.until = end.plus(KILL_AFTER);
+        assert_eq!(guardian.freeze_or_thaw(end), Some(Signal::SIGCONT));
+    }
+
+    #[test]
+    fn arguments_come_back_as_they_went() {
+        let text = ["web", "7", "8", "9", "10", "/run/x"].map(OsString::from);
+        let charge = parse(&text).unwrap();
+        assert_eq!(charge.process, ProcessId { pid: 7, start: 8 });
+        assert_eq!(
+            (charge.until, charge.kill_after),
+            (Instant(9), Duration::from_nanos(10))
+        );
+        assert_eq!(parse(&text[1..]), None);
+    }
+}

@@ -1,0 +1,318 @@
+//! Tells guardians, on the beacon thread, until when a guest may run if they hear nothing more.
+//!
+//! Invariant: when a lease becomes necessary, a guardian that was told *for ever* hears of it before anything leaves
+//! this node by which the peer could count on the lease.
+
+use std::borrow::Cow;
+use std::fs;
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use replicator::types::{Instant, ResourceId};
+
+use crate::guests::ProcessId;
+
+/// Most guardians of one resource: one for the guest's process, and those of processes that are just ending.
+const LINKS_MAX: usize = 4;
+
+/// The guardians of one resource.
+#[derive(Debug, Default)]
+pub(crate) struct GuardLinks {
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Until when guests may run; `None`: this node is not active.
+    until: Option<Instant>,
+    /// The last value that this daemon process has sent.
+    said: Option<Instant>,
+    links: Vec<Link>,
+}
+
+#[derive(Debug)]
+struct Link {
+    path: PathBuf,
+    socket: UnixDatagram,
+    /// The last value was refused, because the guardian does not run and its queue is full.
+    missed: bool,
+}
+
+impl Link {
+    /// Tells the guardian until when its guest may run; returns whether there is a guardian.
+    fn tell(&mut self, until: Instant) -> bool {
+        let error = self.socket.send(&until.0.to_le_bytes()).err();
+        self.missed = error
+            .as_ref()
+            .is_some_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+        error.is_none() || self.missed
+    }
+}
+
+impl GuardLinks {
+    /// Until when guests may run; `None` while this node is not active.
+    pub(crate) fn until(&self) -> Option<Instant> {
+        self.lock().until
+    }
+
+    /// Sets until when guests may run, and tells the guardians if that has changed; returns whether they were told. A
+    /// node that is no longer active tells them nothing: the last value counts. Never blocks: a guardian that does not
+    /// run hears of it when it continues, and until then the daemon alone answers for the guest.
+    pub(crate) fn set_until(&self, until: Option<Instant>) -> bool {
+        let mut state = self.lock();
+        if state.until == until {
+            return false;
+        }
+        state.until = until;
+        let Some(until) = until else { return false };
+        state.said = Some(until);
+        // A guardian whose process has ended is removed.
+        state.links.retain_mut(|link| link.tell(until));
+        true
+    }
+
+    /// Tells the last value again to guardians that have missed it. It may not change for long: *for ever* is said only
+    /// once.
+    pub(crate) fn repeat(&self) {
+        let mut state = self.lock();
+        if let Some(until) = state.said {
+            state
+                .links
+                .retain_mut(|link| !link.missed || link.tell(until));
+        }
+    }
+
+    /// Looks for guardians that the previous daemon process left behind.
+    pub(super) fn find(&self, dir: &Path, resource: &str) {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            let is_ours = process_in(&name.to_string_lossy(), resource).is_some();
+            if is_ours && !self.add(&entry.path()) {
+                fs::remove_file(entry.path()).ok();
+            }
+        }
+    }
+
+    /// Whether a guardian listens at `path` now.
+    pub(super) fn is_there(path: &Path) -> bool {
+        let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(path));
+        connected.is_ok()
+    }
+
+    /// Forgets a guardian that does not listen any more.
+    pub(super) fn forget(&self, path: &Path) {
+        self.lock().links.retain(|link| link.path != path);
+    }
+
+    /// Connects to the guardian at `path` and tells it the last value; returns whether there is one.
+    pub(super) fn add(&self, path: &Path) -> bool {
+        let mut state = self.lock();
+        if state.links.iter().any(|link| link.path == path) {
+            return true;
+        }
+        let connected = UnixDatagram::unbound().and_then(|socket| {
+            socket.connect(path)?;
+            socket.set_nonblocking(true)?;
+            Ok(socket)
+        });
+        let Ok(socket) = connected else { return false };
+        let mut link = Link {
+            path: path.to_owned(),
+            socket,
+            missed: false,
+        };
+        if state.said.is_some_and(|until| !link.tell(until)) {
+            return false;
+        }
+        if state.links.len() == LINKS_MAX {
+            state.links.remove(0);
+        }
+        state.links.push(link);
+        true
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Each value is set as a whole, so the state is valid even after a panic.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Path of the socket of the guardian for this very process. `kill_after` is part of it, so that a guardian that was
+/// started under another timing is not used.
+pub(super) fn socket_of(
+    dir: &Path,
+    resource: &str,
+    process: ProcessId,
+    kill_after: Duration,
+) -> PathBuf {
+    let ProcessId { pid, start } = process;
+    let (name, after) = (name_of(resource), kill_after.as_millis());
+    dir.join(format!("{name}.{pid}.{start}.{after}"))
+}
+
+/// A resource's name, shortened for the paths of its guardians' sockets: the kernel takes up to 107 bytes.
+fn name_of(resource: &str) -> Cow<'_, str> {
+    const LEN_MAX: usize = 48;
+    match resource.len() <= LEN_MAX {
+        true => Cow::Borrowed(resource),
+        false => Cow::Owned(format!("{:x}", ResourceId::of_name(resource).0)),
+    }
+}
+
+/// Every process that was given a guardian in `dir` as the guest of `resource`; it may have ended since.
+pub(super) fn guests_in(dir: &Path, resource: &str) -> Vec<ProcessId> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let names = entries.map(|entry| entry.file_name());
+    names
+        .filter_map(|name| process_in(&name.to_string_lossy(), resource))
+        .collect()
+}
+
+/// The process in a file name made by [`socket_of`], if it is a guest of `resource`. Names of resources may contain
+/// dots and digits, too.
+fn process_in(name: &str, resource: &str) -> Option<ProcessId> {
+    let numbers = name.strip_prefix(&*name_of(resource))?.strip_prefix('.')?;
+    let numbers: Vec<&str> = numbers.split('.').collect();
+    let is_number = |text: &&str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+    let [pid, start, _] = numbers[..] else {
+        return None;
+    };
+    numbers.iter().all(is_number).then_some(ProcessId {
+        pid: pid.parse().ok()?,
+        start: start.parse().ok()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    struct Listening {
+        dir: TestDir,
+        socket: UnixDatagram,
+    }
+
+    impl Listening {
+        fn new(name: &str) -> Self {
+            let dir = TestDir::new(name);
+            let socket = UnixDatagram::bind(dir.join("vm-web.7.8.500")).unwrap();
+            let limit = Duration::from_secs(10);
+            socket.set_read_timeout(Some(limit)).unwrap();
+            Self { dir, socket }
+        }
+
+        fn hears(&self) -> Instant {
+            let mut bytes = [0; 8];
+            assert_eq!(self.socket.recv(&mut bytes).unwrap(), 8);
+            Instant(u64::from_le_bytes(bytes))
+        }
+    }
+
+    /// The daemon is started again and finds a guardian that was told *for ever*. It sends nothing before it knows
+    /// something itself; then the guardian receives its first lease.
+    #[test]
+    fn a_guardian_of_an_earlier_life_hears_of_the_first_lease() {
+        let guardian = Listening::new("links-found");
+        fs::write(guardian.dir.join("vm-web.9.9.500"), "nobody").unwrap();
+        fs::write(guardian.dir.join("vm-web.notes"), "not ours").unwrap();
+        let links = GuardLinks::default();
+        links.find(&guardian.dir, "vm-web");
+        assert!(!guardian.dir.join("vm-web.9.9.500").exists(), "left over");
+        assert!(guardian.dir.join("vm-web.notes").exists());
+        links.set_until(None);
+        links.set_until(Some(Instant(5)));
+        assert_eq!(guardian.hears(), Instant(5));
+        links.set_until(Some(Instant(5)));
+        links.set_until(Some(Instant(6)));
+        assert_eq!(guardian.hears(), Instant(6), "only news");
+    }
+
+    /// A guardian was started with an older value: it is told what has changed meanwhile, even if this node does not
+    /// serve any more.
+    #[test]
+    fn a_guardian_that_comes_late_hears_the_newest() {
+        let guardian = Listening::new("links-late");
+        let links = GuardLinks::default();
+        links.set_until(Some(Instant::NEVER));
+        links.set_until(Some(Instant(7)));
+        links.set_until(None);
+        assert!(links.add(&guardian.dir.join("vm-web.7.8.500")));
+        assert_eq!(guardian.hears(), Instant(7));
+        assert!(
+            !links.add(&guardian.dir.join("vm-web.1.1.500")),
+            "nobody there"
+        );
+    }
+
+    /// A guardian is stopped, and its queue fills with old leases. Then its node is alone, which is said only once.
+    #[test]
+    fn a_guardian_that_was_stopped_hears_the_newest_when_it_continues() {
+        let guardian = Listening::new("links-stopped");
+        let links = GuardLinks::default();
+        assert!(links.add(&guardian.dir.join("vm-web.7.8.500")));
+        let mut refused = 0;
+        while !links.lock().links[0].missed {
+            refused += 1;
+            links.set_until(Some(Instant(refused)));
+        }
+        links.set_until(Some(Instant::NEVER));
+        links.repeat();
+        for old in 1..refused {
+            assert_eq!(guardian.hears(), Instant(old));
+        }
+        links.repeat();
+        assert_eq!(guardian.hears(), Instant::NEVER);
+        links.repeat();
+        links.set_until(Some(Instant(5)));
+        assert_eq!(guardian.hears(), Instant(5), "once is enough");
+    }
+
+    #[test]
+    fn the_sockets_of_another_resource_are_not_taken() {
+        for name in ["vm.7.8.500", "vm.1.7.8.500", "vm.1.2.7.8.500"] {
+            let owners =
+                ["vm", "vm.1", "vm.1.2"].map(|resource| process_in(name, resource).is_some());
+            assert_eq!(owners.iter().filter(|it| **it).count(), 1, "{name}");
+        }
+        for name in [
+            "vm",
+            "vm.7.8",
+            "vm.7.8.",
+            "vm.7..8",
+            "vm.a.8.500",
+            "vmx.7.8.500",
+        ] {
+            assert_eq!(process_in(name, "vm"), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_longest_name_fits_into_a_sockets_path() {
+        let name = "x".repeat(64);
+        let (pid, start) = (4_194_304, 9_999_999_999);
+        let process = ProcessId { pid, start };
+        let dir = Path::new("/run/twinblk/guardian");
+        let socket = socket_of(dir, &name, process, Duration::from_millis(1_600));
+        assert!(socket.as_os_str().len() < 108, "{}", socket.display());
+        let file = socket.file_name().unwrap().to_string_lossy();
+        assert_eq!(process_in(&file, &name), Some(process));
+    }
+
+    #[test]
+    fn a_guardian_that_is_gone_is_missed() {
+        let guardian = Listening::new("links-gone");
+        let path = guardian.dir.join("vm-web.7.8.500");
+        assert!(GuardLinks::is_there(&path));
+        let links = GuardLinks::default();
+        assert!(links.add(&path));
+        fs::write(guardian.dir.join("vm-web.9.9.500"), "left over").unwrap();
+        assert!(!GuardLinks::is_there(&guardian.dir.join("vm-web.9.9.500")));
+        links.forget(&path);
+        drop(guardian);
+        assert!(!links.add(&path), "it is not counted on any more");
+    }
+}

@@ -1,0 +1,181 @@
+//! Keeps a guest's [`Memo`] for the next daemon process, in a small file of the run directory. It outlasts the daemon.
+//! Once the host has booted it no longer counts, even if the run directory is on a disk.
+//!
+//! ```text
+//! domain web
+//! boot 1b4e28ba2fa111d2883f0016d3cca427
+//! by-hand
+//! in-hand
+//! was-away
+//! made
+//! incoming
+//! departs
+//! asked 81234567890
+//! ```
+//!
+//! `asked` is a time of the clock that counts since the host booted, in nanoseconds. Other lines are ignored: a newer
+//! version may have written them.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use replicator::io::clock;
+use replicator::types::Instant;
+
+use crate::daemon::os::state_file;
+use crate::guests::Memo;
+
+/// The file of one guest, and its content.
+pub(super) struct MemoFile {
+    dir: PathBuf,
+    name: String,
+    /// First lines of the file: which guest it is about, and in which boot of the host.
+    head: String,
+    known: Memo,
+}
+
+impl MemoFile {
+    /// Reads the file that the previous daemon process left for `domain`, the guest of `resource`. It is in `dir`, the
+    /// directory of the guardians' sockets. If there is none, nothing is known.
+    pub(super) fn open(dir: &Path, resource: &str, domain: &str) -> Self {
+        let name = format!("{resource}.memo");
+        // Without a boot id the daemon would not have started.
+        let head = head(domain, clock::boot_id().unwrap_or_default());
+        let text = fs::read_to_string(dir.join(&name)).unwrap_or_default();
+        Self {
+            dir: dir.to_owned(),
+            name,
+            known: parse(&text, &head),
+            head,
+        }
+    }
+
+    /// What is known of the guest.
+    pub(super) fn known(&self) -> Memo {
+        self.known
+    }
+
+    /// Takes what is known now, and writes the file if that is news.
+    pub(super) fn note(&mut self, memo: Memo) {
+        if core::mem::replace(&mut self.known, memo) == memo {
+            return;
+        }
+        if let Err(error) = self.write() {
+            tracing::warn!(
+                %error,
+                file = self.name,
+                "if the daemon restarts now, it may start a guest that somebody switched off, or leave a new one paused"
+            );
+        }
+    }
+
+    fn write(&self) -> io::Result<()> {
+        let file = self.dir.join(&self.name);
+        if self.known == Memo::default() {
+            return match fs::remove_file(file) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                _ => Ok(()),
+            };
+        }
+        // The first guardian may not have been started yet.
+        fs::create_dir_all(&self.dir)?;
+        state_file::replace_volatile(&file, &text(&self.head, &self.known))
+    }
+}
+
+fn head(domain: &str, boot: u128) -> String {
+    format!("domain {domain}\nboot {boot:032x}\n")
+}
+
+fn text(head: &str, memo: &Memo) -> String {
+    let mut text = head.to_owned();
+    for (is_so, word) in [
+        (memo.by_hand, "by-hand\n"),
+        (memo.in_hand, "in-hand\n"),
+        (memo.was_away, "was-away\n"),
+        (memo.is_made, "made\n"),
+        (memo.is_incoming, "incoming\n"),
+        (memo.departs, "departs\n"),
+    ] {
+        text += if is_so { word } else { "" };
+    }
+    if let Some(at) = memo.asked_to_go {
+        text += &format!("asked {}\n", at.0);
+    }
+    text
+}
+
+/// The memo in `text`, if that begins with `head`. Otherwise the configuration names another domain by now, or the host
+/// has booted.
+fn parse(text: &str, head: &str) -> Memo {
+    let mut memo = Memo::default();
+    for line in text.strip_prefix(head).unwrap_or_default().lines() {
+        match line.split_once(' ').unwrap_or((line, "")) {
+            ("by-hand", _) => memo.by_hand = true,
+            ("in-hand", _) => memo.in_hand = true,
+            ("was-away", _) => memo.was_away = true,
+            ("made", _) => memo.is_made = true,
+            ("incoming", _) => memo.is_incoming = true,
+            ("departs", _) => memo.departs = true,
+            ("asked", at) => memo.asked_to_go = at.parse().ok().map(Instant),
+            _ => {}
+        }
+    }
+    memo
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    #[test]
+    fn the_next_daemon_process_knows_what_this_one_did() {
+        let dir = TestDir::new("memo");
+        let guardians = dir.join("guardian");
+        let open = |domain| MemoFile::open(&guardians, "vm-web", domain);
+        assert_eq!(open("web").known(), Memo::default());
+        let asked_to_go = Some(Instant(81_234_567_890));
+        for bits in 0..128_u8 {
+            let memo = Memo {
+                by_hand: bits & 1 != 0,
+                in_hand: bits & 2 != 0,
+                is_made: bits & 4 != 0,
+                asked_to_go: asked_to_go.filter(|_| bits & 8 != 0),
+                was_away: bits & 16 != 0,
+                is_incoming: bits & 32 != 0,
+                departs: bits & 64 != 0,
+            };
+            open("web").note(memo);
+            assert_eq!(open("web").known(), memo);
+            assert_eq!(open("web-q35").known(), Memo::default(), "another guest");
+        }
+        open("web").note(Memo::default());
+        assert_eq!(fs::read_dir(&guardians).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn lines_of_a_newer_version_and_damaged_ones_are_ignored() {
+        let head = head("web", 7);
+        let memo = parse(&format!("{head}mood good\nasked soon\n\nin-hand\n"), &head);
+        let in_hand = Memo {
+            in_hand: true,
+            ..Memo::default()
+        };
+        assert_eq!(memo, in_hand);
+        assert_eq!(parse("", &head), Memo::default());
+    }
+
+    /// Story: the run directory was on a disk. At a shutdown libvirt had switched off every guest, and after the boot
+    /// all of them stayed off, as if somebody wanted that.
+    #[test]
+    fn what_was_noted_before_the_host_booted_does_not_count() {
+        let by_hand = Memo {
+            by_hand: true,
+            ..Memo::default()
+        };
+        let text = text(&head("web", 7), &by_hand);
+        assert_eq!(parse(&text, &head("web", 7)), by_hand);
+        assert_eq!(parse(&text, &head("web", 8)), Memo::default());
+    }
+}

@@ -1,0 +1,223 @@
+//! What libvirt says about all guests, asked at once: guests in which nothing changes cost next to nothing.
+//!
+//! `virsh event` waits until any guest changes, and then ends. Invariant: an answer is given out only while one waits
+//! that was started before libvirt was asked. Whenever there is none, each guest is asked about separately.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::process::Child;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use nix::poll::PollTimeout;
+use nix::sys::signal::Signal;
+use replicator::io::clock;
+use replicator::io::pidfd::PidFd;
+use replicator::types::Instant;
+
+use super::virsh::Virsh;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::guests::DomainState;
+
+/// Time for `virsh event` to begin to wait, which usually takes some hundredths of a second. In case it took longer,
+/// libvirt is asked a second time soon after the first one.
+const BEGINS_WITHIN: Duration = Duration::from_secs(1);
+
+/// How often libvirt is asked while nothing changes: it reports no change of a guest's disks.
+const ASK_EVERY: Duration = Duration::from_secs(50);
+
+/// Pause after a wait that ended early. It grows while guests change all the time, or libvirt does not answer.
+const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// What libvirt has said about one guest.
+#[derive(Clone, Debug)]
+pub(super) struct Answer {
+    /// When it was asked.
+    pub(super) at: Instant,
+    pub(super) state: DomainState,
+    /// The guest's definition: as it runs, or as it is started next.
+    pub(super) definition: Arc<str>,
+}
+
+/// Answers by the names of domains.
+pub(super) type Answers = BTreeMap<String, Answer>;
+
+/// What is known of all guests.
+#[derive(Debug, Default)]
+pub(super) struct Overview {
+    state: Mutex<State>,
+    stopping: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Empty if something may have changed.
+    answers: Answers,
+    /// The `virsh event` that waits.
+    events: Option<Arc<PidFd>>,
+    stopped: bool,
+}
+
+impl Overview {
+    /// Starts the thread that asks the libvirt at `uri`. `domains` returns the names of the guests.
+    pub(super) fn start(
+        uri: &str,
+        domains: impl Fn() -> Vec<String> + Send + 'static,
+    ) -> io::Result<Arc<Self>> {
+        let overview = Arc::new(Self::default());
+        let (own, virsh) = (Arc::clone(&overview), Virsh::of_host(uri));
+        let run = move || {
+            let mut pause = PAUSE;
+            while !own.stops_within(pause) {
+                let began = clock::now();
+                let events = (!domains().is_empty()).then(|| virsh.wait_for_event());
+                if let Some(Ok(events)) = events {
+                    own.watch(events, || virsh.ask_about(&domains()));
+                }
+                pause = match clock::now().since(began) >= PAUSE_MAX {
+                    true => Duration::ZERO,
+                    false => PAUSE_MAX.min(pause * 2 + PAUSE),
+                };
+            }
+        };
+        spawn_named("guests-events", STACK_LEN, run)?;
+        Ok(overview)
+    }
+
+    /// Ends the thread and its `virsh event`, without waiting for them.
+    pub(super) fn stop(&self) {
+        let mut state = self.lock();
+        state.stopped = true;
+        if let Some(events) = &state.events {
+            events.signal(Signal::SIGKILL).ok();
+        }
+        drop(state);
+        self.stopping.notify_all();
+    }
+
+    /// What libvirt has said about a guest, if nothing has changed since.
+    pub(super) fn answer(&self, domain: &str) -> Option<Answer> {
+        let state = self.lock();
+        // The thread notices a change late if it is just asking a slow libvirt.
+        let waits = state.events.as_ref().is_some_and(|it| !it.has_ended());
+        state.answers.get(domain).filter(|_| waits).cloned()
+    }
+
+    /// Keeps answers up to date until `events` ends, or `ask` returns none.
+    fn watch(&self, mut events: Child, ask: impl Fn() -> Answers) {
+        let process = i32::try_from(events.id()).map(PidFd::open);
+        if let Ok(Ok(process)) = process {
+            let process = Arc::new(process);
+            self.lock().events = Some(Arc::clone(&process));
+            let ends_within = |time: Duration| {
+                let timeout = PollTimeout::try_from(time).unwrap_or(PollTimeout::MAX);
+                process.wait(timeout)
+            };
+            let mut wait = BEGINS_WITHIN;
+            while !self.stops_within(Duration::ZERO) && !ends_within(wait) {
+                let answers = ask();
+                if answers.is_empty() || process.has_ended() {
+                    break;
+                }
+                self.lock().answers = answers;
+                wait = ASK_EVERY.min(wait * 8);
+            }
+        }
+        let mut state = self.lock();
+        state.answers.clear();
+        state.events = None;
+        drop(state);
+        events.kill().ok();
+        events.wait().ok();
+    }
+
+    /// Whether the thread has to end, now or within this time.
+    fn stops_within(&self, time: Duration) -> bool {
+        let goes_on = |state: &mut State| !state.stopped;
+        let waited = self.stopping.wait_timeout_while(self.lock(), time, goes_on);
+        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        state.stopped
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Each value is set as a whole, so the state is valid even after a panic.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+    use std::thread;
+
+    use super::*;
+    use crate::guests::Ended;
+
+    /// Ends when its input is closed, as `virsh event` does when a guest changes.
+    fn events() -> Child {
+        let mut cat = Command::new("cat");
+        cat.stdin(Stdio::piped()).stdout(Stdio::null());
+        cat.spawn().unwrap()
+    }
+
+    fn off() -> Answers {
+        let answer = Answer {
+            at: clock::now(),
+            state: DomainState::Off(Ended::Never),
+            definition: "<domain/>".into(),
+        };
+        BTreeMap::from([("web".to_owned(), answer)])
+    }
+
+    #[test]
+    fn answers_count_until_a_guest_changes() {
+        let overview = Overview::default();
+        let mut waits = events();
+        let change = waits.stdin.take();
+        thread::scope(|scope| {
+            let watch = scope.spawn(|| overview.watch(waits, off));
+            while overview.answer("web").is_none() {
+                assert!(!watch.is_finished(), "there was no answer");
+                overview.stops_within(Duration::from_millis(10));
+            }
+            assert!(overview.answer("mail").is_none());
+            drop(change);
+            watch.join().unwrap();
+        });
+        assert!(overview.answer("web").is_none());
+    }
+
+    /// Story: a guest stopped with a disk error while libvirt took seconds to answer, and still counted as running.
+    #[test]
+    fn an_answer_is_void_before_the_thread_notices_the_change() {
+        let mut waits = events();
+        let process = PidFd::open(i32::try_from(waits.id()).unwrap()).unwrap();
+        let overview = Overview::default();
+        *overview.lock() = State {
+            answers: off(),
+            events: Some(Arc::new(process)),
+            stopped: false,
+        };
+        assert!(overview.answer("web").is_some());
+        drop(waits.stdin.take());
+        waits.wait().unwrap();
+        assert!(overview.answer("web").is_none());
+    }
+
+    /// Both end the wait at once, and leave no process behind.
+    #[test]
+    fn a_libvirt_that_hangs_and_a_daemon_that_stops_are_not_waited_for() {
+        let hangs = Overview::default();
+        hangs.watch(events(), Answers::new);
+        assert!(hangs.answer("web").is_none());
+
+        let stops = Overview::default();
+        stops.watch(events(), || {
+            stops.stop();
+            off()
+        });
+        assert!(stops.answer("web").is_none());
+        stops.watch(events(), || unreachable!("it has stopped"));
+    }
+}

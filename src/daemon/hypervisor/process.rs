@@ -1,0 +1,361 @@
+//! Finds a guest's process, and makes sure that it is the right one.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::io::pidfd::PidFd;
+use replicator::types::Instant;
+
+use crate::daemon::os::process_stat::ProcessStat;
+use crate::guests::ProcessId;
+
+/// Extended attribute in which Linux keeps a file's access control list.
+const ACCESS_LIST: &str = "system.posix_acl_access";
+
+/// How long [`Mark::find_again`] may miss a new process. Reading about all processes of a host takes milliseconds, and
+/// libvirt reports the guests that it starts.
+const SCAN_EVERY: Duration = Duration::from_secs(30);
+
+/// How a guest's process is recognised: its command line names the domain and the socket of its disk.
+#[derive(Clone, Debug)]
+pub(super) struct Mark {
+    name: Vec<u8>,
+    socket: Vec<u8>,
+    path: PathBuf,
+    /// QEMU processes of other guests: their command lines are not read again, since they may hang.
+    others: BTreeSet<ProcessId>,
+    /// The process that was found last.
+    last: Option<ProcessId>,
+}
+
+impl Mark {
+    /// For a libvirt domain whose disk is behind this NBD socket.
+    pub(super) fn new(domain: &str, socket: &Path) -> Self {
+        // QEMU doubles commas in names.
+        let domain = domain.replace(',', ",,");
+        Self {
+            name: format!("guest={domain}").into_bytes(),
+            socket: socket.as_os_str().as_encoded_bytes().to_vec(),
+            path: socket.to_owned(),
+            others: BTreeSet::new(),
+            last: None,
+        }
+    }
+
+    /// The NBD socket of its disk.
+    pub(super) fn socket(&self) -> &Path {
+        &self.path
+    }
+
+    fn is_on(&self, command_line: &[u8]) -> bool {
+        let named = command_line.split(|byte| *byte == 0).any(|argument| {
+            let rest = argument.strip_prefix(&self.name[..]);
+            rest.is_some_and(|rest| rest.first().is_none_or(|next| *next == b','))
+        });
+        let has_disk = command_line
+            .windows(self.socket.len())
+            .any(|window| window == self.socket);
+        named && has_disk
+    }
+
+    /// Finds the process, if there is one. It is opened first and then checked again, so that a process id that was
+    /// reused in between is noticed.
+    pub(super) fn find(&mut self) -> io::Result<Option<(ProcessId, PidFd)>> {
+        Ok(self.find_among(&qemus(Duration::ZERO)?))
+    }
+
+    /// Like [`Self::find`], but costs next to nothing. It may miss a process that was started in the last half minute.
+    pub(super) fn find_again(&mut self) -> io::Result<Option<(ProcessId, PidFd)>> {
+        match self.last.and_then(|id| Some((id, hold(id)?))) {
+            Some(found) => Ok(Some(found)),
+            None => Ok(self.find_among(&qemus(SCAN_EVERY)?)),
+        }
+    }
+
+    fn find_among(&mut self, qemus: &[ProcessId]) -> Option<(ProcessId, PidFd)> {
+        let mut others = BTreeSet::new();
+        for id in qemus.iter().copied() {
+            let pid = id.pid;
+            if self.others.contains(&id) {
+                others.insert(id);
+                continue;
+            }
+            let Ok(line) = command_line(pid) else {
+                continue;
+            };
+            if !self.is_on(&line) {
+                // Only guests are remembered. Any other process may still become this guest: libvirt's own does, once
+                // the disks are labelled.
+                others.extend(Some(id).filter(|_| is_guest(&line)));
+                continue;
+            }
+            if !may_use(pid, &self.path) {
+                continue;
+            }
+            let Ok(held) = PidFd::open(pid) else { continue };
+            let start = start_of(pid);
+            let still = command_line(pid).is_ok_and(|line| self.is_on(&line));
+            if let (Ok(start), true, false) = (start, still, held.has_ended()) {
+                self.others.extend(others);
+                let id = ProcessId { pid, start };
+                self.last = Some(id);
+                return Some((id, held));
+            }
+        }
+        self.others = others;
+        None
+    }
+}
+
+/// Opens the very process that was found earlier; `None` if it has ended.
+pub(super) fn hold(id: ProcessId) -> Option<PidFd> {
+    let held = PidFd::open(id.pid).ok()?;
+    let same = start_of(id.pid).is_ok_and(|start| start == id.start);
+    (same && !held.has_ended()).then_some(held)
+}
+
+/// Whether the process may open the disk at all. Anybody can start a process with a guest's command line, which would
+/// then keep the guest from being started.
+fn may_use(pid: i32, socket: &Path) -> bool {
+    // While the resource is down there is no socket whose owner could be compared. With an access control list
+    // (setfacl), too little is known to leave a guest unguarded.
+    let has_list = rustix::fs::getxattr(socket, ACCESS_LIST, &mut [0_u8; 0]).is_ok();
+    let Some(socket) = fs::metadata(socket).ok().filter(|_| !has_list) else {
+        return true;
+    };
+    // A setuid program runs as root, for example one that waits for a password, but anybody may have started it.
+    let program = fs::metadata(format!("/proc/{pid}/exe"));
+    if program.is_ok_and(|program| program.mode() & 0o6000 != 0) {
+        return false;
+    }
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    // The first of four ids belongs to whoever started it.
+    let own = |name: &str| -> Option<u32> {
+        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+        line.split_whitespace().next()?.parse().ok()
+    };
+    let ids = |name: &str| -> Vec<u32> {
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
+        let words = line.into_iter().flat_map(str::split_whitespace);
+        words.filter_map(|id| id.parse().ok()).collect()
+    };
+    let user = own("Uid:");
+    let in_group = own("Gid:") == Some(socket.gid()) || ids("Groups:").contains(&socket.gid());
+    let anybody = socket.mode() & 0o006 == 0o006;
+    anybody || user == Some(0) || user == Some(socket.uid()) || in_group
+}
+
+/// The processes that may be a QEMU, as they were at most `age_max` ago. All guests share the answer.
+fn qemus(age_max: Duration) -> io::Result<Arc<[ProcessId]>> {
+    static LAST: Mutex<Option<(Instant, Arc<[ProcessId]>)>> = Mutex::new(None);
+    let asked = clock::now();
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((began, known)) = &*last
+        && began.plus(age_max) >= asked
+    {
+        return Ok(Arc::clone(known));
+    }
+    let began = clock::now();
+    let mut found = Vec::new();
+    for entry in fs::read_dir("/proc")? {
+        let Ok(pid) = entry?.file_name().to_string_lossy().parse::<i32>() else {
+            continue;
+        };
+        // A process that ends meanwhile is not the one.
+        if let Some(stat) = ProcessStat::of(pid).ok().filter(may_be_qemu) {
+            let start = stat.start;
+            found.push(ProcessId { pid, start });
+        }
+    }
+    let found: Arc<[ProcessId]> = found.into();
+    *last = Some((began, Arc::clone(&found)));
+    Ok(found)
+}
+
+/// Whether the process may be a QEMU, by the name that the kernel has for it.
+fn may_be_qemu(stat: &ProcessStat) -> bool {
+    stat.name.contains("qemu") || stat.name.contains("kvm")
+}
+
+/// Reads a process's command line from its memory. That waits while the memory is being changed: for ever, if the
+/// process hangs meanwhile. So it is read only where it is needed.
+fn command_line(pid: i32) -> io::Result<Vec<u8>> {
+    fs::read(format!("/proc/{pid}/cmdline"))
+}
+
+/// Whether this is the command line of any guest; such a process stays that guest.
+fn is_guest(command_line: &[u8]) -> bool {
+    let mut arguments = command_line.split(|byte| *byte == 0);
+    arguments.any(|argument| argument.starts_with(b"guest="))
+}
+
+/// CPU time that all its threads have spent outside of the kernel, a guest's processors included: 100 ticks a second.
+pub(super) fn user_ticks(id: ProcessId) -> io::Result<u64> {
+    ProcessStat::of(id.pid).map(|it| it.user_ticks)
+}
+
+/// Whether a SIGKILL has reached the process: it is ending, or will end before it runs any more of its own code. That
+/// the signal was sent proves nothing: the first process of a machine or of a container may not get it.
+pub(super) fn is_dying(id: ProcessId) -> io::Result<bool> {
+    /// SIGKILL among the signals of a mask.
+    const KILL: u64 = 1 << 8;
+    if ProcessStat::of(id.pid)?.is_ending {
+        return Ok(true);
+    }
+    let status = fs::read_to_string(format!("/proc/{}/status", id.pid))?;
+    let pending = status.lines().filter_map(|line| {
+        let mask = line
+            .strip_prefix("SigPnd:")
+            .or(line.strip_prefix("ShdPnd:"))?;
+        u64::from_str_radix(mask.trim(), 16).ok()
+    });
+    Ok(pending.fold(0, |all, mask| all | mask) & KILL != 0)
+}
+
+/// Start time of a process, in clock ticks since boot.
+pub(super) fn start_of(pid: i32) -> io::Result<u64> {
+    ProcessStat::of(pid).map(|it| it.start)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::os::unix::fs::symlink;
+    use std::os::unix::process::CommandExt;
+    use std::process::{Command, Stdio};
+
+    use nix::poll::PollTimeout;
+
+    use super::*;
+    use crate::stand_in::StandIn;
+    use crate::test_dir::TestDir;
+
+    const SOCKET: &str = "/run/test-of-marks/vm-web.sock";
+
+    #[test]
+    fn a_guest_is_its_name_and_its_disk() {
+        let mark = Mark::new("web", Path::new(SOCKET));
+        let line = |name: &str, path: &str| {
+            format!("qemu\0-name\0{name}\0-blockdev\0{{\"path\":\"{path}\"}}\0").into_bytes()
+        };
+        assert!(mark.is_on(&line("guest=web,debug-threads=on", SOCKET)));
+        assert!(mark.is_on(&line("guest=web", SOCKET)));
+        assert!(!mark.is_on(&line("guest=web2", SOCKET)));
+        assert!(!mark.is_on(&line("guest=web", "/run/other.sock")));
+    }
+
+    #[test]
+    fn a_process_that_may_not_open_the_disk_is_no_guest() {
+        let own = i32::try_from(std::process::id()).unwrap();
+        let dir = TestDir::new("disk");
+        let file = dir.join("disk");
+        fs::write(&file, "").unwrap();
+        assert!(may_use(own, &file));
+        let mut child = Command::new("sleep");
+        // Only root can become somebody else.
+        if fs::metadata(&file).unwrap().uid() == 0 {
+            let mut child = child.arg("1000").uid(65_534).gid(65_534).spawn().unwrap();
+            assert!(!may_use(i32::try_from(child.id()).unwrap(), &file));
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
+    }
+
+    /// Story: one process of the host hung with its memory locked, and every guest that should start waited for its
+    /// command line.
+    #[test]
+    fn only_what_may_be_qemu_is_asked_for_its_command_line() {
+        let dir = TestDir::new("qemu");
+        let mut mark = Mark::new("asked", Path::new(SOCKET));
+        for (name, asked) in [("sleep", false), ("qemu-system-x86_64", true)] {
+            let child = StandIn::start(&dir, name, &["guest=asked", SOCKET]);
+            let found = mark.find().unwrap().map(|(id, _)| id.pid);
+            let own = child.pid();
+            assert_eq!(found, asked.then_some(own), "{name}");
+            // When another guest is searched for, this is a foreign one, and its command line is read only once.
+            let mut other = Mark::new("other", Path::new(SOCKET));
+            assert!(other.find().unwrap().is_none());
+            assert_eq!(other.others.iter().any(|it| it.pid == own), asked);
+            assert!(other.find().unwrap().is_none());
+            assert_eq!(other.others.iter().any(|it| it.pid == own), asked);
+            // A quick check finds a known process while it lives, and none that has ended.
+            let again = |mark: &mut Mark| mark.find_again().unwrap().map(|(id, _)| id.pid);
+            assert_eq!(again(&mut mark), found);
+            drop(child);
+            assert_eq!(again(&mut mark), None);
+        }
+    }
+
+    /// Story: a check came while a guest's disk, on a slow server, was being labelled. libvirt had created the process
+    /// by then, which became QEMU only later, and was never found.
+    #[test]
+    fn a_process_that_was_looked_at_may_become_the_guest() {
+        let dir = TestDir::new("exec");
+        let program = dir.join("rpc-virtqemud");
+        symlink("/bin/sh", &program).unwrap();
+        let script = "read go; exec \"$0\" -c 'echo there; read end' guest=later \"$1\"";
+        let mut child = Command::new(&program)
+            .args(["-c", script])
+            .arg(&program)
+            .arg(SOCKET)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut mark = Mark::new("later", Path::new(SOCKET));
+        assert!(mark.find().unwrap().is_none());
+        child.stdin.as_mut().unwrap().write_all(b"go\n").unwrap();
+        let mut there = [0];
+        child
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut there)
+            .unwrap();
+        let own = i32::try_from(child.id()).unwrap();
+        let found = mark.find().unwrap();
+        assert_eq!(found.map(|(id, _)| id.pid), Some(own));
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    #[test]
+    fn a_process_is_found_and_not_mistaken_for_its_successor() {
+        let domain = format!("mark-{}", std::process::id());
+        let mut mark = Mark::new(&domain, Path::new(SOCKET));
+        assert!(mark.find().unwrap().is_none());
+        let mut child = Command::new("sleep")
+            .arg0(format!("guest={domain}"))
+            .args(["1000"])
+            .env("UNUSED", "1")
+            .spawn()
+            .unwrap();
+        // Its disk is not on its command line.
+        assert!(mark.find().unwrap().is_none());
+        let pid = i32::try_from(child.id()).unwrap();
+        let id = ProcessId {
+            pid,
+            start: start_of(pid).unwrap(),
+        };
+        assert!(hold(id).is_some());
+        let later = ProcessId {
+            start: id.start + 1,
+            ..id
+        };
+        assert!(hold(later).is_none());
+        assert!(!is_dying(id).unwrap());
+        let held = hold(id).unwrap();
+        child.kill().unwrap();
+        assert!(held.wait(PollTimeout::from(10_000_u16)));
+        // The process exists until it is waited for.
+        assert!(is_dying(id).unwrap());
+        child.wait().unwrap();
+        assert!(hold(id).is_none());
+    }
+}

@@ -1,0 +1,520 @@
+//! Drives a guest without libvirt: the administrator's program starts its QEMU, and QMP does everything else.
+//!
+//! Nobody but QEMU knows how its guest ended. So QEMU is told to stay when the guest shuts down, and is ended here once
+//! that was seen. A QEMU that is gone without it has crashed.
+
+use std::cell::Cell;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use nix::poll::PollTimeout;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::{Pid, geteuid};
+use replicator::io::clock;
+use replicator::io::pidfd::PidFd;
+use replicator::types::Instant;
+use serde_json::{Value, json};
+
+use super::cgroup;
+use super::overview::Answer;
+use super::process::Mark;
+use super::qmp::Monitor;
+use super::virsh::Hypervisor;
+use crate::config::QemuConfig;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::subprocess;
+use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::guests::{DomainState, Ended, Fault, PauseReason};
+
+/// Time for an answer: QEMU answers at once, unless it is frozen or hangs.
+const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Time to start a guest: its memory takes a while on a busy host.
+const CREATE_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Pause before a QEMU that does not listen yet is looked for again.
+const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+/// A QEMU that closes its socket while it starts is about to end, and has said why.
+const END_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How a guest is ended, and how many milliseconds each signal has. At SIGTERM, QEMU first flushes its disks.
+const ENDINGS: [(Signal, u16); 2] = [(Signal::SIGTERM, 10_000), (Signal::SIGKILL, 5_000)];
+
+/// For this long after a request, a guest that runs counts as shutting down, so that its end is soon noticed. It is
+/// asked more often than that.
+const SHUTS_DOWN_FOR: Duration = Duration::from_secs(30);
+
+/// A log that is longer begins anew: the run directory is in memory, and with `-nographic` the guest writes there, too.
+const LOG_LEN_MAX: u64 = 1 << 20;
+
+/// Most characters of a line in the log that become a message.
+const WORDS_LEN_MAX: usize = 300;
+
+/// Exists if systemd runs this host: see `sd_booted(3)`.
+const SYSTEMD: &str = "/run/systemd/system";
+
+/// A guest that is a QEMU process, and nothing more.
+pub(super) struct Qemu {
+    domain: String,
+    config: QemuConfig,
+    mark: Mark,
+    /// The file that gets what the program and QEMU print.
+    log: PathBuf,
+    /// How the guest ended, or what it means if its process is gone now.
+    ended: Cell<Ended>,
+    /// When it was last asked to shut down.
+    asked: Cell<Option<Instant>>,
+}
+
+impl Hypervisor for Qemu {
+    fn state(&self) -> Result<DomainState, Fault> {
+        self.bound_log();
+        let Some(mut monitor) = self.connect(ANSWER_PATIENCE)? else {
+            self.asked.set(None);
+            return match self.config.program.exists() {
+                true => Ok(DomainState::Off(self.ended.get())),
+                false => Err(Fault::NoDomain),
+            };
+        };
+        let status = self.status(&mut monitor)?;
+        self.ended.set(match status.as_str() {
+            "shutdown" => Ended::ByHand,
+            _ => Ended::Crashed,
+        });
+        if matches!(status.as_str(), "shutdown" | "guest-panicked") {
+            // It may end before it answers.
+            monitor.ask("quit", &json!({})).ok();
+            // Its process ends within milliseconds. If this answer did not say how, the next daemon could not find out.
+            return Ok(DomainState::Off(self.ended.get()));
+        }
+        let asked = self.asked.get();
+        let was_asked = asked.is_some_and(|at| clock::now().since(at) < SHUTS_DOWN_FOR);
+        Ok(state_of(&status, was_asked))
+    }
+
+    /// Asks QEMU all the same, which takes no process as `virsh` does.
+    fn known(&self) -> Option<Answer> {
+        Some(Answer {
+            at: clock::now(),
+            state: self.state().ok()?,
+            definition: self.definition(true).ok()?.into(),
+        })
+    }
+
+    fn disk_error(&self) -> Result<Option<String>, Fault> {
+        self.order("query-block").map(|disks| disk_error_in(&disks))
+    }
+
+    /// There is none but QEMU's command line. The guest's process is recognised by it, and `create` accepts no other,
+    /// so its disk is always the resource.
+    fn definition(&self, _runs: bool) -> Result<String, Fault> {
+        Ok(self.mark.socket().display().to_string())
+    }
+
+    fn create(&self) -> Result<(), Fault> {
+        let monitor = self.config.monitor.display();
+        // QEMU itself prevents no second start.
+        if self.process()?.is_some() {
+            return Err(Fault::Said("its QEMU runs already".to_owned()));
+        }
+        if self.connect(ANSWER_PATIENCE)?.is_some() {
+            return Err(Fault::Said(format!("another QEMU listens at {monitor}")));
+        }
+        // A request to its predecessor does not concern it.
+        self.asked.set(None);
+        let program = self.config.program.display();
+        let mut child = self
+            .start()
+            .map_err(|error| Fault::Said(format!("{program} cannot be run: {error}")))?;
+        let made = self
+            .wait_for_qemu(&mut child)
+            .and_then(|mut monitor| self.check_new(&mut monitor));
+        if made.is_err() {
+            self.clean_up(&mut child);
+        }
+        // A thread waits for it, so that it does not stay a zombie.
+        spawn_named("guest-qemu", WAITER_STACK_LEN, move || child.wait().ok()).ok();
+        made
+    }
+
+    /// Nobody saves its memory.
+    fn forget(&self) -> Result<bool, Fault> {
+        Ok(false)
+    }
+
+    fn resume(&self) -> Result<(), Fault> {
+        self.order("cont").map(drop)
+    }
+
+    fn shutdown(&self) -> Result<(), Fault> {
+        self.order("system_powerdown")?;
+        self.asked.set(Some(clock::now()));
+        Ok(())
+    }
+
+    fn destroy(&self) -> Result<(), Fault> {
+        let Some(process) = self.process()? else {
+            return Ok(());
+        };
+        self.ended.set(Ended::ByOthers);
+        let ends = |(signal, patience): (Signal, u16)| {
+            process.signal(signal).ok();
+            process.wait(PollTimeout::from(patience))
+        };
+        match ENDINGS.into_iter().any(ends) {
+            true => Ok(()),
+            false => Err(Fault::Said("its QEMU does not end".to_owned())),
+        }
+    }
+}
+
+impl Qemu {
+    /// For the guest `domain`, whose process `mark` recognises.
+    pub(super) fn new(domain: &str, config: &QemuConfig, mark: Mark, log: PathBuf) -> Self {
+        Self {
+            domain: domain.to_owned(),
+            config: config.clone(),
+            mark,
+            log,
+            ended: Cell::new(Ended::Never),
+            asked: Cell::new(None),
+        }
+    }
+
+    fn process(&self) -> Result<Option<PidFd>, Fault> {
+        let found = self.mark.clone().find();
+        let found = found.map_err(|error| Fault::Said(error.to_string()))?;
+        Ok(found.map(|(_, process)| process))
+    }
+
+    /// Connects to the guest's QEMU; `None` if none listens.
+    fn connect(&self, patience: Duration) -> Result<Option<Monitor>, Fault> {
+        let connected = Monitor::open(&self.config.monitor, patience).and_then(|mut monitor| {
+            // With a wrong path in the table, another guest would be shut down.
+            if monitor.ask("query-name", &json!({}))?["name"] != self.domain {
+                let wanted = format!("it lacks `-name guest={}`", self.domain);
+                return Err(io::Error::other(wanted));
+            }
+            monitor.ask("set-action", &json!({ "shutdown": "pause" }))?;
+            Ok(monitor)
+        });
+        match connected {
+            Ok(monitor) => Ok(Some(monitor)),
+            Err(error) => match error.kind() {
+                io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => Ok(None),
+                _ => Err(self.fault(&error)),
+            },
+        }
+    }
+
+    fn order(&self, command: &str) -> Result<Value, Fault> {
+        let monitor = self.connect(ANSWER_PATIENCE)?;
+        let mut monitor = monitor.ok_or_else(|| Fault::Said("its QEMU has ended".to_owned()))?;
+        let answer = monitor.ask(command, &json!({}));
+        answer.map_err(|error| self.fault(&error))
+    }
+
+    fn status(&self, monitor: &mut Monitor) -> Result<String, Fault> {
+        let answer = monitor.ask("query-status", &json!({}));
+        let answer = answer.map_err(|error| self.fault(&error))?;
+        Ok(answer["status"].as_str().unwrap_or_default().to_owned())
+    }
+
+    fn fault(&self, error: &io::Error) -> Fault {
+        let monitor = self.config.monitor.display();
+        Fault::Said(match error.kind() {
+            io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
+                format!("QEMU does not answer at {monitor}")
+            }
+            _ => format!("QEMU at {monitor}: {error}"),
+        })
+    }
+
+    /// Starts the program so that it outlives the daemon.
+    fn start(&self) -> io::Result<Child> {
+        // What a script prints may be secret.
+        let log = File::options()
+            .create(true)
+            .append(true)
+            .mode(0o600)
+            .open(&self.log)?;
+        log.set_len(0)?;
+        let gets_scope = Path::new(SYSTEMD).exists() && geteuid().is_root();
+        let name = cgroup::name_for(&self.domain);
+        let launch = |program: &Path| match cgroup::make(&name, gets_scope) {
+            Some(entrance) => subprocess::command_in(&entrance, program),
+            None => subprocess::command(program),
+        };
+        // In a scope of its own, a guest does not count as a part of the daemon's service.
+        let mut command = match gets_scope {
+            true => {
+                let mut command = launch(Path::new("systemd-run"));
+                command.args(["--scope", "--quiet", "--collect", "--slice=machine.slice"]);
+                // A helper of its predecessor may still keep that one's scope.
+                command.arg(format!("--unit={name}-{}.scope", clock::now().0));
+                command.arg("--").arg(&self.config.program);
+                command
+            }
+            false => launch(&self.config.program),
+        };
+        command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            // In its own process group, signals to the daemon's group do not reach it.
+            .process_group(0)
+            .spawn()
+    }
+
+    /// Waits until a QEMU answers, which `child` becomes or starts.
+    fn wait_for_qemu(&self, child: &mut Child) -> Result<Monitor, Fault> {
+        let deadline = clock::now().plus(CREATE_PATIENCE);
+        loop {
+            let now = clock::now();
+            let fault = match self.connect(deadline.since(now)) {
+                Ok(Some(monitor)) => return Ok(monitor),
+                Ok(None) => None,
+                Err(fault) => Some(fault),
+            };
+            if fault.is_some() {
+                subprocess::ends_within(child, END_PATIENCE);
+            }
+            // A program that ends well has left QEMU in the background.
+            if matches!(child.try_wait(), Ok(Some(status)) if !status.success()) {
+                return Err(self.last_words());
+            }
+            if let Some(fault) = fault {
+                return Err(fault);
+            }
+            if now >= deadline {
+                let monitor = self.config.monitor.display();
+                return Err(Fault::Said(format!("no QEMU listens at {monitor}")));
+            }
+            self.bound_log();
+            poll_until(&mut [], Some(now.plus(LOOK_AGAIN)));
+        }
+    }
+
+    /// Ends what is left of a start that failed: the program with its children, and a QEMU in the background, which
+    /// would keep the volume, or count as the guest and never run.
+    fn clean_up(&self, child: &mut Child) {
+        // Nobody has waited for this process yet, so its id cannot belong to another one.
+        if let (Ok(None), Ok(pid)) = (child.try_wait(), i32::try_from(child.id())) {
+            killpg(Pid::from_raw(pid), Signal::SIGKILL).ok();
+            subprocess::ends_within(child, END_PATIENCE);
+        }
+        // Nobody listened there before the start, so this is its QEMU, even if it lacks what `connect` needs.
+        let monitor = Monitor::open(&self.config.monitor, ANSWER_PATIENCE);
+        monitor.and_then(|mut it| it.ask("quit", &json!({}))).ok();
+        self.destroy().ok();
+        self.ended.set(Ended::Never);
+    }
+
+    fn bound_log(&self) {
+        if fs::metadata(&self.log).is_ok_and(|it| it.len() > LOG_LEN_MAX) {
+            let log = File::options().write(true).open(&self.log);
+            log.and_then(|it| it.set_len(0)).ok();
+        }
+    }
+
+    /// The last line that the program or QEMU has printed.
+    fn last_words(&self) -> Fault {
+        let said = fs::read(&self.log).unwrap_or_default();
+        let said = String::from_utf8_lossy(&said);
+        let mut lines = said.lines().map(str::trim).filter(|it| !it.is_empty());
+        Fault::Said(lines.next_back().map_or_else(
+            || format!("{} fails without a word", self.config.program.display()),
+            |line| line.chars().take(WORDS_LEN_MAX).collect(),
+        ))
+    }
+
+    /// Checks a QEMU that was just started: it must wait for its guardian, and be recognised by every later daemon.
+    fn check_new(&self, monitor: &mut Monitor) -> Result<(), Fault> {
+        if self.status(monitor)? != "prelaunch" {
+            return Err(Fault::Said("its QEMU lacks the option -S".to_owned()));
+        }
+        if self.process()?.is_some() {
+            return Ok(());
+        }
+        let (domain, socket) = (&self.domain, self.mark.socket().display());
+        Err(Fault::Said(format!(
+            "its QEMU lacks `-name guest={domain}`, or a disk from {socket}"
+        )))
+    }
+}
+
+/// The state of a guest whose QEMU has this status; `was_asked`: to shut down, a moment ago.
+fn state_of(status: &str, was_asked: bool) -> DomainState {
+    match status {
+        "running" if was_asked => DomainState::ShuttingDown,
+        "running" => DomainState::Running,
+        "prelaunch" => DomainState::Paused(PauseReason::Starting),
+        "io-error" => DomainState::Paused(PauseReason::IoError),
+        _ => DomainState::Paused(PauseReason::Other),
+    }
+}
+
+/// The disks with errors in an answer to `query-block`.
+fn disk_error_in(disks: &Value) -> Option<String> {
+    let errors = disks.as_array().into_iter().flatten().filter_map(|disk| {
+        let error = match disk["io-status"].as_str()? {
+            "ok" => return None,
+            "nospace" => "no space",
+            _ => "I/O error",
+        };
+        let name = disk["inserted"]["node-name"].as_str().unwrap_or("a disk");
+        Some(format!("{name}: {error}"))
+    });
+    let errors: Vec<_> = errors.collect();
+    (!errors.is_empty()).then(|| errors.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::os::unix::fs::symlink;
+    use std::os::unix::net::UnixListener;
+    use std::process::Command;
+    use std::thread;
+
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    const SOCKET: &str = "/run/test-of-qemu/vm-web.sock";
+
+    fn guest(dir: &Path) -> Qemu {
+        let config = QemuConfig {
+            program: dir.join("web"),
+            monitor: dir.join("web.qmp"),
+        };
+        let domain = format!("test-qemu-{}", std::process::id());
+        let mark = Mark::new(&domain, Path::new(SOCKET));
+        Qemu::new(&domain, &config, mark, dir.join("log"))
+    }
+
+    /// The guest's state while its QEMU reports this `name` and `status`, and the commands that QEMU got.
+    fn state(guest: &Qemu, name: &str, status: &str) -> (Result<DomainState, Fault>, Vec<String>) {
+        let monitor = UnixListener::bind(&guest.config.monitor).unwrap();
+        let serve = || {
+            let (client, _) = monitor.accept().unwrap();
+            writeln!(&client, "{}", json!({ "QMP": {} })).unwrap();
+            let answer = json!({ "return": { "name": name, "status": status } });
+            let mut commands = Vec::new();
+            for line in BufReader::new(&client).lines().map_while(Result::ok) {
+                let line: Value = serde_json::from_str(&line).unwrap();
+                commands.push(line["execute"].as_str().unwrap().to_owned());
+                writeln!(&client, "{answer}").unwrap();
+            }
+            commands
+        };
+        let said = thread::scope(|scope| {
+            let qemu = scope.spawn(serve);
+            (guest.state(), qemu.join().unwrap())
+        });
+        // It is gone, and its socket stays behind, as if QEMU was killed.
+        drop(monitor);
+        said
+    }
+
+    /// Story: a guest was switched off from within. Nothing else tells that from a crash, after which it would have to
+    /// be started again. It was, if that happened while the daemon was upgraded: the first answer did not say it yet.
+    #[test]
+    fn a_guest_that_shut_down_is_ended_and_stays_off() {
+        let dir = TestDir::new("qemu-ends");
+        let guest = guest(&dir);
+        assert_eq!(guest.state(), Err(Fault::NoDomain), "no program");
+        fs::write(&guest.config.program, "").unwrap();
+        let off = |how| Ok(DomainState::Off(how));
+        assert_eq!(guest.state(), off(Ended::Never));
+        for (status, seen, ended, quits) in [
+            ("running", Ok(DomainState::Running), Ended::Crashed, false),
+            ("shutdown", off(Ended::ByHand), Ended::ByHand, true),
+            ("guest-panicked", off(Ended::Crashed), Ended::Crashed, true),
+        ] {
+            let (said, commands) = state(&guest, &guest.domain, status);
+            assert_eq!(said, seen, "{status}");
+            assert_eq!(commands.iter().any(|it| it == "quit"), quits, "{status}");
+            assert_eq!(guest.state(), off(ended), "{status}");
+            fs::remove_file(&guest.config.monitor).unwrap();
+        }
+    }
+
+    /// Story: a guest was shut down for a move that was refused, and started again. Soon after that its QEMU was
+    /// killed, and it stayed off, as if it had been shutting down.
+    #[test]
+    fn a_request_to_shut_down_does_not_concern_the_next_qemu() {
+        let dir = TestDir::new("qemu-asked");
+        let guest = guest(&dir);
+        fs::write(&guest.config.program, "").unwrap();
+        guest.asked.set(Some(clock::now()));
+        for seen in [DomainState::ShuttingDown, DomainState::Running] {
+            let (said, _) = state(&guest, &guest.domain, "running");
+            assert_eq!(said, Ok(seen));
+            assert_eq!(guest.state(), Ok(DomainState::Off(Ended::Crashed)));
+            fs::remove_file(&guest.config.monitor).unwrap();
+        }
+    }
+
+    /// Story: a table was copied, and still named the socket of another guest, which was then shut down.
+    #[test]
+    fn another_guest_at_the_socket_gets_no_orders() {
+        let dir = TestDir::new("qemu-other");
+        let guest = guest(&dir);
+        let (said, commands) = state(&guest, "db", "shutdown");
+        assert!(matches!(said, Err(Fault::Said(_))), "{said:?}");
+        assert_eq!(commands, ["qmp_capabilities", "query-name"]);
+    }
+
+    /// Story: a script without `exec` gave its QEMU another QMP socket than the table says. The start was given up, but
+    /// this QEMU stayed, and counted as a guest that runs.
+    #[test]
+    fn a_start_that_failed_leaves_no_qemu() {
+        let dir = TestDir::new("qemu-leaves");
+        let guest = guest(&dir);
+        let qemu = dir.join("qemu-system-x86_64");
+        symlink("/bin/sh", &qemu).unwrap();
+        let script = "\"$0\" -c 'echo there; read end' \"$1\" \"$2\"; exit 1";
+        let mut program = Command::new("sh")
+            .args(["-c", script])
+            .arg(&qemu)
+            .arg(format!("guest={}", guest.domain))
+            .arg(SOCKET)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        let mut there = String::new();
+        let said = program.stdout.take().unwrap();
+        BufReader::new(said).read_line(&mut there).unwrap();
+        assert!(guest.process().unwrap().is_some());
+        guest.clean_up(&mut program);
+        assert!(guest.process().unwrap().is_none());
+        program.wait().unwrap();
+    }
+
+    #[test]
+    fn a_guest_that_was_asked_is_looked_at_often() {
+        assert_eq!(state_of("running", true), DomainState::ShuttingDown);
+        let paused = DomainState::Paused(PauseReason::Other);
+        assert_eq!(state_of("paused", true), paused);
+    }
+
+    fn disk(status: &str, name: &str) -> Value {
+        json!({ "io-status": status, "inserted": { "node-name": name } })
+    }
+
+    #[test]
+    fn only_disks_with_errors_are_named() {
+        let drive = json!({ "device": "cd", "removable": true });
+        assert_eq!(disk_error_in(&json!([disk("ok", "root"), drive])), None);
+        let said = disk_error_in(&json!([disk("nospace", "root"), disk("failed", "data")]));
+        assert_eq!(said.as_deref(), Some("root: no space, data: I/O error"));
+    }
+}

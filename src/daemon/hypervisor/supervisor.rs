@@ -1,0 +1,651 @@
+//! The thread that runs every guest's state machine: facts come in from the board, the drivers and the kernel; signals
+//! and jobs go out.
+
+use std::collections::BTreeMap;
+use std::os::fd::AsFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
+use std::thread::JoinHandle;
+use std::{fs, io};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags};
+use nix::sys::signal::Signal;
+use replicator::io::clock;
+use replicator::io::pidfd::PidFd;
+use replicator::types::time::earliest;
+use replicator::types::{Instant, NodeId, ResourceId, Role};
+
+use super::GUARDIANS;
+use super::disk_presence::Presence;
+use super::driver::{Driver, Job};
+use super::freezer::Freezer;
+use super::guardian_links::GuardLinks;
+use super::memo::MemoFile;
+use super::memory::SharedRoom;
+use super::overview::Overview;
+use super::process::Mark;
+use super::qemu::Qemu;
+use super::stopped::Stopped;
+use super::virsh::{Hypervisor, Virsh};
+use super::volume_clients::Hands;
+use super::watchdog::Ward;
+use crate::config::{DemoteStep, GuestConfig, ResourceConfig};
+use crate::controller::Timing;
+use crate::daemon::os::log::message_ids;
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::report::errors;
+use crate::daemon::runtime::node::{Node, NodeSink};
+use crate::daemon::state::board::{BoardState, GuestShown};
+use crate::guests::definition::Build;
+use crate::guests::{
+    ActivationFacts, Arrival, Bound, Fault, Guest, GuestSettings, GuestTiming, Order, OrderId,
+    ProcessId, ResourceRole, Room, Seen, State, Stop, StopStep, Tenant,
+};
+
+/// Most messages that may be waiting: one for each guest, and [`Finished::Stop`].
+const ANSWERS_MAX: usize = 8 * 1024;
+
+/// Messages to the thread. A change of the board only wakes it.
+pub(crate) enum Finished {
+    /// A driver's job ended, and this is what it saw afterwards.
+    Job {
+        resource: ResourceId,
+        order: OrderId,
+        result: Result<(), Fault>,
+        seen: Box<Seen>,
+        process: Option<(ProcessId, PidFd)>,
+        build: Build,
+    },
+    /// End the thread. Guests run on.
+    Stop,
+}
+
+/// The running thread.
+pub(crate) struct GuestsThread {
+    mailbox: Arc<Mailbox<Finished>>,
+    overview: Arc<Overview>,
+    thread: JoinHandle<()>,
+}
+
+impl GuestsThread {
+    /// Ends the thread. Guests and guardians stay, and the next daemon process finds them.
+    pub(crate) fn stop(self) {
+        self.overview.stop();
+        // A full mailbox would mean a stuck thread; the process ends either way.
+        if self.mailbox.push(Finished::Stop).is_ok() {
+            self.thread.join().ok();
+        }
+    }
+}
+
+/// Looks for guardians left by the previous daemon process, then starts the thread. To be called before the beacon
+/// thread is started.
+pub(crate) fn start(node: &Arc<Node>, timing: &Timing) -> io::Result<GuestsThread> {
+    let mailbox = Arc::new(Mailbox::new(ANSWERS_MAX)?);
+    let known = Arc::clone(node);
+    let domains = move || {
+        let resources = known.resources.all();
+        let guests = resources.iter().filter_map(|it| it.guest.as_ref());
+        let guests = guests.filter(|it| it.qemu.is_none());
+        guests.map(|guest| guest.domain.clone()).collect::<Vec<_>>()
+    };
+    let own = node.config.node(node.node);
+    let uri = own.map(|it| it.libvirt.clone()).unwrap_or_default();
+    let overview = Overview::start(&uri, domains)?;
+    let mut run = Guests {
+        _essential: NodeSink(Arc::clone(node)),
+        node: Arc::clone(node),
+        timing: GuestTiming::of(timing),
+        mailbox: Arc::clone(&mailbox),
+        watched: BTreeMap::new(),
+        libvirt: Virsh {
+            overview: Arc::clone(&overview),
+            ..Virsh::of_host(&uri)
+        },
+        room: SharedRoom::new(node.guest_memory()),
+        warden: None,
+        followed: None,
+    };
+    run.follow_configuration();
+    let waker = Arc::clone(&mailbox);
+    node.board.watch(Box::new(move || waker.wake()));
+    let thread = spawn_named("guests", STACK_LEN, move || run.run())?;
+    Ok(GuestsThread {
+        mailbox,
+        overview,
+        thread,
+    })
+}
+
+/// A guest with its state machine and its driver.
+struct Watched {
+    name: String,
+    resource: ResourceId,
+    /// Guests with a lower value are started first.
+    priority: u32,
+    config: GuestConfig,
+    links: Arc<GuardLinks>,
+    guest: Guest,
+    driver: SyncSender<Job>,
+    process: Option<(ProcessId, PidFd)>,
+    /// Of `process`.
+    freezer: Option<Freezer>,
+    stop: Stop,
+    /// Number of the request on the board that `stop` belongs to.
+    wish: u64,
+    /// The file that its driver leaves when an order stops the guest.
+    stopped: PathBuf,
+    memo: MemoFile,
+    hands: Hands,
+    /// What the guest is made of, as its driver last read it.
+    build: Build,
+    shown: Option<GuestShown>,
+}
+
+struct Guests {
+    _essential: NodeSink,
+    node: Arc<Node>,
+    timing: GuestTiming,
+    mailbox: Arc<Mailbox<Finished>>,
+    watched: BTreeMap<ResourceId, Watched>,
+    /// This host's libvirt, without a domain.
+    libvirt: Virsh,
+    room: SharedRoom,
+    /// The warden's process, once it was seen.
+    warden: Option<PidFd>,
+    /// The [`version`](crate::daemon::state::resources::Resources::version) of the configuration that `watched` agrees with.
+    followed: Option<u64>,
+}
+
+impl Guests {
+    fn run(mut self) {
+        loop {
+            self.wait();
+            for finished in self.mailbox.drain() {
+                match finished {
+                    Finished::Stop => return,
+                    Finished::Job {
+                        resource,
+                        order,
+                        result,
+                        seen,
+                        process,
+                        build,
+                    } => {
+                        // The result is judged by what the node may do now, so update that first.
+                        self.look_at(resource);
+                        let one = self.watched.get_mut(&resource);
+                        if let Some(one) = one.filter(|it| it.guest.awaits(order)) {
+                            one.build = build;
+                            one.job_done(order, result, *seen, process);
+                        }
+                    }
+                }
+            }
+            self.follow_configuration();
+            self.look_at_warden();
+            self.room.lock().share_out(&mut tenants(&mut self.watched));
+            self.set_turns();
+            let all: Vec<_> = self.watched.keys().copied().collect();
+            for resource in &all {
+                self.look_at(*resource);
+            }
+            let planned = self.room.lock().planned(&tenants(&mut self.watched));
+            for resource in all {
+                self.show(resource, &planned);
+            }
+        }
+    }
+
+    /// Tells each guest whether it has to wait for others before it is started.
+    fn set_turns(&mut self) {
+        let starting = self.watched.values().filter(|it| it.guest.goes_first());
+        let first = starting.map(|it| it.priority).min();
+        // Right after the daemon has started, it is not known yet which guests use the memory.
+        let is_unknown = |it: &Watched| it.guest.state() == State::Unknown;
+        let counts = self.node.guest_memory().is_some() && self.watched.values().any(is_unknown);
+        for one in self.watched.values_mut() {
+            let waits = counts || first.is_some_and(|first| one.priority > first);
+            one.guest.set_waits(waits);
+        }
+    }
+
+    /// Notices when the warden was killed: it leaves the watchdog running, and another one has to be started within
+    /// seconds.
+    fn look_at_warden(&mut self) {
+        if self.warden.take_if(|it| it.has_ended()).is_some() {
+            let wards: Vec<_> = self
+                .watched
+                .values()
+                .filter_map(|it| it.ward(self.timing))
+                .collect();
+            self.node.warden.note_end(&wards);
+        }
+        if self.warden.is_none() {
+            self.warden = self.node.warden.process();
+        }
+    }
+
+    /// Adds and removes guests by the present configuration. `adjust` changes them only while their resources are
+    /// down.
+    fn follow_configuration(&mut self) {
+        // Before the resources, so that a change in between is followed next time.
+        let version = Some(self.node.resources.version());
+        if self.followed == version {
+            return;
+        }
+        self.followed = version;
+        let resources = self.node.resources.all();
+        let configured = |id: ResourceId, guest: &GuestConfig| {
+            let found = resources.iter().find(|it| it.id() == id);
+            found.is_some_and(|it| it.guest.as_ref() == Some(guest))
+        };
+        let board = &self.node.board;
+        self.watched.retain(|id, one| {
+            let stays = configured(*id, &one.config);
+            if !stays {
+                // Nobody looks at that guest any more.
+                board.update(|board| board.resource(*id).guest.shown = None);
+            }
+            stays
+        });
+        for resource in &resources {
+            if let Some(one) = self.watched.get_mut(&resource.id()) {
+                one.guest.set_forwards(resource.forward);
+                one.priority = resource.priority;
+            }
+        }
+        for resource in &resources {
+            let id = resource.id();
+            let Some(guest) = resource.guest.as_ref() else {
+                continue;
+            };
+            if self.watched.contains_key(&id) {
+                continue;
+            }
+            let virsh = Virsh {
+                domain: guest.domain.clone(),
+                ..self.libvirt.clone()
+            };
+            match Watched::start(self, resource, guest, virsh) {
+                Ok(one) => drop(self.watched.insert(id, one)),
+                // Tried again at the next event of any kind.
+                Err(error) => {
+                    self.followed = None;
+                    tracing::error!(%error, resource = resource.name, "cannot start a thread for its guest");
+                }
+            }
+        }
+    }
+
+    fn wait(&self) {
+        let next = self
+            .watched
+            .values()
+            .fold(None, |next, one| earliest(next, one.guest.next_deadline()));
+        let processes = self.watched.values().filter_map(|one| one.process.as_ref());
+        let mut fds: Vec<_> = processes
+            .map(|(_, process)| process.as_fd())
+            .chain(self.warden.as_ref().map(PidFd::as_fd))
+            .chain([self.mailbox.as_fd()])
+            .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
+            .collect();
+        poll_until(&mut fds, next);
+    }
+
+    /// Updates one guest's state machine: what the node may do, what operators want, and whether the process lives.
+    fn look_at(&mut self, resource: ResourceId) {
+        let Some(one) = self.watched.get_mut(&resource) else {
+            return;
+        };
+        let board = &self.node.board;
+        if board.read(|board| {
+            board
+                .resources
+                .get(&resource)
+                .is_some_and(|it| it.guest.recheck)
+        }) {
+            board.update(|board| board.resource(resource).guest.recheck = false);
+            one.guest.recheck();
+        }
+        let until = one.links.until();
+        let me = self.node.node;
+        let (role, (stop, wish), arrival, elsewhere, clients) = self.node.board.read(|board| {
+            one.guest.set_still(board.automation.frozen);
+            one.guest.set_standby(board.automation.standby);
+            one.guest.set_moves(board.moves.is_some());
+            if let Some(known) = board.resources.get(&one.resource) {
+                one.guest.set_fence(&known.guest.fence);
+            }
+            let shard = board.shard_state(one.resource);
+            let controller = board.controller_state(one.resource);
+            let view = controller.and_then(|it| it.view.as_ref());
+            (
+                role_of(board, one.resource, me, until),
+                stop(board, one.resource),
+                arrival(board, one.resource),
+                view.is_some_and(|view| view.primary != me),
+                shard.map(|it| Arc::clone(&it.nbd_clients)),
+            )
+        });
+        one.guest.set_elsewhere(elsewhere);
+        let pid = one.guest.process().map(|it| it.pid);
+        let is_back = (pid.zip(clients.as_ref()))
+            .is_some_and(|(pid, clients)| one.hands.may_have_reconnected(pid, clients));
+        let used = clients.is_some_and(|it| one.hands.look(pid.is_some(), &it));
+        one.guest.set_used(used);
+        one.look(clock::now(), role, (stop, wish), arrival);
+        if is_back {
+            let mut orders = Vec::new();
+            one.guest.handle_reconnect(clock::now(), &mut orders);
+            one.perform(orders);
+        }
+    }
+
+    /// Puts a guest's state on the board if it has changed. `planned`: the room that is left for it.
+    fn show(&mut self, resource: ResourceId, planned: &Room) {
+        let Some(one) = self.watched.get_mut(&resource) else {
+            return;
+        };
+        let state = one.guest.state();
+        let needed = one.build.memory_bytes.filter(|_| one.guest.can_start());
+        let shortage = needed.and_then(|needed| planned.shortage(resource, needed));
+        let again = match one.guest.is_tried_on() {
+            true if one.guest.lacks_room() => "; it starts as soon as there is room".to_owned(),
+            true => format!(
+                "; twinblk tries again every few minutes, until: twinadm down {}",
+                one.name
+            ),
+            false => String::new(),
+        };
+        let shown = GuestShown {
+            word: state.word(),
+            why: errors::guest_why(&state)
+                .map(|why| why + &again)
+                .or_else(|| errors::guest_overdue(&state).filter(|_| one.guest.is_overdue())),
+            here: one.guest.process().is_some(),
+            pid: one.guest.process().map(|it| it.pid),
+            freezer: one.freezer.as_ref().and_then(Freezer::way),
+            off_by_hand: state == State::OffByHand,
+            stopped: one.guest.is_stopped().then_some(one.wish),
+            stop_failed: (state == State::StopFailed).then_some((one.wish, one.stop)),
+            runs: matches!(
+                state,
+                State::Running { .. } | State::Unmirrored(_) | State::Migrating
+            ),
+            awaits_incoming: one.guest.awaits_incoming(),
+            awaits_fence: one.guest.awaits_fence(),
+            is_made: one.guest.is_made(),
+            went_late: one.guest.went_late(),
+            build: one.build.clone(),
+            can_start: one.guest.can_start() && shortage.is_none(),
+            shortage,
+            astray: one.guest.astray().map(errors::guest_fault),
+            past_mirror: matches!(one.guest.astray(), Some(Fault::PastMirror { .. })),
+            looked: state != State::Unknown,
+            activation: one.guest.activation(),
+            given_up: one.guest.given_up().map(errors::given_up),
+        };
+        if one.shown.as_ref() == Some(&shown) {
+            return;
+        }
+        if one.shown.as_ref().is_none_or(|it| it.word != shown.word) {
+            let (message_id, resource, new) = (message_ids::GUEST, &one.name, shown.word);
+            match &shown.why {
+                Some(why) => tracing::warn!(message_id, resource, new, "guest {new}: {why}"),
+                None => tracing::info!(message_id, resource, new, "guest {new}"),
+            }
+        }
+        one.shown = Some(shown.clone());
+        self.node
+            .board
+            .update(|board| board.resource(resource).guest.shown = Some(shown));
+    }
+}
+
+fn tenants(watched: &mut BTreeMap<ResourceId, Watched>) -> Vec<Tenant<'_>> {
+    let all = watched.values_mut().map(|one| Tenant {
+        resource: one.resource,
+        priority: one.priority,
+        memory_bytes: one.build.memory_bytes.unwrap_or(0),
+        guest: &mut one.guest,
+    });
+    all.collect()
+}
+
+fn role_of(
+    board: &BoardState,
+    resource: ResourceId,
+    me: NodeId,
+    until: Option<Instant>,
+) -> ResourceRole {
+    let controller = board.controller_state(resource);
+    let view = controller.and_then(|it| it.view.as_ref());
+    let known = board.resources.get(&resource);
+    let activation = known.and_then(|it| it.guest.activation);
+    match (until, activation) {
+        (Some(until), Some(activation)) => ResourceRole::Primary(ActivationFacts {
+            number: activation.number,
+            taken: activation.taken,
+            lossy: activation.lossy,
+            change: activation.change,
+            serves: known
+                .and_then(|it| it.shard.as_ref())
+                .is_some_and(|it| it.engine.role == Role::Primary),
+            lease: (until != Instant::NEVER).then_some(until),
+        }),
+        _ => ResourceRole::Secondary {
+            superseded: view.is_some_and(|view| view.primary != me || view.held),
+        },
+    }
+}
+
+fn stop(board: &BoardState, resource: ResourceId) -> (Stop, u64) {
+    let known = board.resources.get(&resource);
+    known.map_or((Stop::No, 0), |it| (it.guest.stop, it.guest.wish))
+}
+
+fn arrival(board: &BoardState, resource: ResourceId) -> Arrival {
+    let known = board.resources.get(&resource);
+    let incoming = known.and_then(|it| it.guest.incoming);
+    incoming.map_or(Arrival::None, |it| it.arrival)
+}
+
+impl Watched {
+    fn start(
+        all: &Guests,
+        resource: &ResourceConfig,
+        guest: &GuestConfig,
+        virsh: Virsh,
+    ) -> io::Result<Self> {
+        let (node, timing) = (&all.node, all.timing);
+        let id = resource.id();
+        let links = node.resources.guards_of(id).unwrap_or_default();
+        let guardians = node.run_dir.join(GUARDIANS);
+        links.find(&guardians, &resource.name);
+        let stopped = Stopped::file(&guardians, &resource.name);
+        let socket = node
+            .config
+            .nbd_socket(node.node, &node.run_dir, &resource.name);
+        // Guests name the path from the root, as `guest xml` prints it.
+        let socket = std::path::absolute(&socket).unwrap_or(socket);
+        let mark = Mark::new(&guest.domain, &socket);
+        let log = guardians.join(format!("{}.log", resource.name));
+        let hypervisor: Box<dyn Hypervisor> = match &guest.qemu {
+            Some(qemu) => Box::new(Qemu::new(&guest.domain, qemu, mark.clone(), log)),
+            None => Box::new(virsh),
+        };
+        let driver = Driver {
+            id,
+            resource: resource.name.clone(),
+            hypervisor,
+            presence: Presence::default(),
+            stopped: Stopped::new(&guardians, &resource.name),
+            mark,
+            links: Arc::clone(&links),
+            guardians,
+            warden: Arc::clone(&node.warden),
+            kill_after: timing.kill_after,
+            answers: Arc::clone(&all.mailbox),
+            room: all.room.clone(),
+            inspection: None,
+            build: Build::default(),
+            newer: Arc::clone(node.placement.newer_there()),
+        };
+        let settings = GuestSettings {
+            starts: guest.start_on_failover,
+            on_demote: guest.on_demote.iter().copied().map(step_of).collect(),
+            forwards: resource.forward,
+            timing,
+        };
+        let memo = MemoFile::open(&node.run_dir.join(GUARDIANS), &resource.name, &guest.domain);
+        let mut machine = Guest::new(settings, clock::now());
+        machine.recall(memo.known());
+        Ok(Self {
+            name: resource.name.clone(),
+            resource: id,
+            priority: resource.priority,
+            config: guest.clone(),
+            links,
+            guest: machine,
+            driver: driver.start()?,
+            process: None,
+            freezer: None,
+            stop: Stop::No,
+            wish: 0,
+            stopped,
+            memo,
+            hands: Hands::default(),
+            build: Build::default(),
+            shown: None,
+        })
+    }
+
+    fn look(
+        &mut self,
+        now: Instant,
+        role: ResourceRole,
+        (stop, wish): (Stop, u64),
+        arrival: Arrival,
+    ) {
+        let mut orders = Vec::new();
+        self.guest.handle_arrival(now, arrival, &mut orders);
+        self.guest.handle_role(now, role, &mut orders);
+        let is_next = core::mem::replace(&mut self.wish, wish) != wish && self.stop != Stop::No;
+        let has_changed = core::mem::replace(&mut self.stop, stop) != stop;
+        if is_next || has_changed {
+            match is_next {
+                // One request to stop ended and another began since the last check.
+                true => self.guest.handle_next_stop(now, stop, &mut orders),
+                false => self.guest.handle_stop(now, stop, &mut orders),
+            }
+            let process = self.process.as_ref();
+            if stop == Stop::No && process.is_some_and(|(_, it)| !it.has_ended()) {
+                // The guest did not shut down. If it still does, the memo says that it was asked.
+                fs::remove_file(&self.stopped).ok();
+            }
+        }
+        if let Some((id, _)) = self.process.take_if(|(_, process)| process.has_ended()) {
+            self.guest.handle_exit(now, id, &mut orders);
+        }
+        self.perform(orders);
+    }
+
+    /// What a new warden has to know about the guest; `None` if it does not run, or this node is not active.
+    fn ward(&self, timing: GuestTiming) -> Option<Ward> {
+        let (process, _) = self.process.as_ref()?;
+        Some(Ward {
+            resource: self.resource,
+            name: self.name.clone(),
+            process: *process,
+            bound: Bound {
+                until: self.links.until()?,
+                kill_after: timing.kill_after,
+            },
+        })
+    }
+
+    fn job_done(
+        &mut self,
+        order: OrderId,
+        result: Result<(), Fault>,
+        mut seen: Seen,
+        process: Option<(ProcessId, PidFd)>,
+    ) {
+        if let Err(fault) = &result {
+            tracing::warn!(resource = self.name, "{}", errors::guest_fault(fault));
+        }
+        match process {
+            Some((id, held)) if self.process.as_ref().is_none_or(|(known, _)| *known != id) => {
+                self.process = Some((id, held));
+            }
+            Some(_) => {}
+            None => {
+                // The check failed, or missed the process. The one that is held has not ended, so it is there.
+                self.process.take_if(|(_, held)| held.has_ended());
+                seen.process = self.process.as_ref().map(|(id, _)| *id);
+            }
+        }
+        let mut orders = Vec::new();
+        let now = clock::now();
+        self.guest
+            .handle_done(now, order, result, seen, &mut orders);
+        self.perform(orders);
+    }
+
+    fn perform(&mut self, orders: Vec<(OrderId, Order)>) {
+        let process = self.process.as_ref().map(|(id, _)| *id);
+        Freezer::follow(&mut self.freezer, &self.name, process);
+        let mut jobs = Vec::new();
+        for (id, order) in orders {
+            match order {
+                Order::Freeze(process) => self.signal(process, Signal::SIGSTOP),
+                Order::Thaw(process) => self.signal(process, Signal::SIGCONT),
+                Order::Kill(process) => self.signal(process, Signal::SIGKILL),
+                job => jobs.push((id, job)),
+            }
+        }
+        // Signals do not wait for the file. Jobs do: the daemon may end while libvirt carries them out.
+        self.memo.note(self.guest.memo());
+        for job in jobs {
+            // A guest has one job at a time, so there is room; otherwise the driver has panicked.
+            if self.driver.try_send(job).is_err() {
+                tracing::error!(resource = self.name, "the driver of the guest has ended");
+            }
+        }
+    }
+
+    fn signal(&self, process: ProcessId, signal: Signal) {
+        let held = self.process.as_ref().filter(|(id, _)| *id == process);
+        let Some((_, held)) = held else { return };
+        tracing::warn!(
+            message_id = message_ids::GUEST_SIGNAL,
+            resource = self.name,
+            "{signal} to its guest, process {}",
+            process.pid
+        );
+        match held.signal(signal) {
+            Ok(()) | Err(Errno::ESRCH) => {}
+            Err(errno) => tracing::error!(
+                resource = self.name,
+                "{signal} to process {}: {}",
+                process.pid,
+                errno.desc()
+            ),
+        }
+        if let Some(freezer) = &self.freezer {
+            freezer.note_signal(signal);
+        }
+    }
+}
+
+fn step_of(step: DemoteStep) -> StopStep {
+    match step {
+        DemoteStep::Shutdown(patience) => StopStep::Shutdown(patience),
+        DemoteStep::Destroy => StopStep::Destroy,
+    }
+}

@@ -1,0 +1,496 @@
+//! Drives libvirt through `virsh`: the tool that administrators use, without a library to link, and a process that can
+//! be given up when libvirt hangs.
+
+use std::io::{self, Read};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::Instant;
+
+use super::overview::{Answer, Answers, Overview};
+use crate::daemon::os::subprocess::{ends_within, tied_command};
+use crate::guests::definition::names_export;
+use crate::guests::{DomainState, Ended, Fault, PauseReason};
+
+/// What a guest's driver needs from a hypervisor. Each call may take long, and finally ends with a [`Fault`].
+pub(super) trait Hypervisor: Send {
+    fn state(&self) -> Result<DomainState, Fault>;
+    /// The guest's state and definition, if they cost next to nothing: usually what the hypervisor has said about all
+    /// guests, if nothing has changed since.
+    fn known(&self) -> Option<Answer>;
+    /// Which disk of a paused guest has which error.
+    fn disk_error(&self) -> Result<Option<String>, Fault>;
+    /// The guest's definition: as it runs, or as it is started next.
+    fn definition(&self, runs: bool) -> Result<String, Fault>;
+    /// Creates the guest, paused.
+    fn create(&self) -> Result<(), Fault>;
+    /// Discards saved memory of the guest; returns whether there was any.
+    fn forget(&self) -> Result<bool, Fault>;
+    fn resume(&self) -> Result<(), Fault>;
+    fn shutdown(&self) -> Result<(), Fault>;
+    fn destroy(&self) -> Result<(), Fault>;
+}
+
+/// Time for an answer: libvirt answers questions at once, or something is wrong with it.
+pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Time to create a guest: memory, disks and networks take a while on a busy host.
+const CREATE_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Time to end a guest: libvirt itself gives QEMU 10 s after SIGTERM, then 5 s after SIGKILL.
+const DESTROY_PATIENCE: Duration = Duration::from_secs(20);
+
+/// How long `virsh event` waits at most, in seconds, in case events no longer reach it.
+const EVENT_PATIENCE: &str = "3600";
+
+/// Most bytes that are read from virsh: enough for the definitions of a thousand guests.
+const OUTPUT_LEN_MAX: u64 = 16 << 20;
+
+/// Separates what is said about several guests. XML cannot contain it.
+const NEXT_GUEST: char = '\u{1e}';
+
+/// What libvirt reports when QEMU has stopped a guest, and has said why too late or never.
+const STOPPED_BY_QEMU: &str = "paused (unknown)";
+
+/// The ways in which a guest can have a disk: how `virsh list` finds such guests, how `virsh` prints the disks that
+/// they have in this way, and what to call it.
+const WAYS_TO_HAVE: [(&[&str], &[&str], &str); 3] = [
+    (&["--all"], &["dumpxml", "--inactive"], "is defined with it"),
+    // Its definition may have changed since it was started.
+    (&[], &["dumpxml"], "runs with it"),
+    (
+        &["--all", "--with-managed-save"],
+        &["managedsave-dumpxml"],
+        "was saved with it",
+    ),
+];
+
+/// The guests of the libvirt at `uri` that have the NBD export `export`, as text for people, and the first fault. After
+/// a fault the others are not looked for: each question could take as long.
+pub(crate) fn guests_with(uri: &str, export: &str) -> (Vec<String>, Option<Fault>) {
+    let virsh = Virsh::of_host(uri);
+    guests_among(export, |words| virsh.run(words, ANSWER_PATIENCE))
+}
+
+/// Like [`guests_with`]; `ask` runs virsh.
+fn guests_among(
+    export: &str,
+    ask: impl Fn(&[&str]) -> Result<String, Fault>,
+) -> (Vec<String>, Option<Fault>) {
+    let mut found = Vec::new();
+    for (which, print, how) in WAYS_TO_HAVE {
+        let list: Vec<&str> = ["list", "--name"].iter().chain(which).copied().collect();
+        let known = match ask(&list) {
+            Ok(known) => known,
+            Err(fault) => return (found, Some(fault)),
+        };
+        for domain in known.lines().map(str::trim).filter(|it| !it.is_empty()) {
+            let print: Vec<&str> = print.iter().copied().chain([domain]).collect();
+            match ask(&print) {
+                Ok(text) if names_export(&text, export) => {
+                    found.push(format!("the guest {domain} {how}"));
+                }
+                // It was removed meanwhile.
+                Ok(_) | Err(Fault::NoDomain) => {}
+                Err(fault) => return (found, Some(fault)),
+            }
+        }
+    }
+    (found, None)
+}
+
+/// A libvirt domain, reached through `virsh`.
+#[derive(Clone, Debug)]
+pub(super) struct Virsh {
+    /// libvirt's connection URI.
+    pub(super) uri: String,
+    pub(super) domain: String,
+    /// What this libvirt has said about all guests.
+    pub(super) overview: Arc<Overview>,
+}
+
+impl Hypervisor for Virsh {
+    fn state(&self) -> Result<DomainState, Fault> {
+        let said = self.run(&["domstate", &self.domain, "--reason"], ANSWER_PATIENCE)?;
+        let said = said.trim();
+        // This may also be an error of KVM, which resuming does not fix.
+        match said == STOPPED_BY_QEMU && self.disk_error() == Ok(None) {
+            true => Ok(DomainState::Paused(PauseReason::Other)),
+            false => state_of(said),
+        }
+    }
+
+    fn known(&self) -> Option<Answer> {
+        self.overview.answer(&self.domain)
+    }
+
+    fn disk_error(&self) -> Result<Option<String>, Fault> {
+        let said = self.run(&["domblkerror", &self.domain], ANSWER_PATIENCE)?;
+        Ok(disk_error_in(&said))
+    }
+
+    fn definition(&self, runs: bool) -> Result<String, Fault> {
+        let next = if runs { None } else { Some("--inactive") };
+        let words = ["dumpxml", &self.domain].into_iter().chain(next);
+        self.run(&words.collect::<Vec<_>>(), ANSWER_PATIENCE)
+    }
+
+    fn create(&self) -> Result<(), Fault> {
+        // Saved memory, left by libvirt-guests at a shutdown for example, may be outdated: the volume may have been
+        // written elsewhere since.
+        let words = ["start", &self.domain, "--paused", "--force-boot"];
+        self.run(&words, CREATE_PATIENCE).map(drop)
+    }
+
+    fn forget(&self) -> Result<bool, Fault> {
+        let said = self.run(&["dominfo", &self.domain], ANSWER_PATIENCE)?;
+        let mut saved = said
+            .lines()
+            .filter_map(|line| line.strip_prefix("Managed save:"));
+        let is_there = saved.next().is_some_and(|word| word.trim() == "yes");
+        if is_there {
+            self.run(&["managedsave-remove", &self.domain], ANSWER_PATIENCE)?;
+        }
+        Ok(is_there)
+    }
+
+    fn resume(&self) -> Result<(), Fault> {
+        self.run(&["resume", &self.domain], ANSWER_PATIENCE)
+            .map(drop)
+    }
+
+    fn shutdown(&self) -> Result<(), Fault> {
+        self.run(&["shutdown", &self.domain], ANSWER_PATIENCE)
+            .map(drop)
+    }
+
+    fn destroy(&self) -> Result<(), Fault> {
+        self.run(&["destroy", &self.domain], DESTROY_PATIENCE)
+            .map(drop)
+    }
+}
+
+impl Virsh {
+    /// For questions that concern no single domain.
+    pub(super) fn of_host(uri: &str) -> Self {
+        Self {
+            uri: uri.to_owned(),
+            domain: String::new(),
+            overview: Arc::default(),
+        }
+    }
+
+    /// Starts a process that ends as soon as any guest is started, stopped, paused or resumed, and when libvirt ends.
+    pub(super) fn wait_for_event(&self) -> io::Result<Child> {
+        let words = ["event", "--event", "lifecycle", "--timeout", EVENT_PATIENCE];
+        self.complete(tied_command("virsh"), &words)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+    }
+
+    /// Asks about several guests at once. Those that libvirt does not know are left out, and so are those whose state
+    /// will not last.
+    pub(super) fn ask_about(&self, domains: &[String]) -> Answers {
+        let (at, question) = (clock::now(), question(domains));
+        let said = self.run_once(&[question.as_str()], ANSWER_PATIENCE);
+        answers_in(&said.unwrap_or_default(), domains, at)
+    }
+
+    fn command(&self, words: &[&str]) -> Command {
+        self.complete(Command::new("virsh"), words)
+    }
+
+    /// Adds the arguments to a command that starts virsh.
+    fn complete(&self, mut virsh: Command, words: &[&str]) -> Command {
+        virsh
+            .args(["--quiet", "--connect", &self.uri])
+            .args(words)
+            .env("LC_ALL", "C")
+            .stdin(Stdio::null());
+        virsh
+    }
+
+    /// Runs virsh. It reports a missing domain also when libvirt ended while it was asked, so then it is asked a
+    /// second time.
+    pub(super) fn run(&self, words: &[&str], patience: Duration) -> Result<String, Fault> {
+        match self.run_once(words, patience) {
+            Err(Fault::NoDomain) => self.run_once(words, patience),
+            said => said,
+        }
+    }
+
+    fn run_once(&self, words: &[&str], patience: Duration) -> Result<String, Fault> {
+        Call::begin(self.command(words))?.end(patience)
+    }
+
+    /// Starts a virsh that may take hours. It is killed if this thread or the daemon ends first.
+    pub(super) fn begin_tied(&self, words: &[&str]) -> Result<Call, Fault> {
+        Call::begin(self.complete(tied_command("virsh"), words))
+    }
+}
+
+/// A virsh that was started.
+pub(super) struct Call {
+    child: Child,
+    /// Readers of its output and its errors: a definition may be longer than a pipe holds.
+    said: [io::Result<JoinHandle<Vec<u8>>>; 2],
+}
+
+impl Call {
+    fn begin(mut virsh: Command) -> Result<Self, Fault> {
+        let mut child = virsh
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .map_err(|error| Fault::Said(format!("virsh cannot be run: {error}")))?;
+        let said = [read(child.stdout.take()), read(child.stderr.take())];
+        Ok(Self { child, said })
+    }
+
+    pub(super) fn ends_within(&self, patience: Duration) -> bool {
+        ends_within(&self.child, patience)
+    }
+
+    /// Waits for its end, at most `patience`, and returns what it has printed.
+    pub(super) fn end(mut self, patience: Duration) -> Result<String, Fault> {
+        if !self.ends_within(patience) {
+            // virsh is given up; libvirt may still do what it was asked for. Its pipes are not read to their end: an
+            // ssh that it has started may keep them open.
+            self.child.kill().ok();
+            self.child.wait().ok();
+            return Err(Fault::TimedOut);
+        }
+        let status = self.child.wait();
+        let [stdout, stderr] = self
+            .said
+            .map(|it| it.map_or_else(|_| String::new(), text_of));
+        match status {
+            Ok(status) if status.success() => Ok(stdout),
+            _ => Err(fault_of(&stderr)),
+        }
+    }
+}
+
+/// Reads everything from a pipe, on a thread.
+fn read(pipe: Option<impl Read + Send + 'static>) -> io::Result<JoinHandle<Vec<u8>>> {
+    let reader = thread::Builder::new().stack_size(64 * 1024);
+    reader.spawn(|| {
+        let mut text = Vec::new();
+        if let Some(pipe) = pipe {
+            pipe.take(OUTPUT_LEN_MAX).read_to_end(&mut text).ok();
+        }
+        text
+    })
+}
+
+fn text_of(reader: JoinHandle<Vec<u8>>) -> String {
+    String::from_utf8_lossy(&reader.join().unwrap_or_default()).into_owned()
+}
+
+/// The fault that virsh reports: the last line that is not empty names the cause.
+fn fault_of(stderr: &str) -> Fault {
+    let lines = stderr.lines().map(|line| {
+        let line = line.trim();
+        line.strip_prefix("error: ").unwrap_or(line)
+    });
+    let said: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
+    if said
+        .iter()
+        .any(|line| line.contains("failed to get domain"))
+    {
+        return Fault::NoDomain;
+    }
+    Fault::Said(said.last().map_or("virsh failed", |line| line).to_owned())
+}
+
+/// `domblkerror`: a line like `vda: no space` for each disk that has one.
+fn disk_error_in(said: &str) -> Option<String> {
+    let errors: Vec<&str> = said.lines().filter(|line| line.contains(": ")).collect();
+    (!errors.is_empty()).then(|| errors.join(", "))
+}
+
+/// The commands that ask about several guests, as one argument of virsh.
+fn question(domains: &[String]) -> String {
+    let about = domains.iter().map(|domain| {
+        let name = domain.replace('\'', r"'\''");
+        format!("echo '{NEXT_GUEST}'; domstate '{name}' --reason; dumpxml '{name}'; ")
+    });
+    // virsh fails if its last command does.
+    about.chain(["echo".to_owned()]).collect()
+}
+
+/// Parses the answers to [`question`], which was asked `at` this time.
+fn answers_in(said: &str, domains: &[String], at: Instant) -> Answers {
+    let each = said.split(NEXT_GUEST).skip(1).zip(domains);
+    let answers = each.filter_map(|(said, domain)| {
+        let (state, definition) = said.trim().split_once('\n')?;
+        let state = state_of(state).ok()?;
+        let lasts = matches!(
+            state,
+            DomainState::Running | DomainState::Off(_) | DomainState::Paused(PauseReason::Other)
+        );
+        let definition = definition.trim_start().into();
+        let answer = Answer {
+            at,
+            state,
+            definition,
+        };
+        lasts.then(|| (domain.clone(), answer))
+    });
+    answers.collect()
+}
+
+/// Parses the output of `domstate --reason`.
+fn state_of(said: &str) -> Result<DomainState, Fault> {
+    let (state, reason) = said.split_once(" (").unwrap_or((said, ""));
+    let reason = reason.trim_end_matches(')');
+    Ok(match state {
+        "running" | "idle" | "blocked" => DomainState::Running,
+        "paused" => DomainState::Paused(match reason {
+            "starting up" => PauseReason::Starting,
+            "migrating" => PauseReason::Migration,
+            // See [`STOPPED_BY_QEMU`].
+            "I/O error" | "unknown" => PauseReason::IoError,
+            _ => PauseReason::Other,
+        }),
+        // The guest has put itself to sleep: its process exists, and only a person wakes it.
+        "pmsuspended" => DomainState::Paused(PauseReason::Other),
+        // With `<on_crash>preserve`, a crashed guest is kept as it was.
+        "crashed" => DomainState::Paused(PauseReason::Other),
+        "in shutdown" => DomainState::ShuttingDown,
+        "shut off" => DomainState::Off(match reason {
+            "shutdown" => Ended::ByHand,
+            "destroyed" | "saved" => Ended::ByOthers,
+            "migrated" => Ended::Migrated,
+            "unknown" => Ended::Never,
+            _ => Ended::Crashed,
+        }),
+        _ => {
+            return Err(Fault::Said(format!(
+                "virsh reports the unknown state \"{said}\""
+            )));
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_word_of_domstate_has_its_meaning() {
+        let cases = [
+            ("running (unpaused)", DomainState::Running),
+            ("paused (user)", DomainState::Paused(PauseReason::Other)),
+            (
+                "paused (I/O error)",
+                DomainState::Paused(PauseReason::IoError),
+            ),
+            (
+                "paused (starting up)",
+                DomainState::Paused(PauseReason::Starting),
+            ),
+            ("shut off (crashed)", DomainState::Off(Ended::Crashed)),
+            ("shut off (failed)", DomainState::Off(Ended::Crashed)),
+            ("shut off (shutdown)", DomainState::Off(Ended::ByHand)),
+            ("shut off (destroyed)", DomainState::Off(Ended::ByOthers)),
+            ("shut off (unknown)", DomainState::Off(Ended::Never)),
+            ("in shutdown (user)", DomainState::ShuttingDown),
+            (
+                "crashed (panicked)",
+                DomainState::Paused(PauseReason::Other),
+            ),
+            (
+                "pmsuspended (unknown)",
+                DomainState::Paused(PauseReason::Other),
+            ),
+        ];
+        for (said, state) in cases {
+            assert_eq!(state_of(said), Ok(state), "{said}");
+        }
+        assert!(state_of("").is_err());
+    }
+
+    /// Story: the disk was detached from all definitions, but web still runs with it, and mail was saved with it.
+    #[test]
+    fn a_guest_has_a_disk_that_its_definition_lacks() {
+        let disk = "<source protocol='nbd' name='vm-db/1'/>";
+        let ask = |words: &[&str]| {
+            Ok(match words {
+                ["list", "--name", "--all"] => "db\nmail\nweb\n\n",
+                ["list", "--name"] => "web\n\n",
+                ["list", "--name", "--all", "--with-managed-save"] => "mail\n\n",
+                ["dumpxml", "--inactive", "db"]
+                | ["dumpxml", "web"]
+                | ["managedsave-dumpxml", "mail"] => disk,
+                ["dumpxml", "--inactive", _] => "<domain/>",
+                _ => return Err(Fault::Said(format!("{words:?}"))),
+            }
+            .to_owned())
+        };
+        let has = [
+            "the guest db is defined with it",
+            "the guest web runs with it",
+            "the guest mail was saved with it",
+        ];
+        let has = has.map(str::to_owned).to_vec();
+        assert_eq!(guests_among("vm-db/1", ask), (has.clone(), None));
+        // libvirt hangs after the first answers.
+        let hangs = |words: &[&str]| match words {
+            ["list", "--name"] => Err(Fault::TimedOut),
+            _ => ask(words),
+        };
+        let first = has[..1].to_vec();
+        assert_eq!(
+            guests_among("vm-db/1", hangs),
+            (first, Some(Fault::TimedOut))
+        );
+    }
+
+    /// The answers of libvirt 9.0, shortened.
+    #[test]
+    fn one_process_asks_about_all_guests() {
+        let domains = ["web", "it's", "gone", "db", "mail"].map(str::to_owned);
+        let asked = question(&domains[1..2]);
+        let name = r"'it'\''s'";
+        let about = format!("echo '\u{1e}'; domstate {name} --reason; dumpxml {name}; echo");
+        assert_eq!(asked, about);
+        let said = "\u{1e}running (booted)\n\n<domain id='1'>\n</domain>\n\n\
+                    \u{1e}shut off (destroyed)\n\n<domain>\n</domain>\n\n\
+                    \u{1e}\u{1e}paused (unknown)\n\n<domain id='2'>\n</domain>\n\n\
+                    \u{1e}paused (user)\n\n<domain id='3'>\n</domain>\n\n";
+        let answers = answers_in(said, &domains, Instant(1));
+        let found = answers.iter().map(|(name, it)| (&name[..], it.state));
+        let expected = [
+            ("it's", DomainState::Off(Ended::ByOthers)),
+            ("mail", DomainState::Paused(PauseReason::Other)),
+            ("web", DomainState::Running),
+        ];
+        assert_eq!(found.collect::<Vec<_>>(), expected);
+        assert_eq!(&*answers["web"].definition, "<domain id='1'>\n</domain>");
+        assert!(answers_in("", &domains, Instant(1)).is_empty());
+    }
+
+    #[test]
+    fn the_disk_that_stopped_a_guest_is_named() {
+        assert_eq!(disk_error_in("No errors found\n"), None);
+        let said = disk_error_in("vda: no space\nvdb: unspecified error\n\n");
+        assert_eq!(
+            said.as_deref(),
+            Some("vda: no space, vdb: unspecified error")
+        );
+    }
+
+    #[test]
+    fn what_virsh_complains_of_is_told_on() {
+        let missing = "error: failed to get domain 'nope'\n\n";
+        assert_eq!(fault_of(missing), Fault::NoDomain);
+        let failed = "error: Failed to start domain 'web'\nerror: internal error: no disk\n\n";
+        let said = Fault::Said("internal error: no disk".to_owned());
+        assert_eq!(fault_of(failed), said);
+    }
+}

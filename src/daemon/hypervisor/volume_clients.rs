@@ -1,0 +1,56 @@
+//! Follows the clients of a guest's volume: whether the guest has connected again, and whether somebody works on the
+//! volume after the guest has ended.
+
+use std::sync::Arc;
+
+use crate::daemon::shard::api::NbdClient;
+
+/// Remembers the clients of one guest's volume.
+#[derive(Default)]
+pub(super) struct Hands {
+    /// Clients that had the volume while the guest ran: the guest itself, and a backup perhaps.
+    beside: Arc<[NbdClient]>,
+}
+
+impl Hands {
+    /// Whether the process `pid` is among the volume's `clients`, and these have changed since the last
+    /// [`Self::look`] at a running guest. The list is replaced with each change.
+    pub(super) fn may_have_reconnected(&self, pid: i32, clients: &Arc<[NbdClient]>) -> bool {
+        !Arc::ptr_eq(&self.beside, clients) && clients.iter().any(|it| it.pid == Some(pid))
+    }
+
+    /// Whether any of the volume's present `clients` came after the guest had ended, and can change something.
+    /// `is_here`: the guest runs.
+    pub(super) fn look(&mut self, is_here: bool, clients: &Arc<[NbdClient]>) -> bool {
+        if is_here {
+            self.beside = Arc::clone(clients);
+        }
+        let mut clients = clients.iter();
+        clients.any(|it| !it.only_reads && !self.beside.contains(it))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Story: a backup reads for an hour each night. Meanwhile the guest shut down as a failback had asked it to, and
+    /// stayed off until the morning, since somebody seemed to repair its disk.
+    #[test]
+    fn a_backup_from_before_has_nothing_in_hand() {
+        let client = |pid| NbdClient {
+            pid: Some(pid),
+            ..NbdClient::default()
+        };
+        let (guest, backup, repair) = (client(1), client(2), client(3));
+        let mut hands = Hands::default();
+        assert!(!hands.look(true, &Arc::from([guest, backup.clone()])));
+        assert!(!hands.look(false, &Arc::from([backup.clone()])));
+        let late = NbdClient {
+            only_reads: true,
+            ..NbdClient::default()
+        };
+        assert!(!hands.look(false, &Arc::from([backup.clone(), late])));
+        assert!(hands.look(false, &Arc::from([backup, repair])));
+    }
+}

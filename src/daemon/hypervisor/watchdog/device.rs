@@ -1,0 +1,302 @@
+//! Chooses and opens one of the host's watchdogs.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use replicator::io::watchdog::Watchdog;
+
+use super::settings::Terms;
+
+/// Where the kernel describes watchdogs and their drivers; [`DEV`] has their devices.
+pub(super) const SYS: &str = "/sys";
+pub(super) const DEV: &str = "/dev";
+
+/// Name of the kernel's own timer, which needs no hardware and hangs with the kernel.
+const SOFTWARE: &str = "Software Watchdog";
+
+const NONE: &str = "this host has none, or its driver is not loaded";
+const ONLY_SOFTWARE: &str = "\"auto\" does not use softdog: it hangs together with the kernel";
+const FOR_EVER: &str = "it could not be stopped again (nowayout)";
+
+/// A watchdog that was opened and is stopped.
+#[derive(Debug)]
+pub(super) struct Taken {
+    pub(super) watchdog: Watchdog,
+    pub(super) path: PathBuf,
+    /// Its name, according to its driver.
+    pub(super) identity: String,
+    /// Its timeout, in seconds.
+    pub(super) timeout: u32,
+}
+
+/// Kinds of watchdogs, in order of preference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Hardware,
+    /// Each keepalive is a message to the management controller, which may answer slowly.
+    Ipmi,
+    Software,
+}
+
+/// A watchdog of this host.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Found {
+    kind: Kind,
+    name: String,
+    identity: String,
+    /// Once started it cannot be stopped (`nowayout`): the host would be reset when the process that feeds it ends.
+    is_for_ever: bool,
+}
+
+/// Opens the first watchdog that is available and supports a timeout as short as necessary. `left`, the device of one
+/// that was left running, is tried first. `Err` says why there is none.
+pub(super) fn take(
+    sys: &Path,
+    dev: &Path,
+    terms: Terms,
+    left: Option<&Path>,
+) -> Result<Taken, String> {
+    let mut refusals = Vec::new();
+    let mut all = find(sys);
+    all.sort_by_key(|found| Some(dev.join(&found.name).as_path()) != left);
+    for found in all {
+        let path = dev.join(&found.name);
+        // A watchdog that is running has to be fed or stopped, whatever kind it is.
+        let may = terms.required || Some(path.as_path()) == left;
+        let taken = match found.kind == Kind::Software && !may {
+            true => Err(ONLY_SOFTWARE.to_owned()),
+            false => open(&found, &path, terms.timeout),
+        };
+        match taken {
+            Ok(taken) => return Ok(taken),
+            Err(why) => refusals.push(format!("{} ({}): {why}", path.display(), found.identity)),
+        }
+    }
+    match refusals.is_empty() {
+        true => Err(NONE.to_owned()),
+        false => Err(refusals.join("; ")),
+    }
+}
+
+/// Checks whether there is a watchdog that can be used, without opening one: that would start it.
+pub(super) fn survey(sys: &Path, takes_software: bool) -> Result<(), String> {
+    let all = find(sys);
+    let usable = |it: &&Found| it.kind != Kind::Software || takes_software;
+    match all.iter().find(usable) {
+        Some(_) if all.iter().filter(usable).all(|it| it.is_for_ever) => Err(FOR_EVER.to_owned()),
+        Some(_) => Ok(()),
+        None if all.is_empty() => Err(NONE.to_owned()),
+        None => Err(ONLY_SOFTWARE.to_owned()),
+    }
+}
+
+/// All watchdogs of this host, hardware first.
+fn find(sys: &Path) -> Vec<Found> {
+    let entries = fs::read_dir(sys.join("class/watchdog"));
+    let mut all: Vec<Found> = (entries.into_iter().flatten().flatten())
+        .map(|entry| {
+            let says = |name: &str| attribute(&entry.path(), name);
+            let identity = says("identity");
+            Found {
+                kind: match identity == SOFTWARE {
+                    true => Kind::Software,
+                    false => Kind::Hardware,
+                },
+                name: entry.file_name().to_string_lossy().into_owned(),
+                // One that does not say that it can be stopped is not tried.
+                is_for_ever: says("nowayout") != "0",
+                identity,
+            }
+        })
+        .chain(ipmi(sys))
+        .collect();
+    all.sort();
+    all
+}
+
+/// The watchdog of `ipmi_watchdog`. That driver bypasses the kernel's watchdog core, so it is not in `class/watchdog`
+/// and has only the legacy device `/dev/watchdog`.
+fn ipmi(sys: &Path) -> Option<Found> {
+    let parameters = sys.join("module/ipmi_watchdog/parameters");
+    // The core gives the number 0 only to the watchdog for which it has registered the legacy device.
+    let has_device =
+        sys.join("class/misc/watchdog").exists() && !sys.join("class/watchdog/watchdog0").exists();
+    let resets = !["", "none"].contains(&attribute(&parameters, "action").as_str());
+    (has_device && resets).then(|| Found {
+        kind: Kind::Ipmi,
+        name: "watchdog".to_owned(),
+        identity: "IPMI".to_owned(),
+        is_for_ever: attribute(&parameters, "nowayout") != "N",
+    })
+}
+
+/// An attribute in sysfs; empty if it is missing.
+fn attribute(dir: &Path, name: &str) -> String {
+    let text = fs::read_to_string(dir.join(name)).unwrap_or_default();
+    text.trim().to_owned()
+}
+
+fn open(found: &Found, path: &Path, timeout: u32) -> Result<Taken, String> {
+    if found.is_for_ever {
+        return Err(FOR_EVER.to_owned());
+    }
+    let watchdog = Watchdog::open(path).map_err(|error| refusal(&error))?;
+    // Before the timeout: a management controller refuses one that is shorter than its pretimeout.
+    without_pretimeout(|| watchdog.pretimeout(), || watchdog.clear_pretimeout())?;
+    match set_timeout(&watchdog, timeout) {
+        Some(timeout) => Ok(Taken {
+            watchdog,
+            path: path.to_owned(),
+            identity: found.identity.clone(),
+            timeout,
+        }),
+        None => Err(format!("it does not support a timeout of only {timeout} s")),
+    }
+}
+
+/// Makes sure that nothing happens before the timeout. By default `hpwdt` panics the kernel 9 s before it, which is
+/// less than one keepalive interval after a keepalive.
+fn without_pretimeout(
+    pretimeout: impl Fn() -> Result<u32, Errno>,
+    clear: impl FnOnce() -> Result<(), Errno>,
+) -> Result<(), String> {
+    // A driver that does not report a pretimeout has none.
+    let active = || pretimeout().ok().filter(|seconds| *seconds > 0);
+    if active().is_some() {
+        // What counts is the value afterwards: a driver may also round the request up.
+        clear().ok();
+    }
+    active().map_or(Ok(()), |seconds| {
+        Err(format!(
+            "its pretimeout of {seconds} s cannot be disabled, and would panic the host early"
+        ))
+    })
+}
+
+/// Sets a timeout of `most` seconds or a little less, since a device may support only certain values. Returns the one
+/// that it took.
+pub(super) fn set_timeout(watchdog: &Watchdog, most: u32) -> Option<u32> {
+    let tries = (1..=most).rev();
+    let taken = tries.map(|seconds| watchdog.set_timeout(seconds));
+    taken.flatten().find(|taken| *taken <= most)
+}
+
+fn refusal(error: &io::Error) -> String {
+    match error.raw_os_error().map(Errno::from_raw) {
+        Some(Errno::EBUSY) => {
+            "another program uses it, such as systemd with RuntimeWatchdogSec".to_owned()
+        }
+        _ => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    const REQUIRED: Terms = Terms {
+        timeout: 3,
+        required: true,
+    };
+
+    /// Regular files take the place of devices: they can be opened, but accept no watchdog's ioctl.
+    #[test]
+    fn hardware_comes_first_and_each_refusal_has_its_reason() {
+        let dir = TestDir::new("watchdogs");
+        let (sys, dev) = (dir.join("sys"), dir.join("dev"));
+        assert!(
+            take(&sys, &dev, REQUIRED, None)
+                .unwrap_err()
+                .contains("has none")
+        );
+        fs::create_dir_all(&dev).unwrap();
+        for (name, identity, nowayout) in [
+            ("watchdog0", SOFTWARE, "0"),
+            ("watchdog1", "iTCO_wdt", "0"),
+            ("watchdog2", "i6300ESB timer", "1"),
+        ] {
+            let place = sys.join("class/watchdog").join(name);
+            fs::create_dir_all(&place).unwrap();
+            fs::write(place.join("identity"), format!("{identity}\n")).unwrap();
+            fs::write(place.join("nowayout"), format!("{nowayout}\n")).unwrap();
+            fs::write(dev.join(name), "").unwrap();
+        }
+        let names: Vec<_> = find(&sys).into_iter().map(|it| it.name).collect();
+        assert_eq!(names, ["watchdog1", "watchdog2", "watchdog0"]);
+        let why = take(&sys, &dev, REQUIRED, None).unwrap_err();
+        assert!(
+            why.contains("watchdog2 (i6300ESB timer): it could not be stopped"),
+            "{why}"
+        );
+        assert!(
+            why.contains("watchdog1 (iTCO_wdt): Inappropriate ioctl"),
+            "{why}"
+        );
+        let why = take(&sys, &dev, REQUIRED, Some(&dev.join("watchdog0"))).unwrap_err();
+        assert!(
+            why.starts_with(&dev.join("watchdog0").display().to_string()),
+            "{why}"
+        );
+        let auto = Terms {
+            required: false,
+            ..REQUIRED
+        };
+        let software = dev.join("watchdog0");
+        let refusal = format!("{} ({SOFTWARE}): {ONLY_SOFTWARE}", software.display());
+        assert!(take(&sys, &dev, auto, None).unwrap_err().contains(&refusal));
+        let why = take(&sys, &dev, auto, Some(&software)).unwrap_err();
+        assert!(!why.contains(&refusal), "one that runs is stopped: {why}");
+        fs::remove_dir_all(sys.join("class/watchdog/watchdog1")).unwrap();
+        assert_eq!(survey(&sys, true), Ok(()));
+        assert_eq!(survey(&sys, false), Err(FOR_EVER.to_owned()));
+        fs::remove_dir_all(sys.join("class/watchdog/watchdog2")).unwrap();
+        assert_eq!(survey(&sys, false), Err(ONLY_SOFTWARE.to_owned()));
+    }
+
+    #[test]
+    fn the_ipmi_watchdog_is_found_by_its_legacy_device() {
+        let sys = TestDir::new("ipmi");
+        let put = |path: &str, text: &str| {
+            let path = sys.join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, format!("{text}\n")).unwrap();
+        };
+        let names = || -> Vec<_> { find(&sys).into_iter().map(|it| it.name).collect() };
+        put("module/ipmi_watchdog/parameters/action", "reset");
+        put("module/ipmi_watchdog/parameters/nowayout", "N");
+        assert_eq!(survey(&sys, false), Err(NONE.to_owned()), "no controller");
+        put("class/misc/watchdog/dev", "10:130");
+        assert_eq!(survey(&sys, false), Ok(()));
+        put("module/ipmi_watchdog/parameters/nowayout", "Y");
+        assert_eq!(survey(&sys, false), Err(FOR_EVER.to_owned()));
+        put("class/watchdog/watchdog1/identity", SOFTWARE);
+        put("class/watchdog/watchdog2/identity", "iTCO_wdt");
+        assert_eq!(names(), ["watchdog2", "watchdog", "watchdog1"]);
+        put("module/ipmi_watchdog/parameters/action", "none");
+        assert_eq!(names(), ["watchdog2", "watchdog1"]);
+        // Another driver was loaded first, and has the legacy device.
+        put("module/ipmi_watchdog/parameters/action", "power_cycle");
+        put("class/watchdog/watchdog0/identity", "wdat_wdt");
+        assert_eq!(names(), ["watchdog0", "watchdog2", "watchdog1"]);
+    }
+
+    #[test]
+    fn a_pretimeout_is_cleared_or_the_watchdog_is_refused() {
+        let seconds = Cell::new(9);
+        let get = || Ok(seconds.get());
+        let why = without_pretimeout(get, || Err(Errno::EINVAL)).unwrap_err();
+        assert!(why.contains("pretimeout of 9 s"), "{why}");
+        let clear = || {
+            seconds.set(0);
+            Ok(())
+        };
+        assert_eq!((without_pretimeout(get, clear), seconds.get()), (Ok(()), 0));
+        let old_driver = without_pretimeout(|| Err(Errno::ENOTTY), || Err(Errno::ENOTTY));
+        assert_eq!(old_driver, Ok(()));
+    }
+}

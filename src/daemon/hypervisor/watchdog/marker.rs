@@ -1,0 +1,107 @@
+//! Remembers whether this host last went down with a running watchdog.
+//!
+//! A host that was reset for nothing may find the same reason at its next start. So while a watchdog may run, a note
+//! with the id of this boot lies in the state directory. If it is found at another boot, "auto" arms no watchdog until
+//! a person has checked. A power cut leaves the note, too: nothing tells the two apart for certain.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use replicator::admin::text::quoted;
+
+use replicator::io::clock;
+
+use crate::daemon::os::state_file;
+
+/// The note's file, in the state directory.
+const NAME: &str = "watchdog-armed";
+
+/// The note of one boot.
+#[derive(Debug)]
+pub(super) struct Marker {
+    dir: PathBuf,
+    text: String,
+}
+
+impl Marker {
+    /// The note of the present boot.
+    pub(super) fn new(state_dir: &Path) -> io::Result<Self> {
+        Ok(Self::of_boot(state_dir, clock::boot_id()?))
+    }
+
+    fn of_boot(state_dir: &Path, boot: u128) -> Self {
+        Self {
+            dir: state_dir.to_owned(),
+            text: format!("{boot:032x}\n"),
+        }
+    }
+
+    /// Looks for a note of another boot. `Err` says why no watchdog may be armed by default.
+    pub(super) fn check(&self) -> Result<(), String> {
+        let path = self.dir.join(NAME);
+        let found = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            // A note that cannot be read does not count as one of this boot.
+            found => Some(found.unwrap_or_default()),
+        };
+        match ended_armed(found.as_deref(), &self.text) {
+            false => Ok(()),
+            true => Err(format!(
+                "this host went down while a watchdog was armed, which may have reset it. Once the cause is known: \
+                 rm {}, then twinadm reexec",
+                quoted(&path.to_string_lossy())
+            )),
+        }
+    }
+
+    /// Writes the note, durably, before a watchdog runs.
+    pub(super) fn set(&self) -> io::Result<()> {
+        let found = fs::read_to_string(self.dir.join(NAME));
+        if found.is_ok_and(|found| found == self.text) {
+            return Ok(());
+        }
+        state_file::replace(&self.dir, NAME, &self.text)
+    }
+
+    /// Removes the note once no watchdog runs any more. One that another boot left stays.
+    pub(super) fn clear(&self) {
+        let path = self.dir.join(NAME);
+        let found = fs::read_to_string(&path);
+        if found.is_ok_and(|found| found == self.text) {
+            fs::remove_file(path).ok();
+        }
+    }
+}
+
+/// Whether an earlier boot ended with a watchdog that nothing had stopped.
+fn ended_armed(found: Option<&str>, own: &str) -> bool {
+    found.is_some_and(|found| found != own)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    #[test]
+    fn only_the_note_of_another_boot_disarms() {
+        assert!(!ended_armed(None, "1\n"));
+        assert!(!ended_armed(Some("1\n"), "1\n"));
+        assert!(ended_armed(Some("2\n"), "1\n"));
+        assert!(ended_armed(Some(""), "1\n"), "torn");
+    }
+
+    #[test]
+    fn a_host_that_was_reset_stays_disarmed_until_the_note_is_gone() {
+        let dir = TestDir::new("armed");
+        let (first, second) = (Marker::of_boot(&dir, 1), Marker::of_boot(&dir, 2));
+        first.set().unwrap();
+        assert_eq!(first.check(), Ok(()), "a daemon that is started again");
+        second.clear();
+        let why = second.check().unwrap_err();
+        assert!(why.contains(&dir.join(NAME).display().to_string()), "{why}");
+        first.clear();
+        assert_eq!(second.check(), Ok(()), "an orderly end");
+    }
+}

@@ -1,0 +1,447 @@
+//! The warden: one process per host, which holds the host's watchdog and answers for all guests.
+//!
+//! ```text
+//!   beacon ── leases of all resources ──▶ warden process ── feeds ──▶ watchdog ── reset
+//!   driver ── a guest ──▶      │  └── SIGKILL, if the guardian did not
+//!   guests thread ◀── its end ─┘
+//! ```
+//!
+//! [`crate::guests::Feeder`] says when the watchdog is fed, and why. Like guardians, the warden outlives the daemon;
+//! it ends a while after the last guest. This module is the daemon's side of it.
+
+mod device;
+mod marker;
+mod message;
+mod process;
+mod settings;
+mod state;
+
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use nix::sys::signal::Signal;
+use replicator::admin::WatchdogStatus;
+use replicator::io::pidfd::PidFd;
+use replicator::io::watchdog;
+use replicator::types::{Instant, ResourceId};
+
+use super::GUARDIANS;
+use super::guardian::first_line;
+use super::guardian_links::GuardLinks;
+use crate::config::WatchdogMode;
+use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+
+use marker::Marker;
+pub(super) use message::Ward;
+use message::Word;
+pub(crate) use process::main;
+use settings::Terms;
+use state::State;
+
+/// First argument with which the daemon's program runs as the warden.
+pub(crate) const WARDEN: &str = "--warden";
+
+/// What the warden prints once it has a watchdog. Any other line is the reason why it has none.
+const KEEPS: &str = "keeps";
+
+/// Name of the warden's socket, in the directory of the guardians' sockets.
+const SOCKET: &str = "warden";
+
+/// Most leases in one datagram: each takes 42 bytes at most.
+const LEASES_MAX: usize = message::LEN_MAX / 64;
+
+/// Tries to start the warden and tell it about a guest. A warden that is just ending costs one of them.
+const TRIES: usize = 3;
+
+/// The daemon's side of the warden.
+#[derive(Debug)]
+pub(crate) struct Warden {
+    dir: PathBuf,
+    state_dir: PathBuf,
+    wanted: WatchdogMode,
+    /// The warden's settings, or why no watchdog is armed.
+    terms: Result<Terms, String>,
+    link: Mutex<Option<UnixDatagram>>,
+    /// A warden runs, or did so a moment ago.
+    expected: AtomicBool,
+    /// A message has not reached the warden.
+    missed: AtomicBool,
+}
+
+/// Stops the watchdog of a warden that was killed together with its daemon: nobody feeds it, and the host would be
+/// reset within seconds. Guests that need a watchdog get another warden. `None`: there was nothing to stop.
+pub(crate) fn stop_orphan(run_dir: &Path) -> Option<io::Result<()>> {
+    stop_orphan_in(&run_dir.join(GUARDIANS))
+}
+
+fn stop_orphan_in(dir: &Path) -> Option<io::Result<()>> {
+    let is_there = GuardLinks::is_there(&dir.join(SOCKET));
+    let device = State::read(dir)?.orphan(is_there)?;
+    let stopped = watchdog::Watchdog::open(&device).map(drop);
+    if stopped.is_ok() {
+        State::remove(dir);
+    }
+    Some(stopped)
+}
+
+impl Warden {
+    /// Tells a warden that the previous daemon process left the present settings. `dir`: directory of the guardians'
+    /// sockets; `longest`: longest timeout of a watchdog that the leases allow, in seconds.
+    pub(crate) fn new(
+        dir: PathBuf,
+        state_dir: PathBuf,
+        wanted: WatchdogMode,
+        longest: Option<u32>,
+    ) -> Self {
+        let terms = Terms::new(wanted, longest).and_then(|terms| {
+            if !terms.required {
+                let marker = Marker::new(&state_dir).map_err(|error| error.to_string())?;
+                marker.check()?;
+            }
+            Ok(terms)
+        });
+        let warden = Self {
+            dir,
+            state_dir,
+            wanted,
+            terms,
+            link: Mutex::default(),
+            expected: AtomicBool::new(false),
+            missed: AtomicBool::new(false),
+        };
+        let timeout = warden.terms.as_ref().map_or(0, |it| it.timeout);
+        let is_there = match warden.send(&Word::Timeout(timeout)) {
+            Ok(()) => true,
+            Err(error) => error.kind() == io::ErrorKind::WouldBlock,
+        };
+        warden.expected.store(is_there, Ordering::Release);
+        warden
+    }
+
+    /// Tells the warden until when guests may run. Never blocks, and leaves out no lease: a guest is killed if its
+    /// lease is not renewed in time.
+    pub(crate) fn tell(&self, leases: &[(ResourceId, Instant)]) {
+        if !self.expected.load(Ordering::Acquire) {
+            return;
+        }
+        for part in leases.chunks(LEASES_MAX) {
+            // If the warden has died, the guests' thread starts another one.
+            if self.send(&Word::Until(part.to_vec())).is_err() {
+                self.missed.store(true, Ordering::Release);
+            }
+        }
+    }
+
+    /// Whether all leases have to be sent again although they have not changed, because a message was lost: *for ever*
+    /// is sent only once.
+    pub(crate) fn take_missed(&self) -> bool {
+        self.missed.swap(false, Ordering::AcqRel)
+    }
+
+    /// Makes the warden answer for a guest, and starts it if need be; that may take a while. `newest` returns the
+    /// present end of the guest's lease.
+    ///
+    /// # Errors
+    /// Why there is no watchdog, if one is required.
+    pub(super) fn guard(
+        &self,
+        ward: &Ward,
+        newest: impl Fn() -> Option<Instant>,
+    ) -> Result<(), String> {
+        if self.wanted == WatchdogMode::Off {
+            return Ok(());
+        }
+        let terms = self.terms.clone();
+        let result = terms.and_then(|terms| self.try_guard(ward, terms, &newest));
+        match (result, self.wanted) {
+            (Ok(()), _) => {
+                self.expected.store(true, Ordering::Release);
+                // The warden has ignored leases that came before it knew the guest.
+                let lease = newest().map(|until| (ward.resource, until));
+                self.tell(lease.as_slice());
+                Ok(())
+            }
+            (Err(why), WatchdogMode::Required) => Err(format!("no watchdog: {why}")),
+            (Err(why), _) => {
+                tracing::debug!(resource = ward.name, "no watchdog: {why}");
+                Ok(())
+            }
+        }
+    }
+
+    fn try_guard(
+        &self,
+        ward: &Ward,
+        terms: Terms,
+        newest: impl Fn() -> Option<Instant>,
+    ) -> Result<(), String> {
+        let mut ward = ward.clone();
+        for _ in 0..TRIES {
+            // To start the warden may take as long as a lease, so use the newest one: no guest is killed for the end
+            // of an old one.
+            ward.bound.until = newest().unwrap_or(ward.bound.until);
+            if self.send(&Word::Guard(ward.clone())).is_ok() {
+                return Ok(());
+            }
+            let mut child = self
+                .spawn(terms, &[], Stdio::piped())
+                .map_err(|error| error.to_string())?;
+            let said = first_line(&mut child);
+            collect(child);
+            match said.as_deref() {
+                Some(KEEPS) => {}
+                Some(why) if !why.is_empty() => return Err(why.to_owned()),
+                _ => return Err("the warden does not start; see the daemon's log".to_owned()),
+            }
+        }
+        Err("the warden does not answer".to_owned())
+    }
+
+    /// The warden's process, if one is expected to run.
+    pub(super) fn process(&self) -> Option<PidFd> {
+        if !self.expected.load(Ordering::Acquire) || !self.is_there() {
+            return None;
+        }
+        match State::read(&self.dir)? {
+            State::Held { pid, .. } => PidFd::open(pid).ok(),
+            State::None { .. } => None,
+        }
+    }
+
+    /// Called when the daemon ends, and the host may be going down: has an idle warden end at once, so that it removes
+    /// its note while there is still a disk.
+    pub(crate) fn leave(&self) {
+        if let Some(State::Held { running: false, .. }) = State::read(&self.dir)
+            && let Some(process) = self.process()
+        {
+            process.signal(Signal::SIGTERM).ok();
+        }
+    }
+
+    /// Called when the warden's process has ended. If it was killed, the watchdog runs on and has to be fed: another
+    /// warden is started, for these guests.
+    pub(super) fn note_end(&self, wards: &[Ward]) {
+        let Some(State::Held { running, .. }) = State::read(&self.dir) else {
+            self.expected.store(false, Ordering::Release);
+            return;
+        };
+        if self.is_there() {
+            // A driver has started another one already.
+            return;
+        }
+        let Ok(terms) = self.terms else {
+            stop_orphan_in(&self.dir);
+            return;
+        };
+        tracing::error!(
+            running,
+            "the process that feeds this host's watchdog was killed; a new one is started"
+        );
+        match self.spawn(terms, wards, Stdio::null()) {
+            Ok(child) => collect(child),
+            Err(error) => tracing::error!(%error, "it cannot be started"),
+        }
+    }
+
+    /// State of the watchdog. `None`: there is one that no guest has needed yet, or the warden was killed a moment
+    /// ago.
+    fn state(&self) -> Option<State> {
+        let terms = match &self.terms {
+            Ok(terms) => terms,
+            Err(why) => return Some(State::None { why: why.clone() }),
+        };
+        match State::read(&self.dir) {
+            Some(State::Held { .. }) if !self.is_there() => None,
+            Some(state) => Some(state),
+            None => device::survey(Path::new(device::SYS), terms.required)
+                .err()
+                .map(|why| State::None { why }),
+        }
+    }
+
+    /// What `status` shows of the watchdog; `None`: none is wanted.
+    pub(crate) fn status(&self) -> Option<WatchdogStatus> {
+        let nothing = WatchdogStatus {
+            armed: false,
+            device: None,
+            timeout_seconds: None,
+            why: None,
+        };
+        if self.wanted == WatchdogMode::Off {
+            return None;
+        }
+        Some(match self.state() {
+            Some(State::Held {
+                running,
+                timeout,
+                device,
+                identity,
+                ..
+            }) => WatchdogStatus {
+                armed: running,
+                device: Some(format!("{device} ({identity})")),
+                timeout_seconds: Some(timeout),
+                ..nothing
+            },
+            Some(State::None { why }) => WatchdogStatus {
+                why: Some(why),
+                ..nothing
+            },
+            None => nothing,
+        })
+    }
+
+    fn is_there(&self) -> bool {
+        GuardLinks::is_there(&self.dir.join(SOCKET))
+    }
+
+    fn send(&self, word: &Word) -> io::Result<()> {
+        let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
+        let socket = match link.take() {
+            Some(socket) => socket,
+            None => {
+                let socket = UnixDatagram::unbound()?;
+                socket.connect(self.dir.join(SOCKET))?;
+                socket.set_nonblocking(true)?;
+                socket
+            }
+        };
+        match socket.send(word.text().as_bytes()) {
+            // Its queue is full, so the warden is there.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                *link = Some(socket);
+                Err(error)
+            }
+            Err(error) => Err(error),
+            Ok(_) => {
+                *link = Some(socket);
+                Ok(())
+            }
+        }
+    }
+
+    fn spawn(&self, terms: Terms, wards: &[Ward], stdout: Stdio) -> io::Result<Child> {
+        Command::new("/proc/self/exe")
+            .arg0("twinblk-warden")
+            .arg(WARDEN)
+            .arg(&self.dir)
+            .arg(&self.state_dir)
+            .args(terms.words())
+            .args(wards.iter().map(Ward::text))
+            .stdin(Stdio::null())
+            .stdout(stdout)
+            // In its own process group, signals to the daemon's group do not reach it.
+            .process_group(0)
+            .spawn()
+    }
+}
+
+/// Waits for a child on a thread, so that it does not stay a zombie when it ends.
+fn collect(mut child: Child) {
+    if let Err(error) = spawn_named("warden", WAITER_STACK_LEN, move || child.wait().ok()) {
+        tracing::warn!(%error, "nobody collects the warden when it ends");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::TimingProfile;
+    use crate::daemon::runtime::running::timing;
+    use crate::guests::watchdog_timeout;
+    use crate::test_dir::TestDir;
+
+    /// The configuration's reader refuses a watchdog by the name of the timing profile, so the two must agree.
+    #[test]
+    fn only_the_fast_timing_leaves_no_time_for_a_watchdog() {
+        for profile in [
+            TimingProfile::Fast,
+            TimingProfile::Default,
+            TimingProfile::Relaxed,
+        ] {
+            let none = watchdog_timeout(&timing(profile)).is_none();
+            assert_eq!(none, profile == TimingProfile::Fast);
+        }
+    }
+
+    #[test]
+    fn without_leases_that_last_a_required_watchdog_keeps_guests_from_running() {
+        let ward = Ward::parse("vm-web 1 2 3 4 5").unwrap();
+        let dir = PathBuf::from("/nonexistent");
+        let guard = |wanted| {
+            let warden = Warden::new(dir.clone(), dir.clone(), wanted, None);
+            warden.guard(&ward, || None)
+        };
+        assert_eq!(guard(WatchdogMode::Off), Ok(()));
+        assert_eq!(guard(WatchdogMode::Auto), Ok(()));
+        assert!(
+            guard(WatchdogMode::Required)
+                .unwrap_err()
+                .contains("too short")
+        );
+    }
+
+    /// A lost message is noticed, and the next one reaches a warden that was started since.
+    #[test]
+    fn leases_reach_whoever_listens_now() {
+        let dir = TestDir::new("warden");
+        let listen = || {
+            std::fs::remove_file(dir.join(SOCKET)).ok();
+            let socket = UnixDatagram::bind(dir.join(SOCKET)).unwrap();
+            let limit = std::time::Duration::from_secs(10);
+            socket.set_read_timeout(Some(limit)).unwrap();
+            socket
+        };
+        let hears = |socket: &UnixDatagram| {
+            let mut buffer = [0; 100];
+            let len = socket.recv(&mut buffer).unwrap();
+            Word::parse(core::str::from_utf8(&buffer[..len]).unwrap()).unwrap()
+        };
+        let first = listen();
+        let warden = Warden::new(
+            dir.to_path_buf(),
+            dir.to_path_buf(),
+            WatchdogMode::Auto,
+            Some(10),
+        );
+        assert_eq!(hears(&first), Word::Timeout(10));
+        let lease = vec![(ResourceId(1), Instant(5))];
+        warden.tell(&lease);
+        assert_eq!(hears(&first), Word::Until(lease.clone()));
+        assert!(!warden.take_missed());
+        drop(first);
+        warden.tell(&lease);
+        let second = listen();
+        assert!(warden.take_missed(), "it is told again");
+        warden.tell(&lease);
+        assert_eq!(hears(&second), Word::Until(lease));
+        assert!(!warden.take_missed());
+    }
+
+    /// A regular file takes the place of the device: it accepts no ioctl, but shows what is written.
+    #[test]
+    fn the_countdown_of_a_killed_warden_gets_its_farewell() {
+        let dir = TestDir::new("orphan");
+        assert!(stop_orphan_in(&dir).is_none());
+        let device = dir.join("watchdog0");
+        std::fs::write(&device, "").unwrap();
+        let held = State::Held {
+            pid: 7,
+            running: true,
+            timeout: 3,
+            device: device.display().to_string(),
+            identity: "none".to_owned(),
+        };
+        held.write(&dir).unwrap();
+        let listener = UnixDatagram::bind(dir.join(SOCKET)).unwrap();
+        assert!(stop_orphan_in(&dir).is_none(), "somebody feeds it");
+        drop(listener);
+        assert!(stop_orphan_in(&dir).is_some());
+        assert_eq!(std::fs::read(&device).unwrap(), b"V");
+    }
+}

@@ -1,0 +1,407 @@
+//! The warden's process: receives leases, notices when guests end, and feeds the watchdog accordingly.
+//!
+//! Invariant: the watchdog runs only while this process can stop it, and is stopped before the process ends by itself.
+//! While it runs, nothing here waits for a disk, for memory or for a reader of the log: that could get the host reset.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::unistd::Pid;
+use replicator::admin::exit;
+use replicator::io::pidfd::PidFd;
+use replicator::io::{clock, realtime};
+use replicator::types::Instant;
+
+use super::device::{self, Taken};
+use super::marker::Marker;
+use super::message::{LEN_MAX, Ward, Word};
+use super::settings::Terms;
+use super::state::State;
+use super::{KEEPS, SOCKET};
+use crate::daemon::hypervisor::process;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::subprocess::name_process;
+use crate::guests::{Feeder, Step, Stillness};
+
+/// How long the warden stays without a guest, so that one that is started again finds it.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
+/// How often a guest is checked that was killed and still exists.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// The `main` function of the warden's process.
+pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
+    name_process(c"twinblk-warden");
+    let Some((dir, state_dir, terms, wards)) = parse(arguments) else {
+        complain("only the daemon starts the warden");
+        return ExitCode::from(exit::USAGE);
+    };
+    match watch(&dir, &state_dir, terms, wards) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            complain(&format!("no warden: {error}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn parse(arguments: &[OsString]) -> Option<(PathBuf, PathBuf, Terms, Vec<Ward>)> {
+    let [dir, state_dir, timeout, word, wards @ ..] = arguments else {
+        return None;
+    };
+    let terms = Terms::parse(timeout.to_str()?, word.to_str()?)?;
+    let wards = wards.iter().map(|it| Ward::parse(it.to_str()?));
+    Some((
+        dir.into(),
+        state_dir.into(),
+        terms,
+        wards.collect::<Option<_>>()?,
+    ))
+}
+
+fn watch(dir: &Path, state_dir: &Path, terms: Terms, wards: Vec<Ward>) -> io::Result<()> {
+    let lock = File::create(dir.join("warden.lock"))?;
+    let Ok(_lock) = Flock::lock(lock, FlockArg::LockExclusiveNonblock) else {
+        // Another warden was faster, and gets the same messages.
+        return writeln!(io::stdout(), "{KEEPS}");
+    };
+    // A warden that was killed left its watchdog running, which must not run out.
+    let left = match State::read(dir) {
+        Some(State::Held { device, .. }) => Some(PathBuf::from(device)),
+        _ => None,
+    };
+    let (sys, dev) = (Path::new(device::SYS), Path::new(device::DEV));
+    let take = || device::take(sys, dev, terms, left.as_deref());
+    // To open that watchdog stops it. This is done in any case, and before anything that takes time.
+    let stopped = left.is_some().then(take);
+    let protected = realtime::lock_all_memory().and_then(|()| realtime::schedule_current_thread());
+    if let Err(errno) = protected {
+        complain(&format!(
+            "no real-time priority or no locked memory: {errno}"
+        ));
+    }
+    let marker = Marker::new(state_dir)?;
+    // The watchdog is stopped, so there is time to write to the disk.
+    let noted = || match marker.set() {
+        Err(error) if !terms.required => Err(format!(
+            "the note that the watchdog is armed cannot be written: {error}"
+        )),
+        _ => Ok(()),
+    };
+    let fit = terms.check_feeder(protected).and_then(|()| noted());
+    let taken = match stopped {
+        None => fit.and_then(|()| take()),
+        Some(stopped) => stopped.and_then(|taken| fit.map(|()| taken)),
+    };
+    let taken = match taken {
+        Ok(taken) => taken,
+        Err(why) => {
+            marker.clear();
+            writeln!(io::stdout(), "{why}")?;
+            return State::None { why }.write(dir).map(drop);
+        }
+    };
+    // A host that shuts down asks every process to end: the warden does so after the guests.
+    let mut signals = SigSet::empty();
+    signals.add(Signal::SIGTERM);
+    signals.thread_block()?;
+    let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
+    fs::remove_file(dir.join(SOCKET)).ok();
+    let socket = UnixDatagram::bind(dir.join(SOCKET))?;
+    socket.set_nonblocking(true)?;
+    let mut warden = Warden {
+        feeder: Feeder::new(Duration::from_secs(u64::from(taken.timeout))),
+        taken,
+        wards: Vec::new(),
+        idle_since: clock::now(),
+        leaving: false,
+        doomed: false,
+        unstopped: false,
+    };
+    for ward in wards {
+        warden.guard(ward);
+    }
+    let shown = warden.state().write(dir)?;
+    writeln!(io::stdout(), "{KEEPS}")?;
+    warden.serve(&shown, &socket, &signals);
+    // A daemon that does not reach this warden from now on starts another one.
+    fs::remove_file(dir.join(SOCKET)).ok();
+    State::remove(dir);
+    marker.clear();
+    Ok(())
+}
+
+/// A guest that the warden answers for.
+struct Held {
+    ward: Ward,
+    process: PidFd,
+    /// Set once this process has killed the guest: shows whether it still runs.
+    killed: Option<Stillness>,
+    /// It runs no more, even if its process still exists.
+    is_over: bool,
+}
+
+struct Warden {
+    taken: Taken,
+    feeder: Feeder,
+    wards: Vec<Held>,
+    idle_since: Instant,
+    leaving: bool,
+    /// A message has said that the host is about to be reset.
+    doomed: bool,
+    /// The last attempt to stop the watchdog failed.
+    unstopped: bool,
+}
+
+impl Warden {
+    /// Runs until no guest is left, and none has come for [`IDLE_MAX`].
+    fn serve(&mut self, shown: &File, socket: &UnixDatagram, signals: &SignalFd) {
+        let mut buffer = vec![0; LEN_MAX];
+        loop {
+            while let Ok(len) = socket.recv(&mut buffer) {
+                let text = core::str::from_utf8(&buffer[..len]).unwrap_or_default();
+                if let Some(word) = Word::parse(text) {
+                    self.hear(word);
+                }
+            }
+            self.leaving |= signals.read_signal().is_ok_and(|it| it.is_some());
+            let now = clock::now();
+            self.look_at_guests(now);
+            let was_running = self.feeder.is_running();
+            self.feed(now);
+            if self.feeder.is_running() != was_running {
+                // If this fails, feeding must go on all the same.
+                self.state().write_again(shown).ok();
+            }
+            if !self.wards.is_empty() || self.feeder.is_running() {
+                self.idle_since = now;
+            } else if self.leaving || now.since(self.idle_since) >= IDLE_MAX {
+                return;
+            }
+            self.wait(socket, signals, now);
+        }
+    }
+
+    fn hear(&mut self, word: Word) {
+        match word {
+            Word::Guard(ward) => self.guard(ward),
+            Word::Until(all) => {
+                for (resource, until) in all {
+                    let its = self
+                        .wards
+                        .iter_mut()
+                        .filter(|it| it.ward.resource == resource);
+                    for held in its {
+                        held.ward.bound.until = until;
+                        if !held.is_over {
+                            self.feeder.guard(held.ward.process, held.ward.bound);
+                        }
+                    }
+                }
+            }
+            Word::Timeout(seconds) => self.set_timeout(seconds),
+        }
+    }
+
+    fn guard(&mut self, ward: Ward) {
+        let known = |held: &&mut Held| held.ward.process == ward.process;
+        match self.wards.iter_mut().find(known) {
+            Some(held) if held.is_over => return,
+            Some(held) => held.ward = ward.clone(),
+            None => {
+                if !ward.bound.can_be_taken_over(clock::now()) {
+                    return;
+                }
+                // A guest that has ended needs no warden.
+                let Some(process) = process::hold(ward.process) else {
+                    return;
+                };
+                // This process could not kill the guest either, and no host is reset for that.
+                if kill(Pid::from_raw(ward.process.pid), None) == Err(Errno::EPERM) {
+                    return complain(&format!("{}: its guest cannot be sent signals", ward.name));
+                }
+                self.wards.push(Held {
+                    ward: ward.clone(),
+                    process,
+                    killed: None,
+                    is_over: false,
+                });
+            }
+        }
+        self.feeder.guard(ward.process, ward.bound);
+    }
+
+    /// Applies a new timeout: the daemon was started with other leases, or wants no watchdog any more.
+    fn set_timeout(&mut self, seconds: u32) {
+        if seconds == self.taken.timeout {
+            return;
+        }
+        // Stop the watchdog: the next check starts it again, with the new timeout.
+        let stopped = self.taken.watchdog.stop();
+        let taken = device::set_timeout(&self.taken.watchdog, seconds);
+        self.taken.timeout = taken.unwrap_or(self.taken.timeout);
+        self.feeder = Feeder::new(Duration::from_secs(u64::from(self.taken.timeout)));
+        match taken {
+            Some(_) => {
+                for held in self.wards.iter().filter(|it| !it.is_over) {
+                    self.feeder.guard(held.ward.process, held.ward.bound);
+                }
+            }
+            None => {
+                self.wards.clear();
+                self.leaving = true;
+            }
+        }
+        self.note_stop(stopped.map_err(io::Error::from));
+    }
+
+    /// Notices guests that have ended, and kills those that their guardians should have killed.
+    fn look_at_guests(&mut self, now: Instant) {
+        for held in &mut self.wards {
+            if held.is_over || held.process.has_ended() {
+                continue;
+            }
+            if now < held.ward.bound.kill_at() {
+                // The lease came back just in time.
+                held.killed = None;
+                continue;
+            }
+            let process = held.ward.process;
+            match (&mut held.killed, process::user_ticks(process)) {
+                (Some(still), Ok(ticks)) => {
+                    let dying = process::is_dying(process).unwrap_or(false);
+                    held.is_over = still.look(now, ticks) && dying;
+                }
+                (None, ticks) => match held.process.signal(Signal::SIGKILL) {
+                    Ok(()) | Err(Errno::ESRCH) => {
+                        held.killed = ticks.ok().map(|ticks| Stillness::new(now, ticks));
+                        complain(&format!(
+                            "{}: guest killed, because its lease is over",
+                            held.ward.name
+                        ));
+                    }
+                    // Tried again: nothing else can be done.
+                    Err(_) => {}
+                },
+                // The process is just ending.
+                (Some(_), Err(_)) => {}
+            }
+        }
+        for held in &self.wards {
+            if held.is_over || held.process.has_ended() {
+                self.feeder.release(held.ward.process);
+            }
+        }
+        self.wards.retain(|held| !held.process.has_ended());
+    }
+
+    fn feed(&mut self, now: Instant) {
+        let watchdog = &self.taken.watchdog;
+        let (what, result) = match self.feeder.look(now) {
+            Step::Nothing => return self.warn_of_the_end(now),
+            Step::Start => ("started", watchdog.start().map_err(io::Error::from)),
+            Step::Feed => ("fed", watchdog.feed()),
+            Step::Stop => {
+                let stopped = watchdog.stop().map_err(io::Error::from);
+                return self.note_stop(stopped);
+            }
+        };
+        self.doomed = false;
+        if let Err(error) = result {
+            complain(&format!("the watchdog cannot be {what}: {error}"));
+        }
+    }
+
+    /// Takes the result of stopping the watchdog. If that failed, it has to be fed further.
+    fn note_stop(&mut self, stopped: io::Result<()>) {
+        self.doomed = false;
+        let was_unstopped = core::mem::replace(&mut self.unstopped, stopped.is_err());
+        let Err(error) = stopped else { return };
+        if !was_unstopped {
+            complain(&format!(
+                "the watchdog cannot be stopped: {error}; it is still fed"
+            ));
+        }
+        self.taken.watchdog.feed().ok();
+        self.feeder.note_unstopped(clock::now());
+    }
+
+    /// Announces a coming reset, also in the kernel's log, which may reach another machine: it is the last that is
+    /// seen of this host.
+    fn warn_of_the_end(&mut self, now: Instant) {
+        let stubborn = |held: &&Held| {
+            let left = held.ward.bound.dead_by().since(now);
+            held.killed.is_some() && !held.is_over && left <= held.ward.bound.kill_after / 4
+        };
+        let Some(held) = self.wards.iter().find(stubborn) else {
+            return;
+        };
+        if self.feeder.is_running() && !core::mem::replace(&mut self.doomed, true) {
+            let text = format!(
+                "{}: the guest cannot be killed, and may be started elsewhere, so this host is reset",
+                held.ward.name
+            );
+            complain(&text);
+            fs::write("/dev/kmsg", format!("<2>twinblk: {text}\n")).ok();
+        }
+    }
+
+    fn wait(&self, socket: &UnixDatagram, signals: &SignalFd, now: Instant) {
+        let alive = self.wards.iter().filter(|held| !held.is_over);
+        let deaths = alive.map(|held| match held.killed {
+            Some(_) => now.plus(LOOK_EVERY),
+            None => held.ward.bound.kill_at().max(now.plus(LOOK_EVERY)),
+        });
+        let idle = self
+            .wards
+            .is_empty()
+            .then(|| self.idle_since.plus(IDLE_MAX));
+        let next = deaths
+            .chain(idle)
+            .chain(self.feeder.next_deadline(now))
+            .min();
+        let guests = self.wards.iter().map(|held| held.process.as_fd());
+        let mut fds: Vec<_> = guests
+            .chain([socket.as_fd(), signals.as_fd()])
+            .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
+            .collect();
+        poll_until(&mut fds, next);
+    }
+
+    fn state(&self) -> State {
+        let Taken {
+            path,
+            identity,
+            timeout,
+            ..
+        } = &self.taken;
+        State::Held {
+            pid: i32::try_from(std::process::id()).unwrap_or_default(),
+            running: self.feeder.is_running(),
+            timeout: *timeout,
+            device: path.display().to_string(),
+            identity: identity.clone(),
+        }
+    }
+}
+
+/// Writes a message to stderr, if that does not block.
+fn complain(what: &str) {
+    let stderr = io::stderr();
+    let mut fds = [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)];
+    if poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| ready > 0) {
+        // A line is shorter than the space that there is then.
+        nix::unistd::write(&stderr, format!("twinblk-warden: {what}\n").as_bytes()).ok();
+    }
+}

@@ -1,0 +1,256 @@
+//! Asks each other node for its status by TCP, and compares the outcome with the heartbeats, which use UDP. That shows
+//! firewalls that pass only one of the two protocols, and what only the peer knows about its readiness to take over.
+//!
+//! Only `status` uses the results: nothing is decided by them.
+
+use std::io;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, Problem, Response, Status, Verb};
+use replicator::io::clock;
+use replicator::types::{Failover, Instant, NodeId, Role};
+
+use super::PATIENCE;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::runtime::node::Node;
+
+/// How often the thread wakes, and the time between probes that confirm a finding.
+const TICK: Duration = Duration::from_secs(1);
+
+/// How many probes in a row must find the same. Nodes that start or stop, and commands that reach one node before the
+/// other, look like faults for a moment.
+const CONFIRMATIONS: u8 = 3;
+
+/// Time between probes of a node that is silent or has a finding.
+const SUSPECT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Time between probes of a healthy peer.
+const PEER_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time between probes of a healthy arbitrator, which may serve hundreds of clusters.
+const ARBITRATOR_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What probes have shown about another node. The fields are those of [`replicator::admin::NodeStatus`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Probed {
+    pub(crate) udp_blocked: bool,
+    pub(crate) ignores_this_node: bool,
+    pub(crate) tcp_error: Option<String>,
+    pub(crate) tcp_error_there: Option<String>,
+    pub(crate) takeover_blockers: Vec<Problem>,
+    pub(crate) serves: Vec<String>,
+}
+
+/// The recent probes of one node.
+#[derive(Debug, Default)]
+struct Series {
+    newest: Probed,
+    /// How many probes in a row have found `newest`.
+    count: u8,
+    was_seen: bool,
+    next_at: Instant,
+}
+
+impl Series {
+    /// Adds a result, and returns whether it is to be published. The end of all findings needs no confirmation.
+    fn confirms(&mut self, probed: Probed) -> bool {
+        self.count = match self.newest == probed {
+            true => self.count.saturating_add(1),
+            false => 1,
+        };
+        self.newest = probed;
+        self.count >= CONFIRMATIONS || self.is_clean()
+    }
+
+    fn is_clean(&self) -> bool {
+        self.newest == Probed::default()
+    }
+}
+
+pub(super) fn start(node: &Arc<Node>) -> io::Result<()> {
+    let node = Arc::clone(node);
+    let run = move || {
+        let is_other = |id: &NodeId| *id != node.node && node.config.node(*id).is_some();
+        let others = NodeId::ALL.into_iter().filter(is_other);
+        let mut all: Vec<_> = others.map(|id| (id, Series::default())).collect();
+        loop {
+            // Waiting on the board would wake this thread at each of its changes.
+            thread::park_timeout(TICK);
+            if node.board.read(|board| board.stopping) {
+                return;
+            }
+            for (other, series) in &mut all {
+                probe_if_due(&node, *other, series);
+            }
+        }
+    };
+    spawn_named("probe", STACK_LEN, run).map(drop)
+}
+
+fn probe_if_due(node: &Node, other: NodeId, series: &mut Series) {
+    let seen = is_seen(node, other);
+    let has_changed = std::mem::replace(&mut series.was_seen, seen) != seen;
+    if !has_changed && clock::now() < series.next_at {
+        return;
+    }
+    let is_confirmed = series.confirms(probe(node, other));
+    let pause = match other.is_data() {
+        _ if !is_confirmed => Duration::ZERO,
+        _ if !seen || !series.is_clean() => SUSPECT_INTERVAL,
+        true => PEER_INTERVAL,
+        false => ARBITRATOR_INTERVAL,
+    };
+    series.next_at = clock::now().plus(pause);
+    let (at, newest) = (other.index(), &series.newest);
+    if is_confirmed && node.board.read(|board| board.probed[at] != *newest) {
+        node.board
+            .update(|board| board.probed[at].clone_from(newest));
+    }
+}
+
+fn is_seen(node: &Node, other: NodeId) -> bool {
+    node.board.read(|board| {
+        let known = board.node.as_ref();
+        known.is_some_and(|it| it.voters[other.index()].seen)
+    })
+}
+
+fn probe(node: &Node, other: NodeId) -> Probed {
+    let ask = |resource| node.ask_node(other, Verb::Status { resource }, PATIENCE);
+    // The status of hundreds of resources is costly, and that of one counts the problems of all.
+    let first = node.resources.all().first().map(|it| it.name.clone());
+    let brief = first.filter(|_| other.is_data());
+    let is_unreachable = |id: &str| id == ErrorId::NodeUnreachable.code();
+    let lacks_files = node.board.read(|board| !board.without_file.is_empty());
+    let answer = match (ask(brief.clone()), brief) {
+        (Some(Response::Error(it)), Some(_)) if !is_unreachable(&it.id) => ask(None),
+        (Some(Response::Status(it)), Some(_)) if it.cluster.problems > 0 || lacks_files => {
+            ask(None)
+        }
+        (answer, _) => answer,
+    };
+    let seen = is_seen(node, other);
+    match answer {
+        Some(Response::Status(theirs)) if seen && theirs.cluster.problems == 0 && !lacks_files => {
+            Probed::default()
+        }
+        Some(Response::Status(theirs)) => compare(&node.status(None), &theirs, seen),
+        Some(Response::Error(report)) if seen && is_unreachable(&report.id) => Probed {
+            tcp_error: Some(report.why),
+            ..Probed::default()
+        },
+        _ => Probed::default(),
+    }
+}
+
+/// What follows from the status of another node, which has answered by TCP. `seen`: it answers by UDP, too.
+fn compare(own: &Status, theirs: &Status, seen: bool) -> Probed {
+    let this_node = theirs.cluster.other_node(&own.node);
+    let ignores_this_node = this_node.is_some_and(|it| it.from_copy);
+    let is_explained = [&own.cluster, &theirs.cluster]
+        .iter()
+        .any(|it| it.cut_off || it.tls_mismatch.is_some() || it.version_mismatch.is_some());
+    // If the peer takes this node for an old copy, so does the arbitrator, which cannot say so.
+    let is_ignored = own
+        .cluster
+        .other_nodes
+        .iter()
+        .any(|it| it.ignores_this_node);
+    let served = theirs.resources.iter();
+    let served = served.filter(|it| it.role == Some(Role::Primary));
+    Probed {
+        udp_blocked: !(seen || ignores_this_node || is_ignored || is_explained),
+        ignores_this_node,
+        tcp_error: None,
+        tcp_error_there: this_node.and_then(|it| it.tcp_error.clone()),
+        takeover_blockers: takeover_blockers(own, theirs),
+        serves: (served.map(|it| it.name.clone()))
+            .filter(|name| own.cluster.without_file.contains(name))
+            .collect(),
+    }
+}
+
+/// The problems of the peer that would keep it from taking over a resource that is served here. Those that this node
+/// has, too, are left out: it reports them itself.
+fn takeover_blockers(own: &Status, theirs: &Status) -> Vec<Problem> {
+    let served = own.resources.iter().filter(|it| {
+        let is_peer = it.peers.iter().any(|peer| peer.node == theirs.node);
+        is_peer && it.role == Some(Role::Primary) && it.failover != Failover::Manual
+    });
+    let served: Vec<_> = served.map(|it| &it.name).collect();
+    let own_ids = own.cluster.troubles();
+    let blocks = |problem: &Problem| {
+        let Some(id) = ErrorId::from_code(&problem.id) else {
+            return false;
+        };
+        let is_blocker = match id {
+            ErrorId::Standby
+            | ErrorId::Maintenance
+            | ErrorId::AutomationFrozen
+            | ErrorId::NoWatchdog
+            | ErrorId::HookUnusable
+            | ErrorId::GuestTrouble => true,
+            ErrorId::ArbitratorLost | ErrorId::ArbitratorCopied | ErrorId::UdpBlocked => {
+                own.cluster.voters_seen == own.cluster.voters
+            }
+            _ => false,
+        };
+        let concerns = match &problem.resource {
+            Some(name) => served.contains(&name),
+            None => !served.is_empty(),
+        };
+        is_blocker && concerns && problem.is_alarm() && !own_ids.contains(&id)
+    };
+    theirs.problems().into_iter().filter(blocks).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::report::status::tests::of_a_serving_primary;
+
+    #[test]
+    fn a_finding_needs_three_probes_and_its_end_only_one() {
+        let blocked = || Probed {
+            udp_blocked: true,
+            ..Probed::default()
+        };
+        let mut series = Series::default();
+        let clean = Probed::default;
+        let results = [blocked(), clean(), blocked(), blocked(), blocked(), clean()];
+        let published = results.map(|it| series.confirms(it));
+        assert_eq!(published, [false, true, false, false, true, true]);
+    }
+
+    #[test]
+    fn only_what_the_peer_alone_reports_blocks_a_takeover() {
+        type Change = fn(&mut Status);
+        let blockers = |here: Change, there: Change| {
+            let mut own = of_a_serving_primary();
+            own.cluster.voters_seen = 3;
+            own.cluster.arbitrator.as_mut().unwrap().seen = true;
+            let mut theirs = own.clone();
+            theirs.node = "kvm-b".to_owned();
+            here(&mut own);
+            there(&mut theirs);
+            let found = takeover_blockers(&own, &theirs).into_iter();
+            found.map(|it| it.id).collect::<Vec<_>>().join(" ")
+        };
+        let maintenance: Change = |it| it.cluster.maintenance = true;
+        let no_arbitrator: Change = |it| {
+            it.cluster.voters_seen = 2;
+            it.cluster.arbitrator.as_mut().unwrap().seen = false;
+        };
+        let no_guest: Change = |it| it.resources[0].problem = Some("W0145".to_owned());
+        assert_eq!(blockers(|_| (), |_| ()), "");
+        assert_eq!(blockers(|_| (), maintenance), "W0143");
+        assert_eq!(blockers(|_| (), no_arbitrator), "W0137");
+        assert_eq!(blockers(|_| (), no_guest), "W0145");
+        assert_eq!(blockers(maintenance, maintenance), "");
+        assert_eq!(blockers(no_arbitrator, no_arbitrator), "");
+        let secondary: Change = |it| it.resources[0].role = Some(Role::Secondary);
+        assert_eq!(blockers(secondary, maintenance), "");
+    }
+}

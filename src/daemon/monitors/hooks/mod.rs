@@ -1,0 +1,391 @@
+//! Hooks: the administrator's programs, called when something has happened, or asked before it does
+//! (docs/design.md#administration).
+//!
+//! One thread watches the status and queues the calls that are due. Two others run them in order, one of them only
+//! those about roles: a failover script does not wait for a notification. Nothing in the daemon waits for these
+//! hooks except its orderly stop, and that not for long.
+//!
+//! Only two hooks are asked, and may say no: `pre_promote` and `fence`. The thread that watches starts a thread for each
+//! of their calls (`ask`); what they need to know is on the board (`known`). No hook can delay a write.
+
+mod ask;
+mod defect;
+mod fence;
+mod known;
+mod pre_promote;
+mod run;
+mod triggers;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Status};
+use replicator::io::clock;
+use serde::Serialize;
+
+use self::known::Installed;
+pub(crate) use self::known::{HookBoard, Life, Predecessor, Witness};
+use self::triggers::{Call, Hook, Observer};
+use crate::controller::Input;
+use crate::daemon::os::subprocess;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::report::metrics::Source;
+use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::running::timing;
+
+/// Directory of the hooks, beside `twinblk.toml`. Nodes may have different ones.
+const DIRECTORY: &str = "hooks";
+
+/// Name and version of what hooks read from their standard input.
+const SCHEMA: &str = "twinblk.hook/1";
+
+/// How long a hook may run. Those behind it in the queue wait meanwhile.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Most calls that wait in a queue; further ones are dropped, which is logged. A hundred resources that change their
+/// place at once need two each.
+const CALLS_MAX: usize = 1024;
+
+/// How long an orderly stop waits for hooks: a service manager gives it 90 s for everything.
+const STOP_PATIENCE: Duration = Duration::from_secs(15);
+
+/// Like [`STOP_PATIENCE`], if guests run here: the leases that they need run out meanwhile.
+const STOP_PATIENCE_WITH_GUESTS: Duration = Duration::from_millis(500);
+
+/// Longest pause between two looks at the status, and at whether there are any hooks.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// How often [`HooksThread::settle`] checks whether the hooks about roles have run.
+const SETTLES_EVERY: Duration = Duration::from_millis(50);
+
+/// How far the threads are.
+#[derive(Default)]
+struct Progress {
+    /// The calls that follow from the board up to this generation are queued.
+    seen: AtomicU64,
+    /// How many calls about roles wait or run.
+    roles: AtomicUsize,
+}
+
+/// While it is shut, no hook is started.
+#[derive(Default)]
+struct Barrier {
+    is_shut: Mutex<bool>,
+    opens: Condvar,
+}
+
+impl Barrier {
+    fn set(&self, is_shut: bool) {
+        *self.is_shut.lock().unwrap_or_else(PoisonError::into_inner) = is_shut;
+        self.opens.notify_all();
+    }
+
+    fn pass(&self) {
+        let is_shut = self.is_shut.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(self.opens.wait_while(is_shut, |is_shut| *is_shut));
+    }
+}
+
+/// Controls the threads that run hooks.
+pub(crate) struct HooksThread {
+    node: Arc<Node>,
+    progress: Arc<Progress>,
+    ending: Arc<AtomicBool>,
+    barrier: Arc<Barrier>,
+    /// Closed when the last call has ended.
+    ended: Receiver<()>,
+}
+
+/// What a hook reads from its standard input: one line of JSON. Later versions only add fields.
+#[derive(Serialize)]
+struct Told<'a> {
+    schema: &'static str,
+    hook: &'static str,
+    time: &'a str,
+    cluster: &'a str,
+    node: &'a str,
+    resource: Option<&'a str>,
+    /// For the hook `problem`: the problem's id, or null when it is over.
+    problem: Option<&'a str>,
+    /// The resource as in `status --json`; null if it is gone, or if the line would not fit into a pipe.
+    status: Option<&'a ResourceStatus>,
+}
+
+struct Errand {
+    call: Call,
+    status: Arc<Status>,
+}
+
+/// The queues of calls that wait. Those about roles have their own: the mail server may be a guest that just died,
+/// and a hook that waits for it must not delay the move of an address to the new host.
+struct Queues {
+    progress: Arc<Progress>,
+    roles: SyncSender<Errand>,
+    others: SyncSender<Errand>,
+}
+
+impl Queues {
+    fn of(&self, hook: Hook) -> &SyncSender<Errand> {
+        match hook.is_of_roles() {
+            true => &self.roles,
+            false => &self.others,
+        }
+    }
+
+    /// Queues a call. `false`: there is no room.
+    fn take(&self, errand: Errand) -> bool {
+        let hook = errand.call.hook;
+        let of_roles = usize::from(hook.is_of_roles());
+        self.progress.roles.fetch_add(of_roles, Ordering::AcqRel);
+        let is_taken = self.of(hook).try_send(errand).is_ok();
+        if !is_taken {
+            self.progress.roles.fetch_sub(of_roles, Ordering::AcqRel);
+        }
+        is_taken
+    }
+}
+
+/// Starts the threads. To be called before this node can be activated: that may need the consent of a hook.
+pub(crate) fn start(node: &Arc<Node>) -> io::Result<HooksThread> {
+    node.note_installed(Installed::within(&node.config_dir.join(DIRECTORY)));
+    let (ending_sender, ended) = mpsc::channel();
+    let (ending, barrier) = (Arc::<AtomicBool>::default(), Arc::<Barrier>::default());
+    let progress = Arc::<Progress>::default();
+    let queue = || {
+        let (errands, queue) = mpsc::sync_channel(CALLS_MAX);
+        let runner = Runner {
+            directory: node.config_dir.join(DIRECTORY),
+            barrier: Arc::clone(&barrier),
+        };
+        // Dropped when the thread ends, which is what an orderly stop waits for.
+        let ending: mpsc::Sender<()> = ending_sender.clone();
+        let progress = Arc::clone(&progress);
+        let run = move || {
+            let _ending = ending;
+            for errand in queue {
+                runner.run(&errand);
+                let of_roles = usize::from(errand.call.hook.is_of_roles());
+                progress.roles.fetch_sub(of_roles, Ordering::AcqRel);
+            }
+        };
+        spawn_named("hooks", STACK_LEN, run)?;
+        io::Result::Ok(errands)
+    };
+    let queues = Queues {
+        progress: Arc::clone(&progress),
+        roles: queue()?,
+        others: queue()?,
+    };
+    let (looker, ends) = (Arc::clone(node), Arc::clone(&ending));
+    spawn_named("hooks-look", STACK_LEN, move || {
+        looker.look_for_hooks(&ends, &queues);
+    })?;
+    Ok(HooksThread {
+        node: Arc::clone(node),
+        progress,
+        ending,
+        barrier,
+        ended,
+    })
+}
+
+impl HooksThread {
+    /// Starts no more hooks, because the daemon is about to start its program again. The next process calls them for
+    /// what is still true then. If that start fails, [`Self::stop`] makes the calls that were held back.
+    pub(crate) fn hold_back(&self) {
+        self.barrier.set(true);
+    }
+
+    /// Waits until the hooks for the present roles have run, at most [`STOP_PATIENCE`]. There is time for that: this
+    /// node still answers its peer, and no guest depends on a lease that runs out meanwhile.
+    pub(crate) fn settle(&self) {
+        let newest = self.node.board.read(|board| board.generation);
+        let end = clock::now().plus(STOP_PATIENCE);
+        let progress = &self.progress;
+        let is_told = || {
+            progress.seen.load(Ordering::Acquire) >= newest
+                && progress.roles.load(Ordering::Acquire) == 0
+        };
+        while !is_told() && clock::now() < end {
+            // Changes of the board are no reason to look earlier.
+            self.node.board.wait(SETTLES_EVERY, |_| None::<()>);
+        }
+    }
+
+    /// Has the last hooks called, for instance because nothing is served here any more, and waits for them.
+    pub(crate) fn stop(self, with_guests: bool) {
+        self.barrier.set(false);
+        self.ending.store(true, Ordering::Release);
+        self.node.board.update(|_| ());
+        let patience = match with_guests {
+            true => STOP_PATIENCE_WITH_GUESTS,
+            false => STOP_PATIENCE,
+        };
+        if self.ended.recv_timeout(patience) == Err(RecvTimeoutError::Timeout) {
+            tracing::warn!("hooks are still running; the daemon does not wait for them");
+        }
+    }
+}
+
+impl Node {
+    /// The hooks of this node that cannot be run, for `doctor`: otherwise that shows only when they are needed.
+    pub(crate) fn hook_findings(&self) -> Vec<ErrorReport> {
+        let names = Hook::ALL.map(Hook::name).into_iter();
+        let names = names.chain([pre_promote::NAME]);
+        names.filter_map(|name| self.hook_finding(name)).collect()
+    }
+
+    /// Why the hook `fence` cannot be run. That is a problem in `status`, which `doctor` includes.
+    pub(super) fn fence_hook_finding(&self) -> Option<ErrorReport> {
+        self.hook_finding(fence::NAME)
+    }
+
+    fn hook_finding(&self, name: &str) -> Option<ErrorReport> {
+        let path = self.config_dir.join(DIRECTORY).join(name);
+        let why = match run::is_there(&path) {
+            Ok(false) => return None,
+            Ok(true) => defect::find(&path)?.to_string(),
+            Err(why) => why,
+        };
+        let what = format!("{} on {} cannot be run", path.display(), self.name());
+        Some(ErrorReport::new(ErrorId::HookUnusable, what, why))
+    }
+
+    /// Tells the controller and the board which of the hooks that may say no are there, if that has changed.
+    fn note_installed(&self, installed: Installed) {
+        if self.board.read(|board| board.hooks.installed) != installed {
+            self.tell_controller(Input::Asks(installed.pre_promote));
+            self.board.update(|board| {
+                board.hooks.installed = installed;
+                board.end_void_debts();
+            });
+        }
+    }
+
+    fn look_for_hooks(self: &Arc<Self>, ending: &AtomicBool, queues: &Queues) {
+        let directory = self.config_dir.join(DIRECTORY);
+        let mut observer = None;
+        let mut seen = 0;
+        // A peer that lives has answered by then.
+        let fences_from = clock::now().plus(timing(self.config.quorum.timing).suspicion);
+        loop {
+            let last = ending.load(Ordering::Acquire);
+            // One that cannot be looked at may hold a hook `fence`.
+            let found = std::fs::metadata(&directory).map_err(|error| error.kind());
+            if found.map_or_else(|kind| kind == io::ErrorKind::NotFound, |it| !it.is_dir()) {
+                observer = None;
+                self.note_installed(Installed::default());
+                // Without hooks no call is ever due.
+                queues.progress.seen.store(u64::MAX, Ordering::Release);
+            } else {
+                self.note_installed(Installed::within(&directory));
+                // Read before the status: a change in between is only seen twice.
+                seen = self.board.read(|board| board.generation);
+                let status = Arc::new(Source::status(self.as_ref()));
+                self.ask_pre_promote(&status);
+                if clock::now() >= fences_from {
+                    self.look_at_fence(&status);
+                }
+                let observer = observer.get_or_insert_with(Observer::default);
+                for call in observer.look(clock::now(), &status) {
+                    let errand = Errand {
+                        call,
+                        status: Arc::clone(&status),
+                    };
+                    let name = errand.call.hook.name();
+                    if !queues.take(errand) {
+                        tracing::error!(
+                            "{name}: {CALLS_MAX} calls of hooks are already waiting; it is not called"
+                        );
+                    }
+                }
+                queues.progress.seen.store(seen, Ordering::Release);
+            }
+            if last {
+                return;
+            }
+            let deadline = observer.as_ref().and_then(Observer::next_deadline);
+            let wait = deadline.map_or(LOOK_EVERY, |at| at.since(clock::now()).min(LOOK_EVERY));
+            let follows = observer.is_some();
+            self.board.wait(wait, |board| {
+                let changed = follows && board.generation != seen;
+                (changed || ending.load(Ordering::Acquire)).then_some(())
+            });
+        }
+    }
+}
+
+struct Runner {
+    directory: PathBuf,
+    barrier: Arc<Barrier>,
+}
+
+impl Runner {
+    fn run(&self, errand: &Errand) {
+        self.barrier.pass();
+        let hook = errand.call.hook;
+        let path = self.directory.join(hook.name());
+        let about = errand.call.resource.as_deref().unwrap_or("the cluster");
+        let outcome = match run::is_there(&path) {
+            Ok(false) => return,
+            Ok(true) => {
+                let (status, call) = (&errand.status, &errand.call);
+                let variables = [
+                    ("TWINBLK_HOOK", hook.name()),
+                    ("TWINBLK_NODE", status.node.as_str()),
+                    ("TWINBLK_RESOURCE", call.resource.as_deref().unwrap_or("")),
+                    ("TWINBLK_PROBLEM", call.problem.as_deref().unwrap_or("")),
+                ];
+                run::run(
+                    subprocess::command(&path),
+                    &variables,
+                    &told(errand),
+                    PATIENCE,
+                )
+                .map_err(|why| defect::find(&path).map_or(why, run::cannot_run))
+            }
+            Err(why) => Err(why),
+        };
+        match outcome {
+            Ok(()) => tracing::info!("{about}: hook {} was called", hook.name()),
+            Err(why) => tracing::warn!("{about}: hook {}: {why}", path.display()),
+        }
+    }
+}
+
+/// The line for the hook's standard input.
+fn told(errand: &Errand) -> Vec<u8> {
+    let (status, call) = (&errand.status, &errand.call);
+    let name = call.resource.as_deref();
+    let resource = status
+        .resources
+        .iter()
+        .find(|it| Some(it.name.as_str()) == name);
+    let line = |resource: Option<&ResourceStatus>| {
+        let told = Told {
+            schema: SCHEMA,
+            hook: call.hook.name(),
+            time: &status.generated,
+            cluster: &status.cluster.name,
+            node: &status.node,
+            resource: name,
+            problem: call.problem.as_deref(),
+            status: resource,
+        };
+        let mut line = serde_json::to_vec(&told).unwrap_or_default();
+        line.push(b'\n');
+        line
+    };
+    let whole = line(resource);
+    match whole.len() <= run::STDIN_LEN_MAX {
+        true => whole,
+        false => line(None),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,271 @@
+//! The hook `pre-promote`: answers the controller's questions, and those of a Primary that is about to move a resource
+//! here (docs/design.md#administration).
+//!
+//! Invariant: only a hook that ends by itself, and not with exit code 0, refuses. One that hangs or cannot be run
+//! delays a promotion, and prevents none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb};
+use replicator::types::{NodeId, ResourceId, Role};
+
+use super::ask::{Said, Subject};
+use crate::config::ResourceConfig;
+use crate::controller::consent::{Occasion, Question, Reply};
+use crate::controller::{Blocker, Input};
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::rpc::control_socket::Asker;
+use crate::daemon::rpc::dispatch::{Outcome, done};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::state::board::{BoardState, ResourceBoard};
+
+/// Name of its file.
+pub(super) const NAME: &str = "pre-promote";
+
+/// How long it may run. No node serves meanwhile, and guests wait half a minute for their disks.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// How much longer the Primary waits for the answer of the other node.
+const WAY_PATIENCE: Duration = Duration::from_secs(4);
+
+/// Most calls at a time for the controller. A host that takes 200 resources over has guests to start, too.
+const RUNNING_MAX: usize = 8;
+
+impl ResourceBoard {
+    /// What the hook said, while it keeps this node from becoming Primary.
+    pub(crate) fn hook_refusal(&self) -> Option<&str> {
+        let blockers = &self.controller.as_ref()?.blockers;
+        blockers
+            .contains(&Blocker::HookRefused)
+            .then_some(&self.hook_said)
+    }
+}
+
+impl BoardState {
+    /// The questions for which the hook can be started now. The oldest come first, so that repeated ones keep no other
+    /// one waiting.
+    fn due_questions(&self) -> Vec<(ResourceId, Question)> {
+        let hooks = &self.hooks;
+        if !hooks.installed.pre_promote || self.stopping {
+            return Vec::new();
+        }
+        let due = self.resources.iter().filter_map(|(id, known)| {
+            let question = known.controller.as_ref()?.question?;
+            let is_new = hooks.begun.get(id) != Some(&question.number);
+            (is_new && !hooks.asked.contains(id)).then_some((*id, question))
+        });
+        let mut due: Vec<_> = due.collect();
+        due.sort_by_key(|(_, question)| question.number);
+        due.truncate(RUNNING_MAX.saturating_sub(hooks.asked.len()));
+        due
+    }
+
+    fn begin_question(&mut self, id: ResourceId, question: Question) {
+        self.hooks.asked.insert(id);
+        self.hooks.begun.insert(id, question.number);
+    }
+}
+
+impl Node {
+    /// Starts the hook for the controller's open questions.
+    pub(super) fn ask_pre_promote(self: &Arc<Self>, status: &Arc<Status>) {
+        for (id, question) in self.board.read(BoardState::due_questions) {
+            self.board
+                .update(|board| board.begin_question(id, question));
+            let answer = move |node: &Self, agrees| {
+                let question = question.number;
+                node.reply(id, Reply::Answer { question, agrees });
+                node.board.update(|board| board.hooks.asked.remove(&id));
+            };
+            let (node, status) = (Arc::clone(self), Arc::clone(status));
+            let run = move || {
+                answer(
+                    &node,
+                    node.refusal(id, question.occasion, &status).is_none(),
+                )
+            };
+            if let Err(error) = spawn_named("hooks-ask", STACK_LEN, run) {
+                self.note_no_answer(id, &format!("no thread can be started for it: {error}"));
+                answer(self, true);
+            }
+        }
+    }
+
+    /// Answers a Primary that is about to move the resource here.
+    pub(crate) fn pre_promote_order(&self, resource: &ResourceConfig) -> Outcome {
+        let (id, name, node) = (resource.id(), &resource.name, self.name());
+        if !self.board.read(|board| board.hooks.installed.pre_promote) {
+            return done(false, format!("{node} has no hook {NAME}"));
+        }
+        let refusal = self.refusal(id, Occasion::Move, &self.status(Some(name)));
+        let agrees = refusal.is_none();
+        self.reply(id, Reply::BeforeMove { agrees });
+        let Some(words) = refusal else {
+            return done(false, format!("{name} may come to {node}"));
+        };
+        let what = format!("{name} was not moved to {node}");
+        let why = format!(
+            "{}: {words}",
+            Blocker::HookRefused.why(&self.names(resource))
+        );
+        let peer = self.config.node_name(self.node.peer());
+        Err(ErrorReport::new(ErrorId::HookRefused, what, why)
+            .next(format!("fix what it names, then: twinadm move {name} {node}"))
+            .next(format!(
+                "or go on without asking it: twinadm secondary {name} --node {peer} && twinadm primary {name} --force \
+                 --node {node}"
+            )))
+    }
+
+    /// Refuses a move if the hook of the other node does. If that node is not asked or does not answer, its controller
+    /// asks at the handover, and after a refusal this node serves again.
+    pub(crate) fn check_peer_agrees(
+        &self,
+        resource: &ResourceConfig,
+        voice: &mut Voice<'_>,
+    ) -> Result<(), ErrorReport> {
+        // Sites without the hook send no message for this.
+        let may_ask = |board: &BoardState| board.hooks.may_ask();
+        if !self.board.read(may_ask) || !self.engine(resource, |it| it.role == Role::Primary) {
+            return Ok(());
+        }
+        let (name, peer) = (&resource.name, self.node.peer());
+        let to = self.config.node_name(peer);
+        voice.tell(format!("{name}: asking the hook {NAME} on {to}"));
+        let resource = name.clone();
+        let verb = Verb::PrePromote { resource };
+        match self.ask_node_for(Asker::DAEMON, peer, verb, PATIENCE + WAY_PATIENCE) {
+            Some(Response::Error(report)) if report.id == ErrorId::HookRefused.code() => {
+                Err(report)
+            }
+            _ => {
+                // The client counts the time for the next step from the newest line.
+                voice.tell(format!("{name}: {to} does not refuse"));
+                Ok(())
+            }
+        }
+    }
+
+    /// Notes whether the peer has the hook, if `other`, which has sent this status, is the peer.
+    pub(crate) fn note_hooks_of(&self, other: NodeId, status: &Status) {
+        let asks = status.cluster.veto_hooks.iter().any(|it| it == NAME);
+        if other.is_data() && self.board.read(|board| board.hooks.peer_asks) != asks {
+            self.board.update(|board| board.hooks.peer_asks = asks);
+        }
+    }
+
+    /// Has the controller carry out the next order for the resource without asking.
+    pub(crate) fn waive_hook(&self, resource: &ResourceConfig) {
+        if self.board.read(|board| board.hooks.installed.pre_promote) {
+            self.reply(resource.id(), Reply::Waived);
+        }
+    }
+
+    /// Adds the hook's own words to a text which says that it refuses: the controller does not know them.
+    pub(crate) fn quote_hook(&self, resource: &ResourceConfig, text: &str) -> String {
+        let plain = Blocker::HookRefused.why(&self.names(resource));
+        let said = self.board.read(|board| {
+            let known = board.resources.get(&resource.id());
+            known.map(|it| it.hook_said.clone()).unwrap_or_default()
+        });
+        text.replacen(&plain, &format!("{plain}: {said}"), 1)
+    }
+
+    /// Adds what a hook did to the history of a resource.
+    pub(super) fn note_hook(&self, id: ResourceId, text: String) {
+        self.note_history(id, "hook", None, Some(self.name().to_owned()), text);
+    }
+
+    fn reply(&self, resource: ResourceId, reply: Reply) {
+        self.tell_controller(Input::Consent { resource, reply });
+    }
+
+    /// Runs the hook. Returns its words if it refuses.
+    fn refusal(&self, id: ResourceId, occasion: Occasion, status: &Status) -> Option<String> {
+        let (resource, reason) = (self.resource_name(id), occasion.word());
+        let subject = Subject {
+            hook: NAME,
+            resource: Some(&resource),
+            reason,
+        };
+        let words = match self.ask_hook(subject, status, PATIENCE) {
+            Said::No(words) => words,
+            Said::Yes => {
+                tracing::info!(resource, "the hook {NAME} agrees ({reason})");
+                return None;
+            }
+            Said::Nothing(why) => {
+                self.note_no_answer(id, &why);
+                return None;
+            }
+        };
+        let is_news = self.board.update(|board| {
+            let known = board.resource(id);
+            let is_news = known.hook_refusal() != Some(words.as_str());
+            known.hook_said.clone_from(&words);
+            is_news
+        });
+        if is_news {
+            let text = format!("the hook {NAME} refuses ({reason}): {words}");
+            tracing::warn!(resource, "{text}");
+            self.note_hook(id, text);
+        }
+        Some(words)
+    }
+
+    fn note_no_answer(&self, id: ResourceId, why: &str) {
+        let text = format!("the hook {NAME} gave no answer, which counts as yes: {why}");
+        tracing::warn!(resource = self.resource_name(id), "{text}");
+        self.note_hook(id, text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::ResourceSnapshot;
+    use crate::daemon::report::status::tests::known_to_the_controller;
+
+    fn ask(board: &mut BoardState, id: u64, number: u64) {
+        let occasion = Occasion::Takeover;
+        board.resource(ResourceId(id)).controller = Some(ResourceSnapshot {
+            question: Some(Question { number, occasion }),
+            ..known_to_the_controller(true)
+        });
+    }
+
+    /// Story: a host with 200 resources dies, and the hook refuses each, so that each is asked about again and again.
+    #[test]
+    fn few_hooks_run_at_a_time_and_each_resource_gets_its_turn() {
+        let mut board = BoardState::default();
+        board.hooks.installed.pre_promote = true;
+        for id in 0..200 {
+            ask(&mut board, id, id);
+        }
+        for turn in 0..200 {
+            for (id, question) in board.due_questions() {
+                board.begin_question(id, question);
+            }
+            assert_eq!(board.hooks.asked.len(), RUNNING_MAX);
+            assert!(board.hooks.asked.remove(&ResourceId(turn)), "{turn}");
+            ask(&mut board, turn, 200 + turn);
+        }
+    }
+
+    /// The snapshot still shows a question for a moment after its answer.
+    #[test]
+    fn the_hook_runs_once_for_a_question_and_once_at_a_time_for_a_resource() {
+        let mut board = BoardState::default();
+        board.hooks.installed.pre_promote = true;
+        ask(&mut board, 1, 1);
+        let (id, question) = board.due_questions()[0];
+        board.begin_question(id, question);
+        board.hooks.asked.clear();
+        assert_eq!(board.due_questions(), []);
+        board.hooks.asked.insert(id);
+        ask(&mut board, 1, 2);
+        assert_eq!(board.due_questions(), []);
+    }
+}

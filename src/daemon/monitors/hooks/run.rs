@@ -1,0 +1,178 @@
+//! Runs one hook: a program of the administrator's, with a limit on its time.
+
+use std::fmt::Display;
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+
+use crate::daemon::os::subprocess::ends_within;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+
+/// Bits of a mode that let others than the owner write.
+const WRITABLE_BY_OTHERS: u32 = 0o022;
+
+/// Least capacity of a pipe. With no more input than this, a hook that reads nothing cannot block the caller.
+pub(super) const STDIN_LEN_MAX: usize = 32 * 1024;
+
+/// Whether the hook exists. `Err` says why it must not be run, for example because others than the administrator
+/// could have written it.
+pub(super) fn is_there(path: &Path) -> Result<bool, String> {
+    let meta = match fs::metadata(path) {
+        Ok(meta) => meta,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Err(error) => return Err(error.to_string()),
+    };
+    let own = nix::unistd::geteuid().as_raw();
+    if !meta.is_file() {
+        Err("it is not a file".to_owned())
+    } else if meta.mode() & 0o111 == 0 {
+        Err("it is not executable: chmod +x".to_owned())
+    } else if meta.mode() & WRITABLE_BY_OTHERS != 0 {
+        Err("other users than its owner may write to it: chmod go-w".to_owned())
+    } else if path
+        .parent()
+        .and_then(|dir| fs::metadata(dir).ok())
+        .is_some_and(|dir| dir.mode() & WRITABLE_BY_OTHERS != 0)
+    {
+        Err("other users than its owner may write to its directory: chmod go-w".to_owned())
+    } else if meta.uid() != 0 && meta.uid() != own {
+        Err("it belongs neither to root nor to the daemon's user".to_owned())
+    } else {
+        Ok(true)
+    }
+}
+
+/// Runs the hook to its end, or kills it with all its children after `patience`. Its standard error is the daemon's.
+pub(super) fn run(
+    mut hook: Command,
+    variables: &[(&str, &str)],
+    stdin: &[u8],
+    patience: Duration,
+) -> Result<(), String> {
+    debug_assert!(stdin.len() <= STDIN_LEN_MAX);
+    let mut child = hook
+        .envs(variables.iter().copied())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        // One signal ends it and all that it started.
+        .process_group(0)
+        .spawn()
+        .map_err(cannot_run)?;
+    if let Some(mut pipe) = child.stdin.take() {
+        // A hook need not read it.
+        pipe.write_all(stdin).ok();
+    }
+    let ended = ends_within(&child, patience);
+    if !ended {
+        // Nobody has waited for the process yet, so its id cannot belong to another one.
+        let pid = i32::try_from(child.id()).unwrap_or_default();
+        killpg(Pid::from_raw(pid), Signal::SIGKILL).ok();
+        reap_later(child);
+        return Err(format!(
+            "it was killed after {} s: a hook with more to do must start a background process, and end",
+            patience.as_secs()
+        ));
+    }
+    judge(child.wait().map_err(|error| error.to_string())?)
+}
+
+pub(super) fn cannot_run(cause: impl Display) -> String {
+    format!("it cannot be run: {cause}")
+}
+
+/// Waits for a killed hook in a thread of its own: one that waits for a hung disk outlives even SIGKILL.
+pub(super) fn reap_later(mut child: Child) {
+    // Without a thread it stays a zombie, which does no harm.
+    spawn_named("hooks-end", STACK_LEN, move || drop(child.wait())).ok();
+}
+
+fn judge(status: ExitStatus) -> Result<(), String> {
+    match status.success() {
+        true => Ok(()),
+        false => Err(format!("it ended with {status}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+    use std::path::PathBuf;
+
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    struct Script {
+        dir: TestDir,
+        path: PathBuf,
+    }
+
+    impl Script {
+        fn new(name: &str, text: &str, mode: u32) -> Self {
+            let dir = TestDir::new(name);
+            let path = dir.join("hook");
+            fs::write(&path, text).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+            Self { dir, path }
+        }
+    }
+
+    #[test]
+    fn a_hook_gets_its_input_and_variables() {
+        let script = Script::new(
+            "hook-input",
+            "#!/bin/sh\ncat > \"$OUT\"; echo \"$WORD\" >> \"$OUT\"\n",
+            0o755,
+        );
+        let out = script.dir.join("out");
+        let variables = [("OUT", out.to_str().unwrap()), ("WORD", "said")];
+        assert_eq!(is_there(&script.path), Ok(true));
+        run(
+            Command::new(&script.path),
+            &variables,
+            b"given\n",
+            Duration::from_secs(20),
+        )
+        .unwrap();
+        assert_eq!(fs::read_to_string(out).unwrap(), "given\nsaid\n");
+    }
+
+    #[test]
+    fn a_hook_that_hangs_is_ended_with_its_children_and_one_that_fails_is_told() {
+        let script = Script::new("hook-hangs", "#!/bin/sh\nsleep 600 & wait\n", 0o755);
+        let huge = vec![b'x'; STDIN_LEN_MAX];
+        let hung = run(
+            Command::new(&script.path),
+            &[],
+            &huge,
+            Duration::from_millis(300),
+        )
+        .unwrap_err();
+        assert!(hung.starts_with("it was killed after"), "{hung}");
+        let script = Script::new("hook-fails", "#!/bin/sh\nexit 3\n", 0o755);
+        let failed = run(
+            Command::new(&script.path),
+            &[],
+            b"",
+            Duration::from_secs(20),
+        )
+        .unwrap_err();
+        assert!(failed.contains('3'), "{failed}");
+    }
+
+    #[test]
+    fn what_others_may_write_is_not_run() {
+        let script = Script::new("hook-mode", "#!/bin/sh\n", 0o775);
+        assert!(is_there(&script.path).unwrap_err().contains("chmod go-w"));
+        let script = Script::new("hook-plain", "#!/bin/sh\n", 0o644);
+        assert!(is_there(&script.path).unwrap_err().contains("chmod +x"));
+        assert!(is_there(&script.dir).is_err());
+        assert_eq!(is_there(&script.dir.join("none")), Ok(false));
+    }
+}

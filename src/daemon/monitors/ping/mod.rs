@@ -1,0 +1,204 @@
+//! The thread that pings the addresses of `[quorum] ping`. It puts the results on the board; the placement draws
+//! conclusions from them.
+
+mod echo;
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use replicator::admin::PingStatus;
+use replicator::io::clock;
+use replicator::types::Instant;
+use ring::rand::{SecureRandom, SystemRandom};
+
+use crate::controller::reach::{ROUND, Seen, Target};
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::runtime::node::Node;
+use echo::{Echo, Token};
+
+/// Starts the thread, if there is anything to ping. It ends when the node stops, which does not wait for it.
+pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
+    let addresses = &node.config.quorum.ping;
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    let mut watch = match Watch::new(addresses) {
+        Ok(watch) => watch,
+        Err(error) => {
+            tracing::warn!(
+                %error,
+                "the addresses of `ping` cannot be pinged, so they are ignored: the daemon needs CAP_NET_RAW, or a \
+                 group within net.ipv4.ping_group_range"
+            );
+            return Ok(());
+        }
+    };
+    let node = Arc::clone(node);
+    let run = move || {
+        let mut rest = Duration::ZERO;
+        while node
+            .board
+            .wait(rest, |board| board.stopping.then_some(()))
+            .is_none()
+        {
+            let begin = clock::now();
+            if watch.round(begin) {
+                watch.tell(&node);
+            }
+            rest = ROUND.saturating_sub(clock::now().since(begin));
+        }
+    };
+    spawn_named("ping", STACK_LEN, run).map(drop)
+}
+
+struct Watch {
+    /// One socket for each address family in use.
+    sockets: Vec<Echo>,
+    targets: Vec<Target>,
+    random: SystemRandom,
+}
+
+impl Watch {
+    fn new(addresses: &[IpAddr]) -> io::Result<Self> {
+        let mut sockets = Vec::new();
+        let mut refused = None;
+        for is_v6 in [false, true] {
+            if addresses.iter().any(|it| it.is_ipv6() == is_v6) {
+                match Echo::open(is_v6) {
+                    Ok(socket) => sockets.push(socket),
+                    Err(error) => refused = Some(error),
+                }
+            }
+        }
+        // A host without IPv6 still pings by IPv4. An address that it cannot ping has never answered, so it does
+        // not count as lost.
+        if let (Some(error), true) = (refused, sockets.is_empty()) {
+            return Err(error);
+        }
+        Ok(Self {
+            sockets,
+            targets: addresses.iter().copied().map(Target::new).collect(),
+            random: SystemRandom::new(),
+        })
+    }
+
+    /// Pings all addresses and waits for their answers until the round is over. Returns whether anything has
+    /// changed.
+    fn round(&mut self, begin: Instant) -> bool {
+        let mut token = Token::default();
+        if self.random.fill(&mut token).is_err() {
+            return false;
+        }
+        // A raw socket also receives the packets of other programs, which fill it between two rounds.
+        for socket in &self.sockets {
+            socket.forget();
+        }
+        for target in &self.targets {
+            let address = target.address();
+            let mut sockets = self.sockets.iter();
+            if let Some(socket) = sockets.find(|it| it.is_v6() == address.is_ipv6()) {
+                socket.ask(address, &token);
+            }
+        }
+        let mut silent: Vec<_> = self.targets.iter().map(Target::address).collect();
+        while !silent.is_empty() {
+            let left = ROUND.saturating_sub(clock::now().since(begin));
+            if left.is_zero() || !self.wait(left) {
+                break;
+            }
+            for address in self.sockets.iter().flat_map(|it| it.answers(&token)) {
+                silent.retain(|it| *it != address);
+            }
+        }
+        let now = clock::now();
+        let mut is_news = false;
+        for target in &mut self.targets {
+            is_news |= target.note(!silent.contains(&target.address()), now);
+        }
+        is_news
+    }
+
+    /// Waits for a packet. `false` if none has come in time.
+    fn wait(&self, patience: Duration) -> bool {
+        let mut waited: Vec<_> = self
+            .sockets
+            .iter()
+            .map(|it| PollFd::new(it.descriptor(), PollFlags::POLLIN))
+            .collect();
+        let patience = PollTimeout::try_from(patience).unwrap_or(PollTimeout::ZERO);
+        match poll(&mut waited, patience) {
+            Ok(ready) => ready > 0,
+            Err(error) => error == Errno::EINTR,
+        }
+    }
+
+    fn tell(&self, node: &Node) {
+        let now = clock::now();
+        for seen in self.targets.iter().filter_map(|it| it.seen(now)) {
+            let address = seen.address;
+            match seen.reached {
+                true => tracing::info!("{address} of `ping` answers"),
+                false => tracing::warn!("{address} of `ping` does not answer"),
+            }
+        }
+        node.board
+            .update(|board| board.reach.clone_from(&self.targets));
+    }
+}
+
+/// The results for `status`, and for the peer that asks.
+pub(crate) fn shown(targets: &[Target], now: Instant) -> Vec<PingStatus> {
+    let seen = targets.iter().filter_map(|it| it.seen(now));
+    seen.map(|it| PingStatus {
+        address: it.address.to_string(),
+        reached: it.reached,
+        seconds: it.steady.as_secs_f64(),
+    })
+    .collect()
+}
+
+/// The results of another node. Addresses that this node does not ping are not compared anyway.
+pub(crate) fn heard(said: &[PingStatus]) -> Vec<Seen> {
+    let seen = |it: &PingStatus| {
+        Some(Seen {
+            address: it.address.parse().ok()?,
+            reached: it.reached,
+            steady: Duration::try_from_secs_f64(it.seconds).ok()?,
+            answered: true,
+        })
+    };
+    said.iter().filter_map(seen).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// This host's own address answers, and nothing may be sent to a broadcast address. Skipped if neither kind of
+    /// socket is allowed: then the daemon reports that, and concludes nothing.
+    #[test]
+    fn loopback_answers_and_a_broadcast_address_does_not() {
+        let addresses = ["127.0.0.1", "127.255.255.255"].map(|it| it.parse().unwrap());
+        let mut watch = match Watch::new(&addresses) {
+            Ok(watch) => watch,
+            Err(error) => {
+                assert!(std::env::var_os("CI").is_none(), "no ICMP socket: {error}");
+                println!("skipped: no ICMP socket: {error}");
+                return;
+            }
+        };
+        for _ in 0..5 {
+            watch.round(clock::now());
+        }
+        let told = heard(&shown(&watch.targets, clock::now()));
+        let reached = told.iter().map(|it| (it.address, it.reached));
+        assert_eq!(
+            reached.collect::<Vec<_>>(),
+            [(addresses[0], true), (addresses[1], false)]
+        );
+    }
+}

@@ -1,0 +1,444 @@
+//! Moves a resource back to the node that it came from, if its guest does not start here.
+//!
+//! The order is `move`, with its checks and its way back. [`WayBack`] says whether it is time. What has to survive
+//! a restart of the daemon is in the [`Trial`](crate::guests::Trial) of the placement file.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Response, Status};
+use replicator::io::clock;
+use replicator::types::time::earliest;
+use replicator::types::{Instant, ResourceId};
+
+use super::{facts, serves};
+use crate::config::{GuestConfig, ResourceConfig};
+use crate::controller::placement::{Facts, Placement, Wish};
+use crate::daemon::os::log::message_ids;
+use crate::daemon::report::refusals::Names;
+use crate::daemon::runtime::node::Node;
+use crate::daemon::shard::api::ShardSnapshot;
+use crate::daemon::state::board::{BoardState, WayBackShown};
+use crate::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
+
+/// How often the other node is asked whether it takes a guest back.
+const ASK_EVERY: Duration = Duration::from_secs(5);
+
+/// After this many checks in a row that find a client at the volume of a guest that was given up, somebody is
+/// working on it. A guest that has just ended leaves a connection for a moment.
+const LOOKS_IN_HAND: u32 = 3;
+
+/// A guest that was off for less than this may have been shut down because its host shuts down, which says nothing
+/// about the guest: libvirt stops guests first, and gives each of them five minutes by default.
+const OFF_FOR_GOOD: Duration = Duration::from_secs(30 * 60);
+
+/// What was seen of the guests here since the daemon started.
+#[derive(Default)]
+pub(super) struct Trials(BTreeMap<ResourceId, Seen>);
+
+#[derive(Default)]
+struct Seen {
+    /// Number of the newest activation here that followed one of the other node.
+    taken: u64,
+    /// Since when the guest runs.
+    runs_since: Option<Instant>,
+    /// Since when the guest is switched off by hand.
+    off_since: Option<Instant>,
+    /// How many checks in a row found a client although the guest was given up.
+    used: u32,
+    /// When the other node was last asked, and its answer.
+    said: Option<(Instant, PeerSays)>,
+}
+
+impl Node {
+    /// Remembers which guests run here and which could not be started, and moves a resource back if it is time.
+    pub(super) fn look_at_guests(&self, placement: &mut Placement, trials: &mut Trials) {
+        for resource in self.resources.all() {
+            let starts = |it: &GuestConfig| it.start_on_failover;
+            if !resource.guest.as_ref().is_some_and(starts) {
+                continue;
+            }
+            let seen = trials.0.entry(resource.id()).or_default();
+            let Some(why) = self.note_attempt(&resource, seen) else {
+                self.show_way_back(&resource, None);
+                continue;
+            };
+            let obstacle = self.obstacle(&resource, placement, seen);
+            self.show_way_back(&resource, tell(obstacle.as_ref(), &self.names(&resource)));
+            if obstacle.is_none() {
+                seen.said = None;
+                self.give_back(&resource, placement, &why);
+            }
+        }
+    }
+
+    /// Records how far the guest is. Returns why it was given up here, if it was.
+    fn note_attempt(&self, resource: &ResourceConfig, seen: &mut Seen) -> Option<String> {
+        let id = resource.id();
+        let old = self.placement.trial(&resource.name);
+        let now = clock::now();
+        let (look, past_mirror, is_used) = self.board.read(|board| {
+            let known = board.resources.get(&id);
+            let shown = known.and_then(|it| it.guest.shown.as_ref());
+            (
+                attempt(board, resource, seen, now),
+                shown.is_some_and(|it| it.past_mirror),
+                is_used(board, resource),
+            )
+        });
+        let is_given_up = matches!(look, Some((_, Attempt::GivenUp(_))));
+        seen.used = match is_given_up && is_used {
+            true => seen.used.saturating_add(1),
+            false => 0,
+        };
+        let mut trial = match &look {
+            Some((taken, attempt)) => {
+                let arrived = *taken > core::mem::replace(&mut seen.taken, *taken);
+                remember(&old, arrived, attempt, past_mirror)
+            }
+            None => old.clone(),
+        };
+        // Somebody restores or repairs the guest. What follows is for that operator to decide, also between two
+        // steps of the work.
+        trial.came &= seen.used < LOOKS_IN_HAND;
+        if trial != old {
+            self.placement.note_trial(&resource.name, &trial);
+        }
+        let shown = |board: &BoardState| {
+            let known = board.resources.get(&id);
+            known.is_some_and(|it| it.guest.trial.as_ref() == Some(&trial))
+        };
+        if !self.board.read(shown) {
+            let trial = trial.clone();
+            self.board
+                .update(|board| board.resource(id).guest.trial = Some(trial));
+        }
+        match look {
+            Some((_, Attempt::GivenUp(why))) => Some(why),
+            _ => {
+                seen.said = None;
+                None
+            }
+        }
+    }
+
+    /// What keeps the resource here. The other node is asked only if nothing else does.
+    fn obstacle(
+        &self,
+        resource: &ResourceConfig,
+        placement: &Placement,
+        seen: &mut Seen,
+    ) -> Option<Obstacle> {
+        let said = |seen: &Seen| seen.said.as_ref().map(|(_, said)| said.clone());
+        let way = self.way_back(resource, placement, false);
+        let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
+        let alone = WayBack {
+            peer: PeerSays::Takes,
+            ..way.clone()
+        };
+        if alone.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
+            let status = self.ask_peer(Some(&resource.name));
+            let peer = self.config.node_name(self.node.peer());
+            let says = status.map_or(PeerSays::Nothing, |it| says(&it, peer));
+            seen.said = Some((clock::now(), says));
+        }
+        let peer = said(seen).unwrap_or(PeerSays::Nothing);
+        WayBack { peer, ..way }.obstacle()
+    }
+
+    /// What this node knows about a way back. `own`: the move under way asks this, and its own effects do not
+    /// count.
+    fn way_back(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> WayBack {
+        let wish = self.wish(resource);
+        let (facts, is_used) = self
+            .board
+            .read(|board| (facts(board, resource, false, own), is_used(board, resource)));
+        let now = clock::now();
+        let moves = Facts {
+            guest_idle: false,
+            ..facts.clone()
+        };
+        // Whether only an operator may decide is a separate fact (`manual`).
+        let always = Wish {
+            manual: false,
+            ..wish
+        };
+        WayBack {
+            came: self.placement.trial(&resource.name).came,
+            manual: wish.manual,
+            still: facts.maintenance,
+            lossy: facts.lossy,
+            peer_ready: facts.peer_well_since.is_some() && facts.blocker.is_none(),
+            paused: is_used || !placement.may_return(resource.id(), &always, &moves, now),
+            peer: PeerSays::Nothing,
+        }
+    }
+
+    fn give_back(&self, resource: &ResourceConfig, placement: &mut Placement, why: &str) {
+        let name = &resource.name;
+        let (here, peer) = (self.name(), self.config.node_name(self.node.peer()));
+        let domain = resource.guest.as_ref().map_or("", |it| it.domain.as_str());
+        let message_id = message_ids::PLACEMENT;
+        tracing::warn!(
+            message_id,
+            resource = name,
+            "going back to {peer}: its guest {domain} does not start on {here}: {why}"
+        );
+        // Somebody may have fixed the cause, and be starting the guest right now.
+        let outcome = self.move_over(Stop::KeptOff, resource, placement, |placement| {
+            self.check_still_off(resource, placement)
+        });
+        let text = match &outcome {
+            Ok(Response::Done { message, .. }) => {
+                format!("{message}, since {domain} did not start on {here}: {why}")
+            }
+            Ok(_) => return,
+            Err(report) => format!("did not go back to {peer}, {}: {}", report.id, report.why),
+        };
+        tracing::warn!(message_id, resource = name, "{text}");
+        self.note_history(resource.id(), "guest", None, Some(here.to_owned()), text);
+    }
+
+    /// Records that the resource left by order. `ran`: its guest ran here until then.
+    pub(crate) fn note_left(&self, resource: &ResourceConfig, ran: bool) {
+        if resource.guest.is_none() {
+            return;
+        }
+        let trial = Trial {
+            ran,
+            ..self.placement.trial(&resource.name)
+        };
+        self.placement.note_trial(&resource.name, &trial);
+        self.board
+            .update(|board| board.resource(resource.id()).guest.trial = Some(trial));
+    }
+
+    /// Checks again right before the step that cannot be undone: somebody may be working on the guest.
+    fn check_still_off(
+        &self,
+        resource: &ResourceConfig,
+        placement: &Placement,
+    ) -> Result<(), ErrorReport> {
+        let given_up = self.board.read(|board| {
+            let look = attempt(board, resource, &mut Seen::default(), clock::now());
+            matches!(look, Some((_, Attempt::GivenUp(_)))) && !board.stopping
+        });
+        let way = WayBack {
+            peer: PeerSays::Takes,
+            ..self.way_back(resource, placement, true)
+        };
+        if given_up && way.obstacle().is_none() {
+            return Ok(());
+        }
+        let what = format!("{} stays on {}", resource.name, self.name());
+        let why = "the situation changed while the move was being prepared";
+        Err(ErrorReport::new(ErrorId::Busy, what, why))
+    }
+
+    /// Puts the way back on the board, if it is news.
+    fn show_way_back(&self, resource: &ResourceConfig, fresh: Option<WayBackShown>) {
+        let id = resource.id();
+        let is_news = self.board.read(|board| {
+            let known = board.resources.get(&id);
+            known.and_then(|it| it.guest.way_back.as_ref()) != fresh.as_ref()
+        });
+        if is_news {
+            self.board
+                .update(|board| board.resource(id).guest.way_back = fresh);
+        }
+    }
+}
+
+/// Number of the newest activation here that followed one of the other node, and how far the guest is. `None` if
+/// this node does not serve.
+fn attempt(
+    board: &BoardState,
+    resource: &ResourceConfig,
+    seen: &mut Seen,
+    now: Instant,
+) -> Option<(u64, Attempt)> {
+    let guest = &board.resources.get(&resource.id())?.guest;
+    let activation = guest.activation.filter(|_| serves(board, resource));
+    let Some(activation) = activation else {
+        (seen.runs_since, seen.off_since) = (None, None);
+        return None;
+    };
+    // What was reported for an earlier activation does not count any more.
+    let shown = guest.shown.as_ref();
+    let shown = shown.filter(|it| it.activation == activation.number);
+    let look = Look {
+        runs: shown.is_some_and(|it| it.runs),
+        past_mirror: shown.is_some_and(|it| it.past_mirror),
+        off_by_hand: shown.is_some_and(|it| it.off_by_hand),
+        given_up: shown.and_then(|it| it.given_up.clone()),
+    };
+    Some((activation.taken, seen.judge(look, now)))
+}
+
+/// What is remembered of a guest after a check on the node that serves. `past_mirror`: a file of this host is in front
+/// of the volume.
+fn remember(old: &Trial, arrived: bool, attempt: &Attempt, past_mirror: bool) -> Trial {
+    let mut trial = old.after(arrived, attempt);
+    // If it ran here, its newest data are in that file, however long it has been off, and though it is not started.
+    trial.ran |= old.ran && past_mirror && !arrived;
+    trial
+}
+
+/// What one check finds about a guest whose volume is served here.
+struct Look {
+    runs: bool,
+    /// It writes to a file of this host instead of the volume.
+    past_mirror: bool,
+    off_by_hand: bool,
+    given_up: Option<String>,
+}
+
+impl Seen {
+    /// How far the guest is, by this check and the earlier ones.
+    fn judge(&mut self, look: Look, now: Instant) -> Attempt {
+        let since = |is_so: bool, old| is_so.then(|| earliest(old, Some(now))).flatten();
+        self.runs_since = since(look.runs, self.runs_since);
+        self.off_since = since(look.off_by_hand, self.off_since);
+        let lasts = |since: Option<Instant>, long| since.is_some_and(|it| now.since(it) >= long);
+        match look.given_up {
+            _ if look.runs => Attempt::Runs {
+                settled: look.past_mirror || lasts(self.runs_since, SETTLED),
+            },
+            Some(why) => Attempt::GivenUp(why),
+            None if lasts(self.off_since, OFF_FOR_GOOD) => Attempt::Off,
+            None => Attempt::Open,
+        }
+    }
+}
+
+/// Whether a client uses the volume. If the guest is off, and libvirt is not just making it, that is a tool. A backup
+/// by TCP does not count.
+fn is_used(board: &BoardState, resource: &ResourceConfig) -> bool {
+    let shard = board.shard_state(resource.id());
+    let known = board.resources.get(&resource.id());
+    let guest = known.and_then(|it| it.guest.shown.as_ref());
+    let uses = |it: &ShardSnapshot| it.nbd_clients.iter().any(|client| !client.only_reads);
+    shard.is_some_and(uses) && !guest.is_some_and(|it| it.is_made)
+}
+
+/// The answer of the other node, named `peer`, according to its status of this one resource.
+fn says(status: &Status, peer: &str) -> PeerSays {
+    let resource = status.resources.first();
+    let Some(guest) = resource.and_then(|it| it.guest.as_ref()) else {
+        return PeerSays::Declines(format!("{peer} has no [guest] for it in its files"));
+    };
+    let cluster = &status.cluster;
+    let why = match guest.takes_back {
+        None => return PeerSays::Nothing,
+        Some(true) => return PeerSays::Takes,
+        Some(false) => match &guest.failed {
+            Some(why) => return PeerSays::CouldNot(why.clone()),
+            None if cluster.standby => format!("{peer} is in standby"),
+            None if cluster.maintenance => format!("maintenance is on at {peer}"),
+            None if cluster.frozen => format!("automation is frozen at {peer}"),
+            None if guest.can_start != Some(true) => {
+                let why = guest.why.clone();
+                let silent = || "libvirt does not know it, or does not answer".to_owned();
+                return PeerSays::CouldNot(why.unwrap_or_else(silent));
+            }
+            None => format!("its guest was off when {peer} last served it"),
+        },
+    };
+    PeerSays::Declines(why)
+}
+
+/// Describes what happens to a guest that was given up here. `None` if its resource did not come from the other
+/// node.
+fn tell(obstacle: Option<&Obstacle>, names: &Names<'_>) -> Option<WayBackShown> {
+    let Names { resource, peer, .. } = names;
+    let by_hand = format!("to move it there: twinadm move {resource} {peer}");
+    let stays =
+        |why: &str| format!("it does not go back to {peer} automatically, since {why}; {by_hand}");
+    let text = match obstacle {
+        None => format!("it goes back to {peer}"),
+        Some(Obstacle::Unasked) => {
+            format!("it goes back to {peer} once {peer} reports that it accepts it")
+        }
+        Some(Obstacle::AtHome) => return None,
+        Some(Obstacle::Manual) => stays("its failover is manual"),
+        Some(Obstacle::Still) => stays("maintenance is on here, or automation is frozen"),
+        Some(Obstacle::Lossy) => stays("acknowledged writes may be missing"),
+        Some(Obstacle::CouldNot(why)) => format!("it does not start on {peer} either: {why}"),
+        Some(Obstacle::Declined(why)) => stays(why),
+        Some(Obstacle::PeerNotReady) => {
+            format!("it goes back to {peer} once {peer} is connected, in sync and ready")
+        }
+        Some(Obstacle::Paused) => format!("it goes back to {peer} after a pause; {by_hand}"),
+    };
+    Some(WayBackShown {
+        goes: obstacle.is_none_or(Obstacle::passes),
+        text,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Story: `reboot` on kvm-a. libvirt shuts the guests down first, one after the other; then the volumes are
+    /// handed to kvm-b, which cannot start one of the guests. That one goes back, as after a power cut. A guest
+    /// that was off for the whole evening does not.
+    #[test]
+    fn a_guest_that_went_down_with_its_host_is_one_that_ran_there() {
+        let look = |runs| Look {
+            runs,
+            past_mirror: false,
+            off_by_hand: !runs,
+            given_up: None,
+        };
+        for (minutes, ran) in [(25, true), (31, false)] {
+            let (mut seen, mut trial) = (Seen::default(), Trial::default());
+            let begin = Instant(1);
+            trial = trial.after(false, &seen.judge(look(true), begin));
+            assert!(trial.ran);
+            for second in 0..=minutes * 60 {
+                let now = begin.plus(Duration::from_secs(second));
+                trial = trial.after(false, &seen.judge(look(false), now));
+            }
+            assert_eq!(trial.ran, ran, "{minutes}");
+        }
+    }
+
+    /// Story: a guest that wrote to a snapshot's file crashed, and is not started from that. `node drain` moved its
+    /// volume without the data in the file. If the guest ran on the other host since, the file is old.
+    #[test]
+    fn a_guest_that_is_off_still_has_its_newest_data_in_a_snapshots_file() {
+        let ran = Trial {
+            ran: true,
+            ..Trial::default()
+        };
+        let given_up = Attempt::GivenUp("vda is /images/web.b".to_owned());
+        for attempt in [given_up, Attempt::Off] {
+            for (arrived, past_mirror, kept) in [
+                (false, true, true),
+                (false, false, false),
+                (true, true, false),
+            ] {
+                let trial = remember(&ran, arrived, &attempt, past_mirror);
+                assert_eq!(trial.ran, kept, "{attempt:?}");
+            }
+        }
+    }
+
+    /// Story: right after a move a backup took a snapshot of the guest, which then crashed. The other node got it back,
+    /// and booted it without what it had written since.
+    #[test]
+    fn a_guest_that_wrote_to_a_snapshots_file_here_is_not_given_back() {
+        for past_mirror in [false, true] {
+            let look = Look {
+                runs: true,
+                past_mirror,
+                off_by_hand: false,
+                given_up: None,
+            };
+            let came = Trial::default().after(true, &Attempt::Open);
+            let trial = came.after(false, &Seen::default().judge(look, Instant(1)));
+            assert_eq!(trial.came, !past_mirror);
+        }
+    }
+}

@@ -1,0 +1,621 @@
+//! What a restart must not make this node forget about placement: orders by hand that override a preference, when
+//! resources went back, and which guests have yet to run here or could not be started. It is one small file in the
+//! state directory, replaced as a whole.
+//!
+//! ```text
+//! twinblk-placement 1
+//! away vm-web 1795226400 user 0
+//! here vm-db 1795226460 user 1000 on kvm-b
+//! went vm-mail 1795226520
+//! came vm-app
+//! failed vm-app it could not be started: Cannot get interface MTU on 'br7': No such device
+//! ran vm-web
+//! boot 1b4e28ba2fa111d2883f0016d3cca427
+//! ```
+//!
+//! `boot` is the boot of the host in which guests `failed` to start: the next boot may have fixed the cause.
+//!
+//! Invariant: a file that cannot be read, or is of a newer version, never counts as "nobody chose", and is never
+//! overwritten. Every resource then stays where it is until `up` names it, and again after each restart, until
+//! somebody removes the file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use replicator::io::clock;
+use replicator::types::Instant;
+
+use super::newer_there::NewerThere;
+use crate::controller::placement::FAILBACKS_MAX;
+use crate::daemon::os::state_file;
+use crate::guests::Trial;
+
+/// Name of the file in the state directory.
+const NAME: &str = "placement";
+
+/// First line of the file.
+const HEAD: &str = "twinblk-placement 1";
+
+/// The node that an order by hand chose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Chosen {
+    /// The other node, though this one is preferred.
+    Away,
+    /// This node, though the other one is preferred.
+    Here,
+    /// The file cannot be read: anything may have been chosen.
+    Unknown,
+}
+
+/// An order by hand that overrides a preference.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Mark {
+    pub(crate) chosen: Chosen,
+    /// When it was given, in seconds since 1970-01-01 UTC.
+    pub(crate) unix_seconds: u64,
+    /// The user who gave it, in words.
+    pub(crate) by: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Known {
+    /// The orders by hand that hold, by resource.
+    marks: BTreeMap<String, Mark>,
+    /// When each resource went back, in seconds since 1970-01-01 UTC, oldest first; at most [`FAILBACKS_MAX`]
+    /// times.
+    went: BTreeMap<String, Vec<u64>>,
+    /// What is remembered of guests, by resource. Guests without anything to remember are left out.
+    trials: BTreeMap<String, Trial>,
+    /// Id of the host's boot in which this daemon runs.
+    boot: Option<String>,
+}
+
+/// The file and its content.
+#[derive(Debug, Default)]
+pub(crate) struct PlacementFile {
+    /// The state directory; `None`: everything is kept in memory only.
+    dir: Option<PathBuf>,
+    /// Held while the file is written, so that readers do not wait for the disk.
+    writing: Mutex<()>,
+    state: Mutex<State>,
+    /// In a file of its own, which older versions ignore.
+    newer_there: Arc<NewerThere>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    known: Known,
+    /// The file exists but cannot be read, so anything may have been chosen.
+    distrusted: bool,
+    /// The last write failed, for example because the disk is full.
+    unwritten: bool,
+    /// Resources that `up` has named since, for which that no longer counts.
+    freed: BTreeSet<String>,
+    /// Resources with an order that may still take effect, and until when. Meanwhile their present place says
+    /// nothing about their mark.
+    under_way: Vec<(String, Instant)>,
+}
+
+impl PlacementFile {
+    /// Reads the file. A missing one counts as empty.
+    pub(crate) fn open(dir: &Path) -> Self {
+        let path = dir.join(NAME);
+        let read = match state_file::read(&path) {
+            Ok(text) => parse(&text).ok_or_else(|| "it is damaged".to_owned()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Known::default()),
+            Err(error) => Err(error.to_string()),
+        };
+        if let Err(why) = &read {
+            tracing::error!(
+                "{}: {why}: the file is not changed, and no resource goes back to its preferred node automatically \
+                 until `twinadm up` names it; to end this for all, move the file away and restart the daemon",
+                path.display()
+            );
+        }
+        let distrusted = read.is_err();
+        let mut known = read.unwrap_or_default();
+        known.begin_life(clock::boot_id().ok().map(|it| format!("{it:032x}")));
+        let state = State {
+            distrusted,
+            known,
+            ..State::default()
+        };
+        Self {
+            dir: Some(dir.to_owned()),
+            writing: Mutex::default(),
+            state: Mutex::new(state),
+            newer_there: Arc::new(NewerThere::open(dir)),
+        }
+    }
+
+    /// Creates one that is kept in memory only.
+    pub(crate) fn in_memory() -> Self {
+        Self::default()
+    }
+
+    /// Which guests have their newest data only on the other host.
+    pub(crate) fn newer_there(&self) -> &Arc<NewerThere> {
+        &self.newer_there
+    }
+
+    /// The order by hand that holds for `resource`, if one does.
+    pub(crate) fn mark(&self, resource: &str) -> Option<Mark> {
+        let state = self.lock();
+        let distrust = state.distrusts(resource).then(|| Mark {
+            chosen: Chosen::Unknown,
+            unix_seconds: 0,
+            by: "an unknown user: the record of the command is lost".to_owned(),
+        });
+        state.known.marks.get(resource).cloned().or(distrust)
+    }
+
+    /// Whether an order by hand for `resource` may still take effect.
+    pub(crate) fn is_under_way(&self, resource: &str, now: Instant) -> bool {
+        let state = self.lock();
+        let mut all = state.under_way.iter();
+        all.any(|(name, until)| name == resource && now < *until)
+    }
+
+    /// Records an order by hand that is about to be carried out. It holds from now on, durably if that is possible:
+    /// a full disk must not prevent moving a resource.
+    pub(crate) fn begin(&self, resource: &str, mark: Mark) {
+        self.lock()
+            .under_way
+            .push((resource.to_owned(), Instant::NEVER));
+        let kept = self.change(|known| drop(known.marks.insert(resource.to_owned(), mark)));
+        if let Err(error) = kept {
+            tracing::error!(%error, resource, "an operator's choice of node is kept in memory only");
+        }
+    }
+
+    /// Records that the order was answered, and may take effect until `until`. The mark stays, whatever the answer
+    /// was: if the order had no effect, the mark ends as soon as the resource is seen on its preferred node.
+    pub(crate) fn end(&self, resource: &str, until: Instant) {
+        let mut state = self.lock();
+        let mut all = state.under_way.iter_mut();
+        if let Some((_, end)) = all.find(|(name, end)| name == resource && *end == Instant::NEVER) {
+            *end = until;
+        }
+    }
+
+    /// Forgets orders that can no longer take effect.
+    pub(crate) fn forget_ended(&self, now: Instant) {
+        self.lock().under_way.retain(|(_, until)| now < *until);
+    }
+
+    /// Ends any order by hand that holds for `resource`, at the request of an operator. Returns whether there was
+    /// one.
+    pub(crate) fn clear(&self, resource: &str) -> io::Result<bool> {
+        let distrusted = self.lock().distrusts(resource);
+        let held = self.end_mark(resource)?;
+        if distrusted {
+            self.lock().freed.insert(resource.to_owned());
+        }
+        Ok(held || distrusted)
+    }
+
+    /// Ends the recorded order by hand for `resource`. Returns whether there was one.
+    pub(crate) fn end_mark(&self, resource: &str) -> io::Result<bool> {
+        let held = self.lock().known.marks.contains_key(resource);
+        if held {
+            let without = |known: &mut Known| drop(known.marks.remove(resource));
+            self.change(without)?;
+        }
+        Ok(held)
+    }
+
+    /// Forgets a resource that was removed, so that another one of its name starts without its records.
+    pub(crate) fn forget(&self, resource: &str) -> io::Result<()> {
+        self.newer_there.note(resource, None);
+        self.change(|known| {
+            known.marks.remove(resource);
+            known.went.remove(resource);
+            known.trials.remove(resource);
+        })
+    }
+
+    /// Records that a move back begins at this time. If the file cannot be written, it counts until the daemon
+    /// restarts.
+    pub(crate) fn note_went(&self, resource: &str, unix_seconds: u64) {
+        let note = |known: &mut Known| {
+            let went = known.went.entry(resource.to_owned()).or_default();
+            if went.len() >= FAILBACKS_MAX {
+                went.remove(0);
+            }
+            went.push(unix_seconds);
+        };
+        self.change_if_possible(resource, note);
+    }
+
+    /// Forgets the newest move back, which did not begin after all.
+    pub(crate) fn forget_newest(&self, resource: &str) {
+        let forget = |known: &mut Known| {
+            if let Some(went) = known.went.get_mut(resource) {
+                went.pop();
+            }
+        };
+        self.change_if_possible(resource, forget);
+    }
+
+    /// Sets recorded times that lie in the future to `unix_seconds`, the present time: the clock was ahead.
+    pub(crate) fn note_clock(&self, resource: &str, unix_seconds: u64) {
+        if self.went(resource).iter().any(|it| *it > unix_seconds) {
+            let clamp = |known: &mut Known| {
+                for went in known.went.get_mut(resource).into_iter().flatten() {
+                    *went = (*went).min(unix_seconds);
+                }
+            };
+            self.change_if_possible(resource, clamp);
+        }
+    }
+
+    /// When moves back began, in seconds since 1970-01-01 UTC, as far as that was kept.
+    pub(crate) fn went(&self, resource: &str) -> Vec<u64> {
+        self.lock()
+            .known
+            .went
+            .get(resource)
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    /// What is remembered of the resource's guest.
+    pub(crate) fn trial(&self, resource: &str) -> Trial {
+        let known = self.lock().known.trials.get(resource).cloned();
+        known.unwrap_or_default()
+    }
+
+    /// Replaces what is remembered of the resource's guest.
+    pub(crate) fn note_trial(&self, resource: &str, trial: &Trial) {
+        self.change_if_possible(resource, |known| {
+            match *trial == Trial::default() {
+                true => known.trials.remove(resource),
+                false => known.trials.insert(resource.to_owned(), trial.clone()),
+            };
+        });
+    }
+
+    /// Writes the file again if the last write failed.
+    ///
+    /// # Errors
+    /// If that fails, too: the newest changes are then kept in memory only.
+    pub(crate) fn write_again(&self) -> io::Result<()> {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = self.lock().unwritten;
+        match is_due {
+            true => self.write(),
+            false => Ok(()),
+        }
+    }
+
+    fn change_if_possible(&self, resource: &str, change: impl FnOnce(&mut Known)) {
+        if let Err(error) = self.change(change) {
+            tracing::warn!(%error, resource, "the result of starting the guest is kept in memory only");
+        }
+    }
+
+    /// Applies a change in memory, and writes the file if something changed, unless the present file cannot be
+    /// read.
+    fn change(&self, change: impl FnOnce(&mut Known)) -> io::Result<()> {
+        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_news = {
+            let mut state = self.lock();
+            let before = state.known.clone();
+            change(&mut state.known);
+            state.known != before && !state.distrusted
+        };
+        match is_news {
+            true => self.write(),
+            false => Ok(()),
+        }
+    }
+
+    /// Writes the file. The caller holds `writing`.
+    fn write(&self) -> io::Result<()> {
+        let Some(dir) = &self.dir else {
+            return Ok(());
+        };
+        let text = text(&self.lock().known);
+        let written = state_file::replace(dir, NAME, &text);
+        self.lock().unwritten = written.is_err();
+        written
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Values are replaced as a whole, so they are consistent even if another thread panicked.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Known {
+    /// Notes the present boot of the host. Guests that could not be started in an earlier boot may start now.
+    fn begin_life(&mut self, boot: Option<String>) {
+        if self.boot != boot {
+            self.trials.values_mut().for_each(|it| it.failed = None);
+            self.trials.retain(|_, it| *it != Trial::default());
+        }
+        self.boot = boot;
+    }
+}
+
+impl State {
+    fn distrusts(&self, resource: &str) -> bool {
+        self.distrusted && !self.freed.contains(resource)
+    }
+}
+
+fn text(known: &Known) -> String {
+    let mut text = format!("{HEAD}\n");
+    for (resource, mark) in &known.marks {
+        let word = match mark.chosen {
+            Chosen::Away => "away",
+            // Unknown is never kept; if it were, it would hold the resource where it is.
+            Chosen::Here | Chosen::Unknown => "here",
+        };
+        let Mark {
+            unix_seconds, by, ..
+        } = mark;
+        text += &format!("{word} {resource} {unix_seconds} {by}\n");
+    }
+    for (resource, went) in &known.went {
+        for unix_seconds in went {
+            text += &format!("went {resource} {unix_seconds}\n");
+        }
+    }
+    for (resource, trial) in &known.trials {
+        if trial.came {
+            text += &format!("came {resource}\n");
+        }
+        if let Some(why) = &trial.failed {
+            text += &format!("failed {resource} {}\n", why.replace('\n', " "));
+        }
+        if trial.ran {
+            text += &format!("ran {resource}\n");
+        }
+    }
+    let failed = known.trials.values().any(|it| it.failed.is_some());
+    if let Some(boot) = known.boot.as_ref().filter(|_| failed) {
+        text += &format!("boot {boot}\n");
+    }
+    text
+}
+
+/// Parses a line about a guest. `Some(false)` if it is another kind of line, `None` if it is damaged.
+fn parse_trial(line: &str, known: &mut Known) -> Option<bool> {
+    let (word, rest) = line.split_once(' ')?;
+    match word {
+        "came" => known.trials.entry(rest.to_owned()).or_default().came = true,
+        "ran" => known.trials.entry(rest.to_owned()).or_default().ran = true,
+        "boot" => known.boot = Some(rest.to_owned()),
+        "failed" => {
+            let (resource, why) = rest.split_once(' ')?;
+            let trial = known.trials.entry(resource.to_owned()).or_default();
+            trial.failed = Some(why.to_owned());
+        }
+        _ => return Some(false),
+    }
+    Some(true)
+}
+
+fn parse(text: &str) -> Option<Known> {
+    let mut known = Known::default();
+    let mut lines = text.strip_suffix('\n')?.split('\n');
+    if lines.next() != Some(HEAD) {
+        return None;
+    }
+    for line in lines {
+        if parse_trial(line, &mut known)? {
+            continue;
+        }
+        let mut words = line.splitn(4, ' ');
+        let (word, resource) = (words.next()?, words.next()?.to_owned());
+        let unix_seconds = words.next()?.parse().ok()?;
+        let chosen = match (word, words.next()) {
+            ("away", Some(by)) => Some((Chosen::Away, by)),
+            ("here", Some(by)) => Some((Chosen::Here, by)),
+            ("went", None) => None,
+            _ => return None,
+        };
+        match chosen {
+            Some((chosen, by)) => {
+                let by = by.to_owned();
+                let mark = Mark {
+                    chosen,
+                    unix_seconds,
+                    by,
+                };
+                known.marks.insert(resource, mark);
+            }
+            None => {
+                let went = known.went.entry(resource).or_default();
+                if went.len() < FAILBACKS_MAX {
+                    went.push(unix_seconds);
+                }
+            }
+        }
+    }
+    Some(known)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    fn mark(chosen: Chosen) -> Mark {
+        Mark {
+            chosen,
+            unix_seconds: 1_795_226_400,
+            by: "user 0 on kvm-a".to_owned(),
+        }
+    }
+
+    #[test]
+    fn what_was_chosen_holds_after_a_restart_and_until_it_is_cleared() {
+        let dir = TestDir::new("placement-kept");
+        let file = PlacementFile::open(&dir);
+        assert_eq!(file.mark("vm-web"), None);
+        file.begin("vm-web", mark(Chosen::Away));
+        assert!(file.is_under_way("vm-web", Instant(7)));
+        file.end("vm-web", Instant(9));
+        assert!(file.is_under_way("vm-web", Instant(8)));
+        assert!(!file.is_under_way("vm-web", Instant(9)));
+        file.note_went("vm-db", 7);
+        let again = PlacementFile::open(&dir);
+        assert_eq!(again.mark("vm-web"), Some(mark(Chosen::Away)));
+        assert!(!again.is_under_way("vm-web", Instant(0)));
+        assert_eq!(again.went("vm-db"), [7]);
+        assert!(again.clear("vm-web").unwrap());
+        assert!(!again.clear("vm-web").unwrap());
+        assert_eq!(PlacementFile::open(&dir).mark("vm-web"), None);
+    }
+
+    #[test]
+    fn of_two_orders_the_end_of_one_says_nothing_about_the_other() {
+        let file = PlacementFile::in_memory();
+        file.begin("vm-web", mark(Chosen::Here));
+        file.begin("vm-web", mark(Chosen::Here));
+        file.end("vm-web", Instant(5));
+        file.forget_ended(Instant(9));
+        assert!(file.is_under_way("vm-web", Instant(9)));
+        assert_eq!(file.mark("vm-web"), Some(mark(Chosen::Here)));
+        file.end("vm-web", Instant(10));
+        assert!(!file.is_under_way("vm-web", Instant(10)));
+    }
+
+    #[test]
+    fn a_mark_holds_in_memory_where_it_cannot_be_kept() {
+        let file = PlacementFile::open(Path::new("/nonexistent/state"));
+        file.begin("vm-web", mark(Chosen::Away));
+        assert_eq!(file.mark("vm-web"), Some(mark(Chosen::Away)));
+    }
+
+    #[test]
+    fn what_a_full_disk_did_not_take_is_written_once_there_is_room() {
+        let dir = TestDir::new("placement-full");
+        let file = PlacementFile::open(&dir);
+        // Stands for a full disk: the new text cannot be written.
+        let obstacle = dir.join(format!("{NAME}.new"));
+        fs::create_dir(&obstacle).unwrap();
+        file.begin("vm-web", mark(Chosen::Away));
+        assert!(file.write_again().is_err());
+        assert_eq!(PlacementFile::open(&dir).mark("vm-web"), None);
+        fs::remove_dir(&obstacle).unwrap();
+        file.write_again().unwrap();
+        let kept = PlacementFile::open(&dir).mark("vm-web");
+        assert_eq!(kept, Some(mark(Chosen::Away)));
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_is_mended_in_the_file_too() {
+        let dir = TestDir::new("placement-clock");
+        let file = PlacementFile::open(&dir);
+        file.note_went("vm-web", 7);
+        file.note_went("vm-web", 9_000);
+        file.note_clock("vm-web", 100);
+        assert_eq!(PlacementFile::open(&dir).went("vm-web"), [7, 100]);
+        file.forget_newest("vm-web");
+        assert_eq!(PlacementFile::open(&dir).went("vm-web"), [7]);
+    }
+
+    #[test]
+    fn every_state_reads_as_it_was_written_and_cut_off_it_is_damaged_or_says_less() {
+        let mut known = Known::default();
+        known.marks.insert("vm-a".to_owned(), mark(Chosen::Away));
+        known.marks.insert("vm-b".to_owned(), mark(Chosen::Here));
+        known.went.insert("vm-a".to_owned(), vec![1, 2, 3]);
+        let trial = |came, failed: Option<&str>| Trial {
+            came,
+            failed: failed.map(str::to_owned),
+            ran: !came,
+        };
+        known.boot = Some("7".to_owned());
+        known.trials.insert("vm-a".to_owned(), trial(true, None));
+        let why = Some("it could not be started: no br7");
+        known.trials.insert("vm-b".to_owned(), trial(true, why));
+        known.trials.insert("vm-c".to_owned(), trial(false, why));
+        let whole = text(&known);
+        assert_eq!(parse(&whole), Some(known));
+        for len in 0..whole.len() {
+            let cut = parse(&whole[..len]);
+            assert!(cut.is_none() || whole[..len].ends_with('\n'), "{cut:?}");
+        }
+        for line in [
+            "away",
+            "away a",
+            "away a x by",
+            "away a 1",
+            "went a 1 by",
+            "far a 1 by",
+            "failed a",
+        ] {
+            assert_eq!(parse(&format!("{HEAD}\n{line}\n")), None, "{line}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_never_overwritten_and_holds_until_up_names_the_resource() {
+        for content in ["twinblk-placement 1\nawa", "twinblk-placement 2\n", ""] {
+            let dir = TestDir::new("placement-damaged");
+            fs::write(dir.join(NAME), content).unwrap();
+            let file = PlacementFile::open(&dir);
+            let chosen = |name| file.mark(name).map(|mark| mark.chosen);
+            // What the placement thread does on its own.
+            for name in ["vm-web", "vm-db"] {
+                assert!(!file.end_mark(name).unwrap());
+                file.note_went(name, 7);
+                file.note_clock(name, 1);
+                assert_eq!(chosen(name), Some(Chosen::Unknown));
+            }
+            file.begin("vm-db", mark(Chosen::Away));
+            file.end("vm-db", Instant(0));
+            assert!(file.clear("vm-web").unwrap());
+            assert_eq!(
+                (chosen("vm-web"), chosen("vm-db")),
+                (None, Some(Chosen::Away))
+            );
+            assert!(file.end_mark("vm-db").unwrap());
+            assert_eq!(chosen("vm-db"), Some(Chosen::Unknown));
+            assert_eq!(fs::read_to_string(dir.join(NAME)).unwrap(), content);
+            assert!(PlacementFile::open(&dir).mark("vm-web").is_some());
+        }
+    }
+
+    #[test]
+    fn what_is_remembered_of_a_guest_outlasts_the_daemon_until_it_is_nothing() {
+        let dir = TestDir::new("placement-trials");
+        let trial = Trial {
+            came: true,
+            failed: Some("error: no br7\nerror: more".to_owned()),
+            ran: false,
+        };
+        PlacementFile::open(&dir).note_trial("vm-web", &trial);
+        let file = PlacementFile::open(&dir);
+        assert_eq!(
+            file.trial("vm-web").failed.unwrap(),
+            "error: no br7 error: more"
+        );
+        file.note_trial("vm-web", &Trial::default());
+        let text = fs::read_to_string(dir.join(NAME)).unwrap();
+        assert_eq!(text, format!("{HEAD}\n"));
+
+        // The host was booted since.
+        let old = format!("{HEAD}\ncame vm-web\nfailed vm-web no br7\nboot 7\n");
+        fs::write(dir.join(NAME), old).unwrap();
+        let trial = PlacementFile::open(&dir).trial("vm-web");
+        assert_eq!((trial.came, trial.failed), (true, None));
+    }
+
+    #[test]
+    fn went_is_bounded() {
+        let file = PlacementFile::in_memory();
+        for second in 0..10 {
+            file.note_went("vm-web", second);
+        }
+        assert_eq!(file.went("vm-web"), [7, 8, 9]);
+    }
+}

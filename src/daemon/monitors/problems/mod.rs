@@ -1,0 +1,195 @@
+//! Reports problems that have lasted for a while, to the log and to hooks.
+
+mod self_check;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, Problem, Status};
+use replicator::io::clock;
+use replicator::types::Instant;
+
+use crate::daemon::os::log::message_ids;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::report::metrics::Source;
+use crate::daemon::runtime::node::Node;
+
+/// How long a problem must last, or be gone, before it is reported: a `move`, a restart and a short resync are not
+/// worth a page at night.
+const PROBLEM_LASTS: Duration = Duration::from_secs(3);
+
+/// How often the thread looks at the status, if anything changed: rarely enough to cost nothing with hundreds of
+/// resources whose counters change all the time.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// Starts the threads that check this host and log problems. They end when the node stops, which does not wait for
+/// them.
+pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
+    self_check::start(node)?;
+    let node = Arc::clone(node);
+    let run = move || {
+        let mut problems = ProblemLog::default();
+        let (mut seen, mut pause) = (0, LOOK_EVERY);
+        let stopping = |pause| {
+            node.board
+                .wait(pause, |board| board.stopping.then_some(()))
+                .is_some()
+        };
+        while !stopping(pause) {
+            let generation = node.board.read(|board| board.generation);
+            let now = clock::now();
+            if generation != seen || problems.next_deadline().is_some_and(|at| at <= now) {
+                seen = generation;
+                problems.log(now, &Source::status(&*node));
+            }
+            let next = problems.next_deadline().map(|at| at.since(clock::now()));
+            pause = next.map_or(LOOK_EVERY, |next| next.min(LOOK_EVERY));
+        }
+    };
+    spawn_named("problems", STACK_LEN, run).map(drop)
+}
+
+/// Whether each problem was logged, by resource and id.
+#[derive(Debug, Default)]
+struct ProblemLog(BTreeMap<(Option<String>, String), Settling<bool>>);
+
+impl ProblemLog {
+    fn log(&mut self, now: Instant, status: &Status) {
+        let mut present = BTreeMap::<_, Vec<Problem>>::new();
+        for problem in status.problems().into_iter().filter(is_unexpected) {
+            let key = (problem.resource.clone(), problem.id.clone());
+            self.0.entry(key.clone()).or_default();
+            present.entry(key).or_default().push(problem);
+        }
+        for (key, state) in &mut self.0 {
+            let problems = present.get(key);
+            state.see(now, problems.is_some());
+            if state.tell(now, PROBLEM_LASTS).is_none() {
+                continue;
+            }
+            match problems {
+                Some(problems) => problems.iter().for_each(log_problem),
+                None => log_end(key.0.as_deref(), &key.1),
+            }
+        }
+        self.0.retain(|_, state| state.seen || state.told);
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        self.0.values().filter_map(|it| it.due(PROBLEM_LASTS)).min()
+    }
+}
+
+fn log_problem(problem: &Problem) {
+    let Problem { resource, id, .. } = problem;
+    let parts = [&problem.what].into_iter().chain(&problem.why);
+    let parts: Vec<_> = parts.chain(&problem.next).map(String::as_str).collect();
+    let mut text = parts.join("; ");
+    // The log names the resource itself.
+    if let Some(rest) = resource
+        .as_ref()
+        .and_then(|it| text.strip_prefix(&format!("{it}: ")))
+    {
+        text = rest.to_owned();
+    }
+    let message_id = message_ids::PROBLEM;
+    match id.starts_with('W') {
+        true => tracing::warn!(message_id, resource, id, "[{id}] {text}"),
+        false => tracing::error!(message_id, resource, id, "[{id}] {text}"),
+    }
+}
+
+fn log_end(resource: Option<&str>, id: &str) {
+    let meaning = ErrorId::from_code(id).map_or("", ErrorId::meaning);
+    let meaning = meaning.strip_prefix("Degraded: ").unwrap_or(meaning);
+    let message_id = message_ids::PROBLEM;
+    tracing::info!(message_id, resource, "{id} no longer applies: {meaning}");
+}
+
+/// Whether a problem is an alarm that no operator has caused on purpose.
+fn is_unexpected(problem: &Problem) -> bool {
+    let ordered = [
+        ErrorId::Standby,
+        ErrorId::Maintenance,
+        ErrorId::AutomationFrozen,
+    ];
+    problem.is_alarm() && !ordered.into_iter().any(|id| problem.is(id))
+}
+
+/// What hooks were called for so far, by resource; `None`: about the node or the cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Problems(BTreeMap<Option<String>, Settling<Option<String>>>);
+
+impl Problems {
+    /// Evaluates a new status. Returns what must be reported now: the resource, and the id of a problem that has
+    /// lasted, or `None` if it is over.
+    pub(crate) fn look(
+        &mut self,
+        now: Instant,
+        status: &Status,
+    ) -> Vec<(Option<String>, Option<String>)> {
+        for (name, trouble) in &mut self.0 {
+            let is_configured = |name: &String| status.resources.iter().any(|it| it.name == *name);
+            if !name.as_ref().is_none_or(is_configured) {
+                trouble.see(now, None);
+            }
+        }
+        let resources = status.resources.iter();
+        let of_resources = resources.map(|it| (Some(it.name.clone()), it.problem.clone()));
+        for (name, problem) in of_resources.chain([(None, cluster_problem(status))]) {
+            self.0.entry(name).or_default().see(now, problem);
+        }
+        let due = self.0.iter_mut().filter_map(|(name, trouble)| {
+            let problem = trouble.tell(now, PROBLEM_LASTS)?;
+            Some((name.clone(), problem))
+        });
+        let due = due.collect();
+        self.0
+            .retain(|_, trouble| trouble.seen.is_some() || trouble.told.is_some());
+        due
+    }
+
+    /// When to look again although nothing changed.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.0.values().filter_map(|it| it.due(PROBLEM_LASTS)).min()
+    }
+}
+
+/// A value that is reported once it has been stable for a while.
+#[derive(Debug, Default)]
+pub(crate) struct Settling<T> {
+    pub(crate) told: T,
+    pub(crate) seen: T,
+    /// When `seen` last changed.
+    since: Instant,
+}
+
+impl<T: Clone + PartialEq> Settling<T> {
+    pub(crate) fn see(&mut self, now: Instant, value: T) {
+        if self.seen != value {
+            self.seen = value;
+            self.since = now;
+        }
+    }
+
+    /// When the value must be reported; `None` if it has been.
+    pub(crate) fn due(&self, lasts: Duration) -> Option<Instant> {
+        (self.seen != self.told).then(|| self.since.plus(lasts))
+    }
+
+    /// The value, if it must be reported now. It then counts as reported.
+    pub(crate) fn tell(&mut self, now: Instant, lasts: Duration) -> Option<T> {
+        self.due(lasts).filter(|due| now >= *due)?;
+        self.told.clone_from(&self.seen);
+        Some(self.told.clone())
+    }
+}
+
+/// Id of the worst problem that is not the `problem` of a resource; of several, the first one.
+fn cluster_problem(status: &Status) -> Option<String> {
+    let all = status.node_problems().into_iter().filter(is_unexpected);
+    let worst = all.min_by_key(|it| std::cmp::Reverse(it.severity))?;
+    Some(worst.id)
+}

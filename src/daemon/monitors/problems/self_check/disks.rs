@@ -1,0 +1,108 @@
+//! Finds disks, metadata and sockets that are open, but no longer whole at their paths. Deleted files last only until they are closed.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, Problem};
+use replicator::io::DiskNumber;
+use replicator::meta::layout::BITMAP_OFFSET;
+use replicator::types::{BlockCount, Role};
+
+use crate::config::{Config, ResourceConfig};
+use crate::daemon::runtime::node::Node;
+
+/// One problem for each such path. `files`: the configuration that a start would read.
+pub(super) fn unlinked(node: &Node, files: Option<&Config>) -> Vec<Problem> {
+    let mut found = Vec::new();
+    for resource in node.resources.all() {
+        let id = resource.id();
+        let shard = node.board.read(|board| board.shard_state(id).cloned());
+        let Some(shard) = shard else { continue };
+        if shard.engine.role == Role::Primary {
+            found.extend(missing_socket(node, &resource));
+        }
+        let Some(open) = shard.devices else { continue };
+        let (row, total) = (
+            resource.row(),
+            BlockCount(shard.engine.size_blocks.unwrap_or(0)),
+        );
+        let lens = (0..row.count()).map(|place| row.blocks(place, total).count().bytes().0);
+        let disks = open.disks.into_iter().zip(lens);
+        let mut paths: Vec<_> = disks_of(&resource, node).zip(disks).collect();
+        let meta = resource.meta(node.node).path;
+        // Internal metadata share the path of their disk.
+        if paths.iter().all(|(disk, _)| *disk != meta) {
+            paths.push((&meta, (open.meta, BITMAP_OFFSET.0)));
+        }
+        // A path that the files no longer name is not needed after a restart.
+        let next = files.and_then(|it| it.resource(&resource.name));
+        let is_needed = |path: &Path| {
+            next.is_none_or(|it| {
+                disks_of(it, node).any(|it| it == path) || it.meta(node.node).path == path
+            })
+        };
+        for (path, (number, len_min)) in paths.into_iter().filter(|(path, _)| is_needed(path)) {
+            let fate = match fs::metadata(path) {
+                Ok(there) if DiskNumber::of(&there) != number => "was replaced".to_owned(),
+                Ok(there) if there.is_file() && there.len() < len_min => {
+                    let why = "this copy has lost data, and must not take over";
+                    found.push(problem(node, &resource, path, "was truncated").why(why));
+                    continue;
+                }
+                Ok(_) => continue,
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    "was deleted or renamed".to_owned()
+                }
+                Err(error) => format!("became inaccessible ({error})"),
+            };
+            found.push(problem(node, &resource, path, &fate));
+        }
+    }
+    found
+}
+
+fn missing_socket(node: &Node, resource: &ResourceConfig) -> Option<Problem> {
+    let (name, here) = (&resource.name, node.name());
+    let socket = node.config.nbd_socket(node.node, &node.run_dir, name);
+    matches!(socket.try_exists(), Ok(false)).then(|| {
+        let what = format!("{name}: its socket {} was deleted", socket.display());
+        Problem::new(ErrorId::SocketMissing, what)
+            .about(name)
+            .why("no guest can start or reconnect")
+            .steps([format!("on {here}: twinadm reexec")])
+    })
+}
+
+fn disks_of<'a>(
+    resource: &'a ResourceConfig,
+    node: &Node,
+) -> impl Iterator<Item = &'a Path> + use<'a> {
+    let node = node.node;
+    let volumes = resource.volumes.iter();
+    volumes.map(move |it| it.replica(node).disk.as_path())
+}
+
+fn problem(node: &Node, resource: &ResourceConfig, path: &Path, fate: &str) -> Problem {
+    let (name, here) = (&resource.name, node.name());
+    let peer = node.config.node_name(node.node.peer());
+    let what = format!("{name}: {} {fate} while {here} has it open", path.display());
+    let socket = node.config.nbd_socket(node.node, &node.run_dir, name);
+    let uri = format!("nbd+unix:///{name}?socket={}", socket.display());
+    Problem::new(ErrorId::DiskUnlinked, what)
+        .about(name)
+        .why("this copy still works, but is lost when the daemon stops or the resource is detached")
+        .steps([
+            "if it was renamed, rename it back".to_owned(),
+            format!(
+                "otherwise, if {peer} has an intact copy, create an empty disk of the same size in place of a missing \
+                 one, then on {here}: twinadm detach {name} && twinadm create-md {name} --force && twinadm attach {name}"
+            ),
+            format!(
+                "if it has none, keep both daemons running, stop the guest, and save each volume on the Primary: \
+                 qemu-img convert -f raw -O raw {} {name}.img",
+                quoted(&uri)
+            ),
+        ])
+}

@@ -1,0 +1,228 @@
+//! Remembers differences that verifies found and nobody has repaired. The record outlives the process and the role
+//! in which they were found: the copies still differ, and after a change of roles a repair would keep the other
+//! copy.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use replicator::admin::{LastVerify, Status, VERIFY_DONE};
+use replicator::engine::{Snapshot, VerifyEnd};
+use replicator::types::{ConnectionState, Instant, ReplicationState, ResourceId, Role};
+
+use crate::daemon::os::state_file;
+use crate::daemon::state::board::ResourceBoard;
+
+/// Name of the file in the state directory: JSON, by the name of the resource.
+const NAME: &str = "differences";
+
+/// How often the other node is asked whether it has repaired known differences.
+const ASK_EVERY: Duration = Duration::from_secs(10);
+
+/// How often the other node is asked what it found while it was Primary, until it answers.
+const ASK_AGAIN: Duration = Duration::from_secs(5);
+
+/// The known differences, and when to ask the other node about them.
+#[derive(Debug)]
+pub(super) struct Found {
+    dir: PathBuf,
+    known: BTreeMap<String, LastVerify>,
+    /// When to ask the other node whether the known differences of a resource are repaired.
+    ask_at: BTreeMap<ResourceId, Instant>,
+    /// This node's newest time as Primary, by resource.
+    served: BTreeMap<ResourceId, Served>,
+}
+
+/// A period in which this node is Primary.
+#[derive(Clone, Copy, Debug)]
+struct Served {
+    /// The last check before it, at which this node was not Primary.
+    since: Instant,
+    /// When to ask the other node what it found before; `None`: it has answered.
+    ask_at: Option<Instant>,
+}
+
+/// Whether both copies are equal, as far as the engine knows.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Copies {
+    Unknown,
+    Equal,
+    Differ,
+}
+
+impl Found {
+    /// Reads the differences that were found in earlier runs.
+    pub(super) fn open(dir: &Path) -> Self {
+        let text = crate::daemon::os::state_file::read(&dir.join(NAME)).unwrap_or_default();
+        let known = match text.is_empty() {
+            true => BTreeMap::new(),
+            false => serde_json::from_str(&text).unwrap_or_else(|error| {
+                tracing::warn!(%error, "the results of earlier verifies are lost, so the replicas should be compared \
+                                        again");
+                BTreeMap::new()
+            }),
+        };
+        Self {
+            dir: dir.to_owned(),
+            known,
+            ask_at: BTreeMap::new(),
+            served: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn of(&self, name: &str) -> Option<&LastVerify> {
+        self.known.get(name)
+    }
+
+    /// Names of the resources with known differences.
+    pub(super) fn names(&self) -> Vec<String> {
+        self.known.keys().cloned().collect()
+    }
+
+    /// Whether to ask the other node, which is Primary now, if both copies have become equal. Asks at the end of
+    /// each of its verifies, and now and then, since a short one may have been missed.
+    pub(super) fn may_be_settled(
+        &mut self,
+        (id, name): (ResourceId, &str),
+        engine: &Snapshot,
+        now: Instant,
+    ) -> bool {
+        let other_serves = engine.peer_role == Role::Primary;
+        if !(self.known.contains_key(name) && other_serves) {
+            self.ask_at.remove(&id);
+            return false;
+        }
+        if engine.replication == ReplicationState::VerifyT {
+            self.ask_at.insert(id, now);
+            return false;
+        }
+        let later = now.plus(ASK_EVERY);
+        let at = self.ask_at.entry(id).or_insert(later);
+        let is_due = now >= *at;
+        if is_due {
+            *at = later;
+        }
+        is_due
+    }
+
+    /// Whether to ask the other node what it found while it was Primary. Asks once in each period in which this
+    /// node is Primary, unless more is known here.
+    pub(super) fn may_be_told(
+        &mut self,
+        (id, name): (ResourceId, &str),
+        engine: &Snapshot,
+        now: Instant,
+    ) -> bool {
+        let begins = |since| Served {
+            since,
+            ask_at: Some(now),
+        };
+        if engine.role != Role::Primary {
+            // What this node compares after this moment it knows best itself, even before the next check.
+            self.served.insert(id, begins(now));
+            return false;
+        }
+        let served = self.served.entry(id).or_insert(begins(Instant::ZERO));
+        let knows = self.known.contains_key(name) || learnt_at(engine) > Some(served.since);
+        let is_due = served.ask_at.is_some_and(|at| now >= at);
+        let asks = is_due && !knows && engine.connection == ConnectionState::Connected;
+        if asks {
+            served.ask_at = Some(now.plus(ASK_AGAIN));
+        }
+        asks
+    }
+
+    /// Records that the other node has answered.
+    pub(super) fn note_told(&mut self, id: ResourceId) {
+        if let Some(served) = self.served.get_mut(&id) {
+            served.ask_at = None;
+        }
+    }
+
+    /// Records the differences known now; `None`: the copies are equal.
+    pub(super) fn note(&mut self, name: &str, found: Option<LastVerify>) {
+        if self.known.get(name) == found.as_ref() {
+            return;
+        }
+        match found {
+            Some(found) => self.known.insert(name.to_owned(), found),
+            None => self.known.remove(name),
+        };
+        let text = serde_json::to_string(&self.known).expect("maps of plain values are JSON");
+        if let Err(error) = state_file::replace(&self.dir, NAME, &text) {
+            tracing::warn!(%error, "the result of the verify of {name} will be lost at the next restart");
+        }
+    }
+}
+
+/// What the present engine knows about both copies. The other node knows more than a verify that ended before
+/// `settled`.
+pub(super) fn copies(engine: &Snapshot, settled: Option<Instant>) -> Copies {
+    if engine.verify.as_ref().is_some_and(|it| it.end.is_none()) {
+        return Copies::Unknown;
+    }
+    let copied = engine.resync.filter(|it| it.full && it.ended.is_some());
+    let Some((report, (end, why))) = engine.verify.as_ref().and_then(|it| Some((it, it.end?)))
+    else {
+        return match copied {
+            Some(_) => Copies::Equal,
+            None => Copies::Unknown,
+        };
+    };
+    if copied.is_some_and(|it| it.began >= end) {
+        return Copies::Equal;
+    }
+    let found = report.differing_blocks + report.unreadable_blocks;
+    match found > report.repaired_blocks {
+        true if settled.is_some_and(|settled| end <= settled) => Copies::Unknown,
+        true => Copies::Differ,
+        false if why == VerifyEnd::Done => Copies::Equal,
+        false => Copies::Unknown,
+    }
+}
+
+/// When this engine last compared or copied everything.
+pub(crate) fn learnt_at(engine: &Snapshot) -> Option<Instant> {
+    let compared = engine.verify.as_ref().and_then(|it| it.end);
+    let copied = engine.resync.filter(|it| it.full).and_then(|it| it.ended);
+    compared.map(|(at, _)| at).max(copied)
+}
+
+/// Whether both copies differ, as far as is known, and nobody has repaired that.
+pub(crate) fn differs(known: &ResourceBoard) -> bool {
+    let engine = known.shard.as_ref().map(|it| &it.engine);
+    let newest = engine.filter(|it| learnt_at(it) > known.peer_found_at);
+    match newest.map(|it| copies(it, known.settled)) {
+        Some(Copies::Equal) => false,
+        Some(Copies::Differ) => true,
+        Some(Copies::Unknown) | None => known.found.is_some(),
+    }
+}
+
+/// The other node's newest verify of a resource, or what it remembers of an earlier one.
+fn last_of<'s>(status: &'s Status, name: &str) -> Option<&'s LastVerify> {
+    let resource = status.resources.iter().find(|it| it.name == name)?;
+    resource
+        .peers
+        .first()?
+        .volumes
+        .first()?
+        .last_verify
+        .as_ref()
+}
+
+/// Differences that the other node found and nobody has repaired.
+pub(super) fn found_there(status: &Status, name: &str) -> Option<LastVerify> {
+    last_of(status, name)
+        .filter(|it| it.unrepaired_bytes() > 0)
+        .cloned()
+}
+
+/// Whether the other node's newest verify found both copies equal, or made them so, later than `found`.
+pub(super) fn is_settled(status: &Status, name: &str, found: Option<&LastVerify>) -> bool {
+    last_of(status, name).is_some_and(|it| {
+        // Both dates have the same form, so their order is that of the text.
+        let is_later = found.is_none_or(|found| it.ended > found.ended);
+        is_later && it.why.as_deref() == Some(VERIFY_DONE) && it.unrepaired_bytes() == 0
+    })
+}

@@ -1,0 +1,152 @@
+//! Remembers across restarts which snapshots were taken of replicas before a resync: one small file in the state
+//! directory.
+//!
+//! ```text
+//! twinblk-resync-snapshots 1
+//! vm-web 7 1795226400
+//! vm-db 9 - the volume group has no room
+//! ```
+//!
+//! A line has the resource, the view in which the resync's source served, the time of the snapshot, and why it is
+//! of no use. It has a time only if the replica was consistent then.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::daemon::os::state_file;
+
+/// Name of the file in the state directory.
+const NAME: &str = "resync-snapshots";
+
+/// First line of the file.
+const HEAD: &str = "twinblk-resync-snapshots 1";
+
+/// The snapshot of a replica before a resync.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Kept {
+    /// The view in which the source served. A later view that counts on the replica ends the need for the snapshot.
+    pub view: u64,
+    /// When it was taken, in seconds since 1970-01-01 UTC; `None`: there is nothing to go back to.
+    pub taken: Option<u64>,
+    /// Why it is of no use, if so.
+    pub why: Option<String>,
+}
+
+impl Kept {
+    /// Whether the replica can go back to it.
+    #[must_use]
+    pub fn is_way_back(&self) -> bool {
+        self.taken.is_some() && self.why.is_none()
+    }
+}
+
+/// The file and its records, by resource.
+#[derive(Debug)]
+pub(super) struct KeptFile {
+    dir: PathBuf,
+    pub(super) all: BTreeMap<String, Kept>,
+}
+
+impl KeptFile {
+    pub(super) fn open(dir: &Path) -> Self {
+        let all = match state_file::read(&dir.join(NAME)) {
+            Ok(text) => parse(&text),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(BTreeMap::new()),
+            Err(_) => None,
+        };
+        if all.is_none() {
+            tracing::warn!(
+                "{}: the file cannot be read, so it is not known which snapshots of replicas LVM keeps",
+                dir.join(NAME).display()
+            );
+        }
+        Self {
+            dir: dir.to_owned(),
+            all: all.unwrap_or_default(),
+        }
+    }
+
+    /// Changes the record of a resource, durably or not at all.
+    pub(super) fn note(&mut self, resource: &str, kept: Option<Kept>) -> io::Result<()> {
+        let mut all = self.all.clone();
+        match kept {
+            Some(kept) => all.insert(resource.to_owned(), kept),
+            None => all.remove(resource),
+        };
+        state_file::replace(&self.dir, NAME, &text(&all))?;
+        self.all = all;
+        Ok(())
+    }
+}
+
+fn text(all: &BTreeMap<String, Kept>) -> String {
+    let line = |(name, kept): (&String, &Kept)| {
+        let taken = kept.taken.map_or("-".to_owned(), |taken| taken.to_string());
+        // The reason must fit in one line, whatever a program has printed.
+        let why = kept
+            .why
+            .as_deref()
+            .unwrap_or_default()
+            .replace(['\n', '\r'], " ");
+        format!(
+            "{}\n",
+            format!("{name} {} {taken} {why}", kept.view).trim_end()
+        )
+    };
+    format!("{HEAD}\n{}", all.iter().map(line).collect::<String>())
+}
+
+fn parse(text: &str) -> Option<BTreeMap<String, Kept>> {
+    let mut lines = text.lines();
+    if lines.next()? != HEAD {
+        return None;
+    }
+    let line = |line: &str| {
+        let mut words = line.splitn(4, ' ');
+        let (name, view, taken) = (words.next()?, words.next()?, words.next()?);
+        let taken = match taken {
+            "-" => None,
+            seconds => Some(seconds.parse().ok()?),
+        };
+        let kept = Kept {
+            view: view.parse().ok()?,
+            taken,
+            why: words.next().map(str::to_owned),
+        };
+        Some((name.to_owned(), kept))
+    };
+    lines.map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_written_is_read_and_garbage_is_no_way_back() {
+        let kept = |taken, why: Option<&str>| Kept {
+            view: 7,
+            taken,
+            why: why.map(str::to_owned),
+        };
+        let all: BTreeMap<_, _> = [
+            ("a", kept(Some(5), None)),
+            ("b", kept(None, Some("no room in vg0"))),
+            ("c", kept(Some(5), Some("it overflowed"))),
+        ]
+        .map(|(name, kept)| (name.to_owned(), kept))
+        .into();
+        assert_eq!(parse(&text(&all)), Some(all));
+        let two_lines = [("a".to_owned(), kept(None, Some("x\nb 1 5")))].into();
+        assert_eq!(parse(&text(&two_lines)).map(|all| all.len()), Some(1));
+        for garbage in [
+            "",
+            "twinblk-resync-snapshots 2\n",
+            &format!("{HEAD}\na 1\n"),
+            &format!("{HEAD}\na 1 x\n"),
+        ] {
+            assert_eq!(parse(garbage), None, "{garbage:?}");
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! The thread that preserves replicas as they are before a resync, by LVM snapshots of their volumes
+//! (docs/design.md#snapshots). An engine asks for one, and copies nothing before it gets an answer; nothing else waits.
+//!
+//! ```text
+//! engine: SnapshotWanted → board → here: twinadm keep-replica take → SnapshotDone → accepted? → written down
+//! every 10 s: the view counts on the replica again → drop      it overflowed, or was merged back → noted
+//! ```
+//!
+//! Invariants: each question is answered, whatever LVM does. A snapshot counts only if LVM had finished before the
+//! answer, and the engine confirms that it waited the whole time. Any other may show a replica that is partly old
+//! and partly new, and is only removed.
+
+mod kept;
+
+use std::io::{self, Read};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::Response;
+use replicator::engine::AdminRequest;
+use replicator::io::clock;
+use replicator::types::{BlockCount, NodeId, ResourceId, Role, View, ViewNumber};
+
+pub use self::kept::Kept;
+
+use self::kept::KeptFile;
+use super::resync::is_target;
+use crate::config::ResourceConfig;
+use crate::daemon::os::subprocess::ends_within;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::runtime::node::Node;
+
+/// How often to check whether snapshots are still needed and usable.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+
+/// How long LVM may take. The resync waits meanwhile, and only the other node has a good copy.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// How long an engine may take to confirm that it waited for the answer.
+const ACCEPT_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Longest answer that is read, in bytes.
+const ANSWER_LEN_MAX: u64 = 64 * 1024;
+
+/// An engine's request for a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Question {
+    /// Id of this request; `SnapshotDone` repeats it.
+    pub asked: u64,
+    /// How many blocks will be copied.
+    pub blocks: u64,
+    /// The view in which the source of the resync serves.
+    pub view: ViewNumber,
+}
+
+/// Starts the thread. It ends when the node stops, which does not wait for it.
+pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
+    let mut keeper = Keeper {
+        node: Arc::clone(node),
+        file: KeptFile::open(&node.state_dir),
+        late: None,
+        hangs: false,
+    };
+    keeper.show();
+    spawn_named("snapshots", STACK_LEN, move || keeper.run()).map(drop)
+}
+
+struct Keeper {
+    node: Arc<Node>,
+    file: KeptFile,
+    /// A `twinadm` that did not end in time. It is not killed: LVM may have suspended a volume just then.
+    late: Option<Child>,
+    /// A resync has waited for `late` in vain. The next ones do not: there may be hundreds.
+    hangs: bool,
+}
+
+enum Next {
+    Stop,
+    Answer(ResourceId, Question),
+}
+
+impl Keeper {
+    fn run(&mut self) {
+        loop {
+            let next = self.node.board.wait(LOOK_EVERY, |board| {
+                if board.stopping {
+                    return Some(Next::Stop);
+                }
+                let mut all = board.resources.iter_mut();
+                all.find_map(|(id, known)| Some(Next::Answer(*id, known.snapshot_wanted.take()?)))
+            });
+            match next {
+                Some(Next::Stop) => return,
+                Some(Next::Answer(id, question)) => self.answer(id, question),
+                None => self.look(),
+            }
+        }
+    }
+
+    fn answer(&mut self, id: ResourceId, question: Question) {
+        let Some(resource) = self.node.resources.with_id(id) else {
+            return;
+        };
+        let name = &resource.name;
+        let taken = self.take(&resource, question);
+        let at = clock::unix_millis() / 1000;
+        let request = AdminRequest::SnapshotDone {
+            asked: question.asked,
+        };
+        self.node.admin(&resource, request);
+        // If the replica did not wait the whole time, it may have been written to while LVM took the snapshot.
+        let taken = taken.and_then(|()| match self.is_accepted(id, question) {
+            true => Ok(at),
+            false => Err("the replica did not wait for the snapshot".to_owned()),
+        });
+        match &taken {
+            Ok(_) => tracing::info!(
+                resource = name,
+                "a snapshot keeps its present state until the resync has ended"
+            ),
+            Err(why) => tracing::warn!(
+                resource = name,
+                "the resync starts without a snapshot, so it cannot be undone: {why}"
+            ),
+        }
+        let kept = Kept {
+            view: question.view.0,
+            taken: taken.as_ref().ok().copied(),
+            why: taken.err(),
+        };
+        self.note(name, Some(kept));
+    }
+
+    fn is_accepted(&self, id: ResourceId, question: Question) -> bool {
+        let accepted = self.node.board.wait(ACCEPT_PATIENCE, |board| {
+            let engine = &board.shard_state(id)?.engine;
+            (engine.snapshot_accepted == question.asked).then_some(())
+        });
+        accepted.is_some()
+    }
+
+    fn take(&mut self, resource: &ResourceConfig, question: Question) -> Result<(), String> {
+        let begun = Kept {
+            view: question.view.0,
+            taken: None,
+            why: Some("the snapshot was not finished".to_owned()),
+        };
+        // This replaces an older record. If this process dies, the next run knows what LVM may have left behind.
+        let noted = self.file.note(&resource.name, Some(begun));
+        noted.map_err(|error| format!("the snapshot cannot be recorded: {error}"))?;
+        let bytes = BlockCount(question.blocks).bytes().0.to_string();
+        self.errand(resource, &["take", "--bytes", &bytes])
+            .map(drop)
+    }
+
+    /// Removes snapshots that are not needed any more, and notes those that are of no use.
+    fn look(&mut self) {
+        for (name, kept) in self.file.all.clone() {
+            let Some(resource) = self.node.resources.named(&name) else {
+                continue;
+            };
+            let id = resource.id();
+            let board = &self.node.board;
+            let view = board.read(|board| board.controller_state(id)?.view);
+            let is_over = view.is_some_and(|view| is_over(&view, &kept, self.node.node));
+            let step = step(is_over, &kept);
+            match self.errand(&resource, &[step]) {
+                Ok(answer) if is_over || answer == "gone" => {
+                    tracing::info!(
+                        resource = name,
+                        "the snapshot from before its resync was removed"
+                    );
+                    self.note(&name, None);
+                }
+                Ok(answer) if answer == "overflowed" => {
+                    let why = "the snapshot had no room for everything that was overwritten";
+                    tracing::warn!(
+                        resource = name,
+                        "this resync can no longer be undone: {why}"
+                    );
+                    let why = Some(why.to_owned());
+                    self.note(&name, Some(Kept { why, ..kept }));
+                }
+                Ok(answer) if answer == "crowded" => self.make_room(&resource, kept),
+                Ok(_) => {}
+                // Logged once. A merge that LVM has put off to the next activation would overwrite a valid replica
+                // with old data.
+                Err(why) if is_over && kept.why.as_ref() != Some(&why) => {
+                    tracing::warn!(
+                        resource = name,
+                        "the snapshot from before its resync could not be removed: {why}"
+                    );
+                    let why = Some(why);
+                    self.note(&name, Some(Kept { why, ..kept }));
+                }
+                Err(why) => tracing::debug!(resource = name, "{step} of its snapshot: {why}"),
+            }
+        }
+    }
+
+    /// Gives up a snapshot if its thin pool is nearly full: a full pool stops all its volumes, also those of guests
+    /// here. While the source of the resync is there, the way back can be given up; afterwards it may be all that
+    /// is left. It is also given up if the replica is served: guests have gone on from another state.
+    fn make_room(&mut self, resource: &ResourceConfig, kept: Kept) {
+        let may_go = self.node.board.read(|board| {
+            let engine = &board.shard_state(resource.id())?.engine;
+            Some(is_target(engine) || engine.role == Role::Primary)
+        });
+        if may_go != Some(true) {
+            return;
+        }
+        let name = &resource.name;
+        match self.errand(resource, &["drop"]) {
+            Ok(_) => {
+                let why = "its thin pool is nearly full";
+                tracing::warn!(
+                    resource = name,
+                    "this resync can no longer be undone: {why}"
+                );
+                let why = Some(why.to_owned());
+                self.note(name, Some(Kept { why, ..kept }));
+            }
+            Err(why) => tracing::warn!(
+                resource = name,
+                "its thin pool is nearly full, but its snapshot was not removed: {why}"
+            ),
+        }
+    }
+
+    fn note(&mut self, name: &str, kept: Option<Kept>) {
+        if let Err(error) = self.file.note(name, kept) {
+            tracing::warn!(
+                resource = name,
+                "the state of its snapshot cannot be recorded: {error}"
+            );
+        }
+        self.show();
+    }
+
+    /// Puts the records on the board, for `status`.
+    fn show(&self) {
+        self.node.board.update(|board| {
+            for resource in self.node.resources.all() {
+                board.resource(resource.id()).snapshot = self.file.all.get(&resource.name).cloned();
+            }
+        });
+    }
+
+    /// Runs this node's own `twinadm` for one step, and returns its answer within [`PATIENCE`].
+    fn errand(&mut self, resource: &ResourceConfig, words: &[&str]) -> Result<String, String> {
+        let (step, options) = words.split_first().ok_or("no errand")?;
+        let end = clock::now().plus(PATIENCE);
+        if let Some(late) = &mut self.late {
+            // Other steps are tried again later. A resync asks only once for its snapshot, which takes time, too.
+            if *step == "take" && !self.hangs {
+                self.hangs = !ends_within(late, PATIENCE / 2);
+            }
+            match late.try_wait() {
+                Ok(None) => return Err("an earlier LVM command has not ended yet".to_owned()),
+                _ => (self.late, self.hangs) = (None, false),
+            }
+        }
+        let mut command = self.node.own_twinadm();
+        // The disks in force: the files may say something else by now.
+        let volumes = resource.volumes.iter();
+        let disks = volumes.map(|it| &it.replica(self.node.node).disk);
+        command.args(["keep-replica", step]).args(options);
+        command.arg("--").args(disks);
+        // In a process group of its own: a signal that ends the daemon must not interrupt LVM.
+        command
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped());
+        let mut child = command
+            .spawn()
+            .map_err(|error| format!("twinadm: {error}"))?;
+        if !ends_within(&child, end.since(clock::now())) {
+            self.late = Some(child);
+            return Err(format!("LVM took longer than {} s", PATIENCE.as_secs()));
+        }
+        let mut said = String::new();
+        if let Some(stdout) = child.stdout.take() {
+            stdout.take(ANSWER_LEN_MAX).read_to_string(&mut said).ok();
+        }
+        let status = child.wait().map_err(|error| error.to_string())?;
+        match serde_json::from_str(&said) {
+            Ok(Response::Done { message, .. }) => Ok(message),
+            Ok(Response::Error(report)) => Err(format!("{}: {}", report.what, report.why)),
+            _ => Err(format!("twinadm ended with {status}")),
+        }
+    }
+}
+
+/// What to do about a snapshot. One that is of no use, such as one that LVM made too late, would still fill its
+/// thin pool, and stop all volumes there. Pure.
+fn step(is_over: bool, kept: &Kept) -> &'static str {
+    match is_over || kept.why.is_some() {
+        true => "drop",
+        false => "look",
+    }
+}
+
+/// Whether the resync is over, so that the snapshot is not needed any more: the view counts on the replica again.
+/// Only a newer view can say that: the one that this node knew when it asked may have been older than the view that
+/// left the replica out. A forced view does not say it: the replica may be part old, part new, and the snapshot may
+/// be the last whole copy. It is kept until a peer is in sync, too.
+fn is_over(view: &View, kept: &Kept, node: NodeId) -> bool {
+    view.number.0 > kept.view && view.in_sync.contains(node) && !view.forced
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::types::{DataGeneration, InSync, ViewCause, VoterSet};
+
+    use super::*;
+
+    /// The source of a resync died, and its target was promoted by force before it went back.
+    #[test]
+    fn the_last_whole_copy_outlives_a_forced_promotion() {
+        let kept = Kept {
+            view: 7,
+            taken: Some(1),
+            why: None,
+        };
+        let forced = View {
+            number: ViewNumber(8),
+            primary: NodeId::B,
+            in_sync: InSync::only(NodeId::B),
+            data_generation: DataGeneration(2),
+            replicas: [None; 2],
+            voters: VoterSet::default(),
+            size_blocks: 8,
+            held: false,
+            lossy: true,
+            forced: true,
+            cause: ViewCause::Forced,
+        };
+        assert!(!is_over(&forced, &kept, NodeId::B));
+        let added = View {
+            number: ViewNumber(9),
+            in_sync: InSync::BOTH,
+            forced: false,
+            cause: ViewCause::Added,
+            ..forced
+        };
+        assert!(is_over(&added, &kept, NodeId::B));
+        let older = View {
+            number: ViewNumber(7),
+            ..added
+        };
+        assert!(!is_over(&older, &kept, NodeId::B));
+    }
+
+    #[test]
+    fn what_is_of_no_use_is_not_left_to_fill_its_pool() {
+        let kept = |taken, why: Option<&str>| Kept {
+            view: 7,
+            taken,
+            why: why.map(str::to_owned),
+        };
+        assert_eq!(step(false, &kept(Some(1), None)), "look");
+        assert_eq!(step(false, &kept(None, Some("LVM took longer"))), "drop");
+        assert_eq!(step(false, &kept(Some(1), Some("overflowed"))), "drop");
+        assert_eq!(step(true, &kept(Some(1), None)), "drop");
+    }
+}

@@ -1,0 +1,58 @@
+//! When certificates are read again: at SIGHUP, and once an hour after that has failed.
+//!
+//! They may have been refused only because this host's clock was wrong, or because one of two files was written
+//! later. Nobody would send SIGHUP again until the old certificate has expired.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use super::Certificates;
+use crate::daemon::runtime::node::Node;
+use crate::daemon::state::board::Board;
+
+/// How long after a failed attempt the files are read again.
+pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(3600);
+
+/// Reads the files at SIGHUP, and logs the result.
+pub(crate) fn read_again(board: &Board, certificates: &Certificates) {
+    match certificates.reload() {
+        Ok(None) => tracing::info!("SIGHUP: new NBD clients get the new certificates"),
+        Ok(Some(doubt)) => {
+            tracing::error!(
+                "SIGHUP: {doubt}; the new files still decide which clients are accepted"
+            );
+        }
+        Err(error) => {
+            tracing::error!(
+                "SIGHUP: {error}; the previous certificates stay in use, and the files are read again every hour"
+            );
+        }
+    }
+    note_expiry(board, certificates);
+}
+
+/// Records for `status` when the certificate in force expires.
+pub(crate) fn note_expiry(board: &Board, certificates: &Certificates) {
+    let valid = certificates.valid();
+    board.update(|board| board.certificate_valid = valid);
+}
+
+/// Reads the files again if the last attempt has failed. This takes a thread of its own, since they may be on a disk
+/// that hangs.
+pub(crate) fn begin_retry(node: &Arc<Node>, certificates: &Arc<Certificates>) {
+    if !certificates.must_retry() {
+        return;
+    }
+    let (node, certificates) = (Arc::clone(node), Arc::clone(certificates));
+    let retry = move || {
+        if certificates.retry() {
+            tracing::info!("new NBD clients get the new certificates, which were refused before");
+            note_expiry(&node.board, &certificates);
+        }
+    };
+    let thread = thread::Builder::new().name("adjust".to_owned());
+    if let Err(error) = thread.spawn(retry) {
+        tracing::error!(%error, "cannot start a thread that reads the certificates");
+    }
+}

@@ -1,0 +1,14 @@
+//! What the daemon needs of the operating system: threads, child processes, small files, the log, the service manager.
+
+pub(crate) mod emergency_log;
+pub(crate) mod listeners;
+pub(crate) mod log;
+pub(crate) mod mailbox;
+pub(crate) mod polling;
+pub(crate) mod process_stat;
+pub(crate) mod sd_notify;
+pub(crate) mod socket_group;
+pub(crate) mod state_file;
+pub(crate) mod subprocess;
+pub(crate) mod thin_holes;
+pub(crate) mod threads;

@@ -1,0 +1,3 @@
+//! The client side of requests to other nodes.
+
+pub(crate) mod relay;

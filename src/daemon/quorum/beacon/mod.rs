@@ -1,0 +1,637 @@
+//! The beacon thread: runs the controller. Datagrams and requests in, datagrams and commands out;
+//! no disk, no lock that is held for long, no log that could block (see `log`).
+
+mod succession;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags};
+use replicator::admin::ErrorId;
+use replicator::io::clock::SuspendWatch;
+use replicator::io::{clock, realtime};
+use replicator::types::time::earliest;
+use replicator::types::{Instant, NodeId, ResourceId, View};
+
+use self::succession::{HandOvers, Successions};
+use super::health;
+use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
+use super::store::StoreRequest;
+use crate::controller::{
+    Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
+    Input, NodeSnapshot,
+};
+use crate::daemon::monitors::hooks::Life;
+use crate::daemon::net::security::{Mismatch, Mismatches};
+use crate::daemon::net::udp::{Carrier, DATAGRAM_LEN_MAX};
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::runtime::node::{Answer, ControllerRequest, Node, NodeSink, Question};
+use crate::daemon::runtime::running::timing;
+use crate::daemon::shard::api::ShardCommand;
+use crate::daemon::state::counters::Tally;
+use crate::daemon::state::lease_margin::LeaseMargin;
+use crate::identity::sealing::{Seals, named_sender};
+use crate::seam;
+
+/// A turn of the thread renews all snapshots for `status` if they are older than this: what they say of waiting times
+/// and of other nodes changes without an input.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long `status` shows that datagrams of another node are refused.
+const MISMATCH_SHOWN: Duration = Duration::from_secs(5);
+
+/// An arbitrator gives a cluster up if its voter store has taken this long for a write. The slowest cards need some seconds for
+/// thousands of resources.
+const STORE_PATIENCE: Duration = Duration::from_secs(120);
+
+/// Starts the thread; it ends with [`ControllerRequest::Stop`].
+///
+/// # Errors
+/// If the thread cannot be started.
+pub(crate) fn start(
+    node: Arc<Node>,
+    controller: Controller,
+    carrier: Carrier,
+) -> io::Result<JoinHandle<()>> {
+    spawn_named("beacon", STACK_LEN, move || {
+        if !take_priority() {
+            node.board.update(|board| board.refused.push("priority"));
+        }
+        let _essential = NodeSink(Arc::clone(&node));
+        Beacon::new(node, controller, carrier).run();
+    })
+}
+
+/// Lets the calling thread run before those of normal priority. Returns whether the kernel allows that.
+pub(crate) fn take_priority() -> bool {
+    let taken = realtime::schedule_current_thread().inspect_err(|errno| {
+        tracing::info!(
+            "the beacon thread runs at normal priority ({}): on a busy host leases may lapse",
+            errno.desc()
+        );
+    });
+    taken.is_ok()
+}
+
+/// The controller of one cluster, and what carries out its actions.
+pub(crate) struct Beacon {
+    node: Arc<Node>,
+    controller: Controller,
+    carrier: Carrier,
+    /// Filled by the controller, emptied here; kept for its capacity.
+    actions: Vec<Action>,
+    /// The records of this turn.
+    to_store: Vec<StoreRequest>,
+    /// When the board last got snapshots of everything; `None`: it gets new ones in this turn.
+    published: Option<Instant>,
+    /// Resources of which it gets new snapshots in this turn.
+    stale: BTreeSet<ResourceId>,
+    suspend: SuspendWatch,
+    shard_liveness: LivenessCheck,
+    /// Keys that seal datagrams; `None` with `tls = "off"`.
+    keys: Option<Arc<Seals>>,
+    /// For each node: when a datagram came that seemed to be its own and was refused, and why.
+    mismatch: [Option<(Instant, Mismatch)>; 3],
+    /// Limits how often such datagrams are examined and logged.
+    mismatches: Mismatches,
+    /// A drill cuts this node off from the others.
+    cut_off: bool,
+    /// How close the leases of this node came to expiring.
+    margin: LeaseMargin,
+    successions: Successions,
+    /// What the controller knows of this node's disks.
+    health: Health,
+    hand_overs: HandOvers,
+    /// The process of the peer that was heard last, and when.
+    peer_life: Option<(Life, Instant)>,
+}
+
+impl Beacon {
+    pub(crate) fn new(node: Arc<Node>, controller: Controller, carrier: Carrier) -> Self {
+        Self {
+            keys: node.security.as_ref().map(|security| security.datagrams()),
+            mismatch: [None; 3],
+            mismatches: Mismatches::default(),
+            node,
+            controller,
+            carrier,
+            actions: Vec::new(),
+            to_store: Vec::new(),
+            published: None,
+            stale: BTreeSet::new(),
+            suspend: SuspendWatch::new(clock::suspended),
+            shard_liveness: LivenessCheck::default(),
+            cut_off: false,
+            margin: LeaseMargin::default(),
+            successions: Successions::default(),
+            health: Health::default(),
+            hand_overs: HandOvers::default(),
+            peer_life: None,
+        }
+    }
+
+    fn run(&mut self) {
+        let mut buffer = [0; DATAGRAM_LEN_MAX];
+        let mut more_waiting = false;
+        loop {
+            if !more_waiting {
+                self.wait();
+            }
+            if !self.turn(|carrier, hear| more_waiting = carrier.receive(&mut buffer, hear)) {
+                return;
+            }
+        }
+    }
+
+    /// Handles requests, then datagrams, then deadlines. `datagrams` hands over those that arrived, each with the index
+    /// of its socket. Returns `false` if there must be no further turn.
+    pub(crate) fn turn(
+        &mut self,
+        datagrams: impl FnOnce(&Carrier, &mut dyn FnMut(usize, &[u8])),
+    ) -> bool {
+        if self.has_slept() || self.shard_hangs() || self.store_hangs() {
+            return false;
+        }
+        self.look_at_isolation();
+        self.keys = self.node.security.as_ref().map(|it| it.datagrams());
+        for request in self.node.controller.drain() {
+            match request {
+                ControllerRequest::Stop => {
+                    self.hand_to_store();
+                    return false;
+                }
+                // Fails only if the client no longer waits for the answer.
+                ControllerRequest::Ask(question, answer) => {
+                    answer.try_send(self.answer(question)).ok();
+                }
+                ControllerRequest::Input(input) => {
+                    self.step(input);
+                    self.renew_concerned();
+                }
+                ControllerRequest::Persisted(answers) => {
+                    let input = |(op, ok)| Input::Persisted { op, ok };
+                    self.step_all(answers.into_iter().map(input));
+                    self.renew_concerned();
+                }
+            }
+        }
+        self.receive(datagrams);
+        if self
+            .controller
+            .next_deadline()
+            .is_some_and(|deadline| deadline <= clock::now())
+        {
+            self.step(Input::Tick);
+        }
+        self.publish();
+        self.hand_to_store();
+        true
+    }
+
+    /// Hands over the records of a turn together. One by one, the first would begin a sync that the others miss.
+    fn hand_to_store(&mut self) {
+        let mut records = core::mem::take(&mut self.to_store);
+        self.node.store.push_all(&mut records);
+        for refused in records {
+            if let StoreRequest::Persist { op, .. } = refused {
+                self.node
+                    .tell_controller(Input::Persisted { op, ok: false });
+            }
+        }
+    }
+
+    /// When the next turn is due if nothing arrives.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        // The arbitrator has no shard to watch.
+        let look = self.node.shard.get().map(|_| clock::now().plus(LOOK_EVERY));
+        let drill = self.node.isolation.next_change(clock::now());
+        earliest(self.controller.next_deadline(), earliest(look, drill))
+    }
+
+    fn answer(&self, question: Question) -> Answer {
+        let now = clock::now();
+        match question {
+            Question::Why(resource) => {
+                Answer::Why(self.controller.why(now, resource).map(Box::new))
+            }
+            Question::Fates(dead) => {
+                let all = self.node.resources.all();
+                let fates = all.iter().filter_map(|resource| {
+                    let id = resource.id();
+                    Some((id, self.controller.fate(now, id, dead)?))
+                });
+                Answer::Fates(fates.collect(), self.controller.node_snapshot(now))
+            }
+            Question::Voters => Answer::Voters(Box::new(self.controller.voters(now))),
+        }
+    }
+
+    fn wait(&self) {
+        let mut fds: Vec<_> = self
+            .carrier
+            .fds()
+            .chain([self.node.controller.as_fd()])
+            .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
+            .collect();
+        poll_until(&mut fds, self.next_deadline());
+    }
+
+    /// Whether the machine was suspended; then the process ends. The clock stood still meanwhile, so every lease and
+    /// grant is void. The next process starts with a boot wait like any other.
+    fn has_slept(&mut self) -> bool {
+        let Some(slept) = self.suspend.look(clock::suspended()) else {
+            return false;
+        };
+        self.node.resources.void_leases();
+        self.node.fatal(&format!(
+            "this machine was suspended for {} ms, so its leases are void; the daemon ends so that it is started \
+             again",
+            slept.as_millis()
+        ));
+        true
+    }
+
+    /// Notes when a drill begins or ends.
+    fn look_at_isolation(&mut self) {
+        let cut_off = self.node.is_cut_off();
+        if core::mem::replace(&mut self.cut_off, cut_off) == cut_off {
+            return;
+        }
+        self.node.board.update(|board| board.cut_off = cut_off);
+        tracing::warn!(
+            "drill: {}",
+            match cut_off {
+                true => "no messages are sent to the other nodes, and theirs are ignored",
+                false => "it has ended: the other nodes are heard again",
+            }
+        );
+        if let Some(shard) = self.node.shard() {
+            shard.wake();
+        }
+    }
+
+    /// Whether a shard's thread is stuck; then the process ends. As long as it sent beacons, the peer would not take
+    /// over, and guests would wait for ever.
+    fn shard_hangs(&mut self) -> bool {
+        let Some(shard) = self.node.shard.get() else {
+            return false;
+        };
+        match self.shard_liveness.look(clock::now(), shard.turns()) {
+            Liveness::Fine => return false,
+            Liveness::Poke => {
+                shard.wake();
+                return false;
+            }
+            Liveness::Hung => {}
+        }
+        self.node.fatal(&format!(
+            "the data path has made no progress for {HUNG_LOOKS} s; the daemon ends, so that the peer can take over"
+        ));
+        true
+    }
+
+    /// Whether this is the arbitrator and its disk hangs; then it falls silent, as it does if the disk fails. As long
+    /// as it was heard, the data nodes would count on its vote, and none could take over, not even by order.
+    fn store_hangs(&self) -> bool {
+        if self.node.node.is_data() {
+            return false;
+        }
+        let since = self.node.board.read(|board| board.votes_since);
+        let hangs = since.is_some_and(|since| clock::now().since(since) >= STORE_PATIENCE);
+        if hangs {
+            self.node.fatal(&format!(
+                "a write to the voter store has not ended for {} s: the disk hangs, so this node has no vote",
+                STORE_PATIENCE.as_secs()
+            ));
+        }
+        hangs
+    }
+
+    fn receive(&mut self, datagrams: impl FnOnce(&Carrier, &mut dyn FnMut(usize, &[u8]))) {
+        let mut arrived = Vec::new();
+        let mut strange = Vec::new();
+        let keys = self.keys.as_deref();
+        let (cluster, node) = (self.node.cluster(), self.node.node);
+        let mismatches = &self.mismatches;
+        let cut_off = self.cut_off;
+        datagrams(&self.carrier, &mut |path, bytes| {
+            if cut_off {
+                return;
+            }
+            // With keys, only datagrams that a node of the cluster has sealed are parsed.
+            let (keys, inside) = match keys {
+                None => (None, Some(bytes)),
+                Some(keys) => {
+                    let (keys, inside) = keys.open(bytes, clock::now());
+                    (Some(keys), inside)
+                }
+            };
+            match inside.map(Datagram::decode) {
+                Some(Ok(datagram)) => {
+                    let path = u8::try_from(path).unwrap_or(u8::MAX);
+                    arrived.push(Input::Received { path, datagram });
+                    return;
+                }
+                Some(Err(CodecError::Version(_))) => {
+                    let header = inside.and_then(|bytes| Header::decode(bytes).ok());
+                    arrived.extend(header.map(|header| Input::NotUnderstood { header }));
+                }
+                Some(Err(_)) | None => {}
+            }
+            let from = named_sender(bytes).filter(|from| *from != node);
+            if from.is_some_and(|from| mismatches.may_look(clock::now(), from)) {
+                strange.extend(Mismatch::of(bytes, keys, cluster, node));
+            }
+        });
+        for input in arrived {
+            self.step(input);
+        }
+        // Afterwards: while keys are replaced, a datagram comes in two copies, and one of them may be understood.
+        for (header, what) in strange {
+            self.note_mismatch(header, what);
+        }
+    }
+
+    /// Notes why a datagram was refused, for `status` and the log; no decision depends on it. A node that is heard
+    /// has the right keys, so what is sent in its name and refused is not its own, and is ignored.
+    fn note_mismatch(&mut self, header: Header, what: Mismatch) {
+        let (now, from) = (clock::now(), header.from);
+        if self.controller.node_snapshot(now).voters[from.index()].seen {
+            return;
+        }
+        let shown = &mut self.mismatch[from.index()];
+        let is_better_known = |(then, known): &(Instant, Mismatch)| {
+            now.since(*then) < MISMATCH_SHOWN && known.certainty() > what.certainty()
+        };
+        if !shown.as_ref().is_some_and(is_better_known) {
+            *shown = Some((now, what));
+        }
+        if self.mismatches.may_tell(now, from, what) {
+            let words = what.words(self.node.config.node_name(from));
+            match what {
+                Mismatch::Version(_) => {
+                    tracing::warn!("{words}: {}", ErrorId::VersionsDiffer.next().join("; "));
+                }
+                Mismatch::Sealed | Mismatch::Bare | Mismatch::Foreign => {
+                    tracing::warn!("{words}");
+                }
+            }
+        }
+        // An arbitrator only speaks when it answers. So it does that now, and the other node can say why, too.
+        self.step(Input::NotUnderstood { header });
+    }
+
+    fn step(&mut self, input: Input) {
+        if let Input::Received { datagram, .. } = &input
+            && self.node.node.is_data()
+            && datagram.header.from == self.node.node.peer()
+        {
+            self.peer_life = Some((Life::of(&datagram.header), clock::now()));
+        }
+        self.step_all([input]);
+    }
+
+    fn step_all(&mut self, inputs: impl IntoIterator<Item = Input>) {
+        let mut actions = core::mem::take(&mut self.actions);
+        (self.controller).handle_all(clock::now(), inputs, &mut actions);
+        // A guest's machine must know what came before an activation when it learns of the activation.
+        for action in &actions {
+            match action {
+                Action::Event(ControllerEvent::ViewChanged { resource, view }) => {
+                    self.successions.note_view(*resource, view, self.node.node);
+                }
+                Action::Event(ControllerEvent::Sealed {
+                    resource,
+                    seal,
+                    evidence,
+                }) => self.hand_overs.note_sealed(*resource, *seal, *evidence),
+                Action::Engine {
+                    resource,
+                    command: EngineCommand::Activate(activation),
+                } => self.begin_activation(*resource, activation.view()),
+                _ => {}
+            }
+        }
+        self.tell_guardians();
+        if actions.iter().any(is_told) {
+            self.renew_concerned();
+        }
+        for action in actions.drain(..) {
+            self.perform(action);
+        }
+        // An arbitrator would keep that room for each of hundreds of clusters.
+        if self.node.node.is_data() {
+            self.actions = actions;
+        }
+    }
+
+    /// Guardians must know when leases end before any datagram leaves that lets the peer rely on it.
+    fn tell_guardians(&self) {
+        let resources = &self.node.resources;
+        let mut news = self.node.warden.take_missed();
+        for (resource, guards) in resources.guards_among(self.controller.concerned()) {
+            news |= guards.set_until(self.controller.serves_until(resource));
+        }
+        if news {
+            let all = resources.guards().into_iter().map(|(resource, _)| resource);
+            let leases = all.filter_map(|it| Some((it, self.controller.serves_until(it)?)));
+            self.node.warden.tell(&leases.collect::<Vec<_>>());
+        }
+    }
+
+    /// Has the board get new snapshots of the resources that the newest input concerned.
+    fn renew_concerned(&mut self) {
+        self.stale.extend(self.controller.concerned());
+    }
+
+    fn perform(&mut self, action: Action) {
+        match action {
+            Action::Send { .. } if self.cut_off => {}
+            Action::Send { to, datagram } => {
+                let bytes = datagram.encode();
+                let sealed = match &self.keys {
+                    None => [Some(bytes), None],
+                    Some(keys) => keys.seal(to, bytes, clock::now()),
+                };
+                for bytes in sealed.iter().flatten() {
+                    self.carrier.send(to.index(), bytes);
+                }
+            }
+            Action::Persist {
+                op,
+                resource,
+                record,
+            } => {
+                self.to_store.push(StoreRequest::Persist {
+                    op,
+                    resource,
+                    record: Box::new(record),
+                });
+            }
+            Action::Engine { resource, command } => self.command(resource, command),
+            Action::OrderDone { order, result } => {
+                self.node
+                    .board
+                    .update(|board| board.note_outcome(order, result));
+            }
+            Action::Event(event) => {
+                if let ControllerEvent::NodeSeen { .. } | ControllerEvent::NodeLost { .. } = event {
+                    self.published = None;
+                }
+                self.count(&event);
+                self.node.note_event(&event);
+            }
+        }
+    }
+
+    fn count(&self, event: &ControllerEvent) {
+        let now = clock::now();
+        let tally = |resource, change: &dyn Fn(&mut Tally)| {
+            let board = &self.node.board;
+            board.update(|board| change(&mut board.resource(resource).tally));
+        };
+        match event {
+            ControllerEvent::Sealed {
+                resource, evidence, ..
+            } => {
+                let peer = self.node.node.peer();
+                let silent = self.controller.node_snapshot(now).voters[peer.index()].last_seen;
+                tally(*resource, &|it| it.begin_takeover(*evidence, silent, now));
+            }
+            ControllerEvent::Activated { resource, view } => {
+                tally(*resource, &|it| it.note_activated(view, now));
+            }
+            _ => {}
+        }
+    }
+
+    fn command(&mut self, resource: ResourceId, command: EngineCommand) {
+        if let Some(until) = seam::lease_of(&command) {
+            self.set_lease(resource, until);
+        }
+        if let Some(input) = seam::input_of(command) {
+            let input = Box::new(input);
+            self.node.command(ShardCommand::Engine { resource, input });
+        }
+    }
+
+    /// Notes for the resource's guest how the Primary changes with this activation. Called before the engine serves.
+    fn begin_activation(&mut self, resource: ResourceId, view: &View) {
+        let came = self.successions.take(resource, view);
+        let predecessor = self.hand_overs.take(resource, view, came.change);
+        self.node.board.update(|board| {
+            board.note_predecessor(resource, predecessor, clock::now());
+            let guest = &mut board.resource(resource).guest;
+            // After a lossy view a running guest may rely on writes that are lost, so it is restarted (R17).
+            guest.begin_activation(view.number, came.change, came.follows_another, came.lossy);
+        });
+    }
+
+    /// The shard looks at the lease each turn; it is woken only when the old one had run out, because then
+    /// guests may be waiting.
+    fn set_lease(&mut self, resource: ResourceId, until: Instant) {
+        let before = self.node.resources.set_lease(resource, until);
+        if let Some(before) = before {
+            let timing = timing(self.node.config.quorum.timing);
+            self.margin.note(before, until, clock::now(), &timing);
+        }
+        if before.is_some_and(|before| before < until && before < clock::now())
+            && let Some(shard) = self.node.shard()
+        {
+            shard.wake();
+        }
+    }
+
+    /// Tells the shard on which paths the peer's beacons no longer arrive, since the data link uses one of the same
+    /// paths.
+    fn tell_of_paths(&self, seen: &NodeSnapshot) {
+        let node = self.node.node;
+        let Some(shard) = self.node.shard().filter(|_| node.is_data()) else {
+            return;
+        };
+        let silent = seen.voters[node.peer().index()].paths_silent;
+        if self.node.silent_paths.swap(silent, Ordering::AcqRel) != silent {
+            shard.wake();
+        }
+    }
+
+    /// Tells the controller if the state of this node's disks has changed.
+    fn look_at_health(&mut self, now: Instant) {
+        let health = self.node.board.read(|board| health::of(board, now));
+        if health != self.health {
+            self.health.clone_from(&health);
+            self.step(Input::Health(health));
+        }
+    }
+
+    /// Puts new snapshots on the board: of the resources that changed or, if the old ones have expired, of all.
+    fn publish(&mut self) {
+        let now = clock::now();
+        let fresh = self
+            .published
+            .is_some_and(|then| now.since(then) < PUBLISH_INTERVAL);
+        if fresh && self.stale.is_empty() {
+            return;
+        }
+        let stale = core::mem::take(&mut self.stale);
+        let due = match fresh {
+            true => self.node.resources.among(stale),
+            false => {
+                self.published = Some(now);
+                // A guardian that was stopped waits for this before it kills its guest.
+                for (_, guards) in self.node.resources.guards() {
+                    guards.repeat();
+                }
+                self.look_at_health(now);
+                self.node.resources.ids()
+            }
+        };
+        let node = self.controller.node_snapshot(now);
+        self.tell_of_paths(&node);
+        let resources: Vec<_> = due
+            .into_iter()
+            .filter_map(|id| Some((id, self.controller.snapshot(now, id)?)))
+            .collect();
+        let (mut of_version, mut of_tls) = (Vec::new(), Vec::new());
+        for from in NodeId::ALL {
+            let shown = self.mismatch[from.index()].filter(|(then, _)| {
+                now.since(*then) < MISMATCH_SHOWN && !node.voters[from.index()].seen
+            });
+            let Some((_, what)) = shown else { continue };
+            let words = what.words(self.node.config.node_name(from));
+            match what {
+                Mismatch::Version(_) => of_version.push(words),
+                Mismatch::Sealed | Mismatch::Bare | Mismatch::Foreign => of_tls.push(words),
+            }
+        }
+        let text = |all: Vec<String>| (!all.is_empty()).then(|| all.join("; "));
+        let refuted = self.node.board.update(|board| {
+            board.node = Some(node);
+            board.node_at = Some(now);
+            board.lease_margin.clone_from(&self.margin);
+            (board.version_mismatch, board.tls_mismatch) = (text(of_version), text(of_tls));
+            for (resource, snapshot) in resources {
+                board.resource(resource).controller = Some(snapshot);
+            }
+            let (life, at) = self.peer_life?;
+            board.hooks.note_heard(life, at)
+        });
+        if let Some(witness) = refuted {
+            self.node.note_alive(witness);
+        }
+    }
+}
+
+/// Whether somebody may look at the board because of this action.
+fn is_told(action: &Action) -> bool {
+    matches!(action, Action::OrderDone { .. } | Action::Event(_))
+}
+
+#[cfg(test)]
+mod tests;

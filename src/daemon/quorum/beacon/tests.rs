@@ -1,0 +1,534 @@
+//! Three nodes of one process over real UDP on loopback, with real stores; the shard is a list.
+
+use crate::daemon::state::resources::Resources;
+use std::net::UdpSocket;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Mutex, OnceLock};
+use std::thread;
+
+use replicator::admin::LastVerify;
+use replicator::engine::{AdminRequest, Suspension};
+use replicator::types::{NodeId, ReplicaId, Role, ViewNumber, VoterId};
+
+use super::*;
+use crate::config::{
+    DemoteStep, FileKind, GuestConfig, ResourceConfig, SourceFile, WatchdogMode, parse,
+};
+use crate::controller::{
+    Configured, ControllerSettings, EngineReport, Order, ReplicaFacts, Timing,
+};
+use crate::daemon::commands::progress::Nobody;
+use crate::daemon::commands::resource::up_down::Claim;
+use crate::daemon::hypervisor;
+use crate::daemon::hypervisor::watchdog::Warden;
+use crate::daemon::os::listeners::KeptListeners;
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::quorum::store::{self, STORE_REQUESTS_MAX};
+use crate::daemon::report::status::tests::{CONFIG, serving};
+use crate::daemon::runtime::node::CONTROLLER_INPUTS_MAX;
+use crate::daemon::shard::api::ShardHandle;
+use crate::daemon::state::board::{Board, BoardState, Presence};
+use crate::daemon::state::history::History;
+use crate::test_dir::TestDir;
+use crate::voter_store::{StoreIdentity, VoterStore};
+
+/// Longer than anything here takes, however busy the machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A shard that only records its commands.
+#[derive(Default)]
+struct Told {
+    commands: Mutex<Vec<ShardCommand>>,
+    turns: AtomicU64,
+    hangs: AtomicBool,
+}
+
+impl ShardHandle for Told {
+    fn send(&self, command: ShardCommand) {
+        self.commands.lock().unwrap().push(command);
+    }
+
+    fn wake(&self) {
+        if !self.hangs.load(Ordering::Relaxed) {
+            self.turns.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn turns(&self) -> u64 {
+        self.turns.load(Ordering::Relaxed)
+    }
+}
+
+struct Lab {
+    nodes: Vec<Arc<Node>>,
+    shards: Vec<Arc<Told>>,
+    threads: Vec<JoinHandle<()>>,
+    dir: TestDir,
+}
+
+impl Lab {
+    fn start(name: &str) -> Self {
+        let sockets = [0; 3].map(|_: i32| UdpSocket::bind("127.0.0.1:0").unwrap());
+        let addresses = [0, 1, 2].map(|index: usize| vec![sockets[index].local_addr().unwrap()]);
+        let mut lab = Self {
+            nodes: Vec::new(),
+            shards: Vec::new(),
+            threads: Vec::new(),
+            dir: TestDir::new(name),
+        };
+        for (id, socket) in NodeId::ALL.into_iter().zip(sockets) {
+            lab.start_node(id, Carrier::new(vec![socket], &addresses).unwrap());
+        }
+        lab
+    }
+
+    fn start_node(&mut self, id: NodeId, carrier: Carrier) {
+        let file = SourceFile {
+            kind: FileKind::Cluster,
+            path: "lab.toml".to_owned(),
+            text: CONFIG.to_owned(),
+        };
+        let mut config = parse(&[file]).expect("the configuration holds").config;
+        let identity = StoreIdentity {
+            cluster: "lab".to_owned(),
+            node: config.node_name(id).to_owned(),
+            fresh_voter: VoterId(u128::from(id.raw()) + 1),
+        };
+        let store = VoterStore::open(&self.dir.join(&identity.node), &identity).unwrap();
+        let settings = ControllerSettings {
+            node: id,
+            cluster: 9,
+            voter: store.node().voter,
+            boot_id: u128::from(id.raw()) + 100,
+            incarnation: store.node().incarnation,
+            timing: Timing::FAST,
+            answered: Timing::FAST,
+            has_arbitrator: true,
+            starting_until: Instant::ZERO,
+            seed: u128::from(id.raw()) + 7,
+            configured: config
+                .resources
+                .iter()
+                .map(|it| Configured::usual(it.id()))
+                .collect(),
+            stored: Vec::new(),
+        };
+        let controller = Controller::new(settings, clock::now()).unwrap();
+        let shard = Arc::new(Told::default());
+        let node = Arc::new(Node {
+            warden: Arc::new(Warden::new(
+                PathBuf::new(),
+                PathBuf::new(),
+                WatchdogMode::Off,
+                None,
+            )),
+            program_path: PathBuf::new(),
+            kept_listeners: KeptListeners::of_this_process(false),
+            program: "test",
+            started: 0.0,
+            node: id,
+            run_dir: self.dir.to_path_buf(),
+            history: History::in_memory(),
+            state_dir: PathBuf::new(),
+            automation: crate::daemon::state::automation::AutomationFile::in_memory(),
+            placement: crate::daemon::monitors::placement::PlacementFile::in_memory(),
+            board: Board::default(),
+            ended: Mailbox::new(1).unwrap(),
+            controller: Mailbox::new(CONTROLLER_INPUTS_MAX).unwrap(),
+            store: Arc::new(Mailbox::new(STORE_REQUESTS_MAX).unwrap()),
+            silent_paths: Arc::default(),
+            isolation: Arc::default(),
+            shard: OnceLock::from(Arc::clone(&shard) as Arc<dyn ShardHandle>),
+            config_dir: PathBuf::new(),
+            resources: Resources::new(std::mem::take(&mut config.resources)),
+            adjusting: Mutex::new(()),
+            hangups: AtomicBool::new(false),
+            orders: AtomicU64::new(1),
+            relays: Arc::default(),
+            measured: Arc::default(),
+            incoming_calls: Arc::new(Mailbox::new(1).unwrap()),
+            security: None,
+            net_protocol: Mutex::new(config.net.protocol),
+            resync: Mutex::new(config.resync),
+            config,
+        });
+        let requests = Arc::clone(&node.store);
+        self.threads
+            .push(store::start(store, requests, NodeSink(Arc::clone(&node))).unwrap());
+        self.threads
+            .push(start(Arc::clone(&node), controller, carrier).unwrap());
+        self.nodes.push(node);
+        self.shards.push(shard);
+    }
+
+    fn tell(&self, node: usize, report: EngineReport) {
+        let resource = self.nodes[node].resources.all()[0].id();
+        self.nodes[node].tell_controller(Input::Engine { resource, report });
+    }
+
+    fn order(&self, node: usize, what: Order) -> crate::controller::Done {
+        let node = &self.nodes[node];
+        let outcome = node.order(&node.resources.all()[0], what, PATIENCE, || true);
+        outcome.expect("an answer").expect("no refusal")
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        for node in &self.nodes {
+            node.controller.push(ControllerRequest::Stop).ok();
+            node.store.push(StoreRequest::Stop).ok();
+        }
+        for thread in self.threads.drain(..) {
+            thread.join().ok();
+        }
+    }
+}
+
+fn blank(replica: u128) -> EngineReport {
+    EngineReport::Replica(ReplicaFacts {
+        replica: ReplicaId(replica),
+        size_blocks: 64,
+        eligible: true,
+        blank: true,
+        failed_new: false,
+        protected: false,
+        lost_volatile: false,
+        unclean: false,
+        other_device: false,
+        outside_writes: false,
+        doubtful: false,
+        stranger: false,
+        behind: false,
+        ahead: false,
+        unvouched: None,
+        data_generation: None,
+    })
+}
+
+/// Story: three fresh nodes find each other, one is made Primary, its peer catches up and is
+/// added, and from then on the peer's acks keep the Primary's lease alive.
+#[test]
+fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
+    let lab = Lab::start("three-nodes");
+    for node in &lab.nodes {
+        let seen = node.board.wait(PATIENCE, |board| {
+            board
+                .node
+                .as_ref()
+                .filter(|it| it.voters_seen == 3)
+                .map(|_| ())
+        });
+        assert!(seen.is_some(), "{} does not see all", node.name());
+    }
+    for (node, replica) in [(0, 50), (1, 51)] {
+        lab.order(node, Order::Up);
+        lab.tell(node, blank(replica));
+    }
+    let founded = lab.order(0, Order::Primary);
+    assert!(!founded.already);
+    lab.tell(
+        0,
+        EngineReport::Connected {
+            peer_replica: Some(ReplicaId(51)),
+        },
+    );
+    lab.tell(0, EngineReport::ResyncDone);
+    // The shard is asked to prepare the Add; this one is always ready.
+    let (view, attempt) = poll_until(|| {
+        let told = lab.shards[0].commands.lock().unwrap();
+        told.iter().find_map(|command| match command {
+            ShardCommand::Engine { input, .. } => match **input {
+                replicator::engine::Input::BeginAdd { view, attempt } => Some((view, attempt)),
+                _ => None,
+            },
+            _ => None,
+        })
+    });
+    assert!(view > founded.view);
+    lab.tell(
+        0,
+        EngineReport::AddPrepared {
+            view,
+            replica: ReplicaId(51),
+            attempt,
+        },
+    );
+    let both = |node: &Arc<Node>| {
+        let resource = node.resources.all()[0].id();
+        node.board.wait(PATIENCE, |board| {
+            let view = board.resource(resource).controller.as_ref()?.view?;
+            (view.in_sync.a && view.in_sync.b).then_some(view.number)
+        })
+    };
+    let committed: Vec<Option<ViewNumber>> = lab.nodes[..2].iter().map(both).collect();
+    assert_eq!(
+        committed[0], committed[1],
+        "both know the view with both in sync"
+    );
+    assert!(committed[0].is_some());
+    let resources = &lab.nodes[0].resources;
+    let lease = resources.lease(resources.all()[0].id()).unwrap();
+    let first = poll_until(|| Some(lease.load(Ordering::Acquire)).filter(|until| *until > 0));
+    poll_until(|| (lease.load(Ordering::Acquire) > first).then_some(()));
+    assert!(
+        Instant(lease.load(Ordering::Acquire)) > clock::now(),
+        "it is renewed in time"
+    );
+    let configured = lab.nodes[0].resources.all();
+    let status = lab.nodes[0].board.read(|board| {
+        crate::daemon::report::status::assemble(
+            lab.nodes[0].status_context(&configured),
+            board,
+            Node::moment(),
+            None,
+        )
+    });
+    assert_eq!(status.resources[0].in_sync, ["kvm-a", "kvm-b"]);
+    assert_eq!(
+        status.resources[0].role,
+        Some(Role::Secondary),
+        "no engine said otherwise"
+    );
+}
+
+#[test]
+fn a_panic_of_an_essential_thread_ends_the_process() {
+    let lab = Lab::start("panic");
+    let sink = NodeSink(Arc::clone(&lab.nodes[0]));
+    let thread = thread::spawn(move || {
+        let _owned = sink;
+        panic!("as if an invariant did not hold");
+    });
+    assert!(thread.join().is_err());
+    assert!(lab.nodes[0].board.read(|board| board.fatal.is_some()));
+    assert!(lab.nodes[1].board.read(|board| board.fatal.is_none()));
+}
+
+/// What `look` finds within the patience of this test.
+fn poll_until<T>(look: impl Fn() -> Option<T>) -> T {
+    let deadline = clock::now().plus(PATIENCE);
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(clock::now() < deadline, "it did not happen");
+        thread::yield_now();
+    }
+}
+
+#[test]
+fn a_data_path_that_hangs_ends_its_process_and_no_other() {
+    let lab = Lab::start("hang");
+    lab.shards[0].hangs.store(true, Ordering::Relaxed);
+    let why = lab.nodes[0]
+        .board
+        .wait(PATIENCE, |board| board.fatal.clone());
+    assert!(why.expect("it is noticed").contains("made no progress"));
+    assert_eq!(lab.nodes[1].board.read(|board| board.fatal.clone()), None);
+}
+
+/// Story: the storage of a rented arbitrator hangs. The machine still answers, but never votes.
+#[test]
+fn an_arbitrator_whose_disk_hangs_ends_and_no_data_node_does() {
+    let lab = Lab::start("store-hangs");
+    for node in &lab.nodes {
+        node.board
+            .update(|board| board.votes_since = Some(Instant::ZERO));
+    }
+    let why = lab.nodes[2]
+        .board
+        .wait(PATIENCE, |board| board.fatal.clone());
+    assert!(why.expect("it is noticed").contains("the disk hangs"));
+    assert_eq!(lab.nodes[0].board.read(|board| board.fatal.clone()), None);
+}
+
+#[test]
+fn the_other_nodes_hear_of_a_voter_store_that_is_full() {
+    let lab = Lab::start("store-full");
+    let why = Some("no space".to_owned());
+    lab.nodes[2].board.update(|board| board.store_full = why);
+    for node in &lab.nodes[..2] {
+        let heard = |board: &mut BoardState| board.node.as_ref()?.voters[2].store;
+        assert!(node.board.wait(PATIENCE, heard).is_some());
+        let status = node.status(None);
+        let said = &status.cluster.described_troubles(&status.node)[0].what;
+        assert_eq!(said, "the disk on which arb records its votes is full");
+    }
+}
+
+/// Story: another node passes `primary --timeout 1h` on, and its user gives up waiting.
+#[test]
+fn an_order_that_nobody_waits_for_keeps_no_place() {
+    let lab = Lab::start("nobody-waits");
+    let node = &lab.nodes[0];
+    // With the controller stopped, the order does not end on its own.
+    node.controller.push(ControllerRequest::Stop).unwrap();
+    let begin = clock::now();
+    let mut looks = 0;
+    let hour = Duration::from_secs(3600);
+    let outcome = node.order(&node.resources.all()[0], Order::Primary, hour, || {
+        looks += 1;
+        looks < 3
+    });
+    assert!(outcome.is_none());
+    assert!(clock::now().since(begin) < PATIENCE);
+}
+
+/// Story: the host had no room for another thread when the daemon started. The resource stayed down, and `up` was
+/// refused until the next restart, as if another command was bringing it up.
+#[test]
+fn what_the_start_does_not_bring_up_is_left_to_orders() {
+    let lab = Lab::start("no-thread");
+    let node = &lab.nodes[0];
+    let resource = Arc::clone(&node.resources.all()[0]);
+    node.board
+        .update(|board| board.resource(resource.id()).was_up = true);
+    assert!(node.claim_what_was_up(&resource));
+    assert!(Claim::take(node, &resource, Duration::ZERO).is_err());
+    node.leave_down(&resource);
+    assert!(Claim::take(node, &resource, Duration::ZERO).is_ok());
+    assert_eq!(node.presence(&resource), Presence::Away);
+}
+
+/// Story: two backups suspended writes at the same time. One waited only briefly, and let them go on while the other
+/// took its snapshot.
+#[test]
+fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
+    let lab = Lab::start("two-backups");
+    let node = &lab.nodes[0];
+    let resource = Arc::clone(&node.resources.all()[0]);
+    let show = |suspension| {
+        node.board.update(|board| {
+            let known = board.resource(resource.id());
+            let mut shard = serving();
+            shard.engine.suspension = suspension;
+            (known.presence, known.shard) = (Presence::Running, Some(shard));
+        });
+    };
+    let has_told = |is_it: fn(&AdminRequest) -> bool| {
+        let told = lab.shards[0].commands.lock().unwrap();
+        told.iter().any(|command| match command {
+            ShardCommand::Engine { input, .. } => {
+                matches!(&**input, replicator::engine::Input::Admin(it) if is_it(it))
+            }
+            _ => false,
+        })
+    };
+    show(None);
+    thread::scope(|scope| {
+        let patient = scope.spawn(|| node.suspend_order(&resource, Some(PATIENCE)));
+        poll_until(|| has_told(|it| matches!(it, AdminRequest::SuspendIo)).then_some(()));
+        show(Some(Suspension::Settling));
+        node.suspend_order(&resource, Some(Duration::ZERO))
+            .unwrap_err();
+        assert!(!has_told(|it| matches!(it, AdminRequest::ResumeIo)));
+        show(Some(Suspension::Settled));
+        patient.join().unwrap().unwrap();
+    });
+}
+
+/// Story: a resource was down, and its `[guest]` table was removed. What had last been seen of the guest still counted
+/// until the daemon started again.
+#[test]
+fn a_guest_that_is_no_longer_configured_is_forgotten() {
+    let lab = Lab::start("guest-removed");
+    let node = &lab.nodes[0];
+    let without = Arc::clone(&node.resources.all()[0]);
+    let guest = GuestConfig {
+        domain: "twinblk-test-of-no-guest".to_owned(),
+        target: None,
+        qemu: None,
+        start_on_failover: false,
+        on_demote: vec![DemoteStep::Destroy],
+        migration: None,
+    };
+    let with = ResourceConfig {
+        guest: Some(guest),
+        ..(*without).clone()
+    };
+    node.resources.put(vec![Arc::new(with)]);
+    let thread = hypervisor::start(node, &Timing::FAST).unwrap();
+    let becomes_known = |known: bool| {
+        // Wakes that thread.
+        node.board.update(|_| ());
+        let seen = node.board.wait(PATIENCE, |board| {
+            let shown = &board.resource(without.id()).guest.shown;
+            (shown.is_some() == known).then_some(())
+        });
+        seen.is_some()
+    };
+    assert!(becomes_known(true));
+    node.resources.put(vec![Arc::clone(&without)]);
+    assert!(becomes_known(false));
+    thread.stop();
+}
+
+/// Story: at a start, neither the directory for sockets nor the disk was there yet. An operator mended the directory,
+/// and ran `up` before the disk was there. Nobody attached it later.
+#[test]
+fn an_up_that_comes_too_early_does_not_end_the_retries() {
+    let lab = Lab::start("early-up");
+    let node = &lab.nodes[0];
+    let resource = Arc::clone(&node.resources.all()[0]);
+    node.board.update(|board| {
+        let known = board.resource(resource.id());
+        // The event loop adds it at once, and opens no disk.
+        (known.retried, known.shard) = (true, Some(serving()));
+    });
+    node.up(&resource, Some(Duration::ZERO), &Nobody)
+        .unwrap_err();
+    assert_eq!(node.presence(&resource), Presence::Running);
+    let is_retried = |board: &BoardState| board.resources[&resource.id()].retried;
+    assert!(node.board.read(is_retried));
+}
+
+/// Story: two operators ran `up` and `down` at the same time. The resource was down, but recorded as up, and came back
+/// with the next start of the daemon.
+#[test]
+fn a_down_that_waited_for_an_up_does_not_overtake_it() {
+    let lab = Lab::start("up-and-down");
+    let node = &lab.nodes[0];
+    let resource = Arc::clone(&node.resources.all()[0]);
+    node.board.update(|board| {
+        let known = board.resource(resource.id());
+        (known.presence, known.shard) = (Presence::Running, Some(serving()));
+    });
+    // `up` changes the board for the first time when it releases its claim. The other order begins at that moment.
+    let down = Arc::new(OnceLock::new());
+    let (up_thread, other, begun) = (
+        thread::current().id(),
+        Arc::downgrade(node),
+        Arc::clone(&down),
+    );
+    let about = Arc::clone(&resource);
+    node.board.watch(Box::new(move || {
+        if thread::current().id() == up_thread
+            && let Some(node) = other.upgrade()
+        {
+            begun.get_or_init(|| node.begin_order(&about, Order::Down, PATIENCE));
+        }
+    }));
+    node.up(&resource, Some(PATIENCE), &Nobody).unwrap();
+    let down = *down.get().expect("the claim was released");
+    let ended = node.end_order(down, || true).expect("an answer");
+    let done = ended.expect("`up` has ended");
+    assert!(!done.already, "it was not up yet");
+}
+
+/// Story: a verify had found differences, and an operator detached the disk of the Primary. Its guests continued with the
+/// other copy while they ran, and the good one was overwritten by the next attach.
+#[test]
+fn guests_that_run_are_not_left_to_a_copy_that_differs() {
+    let lab = Lab::start("differs");
+    let node = &lab.nodes[0];
+    let resource = Arc::clone(&node.resources.all()[0]);
+    node.board.update(|board| {
+        let known = board.resource(resource.id());
+        (known.presence, known.shard) = (Presence::Running, Some(serving()));
+        known.found = Some(LastVerify::default());
+    });
+    let refused = node.detach_order(&resource, Some(PATIENCE)).unwrap_err();
+    assert!(refused.why.contains("differs"), "{refused:?}");
+}

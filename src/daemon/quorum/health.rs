@@ -1,0 +1,44 @@
+//! What this node tells the others about its disks, according to the board. Pure.
+
+use std::time::Duration;
+
+use replicator::engine::HeldReason;
+use replicator::types::{Ailment, DiskError, Instant};
+
+use crate::controller::Health;
+use crate::daemon::shard::api::ShardSnapshot;
+use crate::daemon::state::board::BoardState;
+
+/// A voter store hangs if a write has taken this long: as long as a grant of the slowest timing.
+const STORE_HANGS_AFTER: Duration = Duration::from_secs(10);
+
+/// The state of this node's disks.
+pub(crate) fn of(board: &BoardState, now: Instant) -> Health {
+    let replicas = board.resources.iter().filter_map(|(id, known)| {
+        let ailment = of_replica(known.shard.as_ref()?)?;
+        Some((*id, ailment))
+    });
+    let failed = board.store_error.as_ref().map(|_| Ailment::Fails);
+    let hangs = store_hangs(board, now).then_some(Ailment::Hangs);
+    let full = board.store_full.as_ref().map(|_| Ailment::Full);
+    Health {
+        store: failed.or(hangs).or(full),
+        replicas: replicas.collect(),
+    }
+}
+
+pub(crate) fn store_hangs(board: &BoardState, now: Instant) -> bool {
+    let since = board.votes_since;
+    since.is_some_and(|since| now.since(since) >= STORE_HANGS_AFTER)
+}
+
+fn of_replica(shard: &ShardSnapshot) -> Option<Ailment> {
+    if shard.engine.held == Some(HeldReason::Disk) {
+        return Some(Ailment::Hangs);
+    }
+    Some(match shard.disk_failure? {
+        DiskError::Timeout => Ailment::Hangs,
+        DiskError::NoSpace => Ailment::Full,
+        _ => Ailment::Fails,
+    })
+}

@@ -1,0 +1,532 @@
+//! Puts refusals and failures into words: what, why, and what to do next.
+
+use std::path::Path;
+
+pub(crate) use replicator::admin::STILL_LEAVING;
+use replicator::admin::text::quoted;
+use replicator::admin::text::size;
+use replicator::admin::{ErrorId, ErrorReport, NEWEST_ELSEWHERE, NO_SPACE, NOT_FENCED};
+use replicator::engine::AttachError;
+use replicator::io::OpenError;
+use replicator::protocol::PreambleStatus;
+use replicator::types::{DiskError, NodeId, ResourceId};
+
+use super::refusals::Names;
+use crate::config::ResourceConfig;
+use crate::controller::{Blocker, Order, OrderRefusal};
+use crate::daemon::runtime::node::Node;
+use crate::daemon::shard::api::AttachFailure;
+use crate::daemon::state::board::BoardState;
+use crate::disk_users;
+use crate::guests::{Blocked, Fault, KillReason, State};
+use crate::system_error::remedy;
+
+/// Last line of advice about disks that are lost or another one's.
+const MORE_ABOUT_DISKS: &str = "more: /usr/share/doc/twinblk/recovery.md";
+
+impl Node {
+    /// The names that the controller does not know.
+    pub(crate) fn names<'a>(&'a self, resource: &'a ResourceConfig) -> Names<'a> {
+        self.names_for(&resource.name)
+    }
+
+    /// The same for a resource that need not be configured.
+    pub(crate) fn names_for<'a>(&'a self, resource: &'a str) -> Names<'a> {
+        Names {
+            resource,
+            node: self.name(),
+            peer: self.config.node_name(self.node.peer()),
+            arbitrator: self.config.arbitrator().map(|it| it.name.as_str()),
+        }
+    }
+}
+
+/// The id of the error catalogue for a refusal of the controller.
+fn id_of(refusal: &OrderRefusal) -> ErrorId {
+    let blockers = match refusal {
+        OrderRefusal::UnknownResource => return ErrorId::NoSuchResource,
+        OrderRefusal::Busy | OrderRefusal::Superseded => return ErrorId::OrderUnderWay,
+        OrderRefusal::Blocked { blockers, .. } => blockers,
+    };
+    let Some(blocker) = Blocker::first_of(blockers.iter().copied()) else {
+        return ErrorId::NoQuorum;
+    };
+    match blocker {
+        Blocker::NotUp => ErrorId::NotUp,
+        Blocker::NoReplica => ErrorId::NotAttached,
+        Blocker::OtherDevice => ErrorId::OtherDisk,
+        Blocker::WrongReplica => ErrorId::MetadataForeign,
+        Blocker::Ineligible | Blocker::NotInSync { .. } | Blocker::PeerKeptMore { .. } => {
+            ErrorId::NotUpToDate
+        }
+        Blocker::NotBlank
+        | Blocker::PeerNotBlank
+        | Blocker::LeftOver { .. }
+        | Blocker::OutsideWrites => ErrorId::Unrelated,
+        Blocker::PeerActive { .. } => ErrorId::PeerIsPrimary,
+        Blocker::LeaseWait { .. } => ErrorId::NoLease,
+        Blocker::NotQuiet | Blocker::StoreSlow | Blocker::AwaitsPeer => ErrorId::TimedOut,
+        Blocker::HookAsked => ErrorId::TimedOut,
+        Blocker::HookRefused => ErrorId::HookRefused,
+        Blocker::Leaving => ErrorId::OrderUnderWay,
+        Blocker::NobodyServes => ErrorId::NobodyServes,
+        Blocker::PeerNotInSync { .. } | Blocker::PeerNotReady | Blocker::PeerNotUp => {
+            ErrorId::PeerCannotFollow
+        }
+        Blocker::PeerSilent | Blocker::VoterSilent => ErrorId::NodeUnreachable,
+        Blocker::NotTaken => ErrorId::NotTaken,
+        Blocker::NoVote => ErrorId::VoterNotAdmitted,
+        Blocker::MayServe { .. } => ErrorId::StillServed,
+        Blocker::NoData => ErrorId::NoDataHere,
+        Blocker::ViewMoved { .. } => ErrorId::WouldLose,
+        Blocker::PeerHeard { .. } | Blocker::VoterAlive => ErrorId::StillAlive,
+        Blocker::DecidedAlone { .. } => ErrorId::DecidedAlone,
+        Blocker::NoQuorum { .. } | Blocker::Undecided | Blocker::OthersNeeded { .. } => {
+            ErrorId::NoQuorum
+        }
+        // These only keep a node from becoming Primary automatically; no order is refused for them.
+        Blocker::NotFounded
+        | Blocker::Held { .. }
+        | Blocker::ByHandOnly { .. }
+        | Blocker::Standby
+        | Blocker::Maintenance
+        | Blocker::Frozen
+        | Blocker::HeadStart { .. } => ErrorId::NoQuorum,
+    }
+}
+
+/// Turns a refusal of the controller into what the client sees.
+pub(crate) fn refusal_report(
+    refusal: &OrderRefusal,
+    order: Order,
+    names: Names<'_>,
+) -> ErrorReport {
+    let explanation = refusal.explain(order, &names);
+    let id = id_of(refusal);
+    let mut report = ErrorReport::new(id, explanation.what, explanation.why.join("; "));
+    let steps = match (id, order) {
+        // How the resource could be served without the other voters does not help an operator who wants to stop
+        // serving it.
+        (ErrorId::NoQuorum, Order::End) => {
+            vec![format!(
+                "bring back {}, then run the command again",
+                names.other_voters()
+            )]
+        }
+        (ErrorId::NoQuorum, Order::Down | Order::Secondary) => {
+            let (node, peer) = (names.node, names.peer);
+            vec![
+                format!("bring back {peer} or another voter, then run the command again"),
+                format!(
+                    "if {node} is to be switched off, stop its daemon: it flushes everything, and serves again at \
+                     its next start"
+                ),
+            ]
+        }
+        _ => explanation.next,
+    };
+    for step in steps {
+        report = report.next(step);
+    }
+    report
+}
+
+/// A warning about the data for an operator who has made a node Primary. Empty if the data are complete.
+pub(crate) fn what_is_missing(board: &BoardState, resource: ResourceId) -> &'static str {
+    let controller = board.controller_state(resource);
+    match controller.and_then(|it| it.view) {
+        Some(view) if view.lossy => "; acknowledged writes may be missing: check what uses it",
+        _ => "",
+    }
+}
+
+/// What `primary` waits for; empty if nothing is known.
+pub(crate) fn waiting_for(blockers: &[Blocker], names: Names<'_>) -> String {
+    // Others, such as that the peer serves, will soon be either confirmed or outdated.
+    let waits = blockers.iter().filter(|blocker| blocker.may_pass());
+    let words: Vec<_> = waits.map(|blocker| blocker.why(&names)).collect();
+    if words.is_empty() {
+        String::new()
+    } else {
+        format!("waiting: {}", words.join("; "))
+    }
+}
+
+/// Progress line of an order that demotes the Primary, while the voters decide.
+pub(crate) fn waits_for_demotion(resource: &ResourceConfig) -> String {
+    format!(
+        "{}: waiting until everything is on the disks and a majority of voters agrees",
+        resource.name
+    )
+}
+
+/// Why a disk could not be attached, in words.
+#[must_use]
+pub(crate) fn attach_failure_words(failure: &AttachFailure) -> String {
+    match failure {
+        AttachFailure::Open(error) => error.to_string(),
+        AttachFailure::Engine(error) => match error {
+            AttachError::Disk(error) => format!("reading the metadata failed: {error}"),
+            AttachError::NoMetadata => "there is no metadata of twinblk".to_owned(),
+            AttachError::Damaged => {
+                "both copies of the metadata's superblock are damaged".to_owned()
+            }
+            AttachError::BeginZeroed => {
+                "the beginning of the metadata was zeroed, as lvcreate does, so it may belong to other disks than \
+                 these"
+                    .to_owned()
+            }
+            AttachError::TooNew => "the metadata was made by a newer version".to_owned(),
+            AttachError::Foreign => {
+                "the metadata belongs to another resource or node, or to other volumes of this resource"
+                    .to_owned()
+            }
+            AttachError::DeviceTooSmall => "the disk is smaller than the metadata says".to_owned(),
+            AttachError::OtherReplica => {
+                "this is a different replica from the one attached here before, with its own data"
+                    .to_owned()
+            }
+            AttachError::OnlyCopyMissing => {
+                "this replica is new, and the previous one is the only up-to-date copy: the peer lacks the latest \
+                 writes"
+                    .to_owned()
+            }
+            AttachError::OtherDevice { device, blank } => format!(
+                "its metadata was {} with {}, but the disk is now {} (repair-md, if that holds the same data)",
+                if *blank { "made" } else { "last used" },
+                device.expected,
+                device.found
+            ),
+            AttachError::PutBack => {
+                "its metadata is older than the one last used here, so its disk was restored from a backup or a \
+                 snapshot, and no other copy has everything that was written since (repair-md, if this is intended)"
+                    .to_owned()
+            }
+            AttachError::Serving => {
+                "this node serves guests from the peer's disk, and this one may hold other data, or its predecessor \
+                 still counts: it can be attached once this node is Secondary"
+                    .to_owned()
+            }
+            _ => "the metadata was refused".to_owned(),
+        },
+    }
+}
+
+/// Why a disk that was in use failed.
+pub(crate) fn disk_failure_words(error: DiskError) -> String {
+    match error {
+        DiskError::NoSpace => NO_SPACE.to_owned(),
+        DiskError::Io => "the device reports an I/O error".to_owned(),
+        DiskError::Timeout => "it did not answer within `disk-timeout`".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+/// Turns a failed attach into what the client sees. Finds out what uses a disk that is in use.
+pub(crate) fn attach_report(
+    failure: &AttachFailure,
+    resource: &ResourceConfig,
+    node: NodeId,
+    name: &str,
+) -> ErrorReport {
+    let id = attach_failure_id(failure, resource, node);
+    let what = format!("{} cannot be attached on {name}", resource.name);
+    let (why, steps) = match failure {
+        AttachFailure::Open(OpenError::InUse { path }) => {
+            let (why, mut steps) = disk_users::why_taken(path);
+            steps.push(format!("then: twinadm up {}", resource.name));
+            (format!("{} is in use: {why}", path.display()), steps)
+        }
+        _ => (
+            attach_failure_words(failure),
+            steps_after_attach(id, failure, resource, name),
+        ),
+    };
+    let report = ErrorReport::new(id, what, why);
+    steps.into_iter().fold(report, ErrorReport::next)
+}
+
+/// Why a connection between nodes is refused with this `status`.
+pub(crate) fn preamble_refusal(status: PreambleStatus) -> &'static str {
+    match status {
+        PreambleStatus::Accepted => "it was accepted",
+        PreambleStatus::Version => "the two daemons have no protocol version in common",
+        PreambleStatus::Cluster => "the two nodes belong to different clusters",
+        PreambleStatus::Resource => "the resource is not configured or not up on both nodes",
+        PreambleStatus::Node => "the [node.*] tables of the two nodes differ",
+        PreambleStatus::Busy => "the answering daemon is busy",
+        PreambleStatus::Tls => "[net] tls differs between the two nodes",
+    }
+}
+
+/// The id of the error catalogue for a failed attach.
+fn attach_failure_id(failure: &AttachFailure, resource: &ResourceConfig, node: NodeId) -> ErrorId {
+    let is_meta = |path: &Path| {
+        resource
+            .volumes
+            .iter()
+            .any(|volume| volume.replica(node).meta.as_deref() == Some(path))
+    };
+    match failure {
+        AttachFailure::Open(OpenError::InUse { .. } | OpenError::WrittenTo { .. }) => {
+            ErrorId::DeviceInUse
+        }
+        AttachFailure::Open(OpenError::OfOther { .. }) => ErrorId::DiskOfOthers,
+        AttachFailure::Open(OpenError::Exchanged { .. }) => ErrorId::OtherDisk,
+        AttachFailure::Open(OpenError::Permission { .. }) => ErrorId::Permission,
+        AttachFailure::Open(OpenError::NotFound { path }) if is_meta(path) => ErrorId::NoMetadata,
+        AttachFailure::Open(OpenError::NotFound { .. }) => ErrorId::DeviceUnusable,
+        AttachFailure::Engine(AttachError::NoMetadata) => ErrorId::NoMetadata,
+        AttachFailure::Engine(AttachError::DeviceTooSmall)
+        | AttachFailure::Open(OpenError::TooShort { .. }) => ErrorId::DeviceTooSmall,
+        AttachFailure::Engine(AttachError::Foreign | AttachError::OtherReplica) => {
+            ErrorId::MetadataForeign
+        }
+        AttachFailure::Engine(AttachError::TooNew) => ErrorId::MetadataTooNew,
+        AttachFailure::Engine(AttachError::OtherDevice { .. } | AttachError::PutBack) => {
+            ErrorId::OtherDisk
+        }
+        AttachFailure::Engine(AttachError::BeginZeroed) => ErrorId::MetadataDamaged,
+        AttachFailure::Engine(AttachError::Serving) => ErrorId::LastGoodCopy,
+        AttachFailure::Engine(AttachError::OnlyCopyMissing) => ErrorId::OnlyCopyMissing,
+        AttachFailure::Open(
+            OpenError::NotADisk { .. }
+            | OpenError::NoDirectIo { .. }
+            | OpenError::SectorTooLarge { .. },
+        ) => ErrorId::SystemRefused,
+        AttachFailure::Open(OpenError::Os { errno, .. }) if remedy(*errno).is_some() => {
+            ErrorId::SystemRefused
+        }
+        _ => ErrorId::DeviceFailed,
+    }
+}
+
+/// What to do after an attach failed with this `id`; `node` is the name of this node.
+fn steps_after_attach(
+    id: ErrorId,
+    failure: &AttachFailure,
+    resource: &ResourceConfig,
+    node: &str,
+) -> Vec<String> {
+    let name = &resource.name;
+    let gone = matches!(failure, AttachFailure::Engine(AttachError::OtherReplica));
+    if let AttachFailure::Open(OpenError::WrittenTo { by, .. }) = failure {
+        return vec![
+            disk_users::how_to_end(by),
+            format!("then: twinadm up {name}"),
+            format!(
+                "only this disk has what was written to it, so you may then have to decide which copy to keep: \
+                 twinadm split-brain show {name}"
+            ),
+        ];
+    }
+    match id {
+        ErrorId::MetadataForeign if gone => vec![
+            "if the disk that was here still works: name it in `disk` and `meta` again".to_owned(),
+            format!("if it is lost, and this disk should replace it: twinadm create-md {name} --force"),
+            MORE_ABOUT_DISKS.to_owned(),
+        ],
+        ErrorId::SystemRefused => {
+            let remedy = match failure {
+                AttachFailure::Open(OpenError::Os { errno, .. }) => remedy(*errno),
+                _ => None,
+            };
+            let other = "name a block device or a file that allows direct I/O of 4 KiB in `disk` and `meta`";
+            vec![remedy.unwrap_or(other).to_owned(), format!("then: twinadm up {name}")]
+        }
+        ErrorId::OtherDisk => steps_after_other_disk(failure, name, node),
+        ErrorId::DiskOfOthers => vec![
+            format!(
+                "names like /dev/sdb can change at a restart: write the right disk as `disk` of {name}, by a name that \
+                 stays the same: ls -l /dev/disk/by-id"
+            ),
+            format!("then: twinadm up {name}"),
+            MORE_ABOUT_DISKS.to_owned(),
+        ],
+        ErrorId::OnlyCopyMissing => vec![
+            format!("bring the old disk back: name it in `disk` and `meta` again, then: twinadm up {name}"),
+            format!("if only its metadata is lost, and the disk is the old one: twinadm repair-md {name}"),
+            format!(
+                "if it is lost permanently, see on the other node what force would lose: twinadm primary {name} \
+                 --force"
+            ),
+            MORE_ABOUT_DISKS.to_owned(),
+        ],
+        ErrorId::LastGoodCopy => vec![format!("twinadm secondary {name}")],
+        ErrorId::NoMetadata if resource.has_internal_meta() => vec![
+            "internal metadata are found by `size`: if that was changed, write it as it was".to_owned(),
+            format!("if this replica is new: twinadm create-md {name}"),
+        ],
+        ErrorId::NoMetadata => vec![format!("twinadm create-md {name}")],
+        ErrorId::MetadataDamaged => vec![
+            format!("if its volumes were created again: twinadm create-md {name} --force"),
+            format!(
+                "if they are unchanged, and a power cut damaged the beginning: twinadm repair-md {name} --yes"
+            ),
+        ],
+        ErrorId::MetadataForeign if resource.volumes.len() > 1 => vec![
+            "check `meta` of this node".to_owned(),
+            "the volumes of a resource, and the `size` of each but the last, cannot change after create-md: \
+             write them as they were"
+                .to_owned(),
+        ],
+        ErrorId::MetadataForeign => vec![
+            "check `disk` and `meta` of this node: they may be swapped".to_owned(),
+            format!("if a volume was deleted from the files of {name} too early: write it back"),
+        ],
+        _ => Vec::new(),
+    }
+}
+
+/// What to do about another disk than expected. Only people know whether it is the old disk under a new name, a
+/// complete copy of it, or a new one.
+fn steps_after_other_disk(failure: &AttachFailure, name: &str, node: &str) -> Vec<String> {
+    if matches!(failure, AttachFailure::Engine(AttachError::PutBack)) {
+        return vec![
+            format!(
+                "if the newer data still exists: put it back, disk and metadata, then: twinadm up {name}"
+            ),
+            format!(
+                "if the other node's copy may be newer than the backup, see on that node what force would lose: \
+                 twinadm primary {name} --force"
+            ),
+            format!(
+                "to continue with the older data, and lose what was written since: twinadm repair-md {name} --yes, \
+                 then: twinadm up {name}"
+            ),
+            MORE_ABOUT_DISKS.to_owned(),
+        ];
+    }
+    let last = match failure {
+        AttachFailure::Open(OpenError::Exchanged { path, .. }) => {
+            let path = path.to_string_lossy();
+            let path = quoted(&path);
+            format!(
+                "if you need nothing on it: twinadm replace-disk {name} {node}:{path} --yes-overwrite={path}"
+            )
+        }
+        AttachFailure::Engine(AttachError::OtherDevice { blank: true, .. }) => {
+            format!("otherwise create the metadata again: twinadm create-md {name} --force")
+        }
+        _ => format!(
+            "if the old one is lost, see on the other node what force would lose: twinadm primary {name} --force"
+        ),
+    };
+    vec![
+        format!("if the old disk still exists: name it in `disk` again, then: twinadm up {name}"),
+        format!(
+            "if this one holds the same data: twinadm repair-md {name} --yes, then: twinadm up {name}"
+        ),
+        last,
+        MORE_ABOUT_DISKS.to_owned(),
+    ]
+}
+
+/// Why a guest is in its state. `None` if the state explains itself.
+pub(crate) fn guest_why(state: &State) -> Option<String> {
+    Some(match state {
+        State::WaitingToRetry { fault, .. } => guest_fault(fault),
+        State::Running { unguarded } => guest_fault(unguarded.as_ref()?),
+        State::Unmirrored(fault) => guest_fault(fault),
+        State::Blocked(
+            blocked @ Blocked::StartFailed(Fault::PastMirror { .. } | Fault::NewerThere(_)),
+        ) => {
+            format!(
+                "it is not started: {}; for what to do: /usr/share/doc/twinblk/troubleshooting.md",
+                given_up(blocked)
+            )
+        }
+        State::Blocked(blocked @ Blocked::StartFailed(_)) => {
+            format!("it could not be started: {}", given_up(blocked))
+        }
+        State::Blocked(blocked @ (Blocked::Flapping | Blocked::InHand)) => given_up(blocked),
+        State::OffByHand => "it was switched off from within the guest or by hand".to_owned(),
+        State::Ended => "it stopped on its own, and automation is frozen".to_owned(),
+        State::WaitingForFence { .. } => "the guest on the other host may still run".to_owned(),
+        State::Unfenced(why) => format!("{NOT_FENCED}{why}"),
+        State::DiskFails { astray, error } => disk_fails(astray.as_ref(), error.as_deref()),
+        State::Frozen => "the volume is not served here, or its lease is over".to_owned(),
+        State::Killing(KillReason::Superseded) => "the other node serves the volume now".to_owned(),
+        State::Killing(KillReason::LeaseOver) => "the lease is over".to_owned(),
+        State::Killing(KillReason::Forced) => "ended by a command".to_owned(),
+        State::Killing(KillReason::Abandoned) => "its migration was given up".to_owned(),
+        State::StopFailed => "it did not stop as `on-demote` says".to_owned(),
+        _ => return None,
+    })
+}
+
+/// Why a guest is not started any more.
+pub(crate) fn given_up(why: &Blocked) -> String {
+    match why {
+        Blocked::StartFailed(fault) => guest_fault(fault),
+        Blocked::Flapping => "it stopped on its own too often".to_owned(),
+        Blocked::InHand => {
+            "while it was off, another client used its volume, perhaps for a repair".to_owned()
+        }
+    }
+}
+
+/// What went wrong with a guest.
+pub(crate) fn guest_fault(fault: &Fault) -> String {
+    match fault {
+        Fault::TimedOut => "libvirt does not answer".to_owned(),
+        Fault::NoDomain => "it is not defined on this node".to_owned(),
+        Fault::OtherDisk => {
+            "it has no disk from the NBD socket of this node (twinadm guest xml)".to_owned()
+        }
+        Fault::PastMirror { target, file } => {
+            format!("{target} is {file}, not the volume, so what is written there is not mirrored")
+        }
+        Fault::NewerThere(place) => format!("{NEWEST_ELSEWHERE}{place}"),
+        Fault::NotHere { target, path } => {
+            format!("its disk {target} is {path}, which is not on this host")
+        }
+        Fault::OtherGuest(pid) => format!(
+            "process {pid} is already its guest, under another `domain` than the files now name: end that process \
+             first"
+        ),
+        Fault::NoRoom(shortage) => format!(
+            "it needs {} of memory, and other guests leave {} of `guest-memory`",
+            size(shortage.needed_bytes),
+            size(shortage.free_bytes)
+        ),
+        Fault::NoGuardian(why) => format!("it has no guardian: {why}"),
+        Fault::Said(words) => words.clone(),
+    }
+}
+
+fn disk_fails(astray: Option<&Fault>, error: Option<&str>) -> String {
+    let error = error.unwrap_or("the same error");
+    let fails =
+        format!("the volume is served, but the guest stops each time it continues: {error}");
+    match astray {
+        Some(fault) => format!("{}; {fails}", guest_fault(fault)),
+        None => fails,
+    }
+}
+
+/// Why a guest that should have been running for minutes may not run.
+pub(crate) fn guest_overdue(state: &State) -> Option<String> {
+    let why = match state {
+        State::Paused(_) => "it was paused by hand or by a backup, it sleeps, or QEMU gave up",
+        State::Starting => "libvirt, or something that the guest needs, does not answer",
+        State::WaitingForDisk => "its volume is not served",
+        _ => return None,
+    };
+    Some(format!("for minutes: {why}"))
+}
+
+/// Formats a report for stderr: what, why, and what to do next.
+#[must_use]
+pub(crate) fn render(report: &ErrorReport) -> String {
+    let mut text = format!("error[{}]: {}\n", report.id, report.what);
+    if !report.why.is_empty() {
+        text.push_str(&format!("  why    {}\n", report.why));
+    }
+    for (index, step) in report.next.iter().enumerate() {
+        let label = if index == 0 { "next" } else { "" };
+        text.push_str(&format!("  {label:<6} {step}\n"));
+    }
+    text.push_str(&format!("  more   twinadm help {}\n", report.id));
+    text
+}

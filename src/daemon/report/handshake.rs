@@ -1,0 +1,51 @@
+//! What the two nodes decided when they met, for `status`, `events2` and the log. Pure.
+
+use replicator::engine::Snapshot;
+use replicator::engine::handshake::Rule;
+use replicator::types::ReplicationState;
+
+use super::status::why_words;
+
+/// The verdict of the newest handshake in one word; `None` if there is none.
+pub(crate) fn word(engine: &Snapshot) -> Option<&'static str> {
+    Some(match engine.rule? {
+        Rule::Foreign
+        | Rule::SizeMismatch
+        | Rule::BothActive
+        | Rule::Sealed
+        | Rule::Diverged
+        | Rule::NotAsSaid => "refuse",
+        // The only rule with two verdicts: it depends on whether the peer can serve for that Primary.
+        Rule::PrimaryDiskless if engine.replication != ReplicationState::Off => "forward",
+        Rule::PrimaryDiskless
+        | Rule::NoPrimary
+        | Rule::SecondaryDiskless
+        | Rule::PeerBehind
+        | Rule::LeavesFirst
+        | Rule::LeftBehind
+        | Rule::AwaitsTurn => "idle",
+        Rule::BothInSync => "mirror",
+        Rule::BothInSyncMarked
+        | Rule::BitmapBaseMatches
+        | Rule::BlankZeroes
+        | Rule::AssumedEqual
+        | Rule::BitmapBaseUnknown
+        | Rule::NoLineage => "resync",
+    })
+}
+
+/// The verdict with its reason and its rule: `idle, no node is Primary: no-primary`.
+pub(crate) fn sentence(engine: &Snapshot) -> Option<String> {
+    let (verdict, rule) = (word(engine)?, engine.rule?);
+    let why = match rule {
+        Rule::NoPrimary => Some("no node is Primary"),
+        Rule::PrimaryDiskless => Some("the Primary has no disk that counts"),
+        Rule::SecondaryDiskless => Some("the Secondary has no disk"),
+        Rule::LeavesFirst => Some("the view has to leave the Secondary out before it is compared"),
+        Rule::LeftBehind => Some("the Secondary could not keep up, and catches up later"),
+        Rule::AwaitsTurn => Some("other resyncs go first"),
+        _ => why_words(rule),
+    };
+    let why = why.map(|why| format!(", {why}")).unwrap_or_default();
+    Some(format!("{verdict}{why}: {}", rule.name()))
+}

@@ -1,0 +1,359 @@
+//! `[metrics] listen`: metrics for Prometheus, and a page for people. It is read-only and independent of everything
+//! else: one thread accepts connections, and each is served by a short-lived thread.
+//!
+//! It knows only as much HTTP as five fixed answers to GET need: one request for each connection, which is closed
+//! after the answer. A server library would bring an executor, or hundreds of thousands of lines.
+//!
+//! | path | answer |
+//! |---|---|
+//! | `/metrics` | [`text`] |
+//! | `/status.json` | as `twinadm status --json` |
+//! | `/healthz` | 200 as long as the process answers |
+//! | `/readyz` | 200 with a majority of the voters, else 503 |
+//! | `/` | the resources as a table |
+
+mod page;
+mod text;
+
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags};
+use replicator::admin::Status;
+use replicator::io::clock;
+
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::rpc::control_socket::{ACCEPT_PAUSE, ConnectionPermit};
+
+/// How many connections are served at once: a scraper or two, and some browsers. More are closed.
+const CONNECTIONS_MAX: usize = 16;
+/// Longest request head in bytes. A browser also sends its cookies for other ports of this host.
+const HEAD_LEN_MAX: usize = 16 << 10;
+/// Time limit for the request, and for taking the answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// How long to retry an address that is taken; `TAKEN_PAUSE` is the pause between attempts.
+const TAKEN_PATIENCE: Duration = Duration::from_secs(2);
+const TAKEN_PAUSE: Duration = Duration::from_millis(50);
+
+/// Provides the data for the answers.
+pub(crate) trait Source: Send + Sync + 'static {
+    /// The current status.
+    fn status(&self) -> Status;
+    /// The program's name and when it started.
+    fn about(&self) -> About;
+}
+
+/// Facts that do not change while the process lives.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct About {
+    /// `twinblkd` or `twinblk-arbitrator`.
+    pub(crate) program: &'static str,
+    /// When the process started, in seconds since 1970-01-01 UTC.
+    pub(crate) started: f64,
+}
+
+/// Where the server listens.
+#[derive(Debug)]
+pub(crate) enum Listen {
+    /// On this listener.
+    On(TcpListener),
+    /// At this address, which is still taken: a predecessor that was killed releases it soon.
+    Later(SocketAddr),
+}
+
+/// The running server; it ends when dropped.
+#[derive(Debug)]
+pub(crate) struct Server {
+    stop: Arc<Mailbox<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Server {
+    /// Starts the server.
+    ///
+    /// # Errors
+    /// If its thread cannot be started.
+    pub(crate) fn start(listen: Listen, source: Arc<dyn Source>) -> io::Result<Self> {
+        let stop = Arc::new(Mailbox::new(1)?);
+        let told = Arc::clone(&stop);
+        let thread = spawn_named("metrics", STACK_LEN, move || {
+            if let Some(listener) = listener(listen, &told) {
+                accept_until_told(&listener, &told, &source);
+            }
+        })?;
+        Ok(Self {
+            stop,
+            thread: Some(thread),
+        })
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // If the mailbox is full, the server has been asked to end already.
+        self.stop.push(()).ok();
+        if let Some(thread) = self.thread.take() {
+            thread.join().ok();
+        }
+    }
+}
+
+/// The listener. `None` if the address stays taken, or the server has to end.
+fn listener(listen: Listen, stop: &Mailbox<()>) -> Option<TcpListener> {
+    let address = match listen {
+        Listen::On(listener) => return listener.set_nonblocking(true).map(|()| listener).ok(),
+        Listen::Later(address) => address,
+    };
+    let deadline = clock::now().plus(TAKEN_PATIENCE);
+    loop {
+        let mut fds = [PollFd::new(stop.as_fd(), PollFlags::POLLIN)];
+        poll_until(&mut fds, Some(clock::now().plus(TAKEN_PAUSE)));
+        if !stop.drain().is_empty() {
+            return None;
+        }
+        let bound = TcpListener::bind(address);
+        match bound.and_then(|it| it.set_nonblocking(true).map(|()| it)) {
+            Ok(listener) => return Some(listener),
+            Err(error) if clock::now() >= deadline => {
+                tracing::warn!(%address, %error, "no metrics: [metrics] listen can name another address");
+                return None;
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+fn accept_until_told(listener: &TcpListener, stop: &Mailbox<()>, source: &Arc<dyn Source>) {
+    let connections = Arc::new(AtomicUsize::new(0));
+    loop {
+        let mut fds = [listener.as_fd(), stop.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+        poll_until(&mut fds, None);
+        if !stop.drain().is_empty() {
+            return;
+        }
+        let stream = match listener.accept() {
+            Ok((stream, _)) => stream,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
+            Err(error) => {
+                tracing::warn!(%error, "metrics: accepting failed");
+                let mut fds = [PollFd::new(stop.as_fd(), PollFlags::POLLIN)];
+                poll_until(&mut fds, Some(clock::now().plus(ACCEPT_PAUSE)));
+                continue;
+            }
+        };
+        let Some(permit) = ConnectionPermit::take(&connections, CONNECTIONS_MAX) else {
+            continue;
+        };
+        let source = Arc::clone(source);
+        let spawned = spawn_named("metrics-client", STACK_LEN, move || {
+            let _permit = permit;
+            if let Err(error) = serve(stream, &*source) {
+                tracing::debug!(%error, "metrics: a client disconnected");
+            }
+        });
+        if let Err(error) = spawned {
+            tracing::warn!(%error, "metrics: cannot start a thread for a client");
+        }
+    }
+}
+
+fn serve(mut stream: TcpStream, source: &dyn Source) -> io::Result<()> {
+    stream.set_nonblocking(false)?;
+    stream.set_write_timeout(Some(PATIENCE))?;
+    let head = read_head(&mut stream)?;
+    let answer = answer(&head, source);
+    stream.write_all(answer.head().as_bytes())?;
+    if !head.starts_with(b"HEAD ") {
+        stream.write_all(answer.body.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Reads the request up to its empty line, or up to `HEAD_LEN_MAX`.
+fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let deadline = replicator::io::clock::now().plus(PATIENCE);
+    let mut head = Vec::new();
+    let mut buffer = [0; 2048];
+    while head.len() < HEAD_LEN_MAX && !head.windows(4).any(|four| four == b"\r\n\r\n") {
+        let left = deadline.since(replicator::io::clock::now());
+        if left.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        stream.set_read_timeout(Some(left))?;
+        match stream.read(&mut buffer)? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => head.extend_from_slice(&buffer[..count]),
+        }
+    }
+    Ok(head)
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Answer {
+    status: &'static str,
+    kind: &'static str,
+    body: String,
+}
+
+const PLAIN: &str = "text/plain; charset=utf-8";
+
+impl Answer {
+    fn new(status: &'static str, kind: &'static str, body: impl Into<String>) -> Self {
+        let body = body.into();
+        Self { status, kind, body }
+    }
+
+    fn head(&self) -> String {
+        format!(
+            "HTTP/1.1 {}\r\nContent-Type: {}\r\nContent-Length: {}\r\nConnection: close\r\n\
+             Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
+             Content-Security-Policy: default-src 'none'; style-src 'unsafe-inline'\r\n\r\n",
+            self.status,
+            self.kind,
+            self.body.len()
+        )
+    }
+}
+
+fn answer(head: &[u8], source: &dyn Source) -> Answer {
+    let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
+    let Ok(line) = std::str::from_utf8(line) else {
+        return Answer::new("400 Bad Request", PLAIN, "not a request\n");
+    };
+    let mut words = line.split(' ');
+    let (Some(method), Some(target), Some(version)) = (words.next(), words.next(), words.next())
+    else {
+        return Answer::new("400 Bad Request", PLAIN, "not a request\n");
+    };
+    if !version.starts_with("HTTP/1.") {
+        return Answer::new(
+            "505 HTTP Version Not Supported",
+            PLAIN,
+            "HTTP/1.1 is spoken here\n",
+        );
+    }
+    if !matches!(method, "GET" | "HEAD") {
+        return Answer::new("405 Method Not Allowed", PLAIN, "only GET and HEAD\n");
+    }
+    let path = target.split(['?', '#']).next().unwrap_or_default();
+    match path {
+        "/metrics" => Answer::new(
+            "200 OK",
+            "text/plain; version=0.0.4; charset=utf-8",
+            text::encode(&source.status(), source.about()),
+        ),
+        "/status.json" => match serde_json::to_string(&source.status()) {
+            Ok(json) => Answer::new("200 OK", "application/json", json + "\n"),
+            Err(error) => Answer::new("500 Internal Server Error", PLAIN, error.to_string()),
+        },
+        "/healthz" => Answer::new("200 OK", PLAIN, "ok\n"),
+        "/readyz" => match source.status().cluster {
+            cluster if cluster.quorum => Answer::new("200 OK", PLAIN, "quorum\n"),
+            cluster => {
+                let body = format!("{} of {} voters\n", cluster.voters_seen, cluster.voters);
+                Answer::new("503 Service Unavailable", PLAIN, body)
+            }
+        },
+        "/" => Answer::new(
+            "200 OK",
+            "text/html; charset=utf-8",
+            page::render(&source.status()),
+        ),
+        _ => Answer::new(
+            "404 Not Found",
+            PLAIN,
+            "/metrics, /status.json, /healthz, /readyz or /\n",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::daemon::report::status::tests::of_a_serving_primary;
+
+    use super::*;
+
+    /// A source that sees this many of three voters.
+    struct Sees(u8);
+
+    impl Source for Sees {
+        fn status(&self) -> Status {
+            let mut status = of_a_serving_primary();
+            status.cluster.voters_seen = self.0;
+            status.cluster.quorum = self.0 > 1;
+            status
+        }
+
+        fn about(&self) -> About {
+            About {
+                program: "twinblkd",
+                started: 1.5,
+            }
+        }
+    }
+
+    fn status_of(request: &str) -> &'static str {
+        answer(request.as_bytes(), &Sees(3)).status
+    }
+
+    #[test]
+    fn each_path_has_its_answer_and_nothing_else_has_one() {
+        for path in [
+            "/metrics",
+            "/metrics?x=1",
+            "/status.json",
+            "/healthz",
+            "/readyz",
+            "/",
+        ] {
+            assert_eq!(
+                status_of(&format!("GET {path} HTTP/1.1\r\n\r\n")),
+                "200 OK",
+                "{path}"
+            );
+        }
+        for path in [
+            "/metrics/",
+            "/../etc/passwd",
+            "//",
+            "*",
+            "/%00",
+            "http://a/metrics",
+        ] {
+            let status = status_of(&format!("GET {path} HTTP/1.1\r\n\r\n"));
+            assert_eq!(status, "404 Not Found", "{path}");
+        }
+        assert_eq!(status_of("HEAD / HTTP/1.0\r\n\r\n"), "200 OK");
+        assert_eq!(
+            status_of("POST / HTTP/1.1\r\n\r\n"),
+            "405 Method Not Allowed"
+        );
+        assert_eq!(
+            status_of("PRI * HTTP/2.0\r\n\r\n"),
+            "505 HTTP Version Not Supported"
+        );
+        for garbage in ["", "\r\n", "GET", "GET /", "\u{1}\u{2}\r\n"] {
+            assert_eq!(status_of(garbage), "400 Bad Request", "{garbage:?}");
+        }
+        assert_eq!(
+            answer(b"GET /\xff HTTP/1.1\r\n", &Sees(3)).status,
+            "400 Bad Request"
+        );
+    }
+
+    #[test]
+    fn a_minority_is_alive_and_not_ready() {
+        let at = |path: &str| answer(format!("GET {path} HTTP/1.1\r\n").as_bytes(), &Sees(1));
+        assert_eq!(at("/healthz").status, "200 OK");
+        let ready = at("/readyz");
+        let wanted = ("503 Service Unavailable", "1 of 3 voters\n");
+        assert_eq!((ready.status, &*ready.body), wanted);
+    }
+}

@@ -1,0 +1,10 @@
+//! Turns state into what people and programs read: status, metrics, history entries, error reports.
+
+pub(crate) mod decisions;
+pub(crate) mod errors;
+pub(crate) mod handshake;
+pub(crate) mod metrics;
+pub(crate) mod no_good_copy;
+pub(crate) mod refusals;
+pub(crate) mod status;
+pub(crate) mod transitions;

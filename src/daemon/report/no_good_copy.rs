@@ -1,0 +1,103 @@
+//! What to do if neither node can serve a resource, because neither replica is whole and up to date.
+//!
+//! A node whose replica is not sends the operator to the other one. If that one does the same, only force helps.
+
+use replicator::types::{NodeId, View};
+
+use super::refusals::Names;
+use crate::config::ResourceConfig;
+use crate::controller::{Blocker, PeerClaim};
+use crate::daemon::runtime::node::Node;
+
+impl Node {
+    /// The steps in place of those for `blockers`, which keep this node from serving; `None` if the other node may be
+    /// able to serve.
+    pub(crate) fn steps_without_copy(
+        &self,
+        resource: &ResourceConfig,
+        blockers: &[Blocker],
+    ) -> Option<Vec<String>> {
+        let (view, claim) = self.board.read(|board| {
+            let controller = board.controller_state(resource.id())?;
+            Some((controller.view?, controller.peer))
+        })?;
+        let is_circle = sends_to_peer(blockers) && is_unfit(self.node.peer(), &view, claim);
+        is_circle.then(|| steps(&self.names(resource)))
+    }
+}
+
+fn sends_to_peer(blockers: &[Blocker]) -> bool {
+    matches!(
+        Blocker::first_of(blockers.iter().copied()),
+        Some(Blocker::Ineligible | Blocker::WrongReplica | Blocker::NotInSync { .. })
+    )
+}
+
+/// Whether `primary` is refused on `peer` because of its replica. `claim`: what it says, if it is heard.
+fn is_unfit(peer: NodeId, view: &View, claim: Option<PeerClaim>) -> bool {
+    // A peer that is silent, or knows more, may have been added since.
+    claim.is_some_and(|claim| {
+        let is_left_out = claim.view <= view.number && !view.in_sync.contains(peer);
+        !claim.active && (is_left_out || claim.attached && !claim.eligible)
+    })
+}
+
+fn steps(names: &Names<'_>) -> Vec<String> {
+    let Names {
+        resource,
+        node,
+        peer,
+        ..
+    } = names;
+    vec![
+        format!(
+            "{peer} cannot serve it either, so choose the better copy: twinadm why {resource} {node}, twinadm why \
+             {resource} {peer}"
+        ),
+        format!(
+            "if its disk has failed or was exchanged, bring it back, then on its node: twinadm attach {resource}"
+        ),
+        format!(
+            "if that is not enough, on that node, see what force would lose: twinadm primary {resource} --force"
+        ),
+        "if neither disk can be used, restore a backup: /usr/share/doc/twinblk/recovery.md"
+            .to_owned(),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::types::InSync;
+
+    use super::*;
+    use crate::daemon::report::status;
+
+    #[test]
+    fn a_peer_is_unfit_only_if_that_is_known() {
+        let view = |in_sync| View {
+            in_sync,
+            ..status::tests::view()
+        };
+        let (both, alone) = (view(InSync::BOTH), view(InSync::only(NodeId::A)));
+        let unfit = |view: &View, change: fn(&mut PeerClaim)| {
+            let mut claim = PeerClaim {
+                up: true,
+                active: false,
+                attached: true,
+                eligible: true,
+                handed_over: false,
+                view: view.number,
+            };
+            change(&mut claim);
+            is_unfit(NodeId::B, view, Some(claim))
+        };
+        assert!(!unfit(&both, |_| {}));
+        assert!(unfit(&both, |it| it.eligible = false));
+        assert!(unfit(&alone, |_| {}));
+        // Its disk may be whole once it is attached.
+        assert!(!unfit(&both, |it| (it.attached, it.eligible) = (false, false)));
+        assert!(!unfit(&both, |it| (it.active, it.eligible) = (true, false)));
+        assert!(!unfit(&alone, |it| it.view = it.view.next()));
+        assert!(!is_unfit(NodeId::B, &alone, None));
+    }
+}

@@ -1,0 +1,130 @@
+//! The part of `status` that is about the node and the voters.
+
+use replicator::admin::{
+    AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, NodeStatus,
+};
+use replicator::types::{Ailment, NodeId};
+
+use super::{Moment, StatusContext};
+use crate::daemon::monitors::ping;
+use crate::daemon::quorum::health;
+use crate::daemon::state::board::BoardState;
+
+pub(super) fn cluster_status(
+    context: StatusContext<'_>,
+    board: &BoardState,
+    moment: Moment,
+) -> ClusterStatus {
+    let config = context.config;
+    let count = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
+    let arbitrator_seen = board.node.as_ref().is_some_and(|node| {
+        context.node == NodeId::ARBITRATOR || node.voters[NodeId::ARBITRATOR.index()].seen
+    });
+    ClusterStatus {
+        name: config.cluster.clone(),
+        quorum: board.node.as_ref().is_some_and(|node| node.quorum),
+        voters: count(config.nodes.len()),
+        voters_seen: board
+            .node
+            .as_ref()
+            .map_or(1, |node| count(node.voters_seen)),
+        // `concluded` fills these two.
+        problems: 0,
+        node_problems: Vec::new(),
+        other_nodes: other_nodes(context, board),
+        self_check: board.self_check.clone(),
+        resources: u32::try_from(context.resources.len()).ok(),
+        arbitrator: config.arbitrator().map(|node| ArbitratorStatus {
+            node: node.name.clone(),
+            seen: arbitrator_seen,
+            hears_peer: board.witness,
+            from_copy: (board.node.as_ref())
+                .is_some_and(|node| node.voters[NodeId::ARBITRATOR.index()].from_copy),
+            two_run: board.two_arbitrators,
+        }),
+        store_error: board.store_error.clone(),
+        store_full: board.store_full.clone(),
+        ailing_stores: ailing_stores(context, board, moment),
+        standby: board.automation.standby,
+        maintenance: board.automation.maintenance,
+        frozen: board.automation.frozen,
+        veto_hooks: board.hooks.installed.names(),
+        insecure: config.is_insecure(),
+        tls: Some(config.net.tls.word().to_owned()),
+        tls_mismatch: board.tls_mismatch.clone(),
+        version_mismatch: board.version_mismatch.clone(),
+        without_new_keys: {
+            let lacking = board.without_next_keys.iter();
+            lacking.map(|it| config.node_name(*it).to_owned()).collect()
+        },
+        other_timing: board.node.as_ref().and_then(|node| {
+            let other = |id: &NodeId| node.voters[id.index()].other_timing;
+            let id = [NodeId::A, NodeId::B].into_iter().find(other)?;
+            Some(config.node_name(id).to_owned())
+        }),
+        cut_off: board.cut_off,
+        ping: ping::shown(&board.reach, moment.now),
+        config_drift: {
+            let others = board.config_drift.iter();
+            others.map(|it| config.node_name(*it).to_owned()).collect()
+        },
+        without_file: {
+            let is_back = |id| context.resources.iter().any(|it| it.id() == id);
+            let missing = board.without_file.iter().filter(|(id, _)| !is_back(*id));
+            missing.map(|(_, name)| name.clone()).collect()
+        },
+        unused_files: board.unused_files.clone(),
+        // `Node::status` fills this in.
+        watchdog: None,
+        leases: board.lease_margin.shown(config.quorum.timing),
+        nbd_certificate: (board.certificate_valid.as_ref())
+            .map(|valid| CertificateStatus::new(valid, moment.unix_millis)),
+    }
+}
+
+fn other_nodes(context: StatusContext<'_>, board: &BoardState) -> Vec<NodeStatus> {
+    let of = |id: NodeId| {
+        let node = context.config.node(id).filter(|_| id != context.node)?;
+        let voter = (board.node.as_ref()).map_or_else(Default::default, |it| it.voters[id.index()]);
+        let probed = board.probed[id.index()].clone();
+        // Heartbeats are newer than the last probe, and end what it found as soon as they contradict it.
+        let (seen, unseen) = (voter.seen, !voter.seen && !board.cut_off);
+        Some(NodeStatus {
+            node: node.name.clone(),
+            addresses: node.addresses.iter().map(ToString::to_string).collect(),
+            seen,
+            heard: voter.paths_up != 0,
+            from_copy: voter.from_copy,
+            ignores_this_node: unseen && probed.ignores_this_node,
+            udp_blocked: unseen && !voter.from_copy && probed.udp_blocked,
+            tcp_error: probed.tcp_error.filter(|_| seen),
+            tcp_error_there: probed.tcp_error_there.filter(|_| seen),
+            takeover_blockers: if seen {
+                probed.takeover_blockers
+            } else {
+                Vec::new()
+            },
+            serves: probed.serves,
+        })
+    };
+    NodeId::ALL.into_iter().filter_map(of).collect()
+}
+
+/// The voters whose stores are unwell. If this node's has failed or is full, other fields say so.
+fn ailing_stores(
+    context: StatusContext<'_>,
+    board: &BoardState,
+    moment: Moment,
+) -> Vec<AilingStore> {
+    let of = |node: NodeId| {
+        let ailment = match node == context.node {
+            true => health::store_hangs(board, moment.now).then_some(Ailment::Hangs),
+            false => board.node.as_ref()?.voters[node.index()].store,
+        };
+        ailment.map(|ailment| AilingStore {
+            node: context.config.node_name(node).to_owned(),
+            ailment,
+        })
+    };
+    NodeId::ALL.into_iter().filter_map(of).collect()
+}

@@ -1,0 +1,801 @@
+//! Assembles `status` from what the controller, the shard and the configuration say. Pure.
+
+mod cluster;
+mod compared;
+mod guest;
+mod times;
+mod votes;
+
+use std::num::NonZeroU64;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{
+    FailoverStatus, LatencyStatus, OUTSIDE_WRITES, PAUSED_BY_USER, PathStatus, PeerStatus,
+    PeerVolumeStatus, Problem, ResourceStatus, ResyncSnapshotStatus, ResyncStatus, SCHEMA, Status,
+    UNREADABLE_BYTE, VERIFY_DONE, VolumeStatistics, VolumeStatus, WaitsStatus, rfc3339_seconds,
+};
+use replicator::engine::{Counters, HeldReason, Snapshot, VerifyReport, Waits};
+use replicator::protocol::Refusal;
+use replicator::types::{
+    BLOCK_LEN, BlockCount, ConnectionState, DiskState, Instant, NodeId, ReplicationProtocol,
+    ReplicationState, ResyncRate, Role, View, VolumeRow,
+};
+
+use self::cluster::cluster_status;
+use self::compared::{
+    is_assumed_equal, is_clean, last_resync, last_verify_of_one, own_ranges, verify_status,
+};
+pub(crate) use self::compared::{last_verify, why_words};
+use self::guest::guest_status;
+pub(crate) use self::times::StateTimes;
+use self::votes::{nodes_without_vote, too_few_votes};
+use super::errors;
+use crate::config::{Config, OnNoQuorum, ResourceConfig, VolumeConfig, size_text};
+use crate::daemon::monitors::resync::learnt_at;
+use crate::daemon::net::udp::source_for;
+use crate::daemon::shard::api::{READ_ONLY_SUFFIX, ShardSnapshot, Traffic, VolumeSnapshot};
+use crate::daemon::state::board::{BoardState, Presence, ResourceBoard};
+use crate::daemon::state::counters::Tally;
+
+/// The node and the configuration that a status is about.
+#[derive(Clone, Copy, Debug)]
+pub struct StatusContext<'a> {
+    /// The configuration, without its resources.
+    pub config: &'a Config,
+    /// Protocol of resources that configure none.
+    pub protocol: ReplicationProtocol,
+    /// The configured resources.
+    pub resources: &'a [Arc<ResourceConfig>],
+    /// This node.
+    pub node: NodeId,
+    /// The run directory: where NBD sockets are.
+    pub run_dir: &'a Path,
+}
+
+/// One moment on two clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    /// Time of the monotonic clock, for differences.
+    pub now: Instant,
+    /// Wall-clock time for people: milliseconds since 1970-01-01 UTC.
+    pub unix_millis: u64,
+}
+
+impl Moment {
+    fn seconds_since(self, earlier: Option<Instant>) -> Option<f64> {
+        earlier.map(|at| self.now.since(at).as_secs_f64())
+    }
+
+    /// Date and time of an earlier moment of the monotonic clock.
+    fn date_of(self, earlier: Instant) -> String {
+        let ago = u64::try_from(self.now.since(earlier).as_millis()).unwrap_or(u64::MAX);
+        rfc3339_seconds(self.unix_millis.saturating_sub(ago))
+    }
+}
+
+/// The status of `resource`, or of all if it is `None`. The arbitrator has no resources.
+#[must_use]
+pub fn assemble(
+    context: StatusContext<'_>,
+    board: &BoardState,
+    moment: Moment,
+    resource: Option<&str>,
+) -> Status {
+    let nobody = ResourceBoard::default();
+    let configured = if context.node.is_data() {
+        context.resources
+    } else {
+        &[]
+    };
+    let all: Vec<_> = configured
+        .iter()
+        .map(|it| {
+            resource_status(
+                context,
+                it,
+                board,
+                board.resources.get(&it.id()).unwrap_or(&nobody),
+                moment,
+            )
+        })
+        .collect();
+    let mut status = Status {
+        schema: SCHEMA.to_owned(),
+        generated: rfc3339_seconds(moment.unix_millis),
+        node: context.config.node_name(context.node).to_owned(),
+        cluster: cluster_status(context, board, moment),
+        resources: all,
+    }
+    .concluded();
+    // Only now, since the problems of all resources had to be counted.
+    if let Some(name) = resource {
+        status.resources.retain(|it| it.name == name);
+        let applies = |it: &Problem| it.resource.as_deref().is_none_or(|it| it == name);
+        let cluster = &mut status.cluster;
+        cluster.without_file.clear();
+        cluster.self_check.retain(applies);
+        for other in &mut cluster.other_nodes {
+            other.takeover_blockers.retain(applies);
+        }
+        status.cluster.node_problems = status.node_problems();
+    }
+    status
+}
+
+fn resource_status(
+    context: StatusContext<'_>,
+    resource: &ResourceConfig,
+    board: &BoardState,
+    known: &ResourceBoard,
+    moment: Moment,
+) -> ResourceStatus {
+    let config = context.config;
+    let controller = known.controller.as_ref();
+    let up = known.presence != Presence::Away || controller.is_some_and(|it| it.up);
+    let engine = known.shard.as_ref().filter(|_| up).map(|it| &it.engine);
+    let view = controller.and_then(|it| it.view.as_ref());
+    let lease = Lease {
+        lapsed: controller.is_some_and(|it| it.lease_lapsed),
+        quorum: board.node.as_ref().is_none_or(|node| node.quorum),
+    };
+    let suspended = engine.and_then(|it| suspended(it, lease, config.quorum.on_no_quorum));
+    let protocol = resource.protocol.unwrap_or(context.protocol);
+    ResourceStatus {
+        name: resource.name.clone(),
+        up,
+        changing: up && known.claimed && !known.retried,
+        not_started: up
+            && known.presence == Presence::Away
+            && !known.claimed
+            && !known.retried
+            && known.add_failed.is_none(),
+        unserved_seconds: moment.seconds_since(known.times.unserved),
+        unchanged_seconds: moment.seconds_since(known.times.unchanged()),
+        // Nothing is served between the start of the daemon and the shard's first snapshot.
+        role: up.then(|| engine.map_or(Role::Secondary, |it| it.role)),
+        // While the protocol changes, the engine reports the weaker one.
+        protocol: engine.map_or(protocol, |it| it.protocol),
+        flush_sync: resource.ahead.flush_sync || protocol != ReplicationProtocol::A,
+        failover: resource.failover,
+        io_backend: known
+            .shard
+            .as_ref()
+            .and_then(|it| it.io_backend)
+            .map(str::to_owned),
+        view: view.map(|view| view.number.0),
+        without_vote: controller
+            .map(|it| nodes_without_vote(config, &it.forgot))
+            .unwrap_or_default(),
+        too_few_votes: controller.is_some_and(|it| too_few_votes(it.view.as_ref(), &it.forgot)),
+        removed: controller.is_some_and(|it| it.removed),
+        view_primary: view.map(|view| config.node_name(view.primary).to_owned()),
+        in_sync: view
+            .map(|view| in_sync_names(config, view))
+            .unwrap_or_default(),
+        held: view.is_some_and(|view| view.held),
+        awaited_disk: controller
+            .and_then(|it| it.awaited_disk)
+            .map(|node| config.node_name(node).to_owned()),
+        hook_refusal: known.hook_refusal().map(str::to_owned),
+        sync_paused: engine.is_some_and(|it| it.sync_paused),
+        resync_limit_bytes_per_second: engine
+            .and_then(|it| it.resync_rate.limit())
+            .map(NonZeroU64::get),
+        resync_unlimited: engine.is_some_and(|it| it.resync_rate == ResyncRate::Unlimited),
+        resync_snapshot: known.snapshot.as_ref().map(|kept| ResyncSnapshotStatus {
+            taken: kept.taken.map(|taken| rfc3339_seconds(taken * 1000)),
+            why: kept.why.clone(),
+        }),
+        lossy: view.is_some_and(|view| view.lossy),
+        forced: view.is_some_and(|view| view.forced),
+        data_generation: view.map(|view| format!("{:032x}", view.data_generation.0)),
+        replica: view
+            .and_then(|view| *view.replicas.get(context.node.index())?)
+            .map(|replica| format!("{:032x}", replica.0)),
+        prefer: resource
+            .prefer
+            .map(|node| config.node_name(node).to_owned()),
+        may_promote: up && controller.is_some_and(|it| it.may_promote),
+        suspended: suspended.map(str::to_owned),
+        lease_remaining_seconds: controller
+            .and_then(|it| it.lease_remaining)
+            .map(|left| left.as_secs_f64()),
+        waits: engine.map(|it| waits(&it.waits)),
+        failovers: failovers(&known.tally),
+        disk_hangs: known.tally.disk_hangs,
+        nbd_reconnects: known.shard.as_ref().map_or(0, |it| it.nbd_returns),
+        // `Node::status` fills this in: the processes have to be looked at.
+        idle_clients: Vec::new(),
+        guest: resource
+            .guest
+            .as_ref()
+            .map(|guest| guest_status(context, guest, known, view, board.automation)),
+        volumes: resource
+            .volumes
+            .iter()
+            .enumerate()
+            .map(|volume| volume_status(context, resource, volume, known, up))
+            .collect(),
+        peers: vec![peer_status(context, resource, board, known, engine, moment)],
+        // `Node::status` fills this in, since it knows what was ordered by hand.
+        placement: None,
+        // `concluded` fills these.
+        status: None,
+        action: None,
+        problem: None,
+    }
+}
+
+fn waits(waits: &Waits) -> WaitsStatus {
+    WaitsStatus {
+        total: LatencyStatus::of(&waits.write),
+        local: LatencyStatus::of(&waits.local),
+        wire: LatencyStatus::of(&waits.wire),
+        peer_disk: LatencyStatus::of(&waits.peer_disk),
+        flush: LatencyStatus::of(&waits.flush),
+    }
+}
+
+fn failovers(tally: &Tally) -> Vec<FailoverStatus> {
+    let all = tally.failovers.iter().map(|(reason, took)| FailoverStatus {
+        reason: (*reason).to_owned(),
+        took: LatencyStatus::of(took),
+    });
+    all.collect()
+}
+
+pub(crate) fn in_sync_names(config: &Config, view: &View) -> Vec<String> {
+    [NodeId::A, NodeId::B]
+        .into_iter()
+        .filter(|node| view.in_sync.contains(*node))
+        .map(|node| config.node_name(node).to_owned())
+        .collect()
+}
+
+/// What the controller knows of the lease that a Primary with a peer needs.
+#[derive(Clone, Copy)]
+struct Lease {
+    /// The lease has expired, or did not come in time. The first one comes a moment after the promotion.
+    lapsed: bool,
+    /// A majority of the voters is seen, so that this node can go on without the peer.
+    quorum: bool,
+}
+
+/// Why guests are held: the word after `suspended:`, or `io-error` if they get errors instead.
+///
+/// An engine whose peer is gone does nothing until it gets an input, so it does not notice the end of its lease.
+/// The controller does.
+fn suspended(engine: &Snapshot, lease: Lease, wanted: OnNoQuorum) -> Option<&'static str> {
+    if engine.role != Role::Primary {
+        return None;
+    }
+    let errors = wanted == OnNoQuorum::IoError;
+    let held = match engine.held? {
+        HeldReason::Peer if lease.lapsed && !lease.quorum => HeldReason::Lease,
+        HeldReason::Lease if !lease.lapsed || (lease.quorum && !errors) => HeldReason::Peer,
+        held => held,
+    };
+    Some(match held {
+        HeldReason::Lease => match wanted {
+            OnNoQuorum::SuspendIo => "quorum",
+            OnNoQuorum::IoError => "io-error",
+        },
+        HeldReason::Peer => "peer",
+        HeldReason::NoData => "no-data",
+        HeldReason::Quiesce => "quiesce",
+        HeldReason::Disk => "disk",
+        HeldReason::User => "user",
+    })
+}
+
+fn volume_status(
+    context: StatusContext<'_>,
+    resource: &ResourceConfig,
+    (nr, volume): (usize, &VolumeConfig),
+    known: &ResourceBoard,
+    up: bool,
+) -> VolumeStatus {
+    let shard = known.shard.as_ref().filter(|_| up);
+    let view = known.controller.as_ref().and_then(|it| it.view.as_ref());
+    let own = shard.and_then(|it| it.volumes.get(nr));
+    let of_row = |total: u64| resource.row().blocks(nr, BlockCount(total)).count().0;
+    let size_blocks = match own {
+        Some(own) => Some(own.size_blocks),
+        None => shard
+            .and_then(|it| it.engine.size_blocks)
+            .or(view.map(|view| view.size_blocks))
+            .map(of_row),
+    };
+    let size_blocks = size_blocks.filter(|size| *size > 0);
+    // Of several volumes, show the one that failed.
+    let failed = shard.and_then(|it| it.failed_place.filter(|_| it.volumes.len() > 1));
+    let waits = waits_to_join(own);
+    let export = export_name(resource, nr, volume);
+    let clients = |it: &ShardSnapshot| it.nbd_clients.iter().filter(|it| it.place == nr).count();
+    let socket = context
+        .config
+        .nbd_socket(context.node, context.run_dir, &resource.name);
+    let disk = up.then(|| match shard {
+        Some(_) if known.presence == Presence::Leaving => DiskState::Detaching,
+        Some(shard) if known.retried && shard.engine.disk == DiskState::Diskless => {
+            DiskState::Attaching
+        }
+        Some(shard) => match (shard.engine.disk, failed) {
+            (DiskState::UpToDate, _) if waits => DiskState::Attaching,
+            (DiskState::Diskless, Some(failed)) if failed == nr => DiskState::Failed,
+            (DiskState::Failed, Some(failed)) if failed != nr => DiskState::Detaching,
+            (disk, _) => disk,
+        },
+        None if known.retried => DiskState::Attaching,
+        None => DiskState::Diskless,
+    });
+    let add_failed = known.add_failed.as_ref().filter(|_| up);
+    VolumeStatus {
+        volume: volume.id.0,
+        disk,
+        size_bytes: size_blocks.map(|blocks| blocks.saturating_mul(BLOCK_LEN)),
+        disk_path: Some(volume.replica(context.node).disk.display().to_string()),
+        export: up.then(|| unix_uri(&export, &socket)),
+        export_read_only: (up && resource.read_only_export)
+            .then(|| unix_uri(&format!("{export}{READ_ONLY_SUFFIX}"), &socket)),
+        export_tcp: nbd_tcp_uri(context, &export).filter(|_| up),
+        integrity: shard.is_some_and(|it| it.engine.integrity),
+        nbd_clients: shard.map_or(0, |it| u32::try_from(clients(it)).unwrap_or(u32::MAX)),
+        inflight_requests: shard
+            .filter(|_| nr == 0)
+            .map(|it| u64::try_from(it.engine.inflight).unwrap_or(u64::MAX)),
+        disk_error: match known.presence {
+            Presence::Leaving => Some(errors::STILL_LEAVING.to_owned()),
+            Presence::Away if add_failed.is_some() => {
+                add_failed.map(|why| format!("its NBD socket cannot be created: {why}"))
+            }
+            Presence::Running | Presence::Away => shard.and_then(|it| {
+                let failed = disk == Some(DiskState::Failed);
+                let failure = it.disk_failure.filter(|_| failed);
+                disk_words(it).or_else(|| failure.map(errors::disk_failure_words))
+            }),
+        },
+        statistics: shard
+            .filter(|it| it.engine.disk != DiskState::Diskless)
+            .map(|it| match it.volumes.get(nr) {
+                Some(own) => statistics_of_one(it.engine.counters, nr, own.traffic),
+                None => statistics(it.engine.counters),
+            }),
+    }
+}
+
+/// Bytes that this node has acknowledged to guests and the peer may lack.
+fn lag_bytes(engine: &Snapshot) -> u64 {
+    let marked = behind_since(engine).map_or(0, |_| engine.out_of_sync_blocks);
+    engine.lag_bytes + bytes(marked)
+}
+
+/// Since when the peer lacks what is marked. If this Primary's own disk is being copied to, marks are about that one.
+fn behind_since(engine: &Snapshot) -> Option<Instant> {
+    let is_whole = engine.disk == DiskState::UpToDate;
+    engine.marked_since.filter(|_| is_whole)
+}
+
+/// Whether this is one of several volumes and the view does not reach it yet.
+fn waits_to_join(own: Option<&VolumeSnapshot>) -> bool {
+    own.is_some_and(|own| own.size_blocks == 0)
+}
+
+/// Name of the NBD export of a volume.
+fn export_name(resource: &ResourceConfig, nr: usize, volume: &VolumeConfig) -> String {
+    match nr {
+        0 => resource.name.clone(),
+        _ => format!("{}/{}", resource.name, volume.id.0),
+    }
+}
+
+/// The URI of an export on a Unix socket. Clients may run in another directory than this daemon.
+fn unix_uri(export: &str, socket: &Path) -> String {
+    let absolute = std::path::absolute(socket);
+    let socket = absolute.as_deref().unwrap_or(socket);
+    format!("nbd+unix:///{export}?socket={}", socket.display())
+}
+
+/// URI by which clients of other machines reach an export, if they can.
+fn nbd_tcp_uri(context: StatusContext<'_>, resource: &str) -> Option<String> {
+    let nbd = &context.config.nbd;
+    let address = nbd.listen_of(context.node)?;
+    let scheme = if nbd.tls_dir.is_some() { "nbds" } else { "nbd" };
+    if address.ip().is_unspecified() {
+        let name = context.config.node_name(context.node);
+        return Some(format!("{scheme}://{name}:{}/{resource}", address.port()));
+    }
+    Some(format!("{scheme}://{address}/{resource}"))
+}
+
+fn statistics(counters: Counters) -> VolumeStatistics {
+    VolumeStatistics {
+        reads: counters.reads,
+        read_bytes: counters.read_bytes,
+        writes: counters.writes,
+        written_bytes: counters.written_bytes,
+        flushes: counters.flushes,
+        activity_log_writes: counters.activity_log_writes,
+        bitmap_writes: counters.bitmap_writes,
+        superblock_writes: counters.superblock_writes,
+        io_errors: counters.io_errors,
+        read_errors: counters.read_errors,
+        discarded_bytes: counters.discarded_bytes,
+        mended_blocks: counters.mended_blocks,
+        checksum_errors: counters.checksum_errors,
+        integrity_writes: counters.integrity_writes,
+    }
+}
+
+/// Statistics of one of several volumes. What is counted for the replica as a whole is shown with the first volume.
+fn statistics_of_one(counters: Counters, nr: usize, traffic: Traffic) -> VolumeStatistics {
+    let Traffic {
+        reads,
+        read_bytes,
+        writes,
+        written_bytes,
+        flushes,
+        discarded_bytes,
+    } = traffic;
+    let of_replica = match nr {
+        0 => statistics(counters),
+        _ => VolumeStatistics::default(),
+    };
+    VolumeStatistics {
+        reads,
+        read_bytes,
+        writes,
+        written_bytes,
+        flushes,
+        discarded_bytes,
+        ..of_replica
+    }
+}
+
+fn peer_status(
+    context: StatusContext<'_>,
+    resource: &ResourceConfig,
+    board: &BoardState,
+    known: &ResourceBoard,
+    engine: Option<&Snapshot>,
+    moment: Moment,
+) -> PeerStatus {
+    let peer = context.node.peer();
+    let connection = engine.map_or(ConnectionState::StandAlone, |it| it.connection);
+    let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
+    let told = board
+        .node_at
+        .map_or(Duration::ZERO, |at| moment.now.since(at));
+    let claim = known.controller.as_ref().and_then(|it| it.peer);
+    PeerStatus {
+        node: context.config.node_name(peer).to_owned(),
+        connection,
+        role: engine.map_or(Role::Unknown, |it| it.peer_role),
+        rule: engine.and_then(|it| it.rule).map(|it| it.name().to_owned()),
+        verdict: engine.and_then(super::handshake::word).map(str::to_owned),
+        // The engine measures the link only while it is idle; beacons are answered all the time.
+        rtt_seconds: engine
+            .filter(|it| it.connection == ConnectionState::Connected)
+            .and_then(|it| it.rtt.or_else(|| voter?.rtt))
+            .map(|rtt| rtt.as_secs_f64()),
+        last_seen_seconds: voter
+            .and_then(|voter| voter.last_seen)
+            .filter(|_| connection != ConnectionState::Connected)
+            .map(|ago| (ago + told).as_secs_f64()),
+        disconnected_seconds: engine
+            .and_then(|it| it.disconnected_at)
+            .map(|at| moment.now.since(at).as_secs_f64()),
+        degraded_seconds: moment.seconds_since(known.times.degraded),
+        up: claim.map(|it| it.up),
+        serves: claim.map(|it| it.active),
+        sync_paused: engine.is_some_and(|it| it.peer_sync_paused),
+        refused: engine.and_then(|it| it.refused).map(refusal_words),
+        refused_until: engine
+            .and_then(|it| it.refused)
+            .and_then(|refusal| steps_after(refusal, context, resource, known)),
+        diverged: engine.is_some_and(|it| it.refused == Some(Refusal::Diverged)),
+        reconnects: known.tally.reconnects,
+        disk_ailment: known.controller.as_ref().and_then(|it| it.peer_disk),
+        hold_off_seconds: (known.controller.as_ref())
+            .and_then(|it| it.hold_off)
+            .map(|left| left.as_secs_f64()),
+        link_stalled: engine.is_some_and(|it| it.link_stalled),
+        paths: paths(context, board, known.shard.as_ref()),
+        volumes: {
+            let held = engine.and_then(|it| {
+                held_words(context, board, it).or_else(|| unreadable_words(&resource.row(), it))
+            });
+            let volumes = resource.volumes.iter().enumerate();
+            volumes
+                .map(|volume| {
+                    peer_volume_status(volume, (peer, known), engine, held.as_deref(), moment)
+                })
+                .collect()
+        },
+    }
+}
+
+/// The network paths to the peer.
+fn paths(
+    context: StatusContext<'_>,
+    board: &BoardState,
+    shard: Option<&ShardSnapshot>,
+) -> Vec<PathStatus> {
+    let used = shard.and_then(|it| it.path);
+    let by_path = shard.map_or(&[][..], |it| &it.by_path);
+    let peer = context.node.peer();
+    let addresses = |node| {
+        let node = context.config.node(node);
+        node.map(|it| it.addresses.as_slice()).unwrap_or_default()
+    };
+    let (own, theirs) = (addresses(context.node), addresses(peer));
+    let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
+    let up = voter.filter(|it| it.seen).map_or(0, |it| it.paths_up);
+    let each = theirs.iter().enumerate().map(|(nr, address)| {
+        let socket = source_for(own, nr, *address);
+        let traffic = by_path.get(nr).copied().unwrap_or_default();
+        PathStatus {
+            address: address.to_string(),
+            up: socket.is_some_and(|nr| up >> nr.min(7) & 1 == 1),
+            used: used == Some(nr),
+            sent_bytes: traffic.sent,
+            received_bytes: traffic.received,
+            invalid_frames: traffic.invalid_frames,
+            fault: shard.and_then(|it| *it.path_faults.get(nr)?),
+        }
+    });
+    each.collect()
+}
+
+fn peer_volume_status(
+    (nr, volume): (usize, &VolumeConfig),
+    (peer, known): (NodeId, &ResourceBoard),
+    engine: Option<&Snapshot>,
+    held: Option<&str>,
+    moment: Moment,
+) -> PeerVolumeStatus {
+    let volumes = known.shard.as_ref().map_or(&[][..], |it| &it.volumes);
+    let own = volumes.get(nr).filter(|_| engine.is_some());
+    // Resyncs and verifies belong to the resource, and are shown once.
+    let resync = engine.and_then(|it| it.resync);
+    let running = resync.filter(|it| it.ended.is_none() && nr == resynced_now(volumes));
+    let verify = engine.and_then(|it| it.verify.as_ref());
+    let differs = |it: &VerifyReport| !own_ranges(it, own).is_empty();
+    let verify = verify.filter(|it| nr == 0 || differs(it));
+    let settled = verify
+        .and_then(|it| it.end)
+        .is_some_and(|(at, _)| known.settled >= Some(at));
+    // Everything was copied since, so those differences are gone.
+    let copied_since = resync.is_some_and(|it| {
+        let after = verify.and_then(|verify| verify.end).map(|(at, _)| at);
+        it.full && it.ended.is_some() && after.is_some_and(|at| it.began >= at)
+    });
+    // The other node found differences while it served, later than anything that this node knows.
+    let told = known.peer_found_at.is_some()
+        && engine.is_none_or(|it| learnt_at(it) <= known.peer_found_at);
+    PeerVolumeStatus {
+        volume: volume.id.0,
+        disk: engine.map_or(DiskState::DUnknown, |it| match peer_disk(it, known, peer) {
+            DiskState::UpToDate if waits_to_join(own) => DiskState::Attaching,
+            DiskState::Outdated if it.role == Role::Secondary && leaves_primary_out(known) => {
+                DiskState::Diskless
+            }
+            disk => disk,
+        }),
+        replication: engine.map_or(ReplicationState::Off, replication),
+        assumed_equal: engine.is_some_and(is_assumed_equal),
+        out_of_sync_bytes: engine
+            .filter(|it| it.disk != DiskState::Diskless)
+            // The peer serves for that disk, and lacks nothing.
+            .filter(|it| it.disk != DiskState::Failed || !leaves_primary_out(known))
+            .map(|it| bytes(own.map_or(it.out_of_sync_blocks, |own| own.marked_blocks))),
+        // All volumes share one stream to the peer, so its lag is shown once.
+        lag_bytes: engine.filter(|_| nr == 0).map_or(0, lag_bytes),
+        lag_seconds: engine
+            .filter(|_| nr == 0)
+            .and_then(|it| [it.lag_since, behind_since(it)].into_iter().flatten().min())
+            .map_or(0.0, |since| moment.now.since(since).as_secs_f64()),
+        last_resync: resync
+            .filter(|_| nr == 0)
+            .map(|it| last_resync(&it, engine, moment))
+            .unwrap_or_default(),
+        resync: running.map(|it| {
+            let rate = known.rate.blocks_per_second().map(bytes);
+            let held = held.map(str::to_owned);
+            ResyncStatus::new(bytes(it.done_blocks), bytes(it.total_blocks), rate, held)
+                .limited(engine.and_then(|it| it.resync_pace))
+        }),
+        verify: verify
+            .filter(|it| it.end.is_none() && nr == 0)
+            .map(|it| verify_status(it, known, engine)),
+        last_verify: verify
+            .filter(|_| !told)
+            .and_then(|it| {
+                let all = last_verify(it, it.end?, moment);
+                Some(match own {
+                    None => all,
+                    Some(_) => last_verify_of_one(all, it, nr, own),
+                })
+            })
+            // A verify that ended early does not hide what an earlier one found, possibly in an earlier run.
+            .filter(|it| {
+                let tells = it.why.as_deref() == Some(VERIFY_DONE) || it.unrepaired_bytes() > 0;
+                tells || known.found.is_none()
+            })
+            .or_else(|| known.found.clone().filter(|_| nr == 0))
+            .filter(|it| told || is_clean(it) || !(copied_since || settled)),
+    }
+}
+
+/// State of the peer's replica. An engine that has had no disk since its start knows no view, so it can only call a
+/// complete replica Consistent.
+fn peer_disk(engine: &Snapshot, known: &ResourceBoard, peer: NodeId) -> DiskState {
+    let view = known.controller.as_ref().and_then(|it| it.view.as_ref());
+    match (engine.peer_disk, view) {
+        (DiskState::Consistent, Some(view)) if view.in_sync.contains(peer) => DiskState::UpToDate,
+        (DiskState::Consistent, Some(_)) => DiskState::Outdated,
+        (DiskState::Consistent, None) if engine.peer_role == Role::Primary => DiskState::UpToDate,
+        (disk, _) => disk,
+    }
+}
+
+/// Whether the view leaves out its own Primary, whose disk failed or was detached: guests are served from the other
+/// node's.
+fn leaves_primary_out(known: &ResourceBoard) -> bool {
+    let view = known.controller.as_ref().and_then(|it| it.view.as_ref());
+    view.is_some_and(|it| !it.in_sync.contains(it.primary))
+}
+
+/// The replication state to show. Without a Primary nothing is mirrored; but two equal replicas, which would be
+/// mirrored from the first write on, are shown as `Established`.
+pub(crate) fn replication(engine: &Snapshot) -> ReplicationState {
+    let both = [engine.disk, engine.peer_disk];
+    let equal = both == [DiskState::UpToDate; 2] && engine.out_of_sync_blocks == 0;
+    let connected = engine.connection == ConnectionState::Connected;
+    match engine.replication {
+        ReplicationState::Off if connected && equal => ReplicationState::Established,
+        other => other,
+    }
+}
+
+/// Index of the volume that the running resync has reached: it goes from the first block to the last.
+fn resynced_now(volumes: &[VolumeSnapshot]) -> usize {
+    let marked = volumes.iter().position(|volume| volume.marked_blocks > 0);
+    marked.unwrap_or(volumes.len().saturating_sub(1))
+}
+
+/// Why the running resync is paused or slowed down, in words.
+fn held_words(context: StatusContext<'_>, board: &BoardState, engine: &Snapshot) -> Option<String> {
+    let paused = matches!(
+        engine.replication,
+        ReplicationState::PausedSyncS | ReplicationState::PausedSyncT
+    );
+    if paused && (engine.sync_paused || engine.peer_sync_paused) {
+        return Some(PAUSED_BY_USER.to_owned());
+    }
+    if paused {
+        let first = awaited(context, board, engine).unwrap_or("another one");
+        return Some(format!("paused:waiting-for {first}"));
+    }
+    throttled_words(engine)
+}
+
+/// Names the unreadable block that keeps the running resync from ending, by its offset in the volume.
+fn unreadable_words(row: &VolumeRow, engine: &Snapshot) -> Option<String> {
+    let block = engine.resync?.unreadable?;
+    let start = row.start(row.place_of(block));
+    Some(format!("{UNREADABLE_BYTE}{}", bytes(block.0 - start.0)))
+}
+
+/// Name of the resource whose resync this one waits for: the most important one that is running in the same
+/// direction.
+fn awaited<'a>(
+    context: StatusContext<'a>,
+    board: &BoardState,
+    engine: &Snapshot,
+) -> Option<&'a str> {
+    let direction = match engine.replication {
+        ReplicationState::PausedSyncT => ReplicationState::SyncTarget,
+        _ => ReplicationState::SyncSource,
+    };
+    let goes_on = |it: &&Arc<ResourceConfig>| {
+        let shard = board.shard_state(it.id());
+        shard.is_some_and(|it| it.engine.replication == direction)
+    };
+    let first = context.resources.iter().filter(goes_on);
+    first
+        .min_by_key(|it| it.priority)
+        .map(|it| it.name.as_str())
+}
+
+/// Says that the resync is slowed down because guests come first.
+fn throttled_words(engine: &Snapshot) -> Option<String> {
+    let latency = engine.throttled?.as_secs_f64() * 1000.0;
+    let digits = usize::from(latency < 10.0);
+    Some(format!("throttled:guest-latency {latency:.digits$}ms"))
+}
+
+fn bytes(blocks: u64) -> u64 {
+    blocks.saturating_mul(BLOCK_LEN)
+}
+
+/// What to do about a refusal that only a new replica on the Secondary ends.
+fn steps_after(
+    refusal: Refusal,
+    context: StatusContext<'_>,
+    resource: &ResourceConfig,
+    known: &ResourceBoard,
+) -> Option<String> {
+    let view = known.controller.as_ref()?.view?;
+    let (name, node) = (
+        &resource.name,
+        context.config.node_name(view.primary.peer()),
+    );
+    let primary = context.config.node_name(view.primary);
+    let renew = format!(
+        "twinadm down {name} && twinadm create-md {name} --force && twinadm up {name}; then, on {primary}: twinadm \
+         connect {name}"
+    );
+    match refusal {
+        Refusal::SizeMismatch => {
+            let size = size_text(bytes(view.size_blocks));
+            Some(format!(
+                "on {node}, whose disk needs a size of {size} (lvextend, truncate -s): {renew}"
+            ))
+        }
+        Refusal::NotAsSaid => {
+            let disk = &resource.volumes.first()?.replica(view.primary.peer()).disk;
+            let disk = disk.to_string_lossy();
+            let (overwrite, source) = (quoted(&disk), format!("{node}:{disk}"));
+            Some(format!(
+                "if the data on {node} may be lost, there: twinadm down {name} && twinadm create-md {name} --force \
+                 --yes-overwrite={overwrite} && twinadm up {name}; then, on {primary}: twinadm connect {name}. If it is \
+                 the good data, on {primary}: twinadm secondary {name} && twinadm remove {name}; delete the disk of \
+                 {primary}, then: twinadm adopt {name} --source {}",
+                quoted(&source)
+            ))
+        }
+        _ => None,
+    }
+}
+
+/// Why a session was refused, in words.
+#[must_use]
+pub fn refusal_words(refusal: Refusal) -> String {
+    match refusal {
+        Refusal::Foreign => {
+            "the peer's replica belongs to another resource, or to one with other volumes"
+        }
+        Refusal::Diverged => "the two replicas have different histories",
+        Refusal::SizeMismatch => "the Secondary's replica is smaller than the volume",
+        Refusal::BothActive => "both nodes claimed to be Primary",
+        Refusal::Sealed => "one node has been superseded",
+        Refusal::UnknownReplica => "the peer's replica is not the one that the view recorded",
+        Refusal::NotAsSaid => {
+            "the Secondary's disk holds data that differs from the Primary's, and no operator has said that it may be \
+             lost, so nothing is copied over it"
+        }
+        _ => "the handshake was refused",
+    }
+    .to_owned()
+}
+
+/// Why the disk could not be attached, or cannot be used, in words.
+pub(crate) fn disk_words(shard: &ShardSnapshot) -> Option<String> {
+    if shard.engine.held == Some(HeldReason::Disk) {
+        return Some("the disk does not answer".to_owned());
+    }
+    if shard.engine.outside_writes {
+        return Some(OUTSIDE_WRITES.to_owned());
+    }
+    shard
+        .attach_error
+        .as_ref()
+        .map(errors::attach_failure_words)
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,582 @@
+//! The control socket: JSON lines between `twinadm` and the daemon.
+//!
+//! Owns the listener and one thread per client. Requests that other nodes pass on come as [`IncomingCalls`] and are
+//! served alike. Knows nothing of what the verbs do: a [`ControlHandler`] does. A malformed request gets one line
+//! that says what was wrong, or the connection is closed; a client that sends no request is dropped after
+//! [`REQUEST_TIMEOUT`].
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::os::fd::AsFd;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{getsockopt, sockopt};
+use nix::unistd::Uid;
+use replicator::admin::{ErrorId, ErrorReport, REQUEST_LEN_MAX, Request, Response};
+use replicator::io::clock;
+use replicator::protocol::ForwardPreamble;
+use replicator::types::NodeId;
+
+use super::incoming_calls::IncomingCalls;
+use crate::daemon::net::incoming::{Call, IncomingCall};
+use crate::daemon::net::wire::Wire;
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::socket_group;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+
+/// Clients served at once. Scripts ask one question at a time, but `events2` and orders that wait keep their permit
+/// for long. Further clients are refused as busy.
+pub const CLIENTS_MAX: usize = 64;
+
+/// How long a client may take to send its request line.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a client may leave an answer unread before it is dropped.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause after an accept failed because no descriptor was left: the listener stays readable.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Name of the socket in the run directory.
+pub const CONTROL_SOCKET: &str = "control.sock";
+
+/// Its name until it is served.
+const CONTROL_SOCKET_NEW: &str = "control.sock.new";
+
+/// The client that sent a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Asker {
+    /// Whether it may change anything: root or the daemon's own user.
+    pub may_change: bool,
+    /// The node that passed the request on says that the client may change things, but that was not believed: the
+    /// caller need not be that node's daemon.
+    pub doubted: bool,
+    /// Its user id, named in refusals.
+    pub uid: u32,
+    /// Its process id, if it runs on this machine.
+    pub pid: Option<i32>,
+    /// The node that passed the request on; `None`: the client is on this machine.
+    pub relayed_by: Option<NodeId>,
+}
+
+impl Asker {
+    /// This daemon itself, when it gives another node an order that no client has given.
+    pub const DAEMON: Self = Self {
+        may_change: true,
+        doubted: false,
+        uid: 0,
+        pid: None,
+        relayed_by: None,
+    };
+}
+
+/// Sends a handler's answers to the client.
+pub trait Answers {
+    /// Sends one answer as a line.
+    ///
+    /// # Errors
+    /// When the client is gone or does not read.
+    fn send(&mut self, response: &Response) -> io::Result<()> {
+        let mut line = serde_json::to_vec(response)?;
+        line.push(b'\n');
+        self.send_line(&line)
+    }
+    /// Sends one line as it is, its end included.
+    ///
+    /// # Errors
+    /// When the client is gone or does not read.
+    fn send_line(&mut self, line: &[u8]) -> io::Result<()>;
+    /// Whether the client has closed its end. Streams check this while they have nothing to send.
+    fn is_gone(&self) -> bool;
+    /// The connection itself, if another node made it: for data that is not sent in lines.
+    fn wire(&mut self) -> Option<&mut Wire> {
+        None
+    }
+}
+
+/// Carries out requests. Called on the client's thread, and may wait.
+pub trait ControlHandler: Send + Sync + 'static {
+    /// Answers `request` with any number of lines, the last one final.
+    ///
+    /// # Errors
+    /// When the client is gone.
+    fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()>;
+    /// Serves an NBD client that the peer forwards. The peer's call has not been answered yet.
+    fn take_client(&self, stream: Wire, preamble: ForwardPreamble);
+}
+
+/// The listening socket. Its path is removed when this is dropped.
+#[derive(Debug)]
+pub struct ControlServer {
+    path: PathBuf,
+    stop: Arc<Mailbox<()>>,
+    stopping: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl ControlServer {
+    /// Creates the socket in `run_dir`, replacing a left-over one, and serves it and the calls of other nodes.
+    ///
+    /// # Errors
+    /// If the socket or the thread cannot be made.
+    pub fn start(
+        run_dir: &Path,
+        handler: Arc<dyn ControlHandler>,
+        calls: IncomingCalls,
+    ) -> io::Result<Self> {
+        let path = run_dir.join(CONTROL_SOCKET);
+        let listener = listen(run_dir)?;
+        let stop = Arc::new(Mailbox::new(1)?);
+        let stopping = Arc::new(AtomicBool::new(false));
+        let acceptor = Acceptor {
+            listener,
+            handler,
+            calls,
+            stop: Arc::clone(&stop),
+            stopping: Arc::clone(&stopping),
+            clients: Arc::new(AtomicUsize::new(0)),
+        };
+        let thread = spawn_named("control", STACK_LEN, move || acceptor.run())?;
+        publish(run_dir)?;
+        Ok(Self {
+            path,
+            stop,
+            stopping,
+            thread: Some(thread),
+        })
+    }
+}
+
+impl Drop for ControlServer {
+    fn drop(&mut self) {
+        self.stopping.store(true, Ordering::Release);
+        self.stop.wake();
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
+            tracing::error!("the control thread panicked");
+        }
+        // The path is still this process's: the lock on the run directory keeps other daemons away.
+        drop(fs::remove_file(&self.path));
+    }
+}
+
+/// Creates a nonblocking control socket in `run_dir`, which clients find after [`publish`].
+pub(crate) fn listen(run_dir: &Path) -> io::Result<UnixListener> {
+    let new = run_dir.join(CONTROL_SOCKET_NEW);
+    match fs::remove_file(&new) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let listener = UnixListener::bind(&new)?;
+    // The group may connect; what a client may do is decided for each request, by its credentials.
+    socket_group::share_control(&new)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// Gives the socket its name. Call it last, so that a client that sees the path also gets an answer.
+pub(crate) fn publish(run_dir: &Path) -> io::Result<()> {
+    fs::rename(
+        run_dir.join(CONTROL_SOCKET_NEW),
+        run_dir.join(CONTROL_SOCKET),
+    )
+}
+
+struct Acceptor {
+    listener: UnixListener,
+    handler: Arc<dyn ControlHandler>,
+    calls: IncomingCalls,
+    stop: Arc<Mailbox<()>>,
+    stopping: Arc<AtomicBool>,
+    clients: Arc<AtomicUsize>,
+}
+
+impl Acceptor {
+    fn run(&self) {
+        while !self.stopping.load(Ordering::Acquire) {
+            let mut fds: Vec<_> = [self.listener.as_fd(), self.stop.as_fd()]
+                .into_iter()
+                .chain([self.calls.from_shard.as_fd()])
+                .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
+                .collect();
+            poll_until(&mut fds, None);
+            for IncomingCall { stream, call } in self.calls.from_shard.drain() {
+                self.admit_call(TcpStream::from(stream), call);
+            }
+            if let Some(stream) = accepted(self.listener.accept(), &self.stop) {
+                admit(stream, &self.clients, &self.handler);
+            }
+        }
+    }
+
+    fn admit_call(&self, stream: TcpStream, call: Call) {
+        let handler = Arc::clone(&self.handler);
+        if let Some(call) = self.calls.begin(stream, Some(call)) {
+            spawn_client(move || call.serve(&*handler));
+        }
+    }
+}
+
+/// The connection that a listener gave, if one waited. After a failure this pauses, unless `wake` is woken.
+pub(crate) fn accepted<S, A>(result: io::Result<(S, A)>, wake: &Mailbox<()>) -> Option<S> {
+    match result {
+        Ok((stream, _)) => return Some(stream),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+        Err(error) => {
+            tracing::warn!(%error, "control: accepting failed");
+            let mut fds = [PollFd::new(wake.as_fd(), PollFlags::POLLIN)];
+            poll_until(&mut fds, Some(clock::now().plus(ACCEPT_PAUSE)));
+        }
+    }
+    None
+}
+
+/// Serves a client of a control socket, unless that has too many; `clients` counts them.
+pub(crate) fn admit(
+    stream: UnixStream,
+    clients: &Arc<AtomicUsize>,
+    handler: &Arc<dyn ControlHandler>,
+) {
+    let Some(permit) = ConnectionPermit::take(clients, CLIENTS_MAX) else {
+        refuse_busy(stream);
+        return;
+    };
+    let handler = Arc::clone(handler);
+    spawn_client(move || {
+        let _permit = permit;
+        serve(stream, &*handler)
+    });
+}
+
+/// Starts the thread of one client.
+pub(crate) fn spawn_client(serve: impl FnOnce() -> io::Result<()> + Send + 'static) {
+    let spawned = spawn_named("control-client", STACK_LEN, move || {
+        if let Err(error) = serve() {
+            tracing::debug!(%error, "a control client disconnected");
+        }
+    });
+    if let Err(error) = spawned {
+        tracing::warn!(%error, "control: cannot start a thread for a client");
+    }
+}
+
+/// The right to be one of a limited number of connections, given back when dropped.
+pub(crate) struct ConnectionPermit(Arc<AtomicUsize>);
+
+impl ConnectionPermit {
+    /// Takes a permit, unless `taken` has reached `max`.
+    pub(crate) fn take(taken: &Arc<AtomicUsize>, max: usize) -> Option<Self> {
+        let permit = Self(Arc::clone(taken));
+        // Dropping `permit` gives the count back when there was no room.
+        (taken.fetch_add(1, Ordering::AcqRel) < max).then_some(permit)
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+/// A client's socket, from this machine or from another node; blocking.
+pub(crate) trait ClientStream: Read + Write + AsFd {
+    /// The events to poll for, and those that mean that the client is gone. A hang-up is reported without being asked
+    /// for.
+    fn gone(&self) -> (PollFlags, PollFlags);
+    /// Whether the other end is gone. Does not wait.
+    fn is_gone(&self) -> bool {
+        let (asked, gone) = self.gone();
+        let mut fds = [PollFd::new(self.as_fd(), asked)];
+        poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| {
+            ready > 0
+                && fds[0]
+                    .revents()
+                    .is_some_and(|events| events.intersects(gone))
+        })
+    }
+    /// Sets after which time a read fails.
+    fn limit_read(&self, timeout: Duration) -> io::Result<()>;
+    /// Tells the client that nothing more will come. TLS needs this to tell an end from a cut connection.
+    fn send_close_notify(&mut self) {}
+    /// See [`Answers::wire`].
+    fn wire(&mut self) -> Option<&mut Wire> {
+        None
+    }
+}
+
+impl ClientStream for UnixStream {
+    fn gone(&self) -> (PollFlags, PollFlags) {
+        // A client that only shut its sending side still listens.
+        (PollFlags::empty(), PollFlags::POLLHUP | PollFlags::POLLERR)
+    }
+
+    fn limit_read(&self, timeout: Duration) -> io::Result<()> {
+        self.set_read_timeout(Some(timeout))
+    }
+}
+
+fn refuse_busy(stream: UnixStream) {
+    let mut answers = StreamAnswers(Box::new(stream));
+    let why = format!("{CLIENTS_MAX} clients are being served");
+    let report = ErrorReport::new(ErrorId::Busy, "too many clients on the control socket", why);
+    // Does not block the accepting thread: the buffer of a new socket has room for one line.
+    drop(answers.send(&Response::Error(report)));
+}
+
+struct StreamAnswers(Box<dyn ClientStream>);
+
+impl Answers for StreamAnswers {
+    fn send_line(&mut self, line: &[u8]) -> io::Result<()> {
+        self.0.write_all(line)
+    }
+
+    fn is_gone(&self) -> bool {
+        self.0.is_gone()
+    }
+
+    fn wire(&mut self) -> Option<&mut Wire> {
+        self.0.wire()
+    }
+}
+
+fn serve(stream: UnixStream, handler: &dyn ControlHandler) -> io::Result<()> {
+    stream.set_nonblocking(false)?;
+    stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+    let credentials = getsockopt(&stream, sockopt::PeerCredentials)?;
+    let uid = credentials.uid();
+    let asker = Asker {
+        may_change: uid == 0 || uid == Uid::effective().as_raw(),
+        doubted: false,
+        uid,
+        // 0 means a process in another PID namespace.
+        pid: Some(credentials.pid()).filter(|pid| *pid > 0),
+        relayed_by: None,
+    };
+    converse(Box::new(stream), asker, handler)
+}
+
+/// Reads one request and has `handler` answer it.
+pub(crate) fn converse(
+    mut stream: Box<dyn ClientStream>,
+    asker: Asker,
+    handler: &dyn ControlHandler,
+) -> io::Result<()> {
+    let line = read_line(&mut *stream)?;
+    let mut answers = StreamAnswers(stream);
+    let answered = match parse(&line) {
+        Ok(Some(request)) => handler.handle(request, asker, &mut answers),
+        // Opened and closed, by a health check for instance.
+        Ok(None) => Ok(()),
+        Err(why) => {
+            let what = "this is not a request to twinblk";
+            let report = ErrorReport::new(ErrorId::BadRequest, what, why);
+            answers.send(&Response::Error(report))
+        }
+    };
+    answers.0.send_close_notify();
+    answered
+}
+
+/// Reads the first line, but at most one byte more than a request may have. All of it has to come within
+/// [`REQUEST_TIMEOUT`]: a client that sent a byte now and then would keep its permit for ever.
+fn read_line(stream: &mut dyn ClientStream) -> io::Result<Vec<u8>> {
+    let deadline = clock::now().plus(REQUEST_TIMEOUT);
+    let mut line = Vec::new();
+    let mut piece = [0; 1024];
+    while line.len() <= REQUEST_LEN_MAX && !line.contains(&b'\n') {
+        let left = deadline.since(clock::now());
+        if left.is_zero() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        stream.limit_read(left)?;
+        match stream.read(&mut piece) {
+            Ok(0) => break,
+            Ok(len) => line.extend_from_slice(&piece[..len]),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    // One request per connection: what follows it is not read.
+    let end = line
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .map_or(line.len(), |at| at + 1);
+    line.truncate(end);
+    Ok(line)
+}
+
+/// Parses a request; `None` if the line is empty. `Err` is a message that says what is wrong.
+fn parse(line: &[u8]) -> Result<Option<Request>, String> {
+    if line.is_empty() {
+        return Ok(None);
+    }
+    if line.len() > REQUEST_LEN_MAX {
+        return Err(format!("the line is longer than {REQUEST_LEN_MAX} bytes"));
+    }
+    serde_json::from_slice(line)
+        .map(Some)
+        .map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::{Verb, VersionInfo};
+
+    use super::*;
+    use crate::daemon::rpc::incoming_calls::CallPolicy;
+    use crate::daemon::rpc::join_issuer::Issuer;
+    use crate::test_dir::TestDir;
+
+    /// Answers `version` and waits in `events2` until the client is gone.
+    struct Echo;
+
+    impl ControlHandler for Echo {
+        fn take_client(&self, _: Wire, _: ForwardPreamble) {}
+
+        fn handle(
+            &self,
+            request: Request,
+            _asker: Asker,
+            answers: &mut dyn Answers,
+        ) -> io::Result<()> {
+            if matches!(request.verb, Verb::Events2 { .. }) {
+                while !answers.is_gone() {
+                    let message = "still here".to_owned();
+                    answers.send(&Response::Progress { message })?;
+                }
+                return Ok(());
+            }
+            answers.send(&Response::Version(VersionInfo {
+                program: "echo".to_owned(),
+                version: "0".to_owned(),
+                node: "kvm-a".to_owned(),
+                started: 0.0,
+                config: None,
+            }))
+        }
+    }
+
+    /// No other node calls.
+    fn no_calls() -> IncomingCalls {
+        let policy = CallPolicy {
+            node: NodeId::A,
+            cluster: 0,
+            addresses: Default::default(),
+            names: Default::default(),
+            security: None,
+            issuer: Issuer::default(),
+        };
+        IncomingCalls::new(Arc::new(Mailbox::new(1).unwrap()), policy)
+    }
+
+    /// What the daemon answers to these bytes, until it closes.
+    fn ask(dir: &Path, bytes: &[u8]) -> Vec<Response> {
+        let mut stream = UnixStream::connect(dir.join(CONTROL_SOCKET)).unwrap();
+        // The daemon may have closed before all of a huge line is written: its answer counts.
+        drop(stream.write_all(bytes));
+        drop(stream.shutdown(std::net::Shutdown::Write));
+        let mut text = Vec::new();
+        drop(stream.read_to_end(&mut text));
+        text.split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
+            .map(|line| serde_json::from_slice(line).unwrap())
+            .collect()
+    }
+
+    fn refusal(answers: &[Response]) -> &ErrorReport {
+        match answers {
+            [Response::Error(report)] => report,
+            other => panic!("one refusal expected, not {other:?}"),
+        }
+    }
+
+    #[test]
+    fn whatever_is_no_request_is_answered_with_what_was_wrong() {
+        let dir = TestDir::new("control-garbage");
+        let _server = ControlServer::start(&dir, Arc::new(Echo), no_calls()).unwrap();
+        let deep = [b"[".repeat(5000), b"\n".to_vec()].concat();
+        let nested = b"{\"verb\":\"status\",\"x\":".to_vec();
+        let nested = [nested, b"{\"a\":[".repeat(2500), b"\n".to_vec()].concat();
+        let cases: [&[u8]; 8] = [
+            b"hello\n",
+            b"\xff\xfe\x00\n",
+            b"{}\n",
+            b"{\"verb\":\"explode\"}\n",
+            b"{\"verb\":\"primary\"}\n",
+            b"{\"verb\":",
+            &deep,
+            &nested,
+        ];
+        for bytes in cases {
+            let answers = ask(&dir, bytes);
+            assert_eq!(
+                refusal(&answers).id,
+                ErrorId::BadRequest.code(),
+                "{bytes:?}"
+            );
+            assert!(!refusal(&answers).why.is_empty());
+        }
+        assert_eq!(ask(&dir, b""), [], "opened and closed");
+        let version = ask(&dir, b"{\"verb\":\"version\"}\n");
+        assert!(
+            matches!(&version[..], [Response::Version(_)]),
+            "it still answers"
+        );
+    }
+
+    #[test]
+    fn a_line_without_an_end_is_cut_off_and_not_collected() {
+        let dir = TestDir::new("control-long");
+        let _server = ControlServer::start(&dir, Arc::new(Echo), no_calls()).unwrap();
+        let mut stream = UnixStream::connect(dir.join(CONTROL_SOCKET)).unwrap();
+        // Never ended, never closed by us: the daemon must answer at its limit.
+        stream.write_all(&vec![b'x'; REQUEST_LEN_MAX + 1]).unwrap();
+        let mut text = String::new();
+        stream.read_to_string(&mut text).unwrap();
+        let response: Response = serde_json::from_str(text.trim_end()).unwrap();
+        assert!(refusal(&[response]).why.contains("longer than"));
+    }
+
+    #[test]
+    fn one_client_too_many_is_told_so_and_a_place_is_given_back() {
+        let dir = TestDir::new("control-busy");
+        let _server = ControlServer::start(&dir, Arc::new(Echo), no_calls()).unwrap();
+        let idle: Vec<_> = (0..CLIENTS_MAX)
+            .map(|_| UnixStream::connect(dir.join(CONTROL_SOCKET)).unwrap())
+            .collect();
+        let busy = ask(&dir, b"{\"verb\":\"version\"}\n");
+        assert_eq!(refusal(&busy).id, ErrorId::Busy.code());
+        drop(idle);
+        // Their threads see the closed sockets one after the other.
+        loop {
+            let answers = ask(&dir, b"{\"verb\":\"version\"}\n");
+            match &answers[..] {
+                [Response::Version(_)] => return,
+                _ => assert_eq!(refusal(&answers).id, ErrorId::Busy.code()),
+            }
+        }
+    }
+
+    #[test]
+    fn a_left_over_socket_is_replaced_and_a_stream_ends_with_its_client() {
+        let dir = TestDir::new("control-left-over");
+        drop(UnixListener::bind(dir.join(CONTROL_SOCKET)).unwrap());
+        let server = ControlServer::start(&dir, Arc::new(Echo), no_calls()).unwrap();
+        let mut stream = UnixStream::connect(dir.join(CONTROL_SOCKET)).unwrap();
+        stream.write_all(b"{\"verb\":\"events2\"}\n").unwrap();
+        let mut first = [0; 16];
+        stream.read_exact(&mut first).unwrap();
+        drop(stream);
+        drop(server);
+        assert!(!dir.join(CONTROL_SOCKET).exists());
+    }
+}

@@ -1,0 +1,436 @@
+//! Accepts requests and NBD clients that another node passes on.
+//!
+//! On a data node the shard accepts the connection, reads its first bytes, and hands over what begins like a call.
+//! The arbitrator has no shard, so there the first bytes are read here, too. An accepted request goes to the same
+//! handler as one from the control socket; an NBD client goes back to the shard.
+//!
+//! Nodes identify themselves within TLS. With `tls = "off"` it is enough to call from an address of the cluster,
+//! but not to change anything or to pass an NBD client on: see [`crate::daemon::net::origin`].
+//!
+//! Invariant: a connection that has not shown which node of the cluster it comes from, by a certificate or by its
+//! address, holds a permit for at most twice [`GREETING_TIMEOUT`], and none of those for connections that have.
+
+use std::io::{self, Write};
+use std::net::{IpAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::protocol::{
+    Opening, PREAMBLE_LEN, PreambleReply, PreambleStatus, Purpose, SecurePreamble, VersionRange,
+};
+use replicator::types::NodeId;
+use rustls::Connection;
+
+use super::control_socket::{ANSWER_TIMEOUT, Asker, ConnectionPermit, ControlHandler, converse};
+use super::join_issuer::Issuer;
+use crate::daemon::net::incoming::{Call, IncomingCall};
+use crate::daemon::net::origin::Origin;
+use crate::daemon::net::security::{LogRateLimiter, Security};
+use crate::daemon::net::wire::Wire;
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::peer::relay::{self, RELAYS_MAX, tune};
+
+/// How many connections may be waiting to be judged, each on its own thread. More are closed. The addresses of the
+/// other nodes have as many permits of their own, so that a flood cannot keep their orders out.
+const UNJUDGED_MAX: usize = 64;
+
+/// Time for the first bytes, as on the data links.
+const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Decides which nodes may pass something on to this one.
+#[derive(Clone, Debug)]
+pub struct CallPolicy {
+    /// This node.
+    pub node: NodeId,
+    /// Hash of the cluster's name.
+    pub cluster: u64,
+    /// The configured addresses of each node, by [`NodeId`].
+    pub addresses: [Vec<IpAddr>; 3],
+    /// The names of the nodes, by [`NodeId`].
+    pub names: [String; 3],
+    /// Keys by which nodes identify themselves. `None` with `tls = "off"`: then `addresses` must do.
+    pub security: Option<Arc<Security>>,
+    /// Admits nodes that want to join.
+    pub issuer: Issuer,
+}
+
+impl CallPolicy {
+    /// The answer to a call from `address`. `shown` is the node whose certificate the caller has shown, if any.
+    fn judge(&self, call: &Call, address: IpAddr, shown: Option<NodeId>) -> PreambleStatus {
+        let (versions, ours, cluster, from, to) = match call {
+            Call::Relay(it) => (it.versions, VersionRange::RELAY, it.cluster, it.from, it.to),
+            Call::Forward(it) => (
+                it.versions,
+                VersionRange::FORWARD,
+                it.cluster,
+                it.from,
+                it.to,
+            ),
+            Call::Secure(it) => (
+                it.versions,
+                VersionRange::SECURE,
+                it.cluster,
+                it.from,
+                it.to,
+            ),
+        };
+        let is_known = || match (shown, call) {
+            (Some(shown), _) => shown == from,
+            // The caller shows its certificate after this answer.
+            (None, Call::Secure(_)) => true,
+            (None, _) => self.addresses[from.index()].contains(&address.to_canonical()),
+        };
+        if versions.newest_common(ours).is_none() {
+            PreambleStatus::Version
+        } else if cluster != self.cluster {
+            PreambleStatus::Cluster
+        } else if to != self.node || from == to {
+            PreambleStatus::Node
+        } else if shown.is_none() && !self.begins_rightly(call) {
+            PreambleStatus::Tls
+        } else if !is_known() {
+            PreambleStatus::Node
+        } else if matches!(call, Call::Forward(_)) && !(to.is_data() && from == to.peer()) {
+            // Only the peer forwards clients. The arbitrator has none, and must not touch the data.
+            PreambleStatus::Node
+        } else {
+            PreambleStatus::Accepted
+        }
+    }
+
+    /// Whether connections to this node begin in this way: with TLS or without, as configured.
+    fn begins_rightly(&self, call: &Call) -> bool {
+        match call {
+            Call::Secure(opening) => match opening.purpose {
+                Purpose::Join => self.issuer.is_here(),
+                Purpose::Call => self.security.is_some(),
+                // On a data node the event loop has taken data links before.
+                Purpose::Link => false,
+            },
+            Call::Relay(_) | Call::Forward(_) => self.security.is_none(),
+        }
+    }
+}
+
+/// Connections of other nodes: where they arrive, and which ones are accepted.
+#[derive(Debug)]
+pub struct IncomingCalls {
+    /// Connections that the shard hands over.
+    pub from_shard: Arc<Mailbox<IncomingCall>>,
+    /// Decides which calls are accepted.
+    pub policy: Arc<CallPolicy>,
+    /// Connections that are not judged yet, from other addresses than those of the nodes.
+    unjudged_unknown: Arc<AtomicUsize>,
+    /// Connections that are not judged yet, from an address of one of the nodes.
+    unjudged_from_nodes: Arc<AtomicUsize>,
+    /// Requests that are being served.
+    relays: Arc<AtomicUsize>,
+}
+
+impl IncomingCalls {
+    /// Calls from these sources, without any connection yet.
+    #[must_use]
+    pub fn new(from_shard: Arc<Mailbox<IncomingCall>>, policy: CallPolicy) -> Self {
+        Self {
+            from_shard,
+            policy: Arc::new(policy),
+            unjudged_unknown: Arc::default(),
+            unjudged_from_nodes: Arc::default(),
+            relays: Arc::default(),
+        }
+    }
+
+    /// Whether a node of the cluster has this address.
+    pub(crate) fn is_of_node(&self, address: IpAddr) -> bool {
+        let mut nodes = self.policy.addresses.iter().flatten();
+        nodes.any(|known| known.to_canonical() == address.to_canonical())
+    }
+
+    /// Admits a new connection for judgement; `call` is its preamble, if the shard has read it. `None` if too many
+    /// wait already: then the connection is closed.
+    pub(crate) fn begin(&self, stream: TcpStream, call: Option<Call>) -> Option<UnjudgedCall> {
+        let taken = match self.is_of_node(stream.peer_addr().ok()?.ip()) {
+            true => &self.unjudged_from_nodes,
+            false => &self.unjudged_unknown,
+        };
+        let Some(permit) = ConnectionPermit::take(taken, UNJUDGED_MAX) else {
+            tracing::debug!("too many unknown clients are waiting: one is disconnected");
+            return None;
+        };
+        Some(UnjudgedCall {
+            stream,
+            call,
+            policy: Arc::clone(&self.policy),
+            relays: Arc::clone(&self.relays),
+            permit,
+        })
+    }
+}
+
+/// A connection that is not judged yet.
+pub(crate) struct UnjudgedCall {
+    stream: TcpStream,
+    call: Option<Call>,
+    policy: Arc<CallPolicy>,
+    relays: Arc<AtomicUsize>,
+    permit: ConnectionPermit,
+}
+
+impl UnjudgedCall {
+    /// Reads the preamble, and returns the hash of the cluster that it names. Nothing proves that yet.
+    pub(crate) fn read_cluster(&mut self) -> io::Result<u64> {
+        self.stream.set_nonblocking(false)?;
+        let call = read_call(&mut Wire::Clear(self.stream.try_clone()?))?;
+        self.call = Some(call);
+        Ok(match call {
+            Call::Relay(it) => it.cluster,
+            Call::Forward(it) => it.cluster,
+            Call::Secure(it) => it.cluster,
+        })
+    }
+
+    /// Has the call judged by the policy, and counted against the limits, of another cluster.
+    pub(crate) fn pass_to(&mut self, calls: &IncomingCalls) {
+        self.policy = Arc::clone(&calls.policy);
+        self.relays = Arc::clone(&calls.relays);
+    }
+
+    /// Reads who calls, answers, and serves the one request. Runs on its own thread.
+    pub(crate) fn serve(self, handler: &dyn ControlHandler) -> io::Result<()> {
+        let stream = self.stream;
+        stream.set_nonblocking(false)?;
+        stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+        tune(&stream)?;
+        let mut wire = Wire::Clear(stream);
+        let call = match self.call {
+            Some(call) => call,
+            None => read_call(&mut wire)?,
+        };
+        let address = wire.socket().peer_addr()?.ip();
+        let (mut wire, call, shown) = match call {
+            Call::Secure(opening) => {
+                let mut status = self.policy.judge(&call, address, None);
+                let joins = opening.purpose == Purpose::Join;
+                let join_permit = joins.then(|| self.policy.issuer.permit()).flatten();
+                if joins && join_permit.is_none() && status == PreambleStatus::Accepted {
+                    status = PreambleStatus::Busy;
+                }
+                answer(&mut wire, status, VersionRange::SECURE, address)?;
+                if status != PreambleStatus::Accepted {
+                    return Ok(());
+                }
+                if joins {
+                    let (_, socket) = wire.into_parts();
+                    return self.policy.issuer.serve(socket, &self.policy);
+                }
+                let mut wire = shake_hands(wire, &opening, &self.policy)?;
+                let call = read_call(&mut wire)?;
+                (wire, call, Some(opening.from))
+            }
+            call => (wire, call, None),
+        };
+        let mut status = self.policy.judge(&call, address, shown);
+        // Find this out before anything is answered, while the other end must still be there.
+        let believed = match shown {
+            Some(_) => true,
+            None => Origin::of(wire.socket()).is_ok_and(Origin::speaks_for_its_node),
+        };
+        let preamble = match call {
+            Call::Relay(preamble) => preamble,
+            Call::Forward(preamble) => {
+                if status == PreambleStatus::Accepted && !believed {
+                    status = PreambleStatus::Node;
+                }
+                if status != PreambleStatus::Accepted {
+                    return answer(&mut wire, status, VersionRange::FORWARD, address);
+                }
+                handler.take_client(wire, preamble);
+                return Ok(());
+            }
+            Call::Secure(_) => return Err(io::Error::other("TLS within TLS")),
+        };
+        let permit = ConnectionPermit::take(&self.relays, RELAYS_MAX);
+        if status == PreambleStatus::Accepted && permit.is_none() {
+            status = PreambleStatus::Busy;
+        }
+        answer(&mut wire, status, VersionRange::RELAY, address)?;
+        if status != PreambleStatus::Accepted {
+            return Ok(());
+        }
+        drop(self.permit);
+        let asker = Asker {
+            may_change: preamble.may_change && believed,
+            doubted: preamble.may_change && !believed,
+            uid: preamble.uid,
+            pid: None,
+            relayed_by: Some(preamble.from),
+        };
+        converse(Box::new(wire), asker, handler)
+    }
+}
+
+/// Makes the TLS handshake, and checks that the certificate is that of the node named in `opening`.
+fn shake_hands(wire: Wire, opening: &SecurePreamble, policy: &CallPolicy) -> io::Result<Wire> {
+    let security = policy.security.as_ref();
+    let peers = security
+        .ok_or_else(|| io::Error::other("TLS is not available here"))?
+        .peers(opening.from);
+    let server = Connection::Server(peers.accept().map_err(io::Error::other)?);
+    let deadline = clock::now().plus(GREETING_TIMEOUT);
+    let wire = wire.secure(server, deadline).inspect_err(|error| {
+        static TOLD: LogRateLimiter = LogRateLimiter::new();
+        if TOLD.may_log_unknown_caller() {
+            let error = relay::words(error);
+            tracing::info!(%error, "the TLS handshake with a caller failed");
+        }
+    })?;
+    let shown = match &wire {
+        Wire::Secure(stream) => stream.peer_certificate(),
+        Wire::Clear(_) => None,
+    };
+    if !peers.is_of(shown, opening.from.index()) {
+        tracing::warn!("a caller has the certificate of another node than it claims to be");
+        return Err(io::Error::other("another node's certificate"));
+    }
+    Ok(wire)
+}
+
+fn answer(
+    wire: &mut Wire,
+    status: PreambleStatus,
+    ours: VersionRange,
+    address: IpAddr,
+) -> io::Result<()> {
+    static TOLD: LogRateLimiter = LogRateLimiter::new();
+    if status != PreambleStatus::Accepted && TOLD.may_log_unknown_caller() {
+        let why = crate::daemon::report::errors::preamble_refusal(status);
+        tracing::info!(%address, "a request that another node forwards is refused: {why}");
+    }
+    // Each preamble has had only one version so far, so the newest one is the version agreed.
+    let version = ours.max;
+    wire.write_all(&PreambleReply { status, version }.encode())
+}
+
+fn read_call(wire: &mut Wire) -> io::Result<Call> {
+    let mut bytes = [0; PREAMBLE_LEN];
+    wire.read_until(&mut bytes, clock::now().plus(GREETING_TIMEOUT))?;
+    match Opening::parse(&bytes) {
+        Ok(Opening::Relay(preamble)) => Ok(Call::Relay(preamble)),
+        Ok(Opening::Forward(preamble)) => Ok(Call::Forward(preamble)),
+        Ok(Opening::Secure(preamble)) => Ok(Call::Secure(preamble)),
+        Ok(Opening::Link(_)) => Err(io::Error::other(
+            "this is a data link, but this node holds no data",
+        )),
+        Err(error) => Err(io::Error::other(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::types::ResourceId;
+
+    use super::*;
+    use replicator::protocol::{ForwardPreamble, RelayPreamble};
+
+    fn policy() -> CallPolicy {
+        CallPolicy {
+            node: NodeId::A,
+            cluster: 7,
+            addresses: ["10.0.0.1", "10.0.0.2", "10.0.0.3"].map(|ip| vec![ip.parse().unwrap()]),
+            names: ["a", "b", "c"].map(str::to_owned),
+            security: None,
+            issuer: Issuer::default(),
+        }
+    }
+
+    #[test]
+    fn only_another_node_of_this_cluster_from_its_own_address_is_let_in() {
+        let good = RelayPreamble {
+            versions: VersionRange::RELAY,
+            cluster: 7,
+            from: NodeId::B,
+            to: NodeId::A,
+            may_change: true,
+            uid: 0,
+        };
+        let judge =
+            |preamble, ip: &str| policy().judge(&Call::Relay(preamble), ip.parse().unwrap(), None);
+        assert_eq!(judge(good, "10.0.0.2"), PreambleStatus::Accepted);
+        assert_eq!(judge(good, "::ffff:10.0.0.2"), PreambleStatus::Accepted);
+        assert_eq!(judge(good, "10.0.0.3"), PreambleStatus::Node);
+        let versions = VersionRange { min: 2, max: 3 };
+        let cases = [
+            (RelayPreamble { versions, ..good }, PreambleStatus::Version),
+            (
+                RelayPreamble { cluster: 8, ..good },
+                PreambleStatus::Cluster,
+            ),
+            (
+                RelayPreamble {
+                    to: NodeId::B,
+                    ..good
+                },
+                PreambleStatus::Node,
+            ),
+        ];
+        for (preamble, status) in cases {
+            assert_eq!(judge(preamble, "10.0.0.2"), status, "{preamble:?}");
+        }
+        let from = NodeId::A;
+        let own = RelayPreamble { from, ..good };
+        assert_eq!(judge(own, "10.0.0.1"), PreambleStatus::Node, "its own");
+        let client = ForwardPreamble {
+            versions: VersionRange::FORWARD,
+            cluster: 7,
+            from: NodeId::B,
+            to: NodeId::A,
+            resource: ResourceId(1),
+        };
+        let judge =
+            |client, ip: &str| policy().judge(&Call::Forward(client), ip.parse().unwrap(), None);
+        assert_eq!(judge(client, "10.0.0.2"), PreambleStatus::Accepted);
+        assert_eq!(judge(client, "10.0.0.9"), PreambleStatus::Node);
+        let from = NodeId::ARBITRATOR;
+        let arbitrators = ForwardPreamble { from, ..client };
+        assert_eq!(judge(arbitrators, "10.0.0.3"), PreambleStatus::Node);
+        let cluster = 8;
+        let client = ForwardPreamble { cluster, ..client };
+        assert_eq!(judge(client, "10.0.0.2"), PreambleStatus::Cluster);
+    }
+    #[test]
+    fn who_showed_a_certificate_is_known_by_it_and_by_nothing_else() {
+        let relay = RelayPreamble {
+            versions: VersionRange::RELAY,
+            cluster: 7,
+            from: NodeId::B,
+            to: NodeId::A,
+            may_change: true,
+            uid: 0,
+        };
+        let judge = |shown| {
+            let address = "192.0.2.1".parse().unwrap();
+            policy().judge(&Call::Relay(relay), address, shown)
+        };
+        assert_eq!(judge(Some(NodeId::B)), PreambleStatus::Accepted);
+        assert_eq!(judge(Some(NodeId::ARBITRATOR)), PreambleStatus::Node);
+        assert_eq!(judge(None), PreambleStatus::Node);
+    }
+
+    #[test]
+    fn without_keys_nobody_is_asked_to_show_any() {
+        for purpose in [Purpose::Call, Purpose::Link, Purpose::Join] {
+            let opening = SecurePreamble {
+                versions: VersionRange::SECURE,
+                cluster: 7,
+                from: NodeId::B,
+                to: NodeId::A,
+                purpose,
+            };
+            let address = "10.0.0.2".parse().unwrap();
+            let status = policy().judge(&Call::Secure(opening), address, None);
+            assert_eq!(status, PreambleStatus::Tls, "{purpose:?}");
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Lets a node join that has a token but no certificate yet: the issuer's side.
+//!
+//! Runs on a thread of the control socket. Whether this node is the issuer is looked up in its files each time,
+//! whatever `[net] tls` is: a cluster gets its keys before it uses them.
+//!
+//! Invariant: a token is used up, durably, before its certificate leaves.
+
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use replicator::io::clock;
+use rustls::Connection;
+
+use super::control_socket::ConnectionPermit;
+use super::incoming_calls::CallPolicy;
+use crate::daemon::net::security::LogRateLimiter;
+use crate::identity::authority::Authority;
+use crate::identity::files::{self, NodeKeys};
+use crate::identity::message::{Admission, JoinAnswer, JoinRefusal, JoinRequest, encode_answer};
+use crate::identity::peers::join_server;
+use crate::identity::stream::SecureStream;
+use crate::identity::tokens::{Redeemed, redeem};
+
+/// Most nodes that may join at the same time: a cluster has only two others.
+const JOINS_MAX: usize = 4;
+
+/// Time for all of it, from the first byte of TLS on.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Refusals are logged at most this often.
+const TELL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Issues certificates to nodes that join, if this node has the cluster's authority.
+#[derive(Clone, Debug, Default)]
+pub struct Issuer {
+    /// The state directory, which may have the keys.
+    pub state_dir: PathBuf,
+    joins: Arc<AtomicUsize>,
+}
+
+impl Issuer {
+    /// An issuer with the keys of this state directory.
+    #[must_use]
+    pub fn new(state_dir: PathBuf) -> Self {
+        Self {
+            state_dir,
+            joins: Arc::default(),
+        }
+    }
+
+    /// Whether the cluster's authority is here.
+    pub(crate) fn is_here(&self) -> bool {
+        files::has_authority(&self.state_dir)
+    }
+
+    /// A permit for a node that joins; `None` if too many do so at the same time.
+    pub(crate) fn permit(&self) -> Option<ConnectionPermit> {
+        ConnectionPermit::take(&self.joins, JOINS_MAX)
+    }
+
+    /// Serves a node that has a permit and was asked to begin TLS.
+    pub(crate) fn serve(&self, socket: TcpStream, policy: &CallPolicy) -> io::Result<()> {
+        let deadline = clock::now().plus(JOIN_TIMEOUT);
+        let left = || deadline.since(clock::now());
+        let keys = NodeKeys::open_newest(&self.state_dir).map_err(io::Error::other)?;
+        let authority = keys.authority(&self.state_dir).map_err(io::Error::other)?;
+        let authority = authority.ok_or_else(|| io::Error::other("no authority"))?;
+        let server = Connection::Server(join_server(&keys).map_err(io::Error::other)?);
+        let mut stream = SecureStream::new(server, socket, left)?;
+        let request = stream.read_message(left)?;
+        let request = JoinRequest::parse(&request).ok_or_else(|| {
+            io::Error::other("the request of the node that wants to join is not understood")
+        })?;
+        let answer = self.decide(&request, &keys, &authority, policy);
+        match &answer {
+            Ok(_) => tracing::info!("{} has joined and now has a certificate", request.node),
+            Err(why) => {
+                // Anybody can cause this, and give any name: only configured names are logged.
+                static TOLD: LogRateLimiter = LogRateLimiter::new();
+                if TOLD.is_due(clock::now(), TELL_INTERVAL) {
+                    let names = &policy.names;
+                    let known = names.iter().find(|name| **name == request.node);
+                    let who = known.map_or("somebody", |name| name);
+                    tracing::warn!("{who} may not join: {why}");
+                }
+            }
+        }
+        stream.write_message(&encode_answer(&answer))?;
+        stream.flush()?;
+        stream.send_close_notify();
+        Ok(())
+    }
+
+    fn decide(
+        &self,
+        request: &JoinRequest,
+        keys: &NodeKeys,
+        authority: &Authority,
+        policy: &CallPolicy,
+    ) -> JoinAnswer {
+        // The token first: a client without one must learn nothing about the configuration.
+        let now = clock::unix_millis() / 1000;
+        let JoinRequest {
+            token,
+            secret,
+            node,
+            ..
+        } = request;
+        match redeem(&self.state_dir, *token, secret, node, now) {
+            Ok(Redeemed::Yes) => {}
+            Ok(Redeemed::ForAnother) => return Err(JoinRefusal::Node),
+            Ok(Redeemed::No) => return Err(JoinRefusal::Token),
+            Err(error) => {
+                tracing::error!("a token cannot be marked as used: {error}");
+                return Err(JoinRefusal::Failed);
+            }
+        }
+        if request.node == keys.node || !policy.names.contains(&request.node) {
+            return Err(JoinRefusal::Node);
+        }
+        let certificate = authority.issue(&request.node, &request.public_key);
+        let certificate = certificate.map_err(|error| {
+            tracing::error!("no certificate can be issued for {}: {error}", request.node);
+            JoinRefusal::Failed
+        })?;
+        Ok(Admission {
+            cluster: keys.cluster.clone(),
+            secret: keys.secret,
+            certificate: certificate.to_vec(),
+            authority: keys.authority.to_vec(),
+        })
+    }
+}

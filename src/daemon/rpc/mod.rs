@@ -1,0 +1,6 @@
+//! The server side of requests: the control socket, calls from other nodes, and the dispatch of verbs to commands.
+
+pub(crate) mod control_socket;
+pub(crate) mod dispatch;
+pub(crate) mod incoming_calls;
+pub(crate) mod join_issuer;

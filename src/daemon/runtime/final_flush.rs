@@ -1,0 +1,64 @@
+//! Waits, before an orderly stop releases the resources, until everything acknowledged is durable on both replicas.
+//!
+//! A silent peer may return at any moment, so its silence does not end the wait. Only the deadline does, and all
+//! resources share it.
+
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::{ResourceId, Role};
+
+use crate::daemon::state::board::{Board, BoardState};
+
+/// Waits, `patience` at most for all resources together, until each one is flushed or not served here. Returns
+/// those that are not.
+pub(crate) fn await_flushes(
+    board: &Board,
+    resources: &[ResourceId],
+    patience: Duration,
+) -> Vec<ResourceId> {
+    let deadline = clock::now().plus(patience);
+    let mut unflushed = resources.to_vec();
+    unflushed.retain(|resource| {
+        let left = deadline.since(clock::now());
+        let flushed = board.wait(left, |state| is_flushed(state, *resource).then_some(()));
+        flushed.is_none()
+    });
+    unflushed
+}
+
+fn is_flushed(state: &BoardState, resource: ResourceId) -> bool {
+    let known = state.resources.get(&resource);
+    let shard = known.and_then(|it| it.shard.as_ref());
+    let serves = shard.is_some_and(|it| it.engine.role == Role::Primary);
+    !serves || known.is_some_and(|it| it.quiesced)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::report::status::tests::serving;
+
+    /// Story: a whole cluster was stopped, and the peer stopped first. Each resource had its own deadline, one
+    /// after the other, so a host with fifty guests took minutes.
+    #[test]
+    fn many_resources_without_a_peer_wait_no_longer_than_one() {
+        const PATIENCE: Duration = Duration::from_millis(200);
+        let board = Board::default();
+        let all: Vec<_> = (0..20)
+            .map(|nr| ResourceId::of_name(&format!("vm-{nr}")))
+            .collect();
+        board.update(|state| {
+            for resource in &all {
+                state.resource(*resource).shard = Some(serving());
+            }
+            state.resource(all[7]).quiesced = true;
+        });
+        let begun = clock::now();
+        let unflushed = await_flushes(&board, &all, PATIENCE);
+        let took = clock::now().since(begun);
+        assert!(took >= PATIENCE && took < PATIENCE * 10, "{took:?}");
+        assert_eq!(unflushed.len(), 19, "the one that is flushed counts");
+        assert!(!unflushed.contains(&all[7]));
+    }
+}

@@ -1,0 +1,131 @@
+//! Before an orderly stop, the Secondary of a resource votes for the view that leaves it out.
+//!
+//! Where every vote is needed, without an arbitrator or while it is away, that view could not be decided once this
+//! node's controller has ended. The guests of the other host would then be held until this node is back, and those
+//! that `[guest]` names would be killed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::engine::AdminRequest;
+use replicator::io::clock;
+use replicator::types::{NodeId, ResourceId, View};
+
+use super::node::Node;
+use super::running::timing;
+use crate::config::ResourceConfig;
+use crate::daemon::state::board::BoardState;
+
+/// How long to wait for the views of all resources together: a few round trips and fsyncs each. If a Primary cannot
+/// go on alone, the wait ends after this time or after twice the suspicion timeout, whichever is longer.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// How many beacon intervals to wait before checking again that a view leaves this node out. A view that counts on
+/// it again may have been under way when the session ended; leaving it out again needs this node's vote, too.
+const SETTLED_BEACONS: u32 = 2;
+
+/// Whether the Primary needs this node, by the newest view known here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Tie {
+    /// The peer serves, and the view counts on this node.
+    Counted,
+    /// The peer serves without this node.
+    LeftOut,
+    /// The peer does not serve, is not heard, or has no disk of its own: it would gain nothing.
+    None,
+}
+
+fn tie(board: &BoardState, resource: ResourceId, node: NodeId) -> Tie {
+    let Some(known) = board.controller_state(resource) else {
+        return Tie::None;
+    };
+    // After a recent hand-over the view names the peer, though its last beacon may not say yet that it serves. If the
+    // peer has handed over, too, no node serves: both are stopping.
+    let served = |view: &View| {
+        let named = view.primary == node.peer() && !view.held;
+        known
+            .peer
+            .is_some_and(|claim| claim.active || (named && !claim.handed_over))
+    };
+    match known.view.filter(|view| served(view) && !known.activated) {
+        Some(view) if !view.in_sync.contains(node.peer()) => Tie::None,
+        Some(view) if view.in_sync.contains(node) => Tie::Counted,
+        Some(_) => Tie::LeftOut,
+        None => Tie::None,
+    }
+}
+
+impl Node {
+    /// Disconnects from each Primary and waits, for a limited time, until it goes on alone.
+    pub(crate) fn part_from_primaries(&self) {
+        let timing = timing(self.config.quorum.timing);
+        let deadline = clock::now().plus(PATIENCE.max(timing.suspicion * 2));
+        let tie_of = |resource: &Arc<ResourceConfig>| {
+            self.board
+                .read(|board| tie(board, resource.id(), self.node))
+        };
+        let mut parting = self.running();
+        parting.retain(|resource| tie_of(resource) != Tie::None);
+        let returns = parting.iter().any(|it| tie_of(it) == Tie::LeftOut);
+        for resource in &parting {
+            self.admin(resource, AdminRequest::Disconnect);
+        }
+        if returns {
+            let settled = timing.beacon * SETTLED_BEACONS;
+            self.board.wait(settled, |_| None::<()>);
+        }
+        for resource in &parting {
+            let left = deadline.since(clock::now());
+            let parted = self.board.wait(left, |board| {
+                (tie(board, resource.id(), self.node) != Tie::Counted).then_some(())
+            });
+            if parted.is_none() {
+                let peer = self.config.node_name(self.node.peer());
+                tracing::warn!(
+                    resource = resource.name,
+                    "the view still counts on this node, so {peer} may hold its guests until this node is back"
+                );
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::types::{InSync, ViewNumber};
+
+    use super::*;
+    use crate::controller::{PeerClaim, ResourceSnapshot};
+    use crate::daemon::report::status::tests::{known_to_the_controller, view, vm};
+
+    #[test]
+    fn a_peer_that_is_stopping_too_is_not_waited_for() {
+        let claim = PeerClaim {
+            up: true,
+            active: false,
+            attached: true,
+            eligible: true,
+            handed_over: false,
+            view: ViewNumber(7),
+        };
+        let tie_to = |peer| {
+            let mut board = BoardState::default();
+            board.resource(vm()).controller = Some(ResourceSnapshot {
+                activated: false,
+                view: Some(View {
+                    in_sync: InSync::BOTH,
+                    ..view()
+                }),
+                peer: Some(peer),
+                ..known_to_the_controller(true)
+            });
+            tie(&board, vm(), NodeId::B)
+        };
+        assert_eq!(tie_to(claim), Tie::Counted, "it is about to serve");
+        let left = PeerClaim {
+            handed_over: true,
+            ..claim
+        };
+        assert_eq!(tie_to(left), Tie::None);
+    }
+}

@@ -1,0 +1,754 @@
+//! All threads of a data node: started in order, watched, and stopped in order.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::num::NonZero;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use nix::poll::{PollFd, PollFlags};
+use nix::sys::signal::Signal;
+use nix::sys::signalfd::SignalFd;
+use replicator::admin::{ErrorId, ErrorReport, Response, UnusedFile};
+use replicator::io::{clock, realtime};
+use replicator::types::{Instant, NodeId, ResourceId};
+
+use super::args::Flags;
+use super::hung_disk::are_gone;
+use super::node::{CONTROLLER_INPUTS_MAX, ControllerRequest, Node, NodeSink};
+use super::prepare::{Sockets, directory_refusal, system};
+use super::start::Failure;
+use crate::config::{Config, TimingProfile, WatchdogMode};
+use crate::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input, Timing};
+use crate::daemon::commands::node::adjust::configured as configured_as;
+use crate::daemon::hypervisor::watchdog::Warden;
+use crate::daemon::hypervisor::{self, GuestsThread};
+use crate::daemon::monitors::drift;
+use crate::daemon::monitors::hooks::{self, HooksThread};
+use crate::daemon::monitors::ping;
+use crate::daemon::monitors::placement::{self, PlacementFile};
+use crate::daemon::monitors::{key_rotation, problems, resync, snapshots};
+use crate::daemon::net::certificates::{Certificates, renewal};
+use crate::daemon::net::forward::Caller;
+use crate::daemon::net::incoming::INCOMING_CALLS_MAX;
+use crate::daemon::net::security::Security;
+use crate::daemon::net::udp::Carrier;
+use crate::daemon::os::listeners::{Inherited, InheritedSockets, KeptListeners};
+use crate::daemon::os::log::message_ids;
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::sd_notify;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::quorum::beacon;
+use crate::daemon::quorum::store::{self, STORE_REQUESTS_MAX, StoreRequest};
+use crate::daemon::report::metrics::{Listen, Server, Source};
+use crate::daemon::rpc::control_socket::ControlServer;
+use crate::daemon::rpc::incoming_calls::{CallPolicy, IncomingCalls};
+use crate::daemon::rpc::join_issuer::Issuer;
+use crate::daemon::shard::api::{
+    InheritedSocket, NbdTcp, ShardCommand, ShardSetup, ShardSink, StoredMarks,
+};
+use crate::daemon::state::automation::AutomationFile;
+use crate::daemon::state::granted_timing::Answered;
+use crate::daemon::state::history::History;
+use crate::daemon::state::resources::Resources;
+use crate::daemon::{Program, shard};
+use crate::guests::watchdog_timeout;
+use crate::voter_store::VoterStore;
+
+/// How long an orderly stop waits for its last threads, all together. The end of an io_uring alone may take 2 s.
+pub(crate) const ENDING_PATIENCE: Duration = Duration::from_secs(10);
+
+/// Environment variable by which a test sets the number of shards.
+const SHARDS_OF_TEST: &str = "TWINBLK_TEST_SHARDS";
+
+pub(crate) fn timing(profile: TimingProfile) -> Timing {
+    match profile {
+        TimingProfile::Fast => Timing::FAST,
+        TimingProfile::Default => Timing::DEFAULT,
+        TimingProfile::Relaxed => Timing::RELAXED,
+    }
+}
+
+/// What was opened and checked before any thread is started.
+pub(crate) struct Prepared {
+    pub(crate) unused_files: Vec<UnusedFile>,
+    pub(crate) store: VoterStore,
+    pub(crate) sockets: Sockets,
+    pub(crate) nbd_tcp: Option<NbdTcp>,
+    pub(crate) security: Option<Arc<Security>>,
+    pub(crate) inherited: InheritedSockets,
+    pub(crate) program_path: PathBuf,
+}
+
+/// How a daemon ended in order.
+pub(crate) enum End {
+    Stopped,
+    /// The process must become `program`, which gets these sockets.
+    Again {
+        program: PathBuf,
+        sockets: Vec<(String, OwnedFd)>,
+    },
+}
+
+/// Why the main thread has to end the process.
+enum EndReason {
+    Stop,
+    Restart,
+    /// The daemon cannot go on; the text says why.
+    Failure(String),
+}
+
+/// All threads of a node.
+pub(crate) struct Running {
+    node: Arc<Node>,
+    beacon: JoinHandle<()>,
+    store: JoinHandle<()>,
+    data: DataThreads,
+    /// Certificates of NBD over TCP.
+    certificates: Option<Arc<Certificates>>,
+}
+
+/// Threads of a node that holds data.
+struct DataThreads {
+    shards: Vec<JoinHandle<()>>,
+    guests: GuestsThread,
+    hooks: HooksThread,
+}
+
+impl DataThreads {
+    /// Starts those besides the shards, which run already. Call it before this node can be activated: it finds the
+    /// guardians of an earlier run.
+    fn start(
+        node: &Arc<Node>,
+        timing: &Timing,
+        shards: Vec<JoinHandle<()>>,
+    ) -> Result<Self, ErrorReport> {
+        Ok(Self {
+            shards,
+            guests: hypervisor::start(node, timing).map_err(failed("thread for the guests"))?,
+            hooks: hooks::start(node).map_err(failed("thread for the hooks"))?,
+        })
+    }
+}
+
+/// Sockets by which NBD clients come to the shards.
+struct NbdSockets {
+    tcp: Option<NbdTcp>,
+    inherited: Vec<InheritedSocket<OwnedFd>>,
+}
+
+impl Running {
+    /// Starts all threads. Their order matters: each finds what it needs, and the beacon thread, through which this
+    /// node may be activated, comes last.
+    pub(crate) fn start(
+        config: Config,
+        id: NodeId,
+        flags: &Flags,
+        prepared: Prepared,
+    ) -> Result<Self, ErrorReport> {
+        let Prepared {
+            unused_files,
+            store,
+            sockets,
+            nbd_tcp,
+            security,
+            mut inherited,
+            program_path,
+        } = prepared;
+        let certificates = nbd_tcp.as_ref().and_then(|it| it.certificates.clone());
+        let settings = controller_settings(&config, id, &store, flags)?;
+        let others = addresses_of_others(&config, id);
+        let carrier = Carrier::new(sockets.datagrams, &others).map_err(failed("UDP sockets"))?;
+        let kept_listeners = KeptListeners::of_this_process(inherited.were_kept_by_manager());
+        let node = make_node(
+            Program::Daemon,
+            program_path,
+            config,
+            &settings,
+            flags,
+            kept_listeners,
+            security,
+        )?;
+        let node = Arc::new(node);
+        note_marks(&node, &store);
+        node.board.update(|board| board.unused_files = unused_files);
+        note_without_file(&node, &store);
+        resync::recall(&node);
+        if let Some(certificates) = &certificates {
+            renewal::note_expiry(&node.board, certificates);
+        }
+        if let Some(nbd_tcp) = &nbd_tcp {
+            node.kept_listeners.keep_tcp(&nbd_tcp.listener);
+        }
+        let nbd_sockets = NbdSockets {
+            tcp: nbd_tcp,
+            inherited: inherited_nbd_sockets(&node, &mut inherited),
+        };
+        inherited.close(&node.kept_listeners);
+        // Before the controller's first turn. At first it takes nothing over anyway, because of grants of an
+        // earlier run (R7).
+        node.tell_automation(node.automation.now());
+        if !lock_memory() {
+            node.board.update(|board| board.refused.push("memory"));
+        }
+        let controller = make_controller(settings.clone())?;
+        let peer = others[id.peer().index()].clone();
+        let setup = shard_setup(&node, &settings, sockets.listeners, peer, nbd_sockets)?;
+        let shards = start_shards(&node, setup).map_err(failed("event loop"))?;
+        let requests = Arc::clone(&node.store);
+        let store = store::start(store, requests, NodeSink(Arc::clone(&node)))
+            .map_err(failed("thread for the voter store"))?;
+        let data = DataThreads::start(&node, &settings.timing, shards)?;
+        let beacon = beacon::start(Arc::clone(&node), controller, carrier)
+            .map_err(failed("beacon thread"))?;
+        Ok(Self {
+            node,
+            beacon,
+            store,
+            data,
+            certificates,
+        })
+    }
+
+    /// Serves until a signal or a failure, then stops in order.
+    pub(crate) fn serve(
+        self,
+        run_dir: &Path,
+        metrics: Option<Listen>,
+        signals: &SignalFd,
+    ) -> Result<End, Failure> {
+        let source: Arc<dyn Source> = Arc::clone(&self.node) as _;
+        let _metrics = metrics
+            .map(|listen| Server::start(listen, source))
+            .transpose()
+            .map_err(failed("thread for the metrics"))?;
+        let ups = self.start_what_was_up();
+        let handler = Arc::clone(&self.node);
+        let calls = Arc::clone(&self.node.incoming_calls);
+        let calls = IncomingCalls::new(calls, call_policy(&self.node));
+        let control = ControlServer::start(run_dir, handler, calls)
+            .map_err(|error| directory_refusal(run_dir, &error))?;
+        tell_ready();
+        log_running(&self.node);
+        key_rotation::start(&self.node).map_err(failed("thread for the keys"))?;
+        placement::start(&self.node).map_err(failed("thread for the placement"))?;
+        resync::start(&self.node).map_err(failed("thread for the upkeep"))?;
+        snapshots::start(&self.node).map_err(failed("thread for snapshots"))?;
+        ping::start(&self.node).map_err(failed("thread that pings"))?;
+        drift::start(&self.node).map_err(failed("thread that compares files"))?;
+        problems::start(&self.node).map_err(failed("thread that logs problems"))?;
+        let again = match self.wait_for_the_end(signals) {
+            EndReason::Stop => false,
+            EndReason::Restart => true,
+            EndReason::Failure(why) => {
+                let what = format!("{} ends", self.node.program);
+                return Err(ErrorReport::new(ErrorId::DaemonGone, what, why).into());
+            }
+        };
+        if !again {
+            // First of all: the other host may be shutting down, too, and hand over at any moment.
+            self.node.tell_controller(Input::Stopping);
+        }
+        drop(control);
+        self.node.board.update(|board| board.stopping = true);
+        for up in ups {
+            up.join().ok();
+        }
+        let node = Arc::clone(&self.node);
+        let ended = self.stop(again);
+        if !again {
+            return Ok(End::Stopped);
+        }
+        if !ended {
+            let what = format!("{} stops, and does not restart automatically", node.program);
+            let why = "a disk does not answer, and a process that waits for a disk cannot start a new program";
+            return Err(ErrorReport::new(ErrorId::DaemonGone, what, why).into());
+        }
+        Ok(End::Again {
+            program: node.program_path.clone(),
+            sockets: node.kept_listeners.take(),
+        })
+    }
+
+    /// Brings up what was up before, on one thread per resource: a slow disk delays only its own.
+    fn start_what_was_up(&self) -> Vec<JoinHandle<()>> {
+        let mut threads = Vec::new();
+        for resource in self.node.resources.all() {
+            if !self.node.claim_what_was_up(&resource) {
+                continue;
+            }
+            let (node, known) = (Arc::clone(&self.node), Arc::clone(&resource));
+            match spawn_named("up", STACK_LEN, move || node.up_again(&known)) {
+                Ok(thread) => threads.push(thread),
+                Err(error) => {
+                    let name = &resource.name;
+                    tracing::error!(
+                        %error,
+                        resource = name,
+                        "no thread can be started that brings it up, so it stays down until: twinadm up {name}"
+                    );
+                    self.node.leave_down(&resource);
+                }
+            }
+        }
+        threads
+    }
+
+    /// Waits for SIGTERM or SIGINT, for `reexec`, or for a failure that ends the process. Handles SIGHUP, and reads
+    /// certificates again that were refused then.
+    fn wait_for_the_end(&self, signals: &SignalFd) -> EndReason {
+        let mut retry_at = clock::now().plus(renewal::RETRY_AFTER);
+        loop {
+            let mut fds = [signals.as_fd(), self.node.ended.as_fd()]
+                .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            poll_until(&mut fds, Some(retry_at));
+            if clock::now() >= retry_at {
+                retry_at = clock::now().plus(renewal::RETRY_AFTER);
+                if let Some(certificates) = &self.certificates {
+                    renewal::begin_retry(&self.node, certificates);
+                }
+            }
+            let (fatal, again) = self
+                .node
+                .board
+                .read(|board| (board.fatal.clone(), board.again));
+            if let Some(why) = fatal {
+                return EndReason::Failure(why);
+            }
+            while let Ok(Some(signal)) = signals.read_signal() {
+                if i32::try_from(signal.ssi_signo) == Ok(Signal::SIGHUP as i32) {
+                    self.begin_adjusting();
+                } else {
+                    return EndReason::Stop;
+                }
+            }
+            if again {
+                return EndReason::Restart;
+            }
+        }
+    }
+
+    /// Handles SIGHUP on a separate thread: the files may be on a disk that hangs, and the main thread must notice
+    /// when to end. If an earlier SIGHUP still waits to be handled, it will read the newest files.
+    fn begin_adjusting(&self) {
+        let node = Arc::clone(&self.node);
+        if node.hangups.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let certificates = self.certificates.clone();
+        let adjust = move || {
+            node.hangups.store(false, Ordering::Release);
+            if let Some(certificates) = certificates {
+                renewal::read_again(&node.board, &certificates);
+            }
+            read_files_again(&node);
+        };
+        if let Err(error) = thread::Builder::new()
+            .name("adjust".to_owned())
+            .spawn(adjust)
+        {
+            self.node.hangups.store(false, Ordering::Release);
+            tracing::error!(%error, "cannot start a thread that reads the files");
+        }
+    }
+
+    /// Stops all threads in order. Returns whether all have ended that another program would have to wait for.
+    fn stop(self, again: bool) -> bool {
+        tracing::info!("stopping");
+        let with_guests = self.node.has_clients();
+        // Before any client is disconnected, so that those that come back wait for the next run.
+        if again || self.node.kept_listeners.manager_has_some() {
+            self.node.kept_listeners.close();
+            self.node.command(ShardCommand::KeepListeners);
+        }
+        self.node.command(ShardCommand::Closing);
+        let DataThreads {
+            shards,
+            guests,
+            hooks,
+        } = self.data;
+        // Guests keep running; their guardians know until when.
+        guests.stop();
+        if again {
+            hooks.hold_back();
+        }
+        if !again {
+            self.node.warden.leave();
+            self.node.hand_over_all();
+            // Wait for these hooks: the other node now takes over the addresses of what was handed over.
+            hooks.settle();
+        }
+        self.node.quiesce_all();
+        if !again {
+            self.node.part_from_primaries();
+        }
+        // If the mailbox is full, the thread is stuck; the process ends either way.
+        if self.node.controller.push(ControllerRequest::Stop).is_ok() {
+            self.beacon.join().ok();
+        }
+        self.node.remove_all(again);
+        // No resource has anything left to record. Stop the store before the shards: a shard may hang as long as a
+        // disk does, and the next process needs the store. If the store takes no requests, it hangs, too.
+        self.node.store.push(StoreRequest::Stop).ok();
+        self.node.command(ShardCommand::Stop);
+        let mut threads = vec![self.store];
+        threads.extend(shards);
+        let ended = are_gone(threads, ENDING_PATIENCE);
+        if !ended {
+            tracing::error!("a disk does not answer: this process can only end when it does");
+            // The next process needs the ports.
+            drop(self.node.kept_listeners.take());
+            // The process is not gone before that disk answers. The service manager counts its own time limits from
+            // this message.
+            sd_notify::tell_manager("STOPPING=1").ok();
+        }
+        if !again || !ended {
+            // Hooks that gave an address to what is served here take it back. If the wait for a disk was in vain,
+            // the leases of guests have expired by now: then all hooks are called.
+            hooks.stop(with_guests && ended);
+        }
+        self.node.history.flush();
+        tracing::info!("stopped");
+        ended
+    }
+}
+
+/// Reads the keys and the configuration again, after SIGHUP.
+pub(crate) fn read_files_again(node: &Node) {
+    if let Some(security) = &node.security {
+        match security.reload(&node.config.cluster) {
+            Ok(()) => {
+                tracing::info!("SIGHUP: new connections between nodes use the new keys");
+            }
+            Err(report) => tracing::error!(
+                id = report.id,
+                "SIGHUP: {} ({}); the previous keys stay in use",
+                report.what,
+                report.why
+            ),
+        }
+    }
+    match node.adjust(None, false) {
+        Ok(Response::Adjusted { changes, .. }) => {
+            tracing::info!(
+                "SIGHUP: {} differences between the files and the running state",
+                changes.len()
+            );
+        }
+        Ok(_) => {}
+        Err(report) => tracing::error!(id = report.id, "{} ({})", report.what, report.why),
+    }
+}
+
+/// The refusal if the system does not give `what`.
+pub(crate) fn failed(what: &'static str) -> impl Fn(io::Error) -> ErrorReport {
+    move |error| system(what, &error)
+}
+
+/// The addresses of the other nodes, by [`NodeId`]; none for this one.
+pub(crate) fn addresses_of_others(config: &Config, id: NodeId) -> [Vec<SocketAddr>; 3] {
+    [NodeId::A, NodeId::B, NodeId::ARBITRATOR].map(|other| {
+        let addresses = config.node(other).map(|node| node.addresses.clone());
+        addresses.filter(|_| other != id).unwrap_or_default()
+    })
+}
+
+/// Keeps the process in memory. Returns whether it may do so.
+pub(crate) fn lock_memory() -> bool {
+    let locked = realtime::lock_memory().inspect_err(|errno| {
+        tracing::info!(
+            "memory may be paged out ({}): on a busy host leases may lapse",
+            errno.desc()
+        );
+    });
+    locked.is_ok()
+}
+
+/// Tells the service manager that the start is complete.
+pub(crate) fn tell_ready() {
+    if let Err(error) = sd_notify::tell_manager("READY=1") {
+        tracing::warn!(%error, "the service manager cannot be notified");
+    }
+}
+
+/// Logs which program runs as which node.
+pub(crate) fn log_running(node: &Node) {
+    tracing::info!(
+        message_id = message_ids::RUNS,
+        "{} {} runs as {} of cluster {}",
+        node.program,
+        env!("CARGO_PKG_VERSION"),
+        node.name(),
+        node.config.cluster
+    );
+}
+
+/// Creates the controller, unless its timing is not safe.
+pub(crate) fn make_controller(settings: ControllerSettings) -> Result<Controller, ErrorReport> {
+    Controller::new(settings, clock::now()).map_err(|error| {
+        let what = "these deadlines are not safe";
+        ErrorReport::new(ErrorId::BadValue, what, error.to_string())
+    })
+}
+
+/// What the controller of this node begins with.
+pub(crate) fn controller_settings(
+    config: &Config,
+    id: NodeId,
+    store: &VoterStore,
+    flags: &Flags,
+) -> Result<ControllerSettings, ErrorReport> {
+    let configured = config.resources.iter();
+    let stored = store.records();
+    Ok(ControllerSettings {
+        node: id,
+        cluster: ResourceId::of_name(&config.cluster).0,
+        voter: store.node().voter,
+        boot_id: clock::boot_id().map_err(failed("boot id"))?,
+        incarnation: store.node().incarnation,
+        timing: timing(config.quorum.timing),
+        answered: timing(Answered::open(&flags.state_dir, config.quorum.timing).longest()),
+        has_arbitrator: config.arbitrator().is_some(),
+        // The clock starts when the host boots.
+        starting_until: Instant::ZERO.plus(BOOT_PATIENCE),
+        seed: clock::random_id().map_err(failed("randomness"))?,
+        configured: configured
+            .map(|resource| configured_as(resource, config.protocol_of(resource)))
+            .collect(),
+        stored: stored
+            .map(|(resource, record)| (resource, *record))
+            .collect(),
+    })
+}
+
+/// Creates the state that all threads share.
+pub(crate) fn make_node(
+    program: Program,
+    program_path: PathBuf,
+    mut config: Config,
+    settings: &ControllerSettings,
+    flags: &Flags,
+    kept_listeners: KeptListeners,
+    security: Option<Arc<Security>>,
+) -> Result<Node, ErrorReport> {
+    let state_dir = &flags.state_dir;
+    let (history, automation, placement) = match program {
+        Program::Daemon => (
+            History::open(state_dir),
+            AutomationFile::open(state_dir),
+            PlacementFile::open(state_dir),
+        ),
+        Program::Arbitrator => (
+            History::in_memory(),
+            AutomationFile::in_memory(),
+            PlacementFile::in_memory(),
+        ),
+    };
+    Ok(Node {
+        program: program.name(),
+        program_path,
+        warden: make_warden(&config, program, &settings.timing, flags),
+        kept_listeners,
+        started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
+        node: settings.node,
+        run_dir: flags.run_dir.clone(),
+        history,
+        state_dir: state_dir.clone(),
+        automation,
+        placement,
+        board: crate::daemon::state::board::Board::default(),
+        ended: Mailbox::new(1).map_err(failed("eventfd"))?,
+        controller: Mailbox::new(CONTROLLER_INPUTS_MAX).map_err(failed("eventfd"))?,
+        store: Arc::new(Mailbox::new(STORE_REQUESTS_MAX).map_err(failed("eventfd"))?),
+        silent_paths: Arc::default(),
+        isolation: Arc::default(),
+        shard: OnceLock::new(),
+        config_dir: flags.config.clone(),
+        resources: Resources::new(std::mem::take(&mut config.resources)),
+        adjusting: Mutex::new(()),
+        hangups: AtomicBool::new(false),
+        orders: AtomicU64::new(1),
+        relays: Arc::new(AtomicUsize::new(0)),
+        measured: Arc::new(AtomicUsize::new(0)),
+        incoming_calls: Arc::new(Mailbox::new(INCOMING_CALLS_MAX).map_err(failed("eventfd"))?),
+        security,
+        net_protocol: Mutex::new(config.net.protocol),
+        resync: Mutex::new(config.resync),
+        config,
+    })
+}
+
+fn shard_setup(
+    node: &Node,
+    settings: &ControllerSettings,
+    listeners: Vec<TcpListener>,
+    peer_addresses: Vec<SocketAddr>,
+    nbd_sockets: NbdSockets,
+) -> Result<ShardSetup, ErrorReport> {
+    let own = node.config.node(node.node).map(|it| it.addresses.clone());
+    let caller = Caller {
+        own: own.unwrap_or_default(),
+        peer: peer_addresses.clone(),
+        security: node.security.clone(),
+    };
+    Ok(ShardSetup {
+        caller: Arc::new(caller),
+        node: node.node,
+        cluster: settings.cluster,
+        listeners,
+        peer_addresses,
+        silent_paths: Arc::clone(&node.silent_paths),
+        lease_changes: Arc::clone(&node.resources.lease_changes),
+        isolation: Arc::clone(&node.isolation),
+        boot_id: settings.boot_id,
+        incarnation: clock::random_id().map_err(failed("randomness"))?,
+        nbd_connections_max: usize::try_from(node.config.nbd.max_connections).unwrap_or(usize::MAX),
+        nbd_tcp: nbd_sockets.tcp,
+        inherited_sockets: nbd_sockets.inherited,
+        security: node.security.clone(),
+    })
+}
+
+/// Creates the daemon's side of the warden. An arbitrator has no guests, and needs no watchdog.
+fn make_warden(config: &Config, program: Program, timing: &Timing, flags: &Flags) -> Arc<Warden> {
+    let wanted = match program {
+        Program::Daemon => config.quorum.watchdog,
+        Program::Arbitrator => WatchdogMode::Off,
+    };
+    let dir = flags.run_dir.join(hypervisor::GUARDIANS);
+    let longest = watchdog_timeout(timing);
+    Arc::new(Warden::new(dir, flags.state_dir.clone(), wanted, longest))
+}
+
+/// Creates the policy by which calls of the configured nodes are accepted.
+pub(crate) fn call_policy(node: &Node) -> CallPolicy {
+    CallPolicy {
+        node: node.node,
+        cluster: node.cluster(),
+        addresses: NodeId::ALL.map(|other| {
+            let known = node.config.node(other).map(|it| it.addresses.iter());
+            known
+                .into_iter()
+                .flatten()
+                .map(|address| address.ip().to_canonical())
+                .collect()
+        }),
+        names: NodeId::ALL.map(|id| {
+            node.config
+                .node(id)
+                .map_or_else(String::new, |it| it.name.clone())
+        }),
+        security: node.security.clone(),
+        issuer: Issuer::new(node.state_dir.clone()),
+    }
+}
+
+/// Takes the inherited sockets in which NBD clients of this node's resources may be waiting, and those of socket
+/// units for resources that may be configured later. From now on all of them are kept: the next run may begin
+/// before the shard takes them.
+fn inherited_nbd_sockets(
+    node: &Node,
+    inherited: &mut InheritedSockets,
+) -> Vec<InheritedSocket<OwnedFd>> {
+    let mut sockets = Vec::new();
+    for resource in node.resources.all() {
+        let path = node
+            .config
+            .nbd_socket(node.node, &node.run_dir, &resource.name);
+        let awaited = node
+            .board
+            .update(|board| board.resource(resource.id()).was_up);
+        // One of our own is wanted only if its resource was up.
+        let wanted = |it: &Inherited| awaited || !it.own;
+        if let Some(Inherited { fd, own }) = inherited.take_path(&path, wanted) {
+            keep(node, &resource.name, &path, &fd, own);
+            sockets.push(InheritedSocket {
+                path,
+                socket: fd,
+                own,
+                awaited,
+            });
+        }
+    }
+    let directory = node.config.nbd_directory(node.node, &node.run_dir);
+    for (bound, Inherited { fd, own }) in inherited.take_given(&directory) {
+        let (Some(name), Some(file)) = (bound.file_stem(), bound.file_name()) else {
+            continue;
+        };
+        let path = directory.join(file);
+        keep(node, &name.to_string_lossy(), &path, &fd, own);
+        sockets.push(InheritedSocket {
+            path,
+            socket: fd,
+            own,
+            awaited: false,
+        });
+    }
+    sockets
+}
+
+fn keep(node: &Node, resource: &str, path: &Path, fd: &OwnedFd, own: bool) {
+    match fd.try_clone() {
+        Ok(fd) => node.kept_listeners.keep_unix(resource, path, fd, own),
+        Err(error) => {
+            tracing::warn!(path = %path.display(), %error, "a socket cannot be kept for the next start")
+        }
+    }
+}
+
+/// Reports resources that were up here and are in no file any more: their guests wait in vain, and their names are
+/// found nowhere else.
+fn note_without_file(node: &Node, store: &VoterStore) {
+    let was_up = store.records().filter(|(_, record)| {
+        // A resource that was removed while this node was away is not missing.
+        record.up && !record.newest().is_some_and(|view| view.is_end())
+    });
+    let missing =
+        was_up.filter(|(id, _)| node.node.is_data() && node.resources.with_id(*id).is_none());
+    let missing: Vec<_> = missing
+        .map(|(id, _)| (id, node.history.name_of(id)))
+        .collect();
+    for (_, name) in &missing {
+        tracing::error!(
+            "{name} was up here, but no valid file defines it any more: it is not served"
+        );
+    }
+    node.board.update(|board| board.without_file = missing);
+}
+
+fn note_marks(node: &Node, store: &VoterStore) {
+    node.board.update(|board| {
+        for (resource, record) in store.records() {
+            let known = board.resource(resource);
+            known.marks = StoredMarks::of(node.node, record);
+            known.was_up = record.up;
+        }
+    });
+}
+
+fn start_shards(node: &Arc<Node>, setup: ShardSetup) -> io::Result<Vec<JoinHandle<()>>> {
+    let count = shard_count();
+    let sink = || Box::new(NodeSink(Arc::clone(node))) as Box<dyn ShardSink>;
+    let started = shard::start(count, setup, sink)?;
+    tracing::debug!(count, "event loops");
+    if node.shard.set(started.handle).is_err() {
+        return Err(io::Error::other("shards were started before"));
+    }
+    Ok(started.threads)
+}
+
+/// Number of shards: chosen by the number of cores, unless a test asks for several where there are few.
+fn shard_count() -> usize {
+    let wanted = std::env::var(SHARDS_OF_TEST).ok();
+    let wanted = wanted.and_then(|count| count.parse().ok());
+    let cores = thread::available_parallelism().map_or(1, NonZero::get);
+    wanted.map_or_else(
+        || shard::shards_for(cores),
+        |count: usize| count.clamp(1, shard::SHARDS_MAX),
+    )
+}

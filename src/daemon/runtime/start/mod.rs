@@ -1,0 +1,360 @@
+//! Starts a daemon from its flags. Every refusal to start comes before `control.sock` appears.
+
+mod addresses;
+pub(crate) mod resource_files;
+
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use replicator::admin::{ErrorId, ErrorReport, UnusedFile};
+use replicator::types::NodeId;
+
+use self::resource_files::Record;
+use super::args::Flags;
+use super::prepare;
+use super::running::{End, Prepared, Running};
+use crate::config::canonical::key_text;
+use crate::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Scope, Tls};
+use crate::daemon::Program;
+use crate::daemon::commands::node::reexec::{HELD_PORTS, collect_children};
+use crate::daemon::hypervisor::watchdog::stop_orphan;
+use crate::daemon::net::security::Security;
+use crate::daemon::os::listeners::InheritedSockets;
+use crate::daemon::os::log;
+use crate::daemon::os::log::Log;
+use crate::daemon::report::errors;
+use crate::voter_store::VoterStore;
+
+/// Why a daemon did not start, or ended.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    /// Message for stderr.
+    pub(crate) text: String,
+    /// Exit code.
+    pub(crate) exit: u8,
+}
+
+impl From<ErrorReport> for Failure {
+    fn from(report: ErrorReport) -> Self {
+        Self {
+            text: errors::render(&report),
+            exit: report.exit,
+        }
+    }
+}
+
+/// The configuration and the keys of a node.
+pub(crate) struct NodeFiles {
+    pub(crate) checked: Checked,
+    pub(crate) node: NodeId,
+    pub(crate) security: Option<Arc<Security>>,
+    /// What is to be logged about this host's addresses.
+    pub(crate) notes: Vec<String>,
+    resources: ResourceFiles,
+}
+
+/// What became of `resources.d`; nothing on an arbitrator.
+#[derive(Default)]
+struct ResourceFiles {
+    in_use: Record,
+    unused: Vec<UnusedFile>,
+    /// The errors of the refused files.
+    errors: Vec<Diagnostic>,
+    /// Whether a refused file may be that of a resource that a running daemon serves.
+    may_lose_served: bool,
+}
+
+impl NodeFiles {
+    /// Reads them, and checks that `program` may run with them.
+    pub(crate) fn read(program: Program, flags: &Flags) -> Result<Self, Failure> {
+        let (mut checked, resources) = load_config(program, flags).map_err(|it| refusal(&it))?;
+        let node = own_id(program, &checked.config, flags)?;
+        let notes = addresses::resolve(&mut checked.config, node)?;
+        let security = Security::open(&checked.config, node, &flags.state_dir)?;
+        Ok(Self {
+            checked,
+            node,
+            security,
+            notes,
+            resources,
+        })
+    }
+}
+
+/// Runs the daemon of a data node until a signal, an order or a failure ends it.
+pub(crate) fn run(flags: &Flags) -> Result<End, Failure> {
+    // Must be first: before this process opens any descriptor of its own.
+    let mut inherited = InheritedSockets::take();
+    // Before anything that takes time or may fail: an abandoned watchdog would reset this host.
+    let orphan = stop_orphan(&flags.run_dir);
+    // Before a newer program takes the place of this one on the disk.
+    let program_path = program_path(std::env::args_os().next(), std::env::current_exe());
+    let NodeFiles {
+        checked,
+        node,
+        security,
+        notes,
+        resources,
+    } = NodeFiles::read(Program::Daemon, flags)?;
+    let (signals, _log) = begin_process(Program::Daemon, &checked.config.log)?;
+    match orphan {
+        None => {}
+        Some(Ok(())) => {
+            tracing::warn!(
+                "the process that fed this host's watchdog was killed; the watchdog is stopped"
+            )
+        }
+        Some(Err(error)) => {
+            tracing::error!(%error, "this host's watchdog is running, but no process feeds it")
+        }
+    }
+    let config = log_warnings(checked, &notes);
+    log_unused(&resources.unused);
+    let addresses = config
+        .node(node)
+        .map(|it| it.addresses.clone())
+        .unwrap_or_default();
+    inherited.close_addresses_but(config.nbd.listen_of(node));
+    let sockets = prepare::bind_all(&addresses)?;
+    let metrics = prepare::bind_metrics(&config.metrics_of(node), &addresses)?;
+    let nbd_tcp = prepare::nbd_tcp(&config, node, &mut inherited)?;
+    let _run_lock = prepare::run_dir(&flags.run_dir)?;
+    prepare::exports(&config, node, &flags.run_dir, &inherited)?;
+    let store = prepare::voter_store(&config, node, &flags.state_dir)?;
+    resources.in_use.write(&flags.state_dir);
+    let prepared = Prepared {
+        unused_files: resources.unused,
+        store,
+        sockets,
+        nbd_tcp,
+        security,
+        inherited,
+        program_path,
+    };
+    let running = Running::start(config, node, flags, prepared)?;
+    running.serve(&flags.run_dir, metrics, &signals)
+}
+
+/// Checks everything that a start needs, except what the running daemon of this node holds.
+pub(crate) fn rehearse(program: Program, flags: &Flags) -> Result<(), Failure> {
+    let NodeFiles {
+        checked,
+        node,
+        resources,
+        ..
+    } = NodeFiles::read(program, flags)?;
+    if resources.may_lose_served {
+        return Err(refusal(&resources.errors));
+    }
+    let config = checked.config;
+    prepare::check_nbd_tcp(&config, node)?;
+    log::check(&log_level(&config.log)?).map_err(log_refusal)?;
+    let held = std::env::var(HELD_PORTS).ok().map(|ports| {
+        let ports = ports.split(',').filter_map(|it| it.parse().ok());
+        ports.collect::<Vec<u16>>()
+    });
+    prepare::check_addresses(&config, node, held)?;
+    prepare::check_directories(&config, node, flags)?;
+    Ok(())
+}
+
+/// Blocks the signals, starts the log and raises limits. Call it before any thread is started, so that all of them
+/// leave the signals to this one.
+pub(crate) fn begin_process(
+    program: Program,
+    wanted: &LogConfig,
+) -> Result<(SignalFd, Log), Failure> {
+    let signals = block_signals().map_err(|error| prepare::system("signals", &error))?;
+    let log =
+        log::start(program.name(), &log_level(wanted)?, wanted.target).map_err(log_refusal)?;
+    collect_children();
+    raise_descriptor_limit();
+    Ok((signals, log))
+}
+
+/// Logs the warnings about a configuration and the `notes` about its addresses, and returns it.
+pub(crate) fn log_warnings(Checked { config, warnings }: Checked, notes: &[String]) -> Config {
+    for note in notes {
+        tracing::warn!("{note}");
+    }
+    for warning in warnings {
+        let place = warning.place.as_ref().map_or_else(String::new, |place| {
+            format!(" ({}:{})", place.path, place.line)
+        });
+        tracing::warn!("[{}] {}{place}", warning.id.code(), warning.message);
+    }
+    if config.is_insecure() {
+        tracing::warn!("[net] insecure = true: everything travels in clear text");
+    }
+    if config.net.tls == Tls::ControlOnly {
+        tracing::warn!("[net] tls = \"control-only\": the guests' data travels in clear text");
+    }
+    config
+}
+
+fn log_level(config: &LogConfig) -> Result<String, ErrorReport> {
+    match std::env::var("TWINBLK_LOG") {
+        Ok(text) if !text.trim().is_empty() => config::parse_log_level(&text)
+            .map_err(|hint| log_refusal(format!("$TWINBLK_LOG is \"{text}\": {hint}"))),
+        _ => Ok(config.level.clone()),
+    }
+}
+
+fn log_refusal(why: String) -> ErrorReport {
+    ErrorReport::new(ErrorId::BadValue, "the log cannot be started", why)
+}
+
+/// Path at which `reexec` looks for a newer program: the name by which this one was started, which may be a link
+/// that leads elsewhere by then, or else the file of this process. Empty if neither is known; then a rehearsal
+/// fails.
+pub(crate) fn program_path(called: Option<OsString>, found: io::Result<PathBuf>) -> PathBuf {
+    let called = called.map(PathBuf::from);
+    called
+        .filter(|path| path.is_absolute() && path.is_file())
+        .or_else(|| found.ok())
+        .unwrap_or_default()
+}
+
+/// Logs the files of `resources.d` that are refused or ignored.
+pub(crate) fn log_unused(files: &[UnusedFile]) {
+    for UnusedFile {
+        file, id, message, ..
+    } in files
+    {
+        match id {
+            Some(id) => tracing::error!("[{id}] {file} is refused: {message}"),
+            None => tracing::warn!("{file} is ignored: {message}"),
+        }
+    }
+}
+
+fn load_config(
+    program: Program,
+    flags: &Flags,
+) -> Result<(Checked, ResourceFiles), Vec<Diagnostic>> {
+    if program == Program::Arbitrator {
+        return Ok((
+            config::load(&flags.config, Scope::Cluster)?,
+            ResourceFiles::default(),
+        ));
+    }
+    let record = Record::read(&flags.state_dir);
+    let usable = record.load(&flags.config)?;
+    let errors: Vec<_> = usable
+        .refused
+        .iter()
+        .flat_map(|it| it.errors.clone())
+        .collect();
+    // A node that has run before starts even without resources, since its peer may need its vote.
+    let is_useless =
+        usable.checked.config.resources.is_empty() && !VoterStore::exists(&flags.state_dir);
+    if is_useless && !errors.is_empty() {
+        return Err(errors);
+    }
+    // A daemon that has left no record may serve any resource.
+    let is_lost = |file| !record.is_of_this_boot() || record.loses(file);
+    let resources = ResourceFiles {
+        may_lose_served: usable.refused.iter().any(is_lost),
+        in_use: Record::of(&usable),
+        unused: resource_files::unused(&usable),
+        errors,
+    };
+    Ok((usable.checked, resources))
+}
+
+fn refusal(mistakes: &[Diagnostic]) -> Failure {
+    // If only permissions are missing, the exit code differs from that of a mistake in a file.
+    let id = match mistakes.iter().all(|it| it.id == ErrorId::Permission) {
+        true => ErrorId::Permission,
+        false => ErrorId::ConfigSyntax,
+    };
+    Failure {
+        text: mistakes.iter().map(Diagnostic::render).collect(),
+        exit: id.exit(),
+    }
+}
+
+fn unknown_node(program: Program, config: &Config, name: &str) -> ErrorReport {
+    let known: Vec<_> = config.nodes.iter().map(|node| node.name.as_str()).collect();
+    let what = format!("there is no [node.{}] in the configuration", key_text(name));
+    let why = format!("it has {}", known.join(", "));
+    let Some(like) = config.node_like(name) else {
+        return ErrorReport::new(ErrorId::UnknownNode, what, why)
+            .next("name one of them with --node NAME");
+    };
+    let why =
+        format!("{why}; a node's name must equal `uname -n` exactly, in capitals and domain, too");
+    let program = program.name();
+    ErrorReport::new(ErrorId::UnknownNode, what, why)
+        .next(format!("start it with --node {like}; for the service, add that to ExecStart: systemctl edit --full {program}"))
+        .next(format!("or rename this host: hostnamectl set-hostname {like}"))
+}
+
+fn own_id(program: Program, config: &Config, flags: &Flags) -> Result<NodeId, ErrorReport> {
+    let Some(id) = config.node_id(&flags.node) else {
+        return Err(unknown_node(program, config, &flags.node));
+    };
+    let role = config.node(id).map(|node| node.role);
+    let (wanted, other) = match program {
+        Program::Daemon => (NodeRole::Data, Program::Arbitrator),
+        Program::Arbitrator => (NodeRole::Arbitrator, Program::Daemon),
+    };
+    if role == Some(wanted) {
+        return Ok(id);
+    }
+    let what = format!("{} does not run as {}", program.name(), flags.node);
+    let why = "the configuration gives that node the other role";
+    Err(
+        ErrorReport::new(ErrorId::ClusterShape, what, why).next(format!(
+            "start {} on that node, or name another node with --node",
+            other.name()
+        )),
+    )
+}
+
+/// Raises the limit of open files as far as the system allows. An NBD connection takes a descriptor, and the usual
+/// soft limit of 1,024, meant for programs with select(2), is less than `max-connections` of two resources.
+fn raise_descriptor_limit() {
+    let raised = getrlimit(Resource::RLIMIT_NOFILE)
+        .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+    if let Err(errno) = raised {
+        tracing::warn!(%errno, "the limit for open files is not changed");
+    }
+}
+
+fn block_signals() -> io::Result<SignalFd> {
+    let mut set = SigSet::empty();
+    for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
+        set.add(signal);
+    }
+    set.thread_block()?;
+    Ok(SignalFd::with_flags(
+        &set,
+        SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK,
+    )?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    #[test]
+    fn a_newer_program_is_looked_for_where_a_link_leads_then() {
+        let dir = TestDir::new("link");
+        let (link, program) = (dir.join("current"), std::env::current_exe().unwrap());
+        std::os::unix::fs::symlink(&program, &link).unwrap();
+        let found = || Ok(program.clone());
+        assert_eq!(program_path(Some(link.clone().into()), found()), link);
+        for called in ["twinblkd", "./twinblkd", "/nonexistent/twinblkd", "/", ""] {
+            assert_eq!(program_path(Some(called.into()), found()), program);
+        }
+        let lost = || Err(io::Error::from(io::ErrorKind::NotFound));
+        assert_eq!(program_path(None, lost()), PathBuf::new());
+    }
+}

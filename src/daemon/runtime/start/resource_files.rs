@@ -1,0 +1,138 @@
+//! Loads a data node's configuration without the files of `resources.d` that are wrong, and records those in use.
+//!
+//! The record decides which of two conflicting files is the newcomer. Until the host boots again it also stands in for
+//! a file that has broken, so that neither `adjust` nor a restart of the daemon takes a disk from a running guest.
+
+use std::path::Path;
+
+use replicator::admin::{ErrorId, ErrorReport, UnusedFile, text::quoted};
+use replicator::io::clock;
+use serde::{Deserialize, Serialize};
+
+use crate::config::{self, Diagnostic, Earlier, FileKind, RefusedFile, SourceFile, Usable};
+use crate::daemon::os::state_file;
+
+/// Name of the record in the state directory.
+const NAME: &str = "resource-files";
+
+/// The files of `resources.d` that were last in use.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    boot_id: String,
+    /// Paths and texts.
+    files: Vec<(String, String)>,
+}
+
+impl Record {
+    /// The record in `state_dir`; an empty one if there is none that can be read.
+    pub(crate) fn read(state_dir: &Path) -> Self {
+        let text = state_file::read(&state_dir.join(NAME)).unwrap_or_default();
+        serde_json::from_str(&text).unwrap_or_default()
+    }
+
+    /// Whether a daemon has written it since this host booted.
+    pub(crate) fn is_of_this_boot(&self) -> bool {
+        Some(&self.boot_id) == boot_id().as_ref()
+    }
+
+    /// Loads the configuration of `config_dir`.
+    ///
+    /// # Errors
+    /// The mistakes of `twinblk.toml`.
+    pub(crate) fn load(&self, config_dir: &Path) -> Result<Usable, Vec<Diagnostic>> {
+        let files = self.files.iter().map(|(path, text)| SourceFile {
+            kind: FileKind::Resources,
+            path: path.clone(),
+            text: text.clone(),
+        });
+        let earlier = Earlier {
+            files: &files.collect::<Vec<_>>(),
+            are_running: self.is_of_this_boot(),
+        };
+        config::load_usable(config_dir, earlier)
+    }
+
+    /// Whether `file` was in use, and nothing stands in for it now.
+    pub(crate) fn loses(&self, file: &RefusedFile) -> bool {
+        let name = Path::new(&file.path).file_name();
+        let is_it = |(path, _): &(String, String)| Path::new(path).file_name() == name;
+        !file.is_replaced && self.files.iter().any(is_it)
+    }
+
+    /// The record of the files that `usable` uses.
+    pub(crate) fn of(usable: &Usable) -> Self {
+        let files = usable
+            .files
+            .iter()
+            .filter(|it| it.kind == FileKind::Resources);
+        let mut files: Vec<_> = files.map(|it| (it.path.clone(), it.text.clone())).collect();
+        files.sort();
+        Self {
+            boot_id: boot_id().unwrap_or_default(),
+            files,
+        }
+    }
+
+    /// Replaces the record in `state_dir`. A failure is only logged: a full disk must not prevent a start.
+    pub(crate) fn write(&self, state_dir: &Path) {
+        if *self == Self::read(state_dir) {
+            return;
+        }
+        let text = serde_json::to_string(self).map_err(std::io::Error::from);
+        if let Err(error) = text.and_then(|text| state_file::replace(state_dir, NAME, &text)) {
+            tracing::warn!(%error, "the resource files in use cannot be recorded in {}", state_dir.display());
+            // A stale record would bring back definitions that were replaced since.
+            std::fs::remove_file(state_dir.join(NAME)).ok();
+        }
+    }
+}
+
+fn boot_id() -> Option<String> {
+    clock::boot_id().ok().map(|id| format!("{id:032x}"))
+}
+
+/// The files that are refused or ignored, for the status.
+pub(crate) fn unused(usable: &Usable) -> Vec<UnusedFile> {
+    let refused = usable.refused.iter().map(|file| UnusedFile {
+        file: file.path.clone(),
+        resource: file.resources.first().cloned(),
+        refused: true,
+        id: Some(file.id().code().to_owned()),
+        message: reason(file),
+    });
+    let ignored = usable.ignored.iter().map(|path| UnusedFile {
+        file: path.clone(),
+        resource: None,
+        refused: false,
+        id: None,
+        message: config::IGNORED_BECAUSE.to_owned(),
+    });
+    refused.chain(ignored).collect()
+}
+
+fn reason(file: &RefusedFile) -> String {
+    match file.is_replaced {
+        true => format!(
+            "{}; its last valid text stays in use until this host reboots",
+            file.reason()
+        ),
+        false => file.reason(),
+    }
+}
+
+/// The error for a refused file of `config_dir`.
+pub(crate) fn refusal(file: &RefusedFile, config_dir: &Path) -> ErrorReport {
+    let id = match file.id() {
+        // The exit code of a missing permission would be about the operator.
+        ErrorId::Permission => ErrorId::ConfigUnreadable,
+        id => id,
+    };
+    ErrorReport::new(id, format!("{} is not valid", file.path), reason(file))
+        .next(check_command(config_dir))
+        .next("correct the file, then: twinadm adjust")
+}
+
+/// The command that shows every mistake in `config_dir`.
+pub(crate) fn check_command(config_dir: &Path) -> String {
+    format!("twinadm check {}", quoted(&config_dir.to_string_lossy()))
+}

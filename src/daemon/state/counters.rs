@@ -1,0 +1,129 @@
+//! Counts events of a resource for as long as this process lives, whether the resource is up or not. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use replicator::types::{Instant, LatencyCounts, NodeId, View, ViewCause};
+
+use crate::controller::Evidence;
+
+/// Counters of one resource since this process started.
+#[derive(Clone, Debug, Default)]
+pub struct Tally {
+    /// How often the connection was made again although the view's Primary and hold had not changed.
+    pub reconnects: u64,
+    /// Primary and hold of the view when the connection was last made.
+    connected_for: Option<Option<(NodeId, bool)>>,
+    /// How often the disk stopped answering.
+    pub disk_hangs: u64,
+    /// Takeovers by reason, with the times during which no node served.
+    pub failovers: BTreeMap<&'static str, LatencyCounts>,
+    /// Reason of the takeover under way, and since when no node serves, as far as this one knows.
+    begun: Option<(&'static str, Instant)>,
+}
+
+impl Tally {
+    /// Records that a takeover began, `silent` after the last message of the other node.
+    pub fn begin_takeover(&mut self, evidence: Evidence, silent: Option<Duration>, now: Instant) {
+        let reason = match evidence {
+            Evidence::Silence => "silence",
+            Evidence::Fenced => "fenced",
+            Evidence::HandedOver => "handed-over",
+        };
+        let silent = silent.filter(|_| evidence != Evidence::HandedOver);
+        let silent = u64::try_from(silent.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX);
+        self.begun = Some((reason, Instant(now.0.saturating_sub(silent))));
+    }
+
+    /// Records that this node became Primary in `view`.
+    pub fn note_activated(&mut self, view: &View, now: Instant) {
+        let begun = self.begun.take();
+        let reason = match view.cause {
+            ViewCause::Forced => Some("forced"),
+            ViewCause::TookOver => begun.map(|(reason, _)| reason),
+            _ => None,
+        };
+        if let Some(reason) = reason {
+            let since = begun.map_or(now, |(_, since)| since);
+            let took = self.failovers.entry(reason).or_default();
+            took.note(now.since(since));
+        }
+    }
+
+    /// Records that the peer has connected; `view` is the newest one. Every change of roles ends the connection,
+    /// and does not count as trouble with the link.
+    pub fn note_connected(&mut self, view: Option<&View>) {
+        let now = view.map(|view| (view.primary, view.held));
+        let before = self.connected_for.replace(now);
+        self.reconnects += u64::from(before == Some(now));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::report::status;
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO.plus(Duration::from_millis(millis))
+    }
+
+    fn view(cause: ViewCause) -> View {
+        View {
+            cause,
+            ..status::tests::view()
+        }
+    }
+
+    fn seen(tally: &Tally) -> Vec<(&'static str, u128)> {
+        let all = tally.failovers.iter();
+        all.map(|(reason, took)| (*reason, took.sum().as_millis()))
+            .collect()
+    }
+
+    #[test]
+    fn a_takeover_is_as_long_as_guests_waited() {
+        let mut tally = Tally::default();
+        let silent = Some(Duration::from_millis(2500));
+        tally.begin_takeover(Evidence::Silence, silent, at(10_000));
+        // That attempt was given up because a voter was missing, and another one begins.
+        let silent = Some(Duration::from_millis(3500));
+        tally.begin_takeover(Evidence::Silence, silent, at(11_000));
+        tally.note_activated(&view(ViewCause::TookOver), at(11_200));
+        assert_eq!(seen(&tally), [("silence", 3700)]);
+        tally.begin_takeover(Evidence::HandedOver, silent, at(20_000));
+        tally.note_activated(&view(ViewCause::TookOver), at(20_030));
+        assert_eq!(seen(&tally), [("handed-over", 30), ("silence", 3700)]);
+    }
+
+    #[test]
+    fn a_connection_that_a_role_change_ended_is_not_flapping() {
+        let mut tally = Tally::default();
+        let (a, mut held, mut b) = (
+            view(ViewCause::Founded),
+            view(ViewCause::Held),
+            view(ViewCause::TookOver),
+        );
+        (held.held, b.primary) = (true, NodeId::B);
+        for view in [None, Some(&a), Some(&held), Some(&b), Some(&a)] {
+            tally.note_connected(view);
+        }
+        assert_eq!(tally.reconnects, 0);
+        tally.note_connected(Some(&a));
+        tally.note_connected(Some(&view(ViewCause::Added)));
+        assert_eq!(tally.reconnects, 2);
+    }
+
+    #[test]
+    fn who_serves_again_by_itself_took_nothing_over() {
+        let mut tally = Tally::default();
+        for cause in [ViewCause::Founded, ViewCause::Recovered, ViewCause::Removed] {
+            tally.note_activated(&view(cause), at(5));
+        }
+        tally.begin_takeover(Evidence::Silence, None, at(10));
+        tally.note_activated(&view(ViewCause::Recovered), at(900));
+        assert_eq!(seen(&tally), []);
+        tally.note_activated(&view(ViewCause::Forced), at(1000));
+        assert_eq!(seen(&tally), [("forced", 0)]);
+    }
+}

@@ -1,0 +1,105 @@
+//! The longest timing profile under which this node may have answered its peer, kept across restarts as one word in
+//! the state directory.
+//!
+//! After a start a node does not know what it answered before, so it waits as if it had answered just then (R7).
+//! How long that is depends on the `[quorum] timing` that both nodes had before the restart, which may have been a
+//! longer one than the files have now.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::config::TimingProfile;
+use crate::controller::Timing;
+use crate::daemon::os::state_file;
+
+/// The file, under the state directory.
+const NAME: &str = "timing";
+
+const WORDS: [(&str, TimingProfile); 3] = [
+    ("fast", TimingProfile::Fast),
+    ("default", TimingProfile::Default),
+    ("relaxed", TimingProfile::Relaxed),
+];
+
+/// The recorded timing profile and its file.
+#[derive(Debug)]
+pub(crate) struct Answered {
+    dir: PathBuf,
+    own: TimingProfile,
+    /// The profile in the file; `None` if there is no file yet.
+    kept: Option<TimingProfile>,
+}
+
+impl Answered {
+    /// Reads the file in `dir`; a damaged one counts as `Relaxed`. `own`: the timing that is configured now.
+    pub(crate) fn open(dir: &Path, own: TimingProfile) -> Self {
+        let kept = match state_file::read(&dir.join(NAME)) {
+            Ok(text) => {
+                let known = WORDS.iter().find(|(word, _)| text.trim_end() == *word);
+                Some(known.map_or(TimingProfile::Relaxed, |it| it.1))
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(_) => Some(TimingProfile::Relaxed),
+        };
+        Self {
+            dir: dir.to_owned(),
+            own,
+            kept,
+        }
+    }
+
+    /// The longest timing under which this node may have answered.
+    pub(crate) fn longest(&self) -> TimingProfile {
+        self.kept.map_or(self.own, |kept| kept.max(self.own))
+    }
+
+    /// Records the timing in use: a longer one at once, a shorter one only when nobody can rely on an earlier
+    /// answer any more. `mixed`: the peer has another timing, so `Relaxed` counts. `age`: time since this process
+    /// started.
+    pub(crate) fn look(&mut self, mixed: bool, age: Duration) {
+        let now = match mixed {
+            true => TimingProfile::Relaxed,
+            false => self.own,
+        };
+        let is_over = age > Timing::RELAXED.relied_on();
+        if self.kept == Some(now) || self.kept > Some(now) && !is_over {
+            return;
+        }
+        let word = WORDS.iter().find(|(_, profile)| *profile == now);
+        let text = word.map_or_else(String::new, |it| format!("{}\n", it.0));
+        match state_file::replace(&self.dir, NAME, &text) {
+            Ok(()) => self.kept = Some(now),
+            // The next call tries again.
+            Err(error) => tracing::debug!(%error, "the timing is not written down"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_dir::TestDir;
+
+    #[test]
+    fn a_longer_timing_counts_until_nobody_can_rely_on_it_any_more() {
+        let dir = TestDir::new("timing");
+        let open = |own| Answered::open(&dir, own);
+        let (fast, relaxed) = (TimingProfile::Fast, TimingProfile::Relaxed);
+        let (soon, later) = (Duration::from_secs(1), Duration::from_secs(60));
+
+        let mut first = open(relaxed);
+        assert_eq!(first.longest(), relaxed);
+        first.look(false, soon);
+        let mut second = open(fast);
+        assert_eq!(second.longest(), relaxed);
+        second.look(false, soon);
+        assert_eq!(open(fast).longest(), relaxed, "a start right after a start");
+        second.look(false, later);
+        assert_eq!(open(fast).longest(), fast);
+        second.look(true, later);
+        assert_eq!(open(fast).longest(), relaxed, "the other one has another");
+        std::fs::write(dir.join(NAME), "no\0sense").unwrap();
+        assert_eq!(open(fast).longest(), relaxed);
+    }
+}

@@ -1,0 +1,138 @@
+//! The resources as this process has them: as the files had them at its start, with the changes that
+//! [`crate::daemon::commands::node::adjust`] has applied since.
+//!
+//! The rest of the configuration stays as it was read at the start. Readers get handles, so that an order under way
+//! keeps the configuration that it began with.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+
+use replicator::types::{Instant, ResourceId};
+
+use crate::config::ResourceConfig;
+use crate::daemon::hypervisor::GuardLinks;
+
+/// The configured resources and their leases. The lock is held only for lookups, since the beacon thread is among
+/// the readers.
+#[derive(Debug, Default)]
+pub(crate) struct Resources {
+    known: RwLock<Known>,
+    /// See [`ShardSetup::lease_changes`](crate::daemon::shard::api::ShardSetup::lease_changes).
+    pub(crate) lease_changes: Arc<AtomicU64>,
+    /// Resources whose data on this node is being discarded by an `invalidate` that a client waits for.
+    pub(crate) invalidating: Mutex<BTreeSet<ResourceId>>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// Grows with each change of the configured resources.
+    version: u64,
+    /// The resources in the order of the configuration.
+    list: Vec<Arc<ResourceConfig>>,
+    /// The same by id, which is a hash of the name.
+    by_id: BTreeMap<ResourceId, Arc<ResourceConfig>>,
+    /// End of each resource's lease, shared with the shard. A resource that is no longer configured keeps its
+    /// entry: it is the same one if it comes back.
+    leases: BTreeMap<ResourceId, Arc<AtomicU64>>,
+    /// Guardians of each resource that has or had a guest.
+    guards: BTreeMap<ResourceId, Arc<GuardLinks>>,
+}
+
+impl Resources {
+    pub(crate) fn new(list: Vec<ResourceConfig>) -> Self {
+        let resources = Self::default();
+        resources.put(list.into_iter().map(Arc::new).collect());
+        resources
+    }
+
+    fn known(&self) -> RwLockReadGuard<'_, Known> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces the configured resources.
+    pub(crate) fn put(&self, list: Vec<Arc<ResourceConfig>>) {
+        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        for resource in &list {
+            known.leases.entry(resource.id()).or_default();
+            if resource.guest.is_some() {
+                known.guards.entry(resource.id()).or_default();
+            }
+        }
+        let by_id = list.iter().map(|it| (it.id(), Arc::clone(it)));
+        known.by_id = by_id.collect();
+        known.list = list;
+        known.version += 1;
+    }
+
+    /// Differs from that of an earlier call if the configured resources may have changed since.
+    pub(crate) fn version(&self) -> u64 {
+        self.known().version
+    }
+
+    pub(crate) fn all(&self) -> Vec<Arc<ResourceConfig>> {
+        self.known().list.clone()
+    }
+
+    pub(crate) fn named(&self, name: &str) -> Option<Arc<ResourceConfig>> {
+        let known = self.known();
+        known.list.iter().find(|it| it.name == name).cloned()
+    }
+
+    pub(crate) fn with_id(&self, id: ResourceId) -> Option<Arc<ResourceConfig>> {
+        self.known().by_id.get(&id).cloned()
+    }
+
+    pub(crate) fn ids(&self) -> Vec<ResourceId> {
+        self.known().by_id.keys().copied().collect()
+    }
+
+    /// Those of `ids` that are configured.
+    pub(crate) fn among(&self, ids: impl IntoIterator<Item = ResourceId>) -> Vec<ResourceId> {
+        let known = self.known();
+        let ids = ids.into_iter().filter(|id| known.by_id.contains_key(id));
+        ids.collect()
+    }
+
+    /// End of a resource's lease on this node's clock, in nanoseconds; 0: none.
+    pub(crate) fn lease(&self, id: ResourceId) -> Option<Arc<AtomicU64>> {
+        self.known().leases.get(&id).cloned()
+    }
+
+    /// The guardians of a resource's guest.
+    pub(crate) fn guards_of(&self, id: ResourceId) -> Option<Arc<GuardLinks>> {
+        self.known().guards.get(&id).cloned()
+    }
+
+    pub(crate) fn guards(&self) -> Vec<(ResourceId, Arc<GuardLinks>)> {
+        let known = self.known();
+        let guards = known.guards.iter();
+        guards.map(|(id, links)| (*id, Arc::clone(links))).collect()
+    }
+
+    /// Those of `ids` that have or had a guest, with its guardians.
+    pub(crate) fn guards_among(&self, ids: &[ResourceId]) -> Vec<(ResourceId, Arc<GuardLinks>)> {
+        let known = self.known();
+        let guards = ids.iter().filter_map(|id| {
+            let links = known.guards.get(id)?;
+            Some((*id, Arc::clone(links)))
+        });
+        guards.collect()
+    }
+
+    /// Sets the end of a resource's lease, and returns what it was; the shard sees it in its next turn.
+    pub(crate) fn set_lease(&self, id: ResourceId, until: Instant) -> Option<Instant> {
+        let lease = self.lease(id)?;
+        let before = lease.swap(until.0, Ordering::AcqRel);
+        self.lease_changes.fetch_add(1, Ordering::Release);
+        Some(Instant(before))
+    }
+
+    /// Ends all leases at once.
+    pub(crate) fn void_leases(&self) {
+        for lease in self.known().leases.values() {
+            lease.store(0, Ordering::Release);
+        }
+        self.lease_changes.fetch_add(1, Ordering::Release);
+    }
+}
