@@ -20,8 +20,9 @@ pub mod board {
 
 #[doc(hidden)]
 pub mod control_socket {
+    pub use crate::daemon::net::request::{Answers, Asker};
     pub use crate::daemon::rpc::control_socket::{
-        Answers, Asker, CLIENTS_MAX, CONTROL_SOCKET, ControlHandler, ControlServer,
+        CLIENTS_MAX, CONTROL_SOCKET, ControlHandler, ControlServer,
     };
 }
 
@@ -58,7 +59,8 @@ pub mod notify {
 
 #[doc(hidden)]
 pub mod resync_snapshots {
-    pub use crate::daemon::monitors::snapshots::{Kept, Question};
+    pub use crate::daemon::state::snapshots::Kept;
+    pub use crate::daemon::state::snapshots::Question;
 }
 
 #[doc(hidden)]
@@ -69,10 +71,12 @@ pub mod security {
 #[doc(hidden)]
 pub mod shard_api {
     pub use crate::daemon::shard::api::{
-        AttachFailure, AttachSetup, InheritedSocket, MigrationSide, NbdAccess, NbdClient, NbdTcp,
-        OpenDevices, PathTraffic, READ_ONLY_SUFFIX, ResourceSetup, SHARD_COMMANDS_MAX,
-        ShardCommand, ShardEvent, ShardHandle, ShardSetup, ShardSink, ShardSnapshot, StoredMarks,
-        Traffic, VolumeSnapshot,
+        AttachSetup, InheritedSocket, MigrationSide, NbdAccess, NbdTcp, ResourceSetup,
+        SHARD_COMMANDS_MAX, ShardCommand, ShardEvent, ShardHandle, ShardSetup, ShardSink,
+    };
+    pub use crate::daemon::state::shard_snapshot::{
+        AttachFailure, NbdClient, OpenDevices, PathTraffic, READ_ONLY_SUFFIX, ShardSnapshot,
+        StoredMarks, Traffic, VolumeSnapshot,
     };
 }
 

@@ -31,11 +31,13 @@
 mod arbitrator;
 mod commands;
 mod compat;
+mod hooks;
 mod hypervisor;
 mod monitors;
 mod net;
 mod os;
 mod peer;
+mod preflight;
 mod quorum;
 mod report;
 mod rpc;

@@ -15,16 +15,17 @@ use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::net::udp::Carrier;
 use crate::daemon::os::listeners::KeptListeners;
 use crate::daemon::os::log;
+use crate::daemon::preflight::prepare;
 use crate::daemon::quorum::beacon::Beacon;
 use crate::daemon::quorum::store::Watched;
+use crate::daemon::report::errors;
 use crate::daemon::report::metrics::{Server, Source};
 use crate::daemon::rpc::control_socket::CONTROL_SOCKET;
 use crate::daemon::runtime::args::Flags;
-use crate::daemon::runtime::node::Node;
-use crate::daemon::runtime::prepare;
 use crate::daemon::runtime::running::{
     addresses_of_others, controller_settings, failed, make_controller, make_node,
 };
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::runtime::start::{NodeFiles, log_warnings};
 
 /// A cluster that is served.
@@ -79,7 +80,7 @@ impl Cluster {
         )?);
         let beacon = Beacon::new(Arc::clone(&node), make_controller(settings)?, carrier);
         let entrance = Entrance::new(&node, further.clone())
-            .map_err(|error| prepare::directory_refusal(&flags.run_dir, &error))?;
+            .map_err(|error| errors::directory_refusal(&flags.run_dir, &error))?;
         let source: Arc<dyn Source> = Arc::clone(&node) as _;
         let metrics = metrics.map(|listen| Server::start(listen, source));
         let metrics = metrics

@@ -17,16 +17,15 @@ use super::cluster::Cluster;
 use super::ports::ports_of;
 use super::shared::Shared;
 use crate::config::FurtherCluster;
+use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::log::about_cluster;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::STACK_LEN;
-use crate::daemon::rpc::control_socket::{
-    Answers, Asker, ControlHandler, accepted, admit, listen, spawn_client,
-};
+use crate::daemon::rpc::control_socket::{ControlHandler, accepted, admit, listen, spawn_client};
 use crate::daemon::rpc::incoming_calls::IncomingCalls;
-use crate::daemon::runtime::node::Node;
 use crate::daemon::runtime::running::call_policy;
+use crate::daemon::runtime::sinks::Node;
 
 /// How requests reach one cluster. The limits on their number are its own.
 pub(super) struct Entrance {

@@ -27,8 +27,8 @@ use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::os::log::about_cluster;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::STACK_LEN;
+use crate::daemon::report::errors;
 use crate::daemon::runtime::args::Flags;
-use crate::daemon::runtime::prepare;
 use crate::daemon::runtime::running::{log_running, read_files_again};
 use crate::daemon::runtime::start::{Failure, NodeFiles};
 
@@ -128,7 +128,7 @@ impl Keeper {
         let cluster = Arc::new(cluster);
         if let Err(error) = self.shared.add(&cluster, beacon) {
             self.shared.remove(&cluster);
-            return Err(prepare::directory_refusal(&flags.run_dir, &error).into());
+            return Err(errors::directory_refusal(&flags.run_dir, &error).into());
         }
         self.failed.remove(&name);
         log_running(&cluster.node);

@@ -12,7 +12,7 @@
 //!
 //! Invariant: the cluster that a message names only chooses whose keys judge it. No state is shared behind that.
 //!
-//! [`Node`]: crate::daemon::runtime::node::Node
+//! [`Node`]: crate::daemon::runtime::sinks::Node
 
 mod cluster;
 mod control;
@@ -35,9 +35,9 @@ use self::keeper::Keeper;
 use self::shared::Shared;
 use crate::config::{FurtherCluster, LogConfig, LogTarget};
 use crate::daemon::Program;
+use crate::daemon::commands::node::hung_disk::are_gone;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::runtime::args::Flags;
-use crate::daemon::runtime::hung_disk::are_gone;
 use crate::daemon::runtime::running::{ENDING_PATIENCE, End, failed, tell_ready};
 use crate::daemon::runtime::start::{Failure, NodeFiles, begin_process, program_path};
 

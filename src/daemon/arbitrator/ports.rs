@@ -9,7 +9,7 @@ use replicator::admin::ErrorReport;
 
 use super::cluster::Cluster;
 use crate::daemon::net::binding;
-use crate::daemon::runtime::prepare;
+use crate::daemon::preflight::prepare;
 
 /// Room in the kernel for datagrams of each direction, in bytes: some thousand. The usual 200 KiB would not hold what
 /// 200 pairs send in one moment. Answers to one host that is off would fill them, too, while they wait for ARP.

@@ -18,7 +18,7 @@ use super::cluster::Cluster;
 use super::shared::{Shared, lock};
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::quorum::store::{self, STACK_LEN};
-use crate::daemon::runtime::node::NodeSink;
+use crate::daemon::runtime::sinks::NodeSink;
 
 /// Most threads, and so most flushes at a time: a vote in each of 100 clusters takes as long as seven flushes.
 const THREADS_MAX: usize = 16;

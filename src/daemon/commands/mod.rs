@@ -1,5 +1,6 @@
 //! The verbs of the control socket. A command runs on the thread of the client that gave it, and may block.
 
+pub(crate) mod checks;
 pub(crate) mod disk;
 pub(crate) mod guest;
 pub(crate) mod node;
@@ -9,3 +10,27 @@ pub(crate) mod resource;
 pub(crate) mod resync;
 pub(crate) mod role;
 pub(crate) mod volume;
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorReport, Response};
+
+/// How long `primary` waits for what can still arrive, unless the client says otherwise.
+pub(crate) const PRIMARY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The longest that an order takes for which the client gives no timeout.
+pub(crate) const LONGEST_ORDER: Duration = PRIMARY_TIMEOUT;
+
+/// How long every other order waits by default: for a commit and a few disk operations.
+pub(crate) const ORDER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How an order ended, as the client sees it.
+pub(crate) type Outcome = Result<Response, ErrorReport>;
+
+/// The outcome of a successful order; `changed` is false if nothing had to be done.
+pub(crate) fn done(changed: bool, message: impl Into<String>) -> Outcome {
+    Ok(Response::Done {
+        changed,
+        message: message.into(),
+    })
+}

@@ -10,7 +10,7 @@ use replicator::admin::Response;
 use replicator::io::clock;
 use replicator::types::Instant;
 
-use crate::daemon::rpc::control_socket::Answers;
+use crate::daemon::net::request::Answers;
 
 /// The longest silence of an order that waits.
 pub(crate) const SPEAKS_EVERY: Duration = Duration::from_secs(10);

@@ -13,7 +13,6 @@ use replicator::types::{Instant, ResourceId};
 
 use super::disk_presence::Presence;
 use super::guardian::{self, Charge};
-use super::guardian_links::{GuardLinks, guests_in, socket_of};
 use super::memory::SharedRoom;
 use super::overview::Answer;
 use super::process::{Mark, hold};
@@ -21,9 +20,10 @@ use super::stopped::Stopped;
 use super::supervisor::Finished;
 use super::virsh::Hypervisor;
 use super::watchdog::{Ward, Warden};
-use crate::daemon::monitors::placement::NewerThere;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::state::guardian_links::{GuardLinks, guests_in, socket_of};
+use crate::daemon::state::newer_there::NewerThere;
 use crate::guests::definition::{Build, build_of, check_disk, disks_needed};
 use crate::guests::{Bound, DomainState, Fault, Order, OrderId, PauseReason, ProcessId, Seen};
 

@@ -23,7 +23,6 @@ mod disk_presence;
 mod driver;
 mod freezer;
 pub(super) mod guardian;
-mod guardian_links;
 mod memo;
 mod memory;
 mod migration;
@@ -40,7 +39,6 @@ pub(super) mod watchdog;
 /// Directory of the sockets of guardians and warden, below the run directory.
 pub(super) const GUARDIANS: &str = "guardian";
 
-pub(super) use guardian_links::GuardLinks;
 pub(super) use migration::LiveMigration;
 pub(super) use supervisor::{GuestsThread, start};
 pub(super) use virsh::guests_with;

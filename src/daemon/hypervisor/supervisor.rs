@@ -21,7 +21,6 @@ use super::GUARDIANS;
 use super::disk_presence::Presence;
 use super::driver::{Driver, Job};
 use super::freezer::Freezer;
-use super::guardian_links::GuardLinks;
 use super::memo::MemoFile;
 use super::memory::SharedRoom;
 use super::overview::Overview;
@@ -38,8 +37,9 @@ use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::report::errors;
-use crate::daemon::runtime::node::{Node, NodeSink};
+use crate::daemon::runtime::sinks::{Node, NodeSink};
 use crate::daemon::state::board::{BoardState, GuestShown};
+use crate::daemon::state::guardian_links::GuardLinks;
 use crate::guests::definition::Build;
 use crate::guests::{
     ActivationFacts, Arrival, Bound, Fault, Guest, GuestSettings, GuestTiming, Order, OrderId,

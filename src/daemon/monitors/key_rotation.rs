@@ -12,7 +12,7 @@ use replicator::io::clock;
 
 use crate::daemon::net::security::{LogRateLimiter, Security};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::identity::files::{self, KeysError};
 
 /// How often to check.

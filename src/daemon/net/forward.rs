@@ -14,10 +14,10 @@ use nix::sys::socket::{setsockopt, sockopt};
 use replicator::io::clock;
 use replicator::protocol::{ForwardPreamble, PreambleStatus};
 
+use super::dial::{OTHER_TLS, OutgoingCall, open_call, words};
 use super::security::Security;
 use super::udp::source_for;
 use super::wire::Wire;
-use crate::daemon::peer::relay::{OTHER_TLS, OutgoingCall, open_call, words};
 
 /// Time for a call: a client that cannot be forwarded is refused within a second.
 const CALL_TIMEOUT: Duration = Duration::from_millis(900);

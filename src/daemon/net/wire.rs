@@ -11,7 +11,7 @@ use replicator::io::clock;
 use replicator::types::Instant;
 use rustls::Connection;
 
-use crate::daemon::rpc::control_socket::ClientStream;
+use super::request::ClientStream;
 use crate::identity::stream::SecureStream;
 
 /// Longest first line of an answer that is read: an error with its next steps.

@@ -1,6 +1,6 @@
 //! Runs the controller: its thread with the UDP sockets, and the voter store's thread.
 
 pub(crate) mod beacon;
-pub(crate) mod health;
+pub(crate) mod handle;
 pub(crate) mod shard_liveness;
 pub(crate) mod store;

@@ -7,7 +7,7 @@ use replicator::types::{BLOCK_LEN, ResourceId, View, ViewCause, ViewNumber};
 use super::transitions::Transition;
 use crate::controller::{ControllerEvent, Evidence, StepDownReason};
 use crate::daemon::os::log::message_ids;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 
 /// Log level of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! Puts refusals and failures into words: what, why, and what to do next.
 
+use std::io;
 use std::path::Path;
 
-pub(crate) use replicator::admin::STILL_LEAVING;
-use replicator::admin::text::quoted;
-use replicator::admin::text::size;
+use replicator::admin::text::{quoted, size};
 use replicator::admin::{ErrorId, ErrorReport, NEWEST_ELSEWHERE, NO_SPACE, NOT_FENCED};
 use replicator::engine::AttachError;
 use replicator::io::OpenError;
@@ -14,12 +13,14 @@ use replicator::types::{DiskError, NodeId, ResourceId};
 use super::refusals::Names;
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, Order, OrderRefusal};
-use crate::daemon::runtime::node::Node;
-use crate::daemon::shard::api::AttachFailure;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
+use crate::daemon::state::shard_snapshot::AttachFailure;
 use crate::disk_users;
 use crate::guests::{Blocked, Fault, KillReason, State};
 use crate::system_error::remedy;
+
+pub(crate) use replicator::admin::STILL_LEAVING;
 
 /// Last line of advice about disks that are lost or another one's.
 const MORE_ABOUT_DISKS: &str = "more: /usr/share/doc/twinblk/recovery.md";
@@ -529,4 +530,26 @@ pub(crate) fn render(report: &ErrorReport) -> String {
     }
     text.push_str(&format!("  more   twinadm help {}\n", report.id));
     text
+}
+
+/// The refusal for a directory that cannot be used.
+pub(crate) fn directory_refusal(dir: &Path, error: &io::Error) -> ErrorReport {
+    let what = format!("cannot use {}", dir.display());
+    let id = match error.kind() {
+        io::ErrorKind::PermissionDenied => ErrorId::Permission,
+        _ => ErrorId::DirectoryUnusable,
+    };
+    let report = ErrorReport::new(id, what, error.to_string());
+    match error.kind() {
+        io::ErrorKind::InvalidInput => {
+            report.next("use a shorter path: the path of a socket has at most 107 bytes")
+        }
+        io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => {
+            report.next("name a directory, or move away the file that has its name")
+        }
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            report.next("free space on the file system of that directory")
+        }
+        _ => report,
+    }
 }

@@ -7,7 +7,7 @@ use replicator::types::{NodeId, View};
 use super::refusals::Names;
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, PeerClaim};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 
 impl Node {
     /// The steps in place of those for `blockers`, which keep this node from serving; `None` if the other node may be

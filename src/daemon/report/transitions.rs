@@ -7,7 +7,7 @@ use replicator::types::{BLOCK_LEN, ConnectionState, DiskError, DiskState, Replic
 use super::handshake;
 use super::status::{disk_words, replication, why_words};
 use crate::daemon::os::log::message_ids;
-use crate::daemon::shard::api::ShardSnapshot;
+use crate::daemon::state::shard_snapshot::ShardSnapshot;
 
 /// A state that changed.
 #[derive(Clone, Debug, PartialEq, Eq)]

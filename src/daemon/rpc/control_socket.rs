@@ -16,16 +16,17 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::{PollFd, PollFlags};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Uid;
 use replicator::admin::{ErrorId, ErrorReport, REQUEST_LEN_MAX, Request, Response};
 use replicator::io::clock;
 use replicator::protocol::ForwardPreamble;
-use replicator::types::NodeId;
 
 use super::incoming_calls::IncomingCalls;
+use crate::daemon::net::accept::{ACCEPT_PAUSE, ConnectionPermit};
 use crate::daemon::net::incoming::{Call, IncomingCall};
+use crate::daemon::net::request::{Answers, Asker, ClientStream};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
@@ -42,65 +43,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may leave an answer unread before it is dropped.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause after an accept failed because no descriptor was left: the listener stays readable.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
 /// Name of the socket in the run directory.
 pub const CONTROL_SOCKET: &str = "control.sock";
 
 /// Its name until it is served.
 const CONTROL_SOCKET_NEW: &str = "control.sock.new";
-
-/// The client that sent a request.
-#[derive(Clone, Copy, Debug)]
-pub struct Asker {
-    /// Whether it may change anything: root or the daemon's own user.
-    pub may_change: bool,
-    /// The node that passed the request on says that the client may change things, but that was not believed: the
-    /// caller need not be that node's daemon.
-    pub doubted: bool,
-    /// Its user id, named in refusals.
-    pub uid: u32,
-    /// Its process id, if it runs on this machine.
-    pub pid: Option<i32>,
-    /// The node that passed the request on; `None`: the client is on this machine.
-    pub relayed_by: Option<NodeId>,
-}
-
-impl Asker {
-    /// This daemon itself, when it gives another node an order that no client has given.
-    pub const DAEMON: Self = Self {
-        may_change: true,
-        doubted: false,
-        uid: 0,
-        pid: None,
-        relayed_by: None,
-    };
-}
-
-/// Sends a handler's answers to the client.
-pub trait Answers {
-    /// Sends one answer as a line.
-    ///
-    /// # Errors
-    /// When the client is gone or does not read.
-    fn send(&mut self, response: &Response) -> io::Result<()> {
-        let mut line = serde_json::to_vec(response)?;
-        line.push(b'\n');
-        self.send_line(&line)
-    }
-    /// Sends one line as it is, its end included.
-    ///
-    /// # Errors
-    /// When the client is gone or does not read.
-    fn send_line(&mut self, line: &[u8]) -> io::Result<()>;
-    /// Whether the client has closed its end. Streams check this while they have nothing to send.
-    fn is_gone(&self) -> bool;
-    /// The connection itself, if another node made it: for data that is not sent in lines.
-    fn wire(&mut self) -> Option<&mut Wire> {
-        None
-    }
-}
 
 /// Carries out requests. Called on the client's thread, and may wait.
 pub trait ControlHandler: Send + Sync + 'static {
@@ -269,61 +216,6 @@ pub(crate) fn spawn_client(serve: impl FnOnce() -> io::Result<()> + Send + 'stat
     }
 }
 
-/// The right to be one of a limited number of connections, given back when dropped.
-pub(crate) struct ConnectionPermit(Arc<AtomicUsize>);
-
-impl ConnectionPermit {
-    /// Takes a permit, unless `taken` has reached `max`.
-    pub(crate) fn take(taken: &Arc<AtomicUsize>, max: usize) -> Option<Self> {
-        let permit = Self(Arc::clone(taken));
-        // Dropping `permit` gives the count back when there was no room.
-        (taken.fetch_add(1, Ordering::AcqRel) < max).then_some(permit)
-    }
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-/// A client's socket, from this machine or from another node; blocking.
-pub(crate) trait ClientStream: Read + Write + AsFd {
-    /// The events to poll for, and those that mean that the client is gone. A hang-up is reported without being asked
-    /// for.
-    fn gone(&self) -> (PollFlags, PollFlags);
-    /// Whether the other end is gone. Does not wait.
-    fn is_gone(&self) -> bool {
-        let (asked, gone) = self.gone();
-        let mut fds = [PollFd::new(self.as_fd(), asked)];
-        poll(&mut fds, PollTimeout::ZERO).is_ok_and(|ready| {
-            ready > 0
-                && fds[0]
-                    .revents()
-                    .is_some_and(|events| events.intersects(gone))
-        })
-    }
-    /// Sets after which time a read fails.
-    fn limit_read(&self, timeout: Duration) -> io::Result<()>;
-    /// Tells the client that nothing more will come. TLS needs this to tell an end from a cut connection.
-    fn send_close_notify(&mut self) {}
-    /// See [`Answers::wire`].
-    fn wire(&mut self) -> Option<&mut Wire> {
-        None
-    }
-}
-
-impl ClientStream for UnixStream {
-    fn gone(&self) -> (PollFlags, PollFlags) {
-        // A client that only shut its sending side still listens.
-        (PollFlags::empty(), PollFlags::POLLHUP | PollFlags::POLLERR)
-    }
-
-    fn limit_read(&self, timeout: Duration) -> io::Result<()> {
-        self.set_read_timeout(Some(timeout))
-    }
-}
-
 fn refuse_busy(stream: UnixStream) {
     let mut answers = StreamAnswers(Box::new(stream));
     let why = format!("{CLIENTS_MAX} clients are being served");
@@ -435,6 +327,7 @@ mod tests {
     use crate::daemon::rpc::incoming_calls::CallPolicy;
     use crate::daemon::rpc::join_issuer::Issuer;
     use crate::test_dir::TestDir;
+    use replicator::types::NodeId;
 
     /// Answers `version` and waits in `events2` until the client is gone.
     struct Echo;

@@ -9,36 +9,27 @@ use replicator::engine::{AdminRequest, Input};
 use replicator::protocol::ForwardPreamble;
 use replicator::types::{ConnectionState, NodeId, ViewNumber};
 
-use super::control_socket::{Answers, Asker, ControlHandler};
+use super::control_socket::ControlHandler;
 use crate::config::ResourceConfig;
 use crate::controller::{Done, Order, OrderRefusal};
+use crate::daemon::commands::checks::no_such_resource;
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::query::what_if::as_asked_of;
 use crate::daemon::commands::resync::verify::Compare;
 use crate::daemon::commands::role::move_resource::as_passed_on;
 use crate::daemon::commands::volume::resize::ResizeOrder;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::report::metrics::{About, Source};
 use crate::daemon::report::{errors, status};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::state::board::Presence;
 use crate::guests::Stop;
 
-/// How long `primary` waits for what can still arrive, unless the client says otherwise.
-pub(crate) const PRIMARY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The longest that an order takes for which the client gives no timeout.
-pub(crate) const LONGEST_ORDER: Duration = PRIMARY_TIMEOUT;
-
-/// How long every other order waits by default: for a commit and a few disk operations.
-pub(crate) const ORDER_TIMEOUT: Duration = Duration::from_secs(15);
-
 /// Longest timeout that a client may ask for, so that its connection slot becomes free some day.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
-
-/// How an order ended, as the client sees it.
-pub(crate) type Outcome = Result<Response, ErrorReport>;
 
 impl ControlHandler for Node {
     fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
@@ -68,14 +59,6 @@ impl Source for Node {
             started: self.started,
         }
     }
-}
-
-/// The outcome of a successful order; `changed` is false if nothing had to be done.
-pub(crate) fn done(changed: bool, message: impl Into<String>) -> Outcome {
-    Ok(Response::Done {
-        changed,
-        message: message.into(),
-    })
 }
 
 impl Node {
@@ -650,10 +633,4 @@ fn check_volume(resource: &ResourceConfig, volume: Option<u16>) -> Result<(), Er
         }
         _ => Ok(()),
     }
-}
-
-pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
-    let what = format!("there is no resource {name}");
-    let next = "if it was added to the files after the daemon started: twinadm adjust";
-    ErrorReport::new(ErrorId::NoSuchResource, what, "it is not configured").next(next)
 }

@@ -23,14 +23,17 @@ use replicator::protocol::{
 use replicator::types::NodeId;
 use rustls::Connection;
 
-use super::control_socket::{ANSWER_TIMEOUT, Asker, ConnectionPermit, ControlHandler, converse};
+use super::control_socket::{ANSWER_TIMEOUT, ControlHandler, converse};
 use super::join_issuer::Issuer;
+use crate::daemon::net::accept::ConnectionPermit;
+use crate::daemon::net::dial::{self, tune};
 use crate::daemon::net::incoming::{Call, IncomingCall};
 use crate::daemon::net::origin::Origin;
+use crate::daemon::net::request::Asker;
 use crate::daemon::net::security::{LogRateLimiter, Security};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::peer::relay::{self, RELAYS_MAX, tune};
+use crate::daemon::peer::relay::RELAYS_MAX;
 
 /// How many connections may be waiting to be judged, each on its own thread. More are closed. The addresses of the
 /// other nodes have as many permits of their own, so that a flood cannot keep their orders out.
@@ -282,7 +285,7 @@ fn shake_hands(wire: Wire, opening: &SecurePreamble, policy: &CallPolicy) -> io:
     let wire = wire.secure(server, deadline).inspect_err(|error| {
         static TOLD: LogRateLimiter = LogRateLimiter::new();
         if TOLD.may_log_unknown_caller() {
-            let error = relay::words(error);
+            let error = dial::words(error);
             tracing::info!(%error, "the TLS handshake with a caller failed");
         }
     })?;

@@ -15,8 +15,8 @@ use std::time::Duration;
 use replicator::io::clock;
 use rustls::Connection;
 
-use super::control_socket::ConnectionPermit;
 use super::incoming_calls::CallPolicy;
+use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::security::LogRateLimiter;
 use crate::identity::authority::Authority;
 use crate::identity::files::{self, NodeKeys};

@@ -11,10 +11,10 @@ use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{NodeId, ResourceId, View};
 
-use super::node::Node;
-use super::running::timing;
+use super::sinks::Node;
 use crate::config::ResourceConfig;
 use crate::daemon::state::board::BoardState;
+use crate::daemon::state::settings::timing;
 
 /// How long to wait for the views of all resources together: a few round trips and fsyncs each. If a Primary cannot
 /// go on alone, the wait ends after this time or after twice the suspicion timeout, whichever is longer.

@@ -18,21 +18,19 @@ use replicator::io::{clock, realtime};
 use replicator::types::{Instant, NodeId, ResourceId};
 
 use super::args::Flags;
-use super::hung_disk::are_gone;
-use super::node::{CONTROLLER_INPUTS_MAX, ControllerRequest, Node, NodeSink};
-use super::prepare::{Sockets, directory_refusal, system};
+use super::certificate_renewal;
+use super::sinks::{Node, NodeSink};
 use super::start::Failure;
-use crate::config::{Config, TimingProfile, WatchdogMode};
+use crate::config::{Config, WatchdogMode};
 use crate::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input, Timing};
 use crate::daemon::commands::node::adjust::configured as configured_as;
+use crate::daemon::commands::node::hung_disk::are_gone;
 use crate::daemon::hypervisor::watchdog::Warden;
 use crate::daemon::hypervisor::{self, GuestsThread};
-use crate::daemon::monitors::drift;
 use crate::daemon::monitors::hooks::{self, HooksThread};
-use crate::daemon::monitors::ping;
-use crate::daemon::monitors::placement::{self, PlacementFile};
-use crate::daemon::monitors::{key_rotation, problems, resync, snapshots};
-use crate::daemon::net::certificates::{Certificates, renewal};
+use crate::daemon::monitors::placement;
+use crate::daemon::monitors::{drift, key_rotation, ping, problems, resync, snapshots};
+use crate::daemon::net::certificates::Certificates;
 use crate::daemon::net::forward::Caller;
 use crate::daemon::net::incoming::INCOMING_CALLS_MAX;
 use crate::daemon::net::security::Security;
@@ -43,19 +41,23 @@ use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::sd_notify;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::preflight::prepare::{Sockets, system};
 use crate::daemon::quorum::beacon;
+use crate::daemon::quorum::handle::{CONTROLLER_INPUTS_MAX, ControllerRequest};
 use crate::daemon::quorum::store::{self, STORE_REQUESTS_MAX, StoreRequest};
+use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::report::metrics::{Listen, Server, Source};
 use crate::daemon::rpc::control_socket::ControlServer;
 use crate::daemon::rpc::incoming_calls::{CallPolicy, IncomingCalls};
 use crate::daemon::rpc::join_issuer::Issuer;
-use crate::daemon::shard::api::{
-    InheritedSocket, NbdTcp, ShardCommand, ShardSetup, ShardSink, StoredMarks,
-};
+use crate::daemon::shard::api::{InheritedSocket, NbdTcp, ShardCommand, ShardSetup, ShardSink};
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::granted_timing::Answered;
 use crate::daemon::state::history::History;
+use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::resources::Resources;
+use crate::daemon::state::settings::timing;
+use crate::daemon::state::shard_snapshot::StoredMarks;
 use crate::daemon::{Program, shard};
 use crate::guests::watchdog_timeout;
 use crate::voter_store::VoterStore;
@@ -65,14 +67,6 @@ pub(crate) const ENDING_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Environment variable by which a test sets the number of shards.
 const SHARDS_OF_TEST: &str = "TWINBLK_TEST_SHARDS";
-
-pub(crate) fn timing(profile: TimingProfile) -> Timing {
-    match profile {
-        TimingProfile::Fast => Timing::FAST,
-        TimingProfile::Default => Timing::DEFAULT,
-        TimingProfile::Relaxed => Timing::RELAXED,
-    }
-}
 
 /// What was opened and checked before any thread is started.
 pub(crate) struct Prepared {
@@ -180,7 +174,7 @@ impl Running {
         note_without_file(&node, &store);
         resync::recall(&node);
         if let Some(certificates) = &certificates {
-            renewal::note_expiry(&node.board, certificates);
+            certificate_renewal::note_expiry(&node.board, certificates);
         }
         if let Some(nbd_tcp) = &nbd_tcp {
             node.kept_listeners.keep_tcp(&nbd_tcp.listener);
@@ -302,15 +296,15 @@ impl Running {
     /// Waits for SIGTERM or SIGINT, for `reexec`, or for a failure that ends the process. Handles SIGHUP, and reads
     /// certificates again that were refused then.
     fn wait_for_the_end(&self, signals: &SignalFd) -> EndReason {
-        let mut retry_at = clock::now().plus(renewal::RETRY_AFTER);
+        let mut retry_at = clock::now().plus(certificate_renewal::RETRY_AFTER);
         loop {
             let mut fds = [signals.as_fd(), self.node.ended.as_fd()]
                 .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             poll_until(&mut fds, Some(retry_at));
             if clock::now() >= retry_at {
-                retry_at = clock::now().plus(renewal::RETRY_AFTER);
+                retry_at = clock::now().plus(certificate_renewal::RETRY_AFTER);
                 if let Some(certificates) = &self.certificates {
-                    renewal::begin_retry(&self.node, certificates);
+                    certificate_renewal::begin_retry(&self.node, certificates);
                 }
             }
             let (fatal, again) = self
@@ -344,7 +338,7 @@ impl Running {
         let adjust = move || {
             node.hangups.store(false, Ordering::Release);
             if let Some(certificates) = certificates {
-                renewal::read_again(&node.board, &certificates);
+                certificate_renewal::read_again(&node.board, &certificates);
             }
             read_files_again(&node);
         };

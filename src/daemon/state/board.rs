@@ -13,17 +13,17 @@ use replicator::engine::HeldReason;
 use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewNumber};
 
 use super::counters::Tally;
+use super::hook_state::HookBoard;
 use super::lease_margin::LeaseMargin;
+use super::passage::Passage;
+use super::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
+use super::snapshots::Kept;
+use super::snapshots::Question;
+use super::times::StateTimes;
 use crate::controller;
 use crate::controller::placement::PlacementState;
 use crate::controller::reach::Target;
 use crate::controller::{Automation, Done, NodeSnapshot, OrderId, OrderRefusal};
-use crate::daemon::commands::resource::suspend_io::Passage;
-use crate::daemon::monitors::drift::Probed;
-use crate::daemon::monitors::hooks::HookBoard;
-use crate::daemon::monitors::snapshots::{Kept, Question};
-use crate::daemon::report::status::StateTimes;
-use crate::daemon::shard::api::{AttachFailure, ShardSnapshot, StoredMarks};
 use crate::guests::definition::Build;
 use crate::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};
 
@@ -515,6 +515,17 @@ impl RateMeter {
             .checked_div(nanos)
             .and_then(|rate| u64::try_from(rate).ok())
     }
+}
+
+/// What probes have shown about another node. The fields are those of [`replicator::admin::NodeStatus`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Probed {
+    pub(crate) udp_blocked: bool,
+    pub(crate) ignores_this_node: bool,
+    pub(crate) tcp_error: Option<String>,
+    pub(crate) tcp_error_there: Option<String>,
+    pub(crate) takeover_blockers: Vec<Problem>,
+    pub(crate) serves: Vec<String>,
 }
 
 #[cfg(test)]

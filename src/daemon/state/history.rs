@@ -16,9 +16,9 @@ use replicator::types::ResourceId;
 use super::history_file::{HistoryFile, Line};
 use crate::config::ResourceConfig;
 use crate::controller::RESOURCES_MAX;
+use crate::daemon::commands::Outcome;
 use crate::daemon::os::threads::spawn_named;
-use crate::daemon::rpc::dispatch::Outcome;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 
 /// Decisions kept of each resource: months of a quiet one, and all of a bad day.
 const ENTRIES_MAX: usize = 256;

@@ -7,9 +7,9 @@ use std::time::Duration;
 use replicator::admin::{LatencyStatus, LeasesStatus};
 use replicator::types::{Instant, LatencyCounts};
 
+use super::settings::timing;
 use crate::config::TimingProfile;
 use crate::controller::Timing;
-use crate::daemon::runtime::running::timing;
 
 /// For how many hours the smallest margin of each hour is kept.
 const HOURS: u64 = 24;

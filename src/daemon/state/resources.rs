@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use replicator::types::{Instant, ResourceId};
 
+use super::guardian_links::GuardLinks;
 use crate::config::ResourceConfig;
-use crate::daemon::hypervisor::GuardLinks;
 
 /// The configured resources and their leases. The lock is held only for lookups, since the beacon thread is among
 /// the readers.

@@ -11,10 +11,10 @@ use crate::config::ResourceConfig;
 use crate::controller::Input;
 use crate::daemon::commands::resource::up_down::Claim;
 use crate::daemon::commands::volume::resize::all_volumes;
-use crate::daemon::monitors::resync;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
+use crate::daemon::state::replicas;
 
 /// How long `detach` waits for a peer that cannot serve now, but may in a moment.
 const PEER_PATIENCE: Duration = Duration::from_secs(4);
@@ -277,7 +277,7 @@ impl Node {
             return Err(report.next(format!("twinadm resume-io {name}, then: {again}")));
         }
         self.check_compared(resource)?;
-        let differs = |board: &BoardState| board.resources.get(&id).is_some_and(resync::differs);
+        let differs = |board: &BoardState| board.resources.get(&id).is_some_and(replicas::differs);
         if self.board.read(differs) {
             // A `move` may choose the other copy, since guests are started again for it.
             let peer = self.config.node_name(self.node.peer());

@@ -12,7 +12,7 @@ use replicator::types::ResourceId;
 
 use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::commands::progress::Voice;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
 use crate::guests::Stop;
 

@@ -23,17 +23,17 @@ use crate::controller::{Automation, Blocker};
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::role::catch_up::Hurried;
 use crate::daemon::commands::role::move_resource::HandedOver;
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::hypervisor::LiveMigration;
-use crate::daemon::monitors::placement::Chosen;
+use crate::daemon::net::dial;
+use crate::daemon::net::request::{Asker, ClientStream};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::peer::relay;
 use crate::daemon::report::errors;
-use crate::daemon::rpc::control_socket::{Asker, ClientStream};
-use crate::daemon::rpc::dispatch::{Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::shard::api::{MigrationSide, ShardCommand};
 use crate::daemon::state::board::BoardState;
+use crate::daemon::state::placement::Chosen;
 use crate::guests::{Fault, Stop};
 
 /// How often a migration is checked, and a step after it that has failed is repeated.
@@ -225,7 +225,7 @@ impl Node {
             Ok(_) => Err(format!(
                 "the daemon of {peer} is older, and cannot receive it"
             )),
-            Err(error) => Err(format!("{peer}: {}", relay::words(&error))),
+            Err(error) => Err(format!("{peer}: {}", dial::words(&error))),
         }
     }
 

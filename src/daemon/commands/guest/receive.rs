@@ -15,9 +15,9 @@ use replicator::types::{DiskState, Instant, NodeId, ResourceId, Role, ViewNumber
 
 use crate::config::ResourceConfig;
 use crate::controller::Automation;
-use crate::daemon::rpc::control_socket::{Answers, Asker};
-use crate::daemon::rpc::dispatch::{Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::shard::api::MigrationSide;
 use crate::daemon::state::board::{BoardState, GuestBoard, Incoming, Presence};
 use crate::guests::{Arrival, Stop};

@@ -9,7 +9,7 @@ use replicator::types::ResourceId;
 
 use crate::config::{DemoteStep, ResourceConfig};
 use crate::daemon::commands::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::{BoardState, GuestBoard};
 use crate::guests::Stop;
 

@@ -15,16 +15,17 @@ use replicator::io::DiskNumber;
 use replicator::engine::{AdminRequest, ResyncOrder, ResyncPolicy};
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
 
-use super::restart_changes::of_place;
 use crate::config::{
     self, Config, Difference, ResourceConfig, ResyncConfig, ResyncSnapshot, Scope, Usable,
 };
 use crate::controller::{Configured, Input};
+use crate::daemon::commands::Outcome;
+use crate::daemon::commands::checks::no_such_resource;
 use crate::daemon::commands::resource::up_down::Claim;
-use crate::daemon::rpc::dispatch::{Outcome, no_such_resource};
-use crate::daemon::runtime::node::Node;
-use crate::daemon::runtime::start::log_unused;
-use crate::daemon::runtime::start::resource_files::{self, Record};
+use crate::daemon::preflight::resource_files::log_unused;
+use crate::daemon::preflight::resource_files::{self, Record};
+use crate::daemon::preflight::restart_changes::of_place;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::shard::api::{NbdAccess, ShardCommand};
 use crate::daemon::state::board::Presence;
 use crate::disk_users;

@@ -22,11 +22,12 @@ use replicator::io::clock;
 use replicator::types::{Histogram, NodeId};
 
 use super::bench_stream::{Load, Span, answer, measure};
+use crate::daemon::net::accept::ConnectionPermit;
+use crate::daemon::net::dial::words;
 use crate::daemon::net::forward::forget_at_the_end;
+use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
-use crate::daemon::peer::relay::words;
-use crate::daemon::rpc::control_socket::{Answers, Asker, ConnectionPermit};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 
 /// Connections that together use the full bandwidth: a single one is limited by one core on each side, or by its
 /// window.

@@ -13,9 +13,9 @@ use replicator::types::Role;
 use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::role::move_resource::starts_by_hand;
-use crate::daemon::rpc::control_socket::Answers;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::Answers;
+use crate::daemon::runtime::sinks::Node;
 use crate::guests::Stop;
 
 /// What happened to the resources that were served.

@@ -8,10 +8,10 @@ use replicator::admin::{
 use replicator::io::clock;
 use replicator::types::NodeId;
 
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::Kept;
-use crate::daemon::rpc::control_socket::Asker;
-use crate::daemon::rpc::dispatch::{Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 
 impl Node {
     /// Whether a drill cuts this node off from the others just now.

@@ -10,10 +10,10 @@ use replicator::types::{ConnectionState, NodeId, Role};
 use crate::config::ResourceConfig;
 use crate::controller::{Automation, Blocker, Input, Order};
 use crate::daemon::commands::role::move_resource::no_such_node;
-use crate::daemon::monitors::hooks::Witness;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
-use crate::daemon::runtime::prepare::directory_refusal;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::report::errors::directory_refusal;
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::hook_state::Witness;
 
 /// How long a Primary may take to go on without a dead peer, if a majority of the voters is left.
 const LEASE_PATIENCE: Duration = Duration::from_secs(1);

@@ -20,18 +20,18 @@ use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::{Role, VoterSet};
 
-use super::restart_changes::{Harm, Runs, harms};
 use crate::config::{Config, ResourceConfig};
 use crate::daemon::commands::resource::suspend_io::Passing;
 use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::role::majority::votes_seen;
+use crate::daemon::net::request::Answers;
 use crate::daemon::os::subprocess::ends_within;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::daemon::preflight::prepare::held_ports;
+use crate::daemon::preflight::restart_changes::{Harm, Runs, harms};
 use crate::daemon::quorum::store::StoreRequest;
-use crate::daemon::rpc::control_socket::Answers;
-use crate::daemon::runtime::node::Node;
-use crate::daemon::runtime::prepare::held_ports;
-use crate::daemon::shard::api::NbdClient;
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::guests::Stop;
 
 /// First argument of a program that should only report whether it would start.

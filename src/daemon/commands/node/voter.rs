@@ -12,9 +12,9 @@ use crate::config::ResourceConfig;
 use crate::controller::Order;
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::role::move_resource::no_such_node;
-use crate::daemon::rpc::control_socket::Answers;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::Answers;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
 
 /// How long to wait for a voter that is not heard before the order is refused.

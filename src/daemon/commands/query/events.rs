@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use replicator::admin::{Event, Response};
 
-use crate::daemon::rpc::control_socket::Answers;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::net::request::Answers;
+use crate::daemon::runtime::sinks::Node;
 
 /// How often an idle `events2` looks whether its client is still there.
 const EVENTS_LOOK: Duration = Duration::from_secs(1);

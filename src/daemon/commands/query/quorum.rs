@@ -8,9 +8,10 @@ use replicator::types::{Ballot, NodeId, ResourceId, ViewNumber, VoterSet};
 use super::why::{view_report, votes_needed};
 use crate::config::TimingProfile;
 use crate::controller::{NodeSnapshot, VoterRecord, VotersSnapshot};
-use crate::daemon::rpc::dispatch::Outcome;
-use crate::daemon::runtime::node::{Answer, Node, Question};
-use crate::daemon::runtime::running::timing;
+use crate::daemon::commands::Outcome;
+use crate::daemon::quorum::handle::{Answer, Question};
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::settings::timing;
 
 impl Node {
     pub(crate) fn quorum(&self) -> Outcome {

@@ -10,10 +10,11 @@ use replicator::types::{NodeId, ResourceId, Role};
 
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, Fate, Order};
+use crate::daemon::commands::Outcome;
 use crate::daemon::commands::role::move_resource::no_such_node;
+use crate::daemon::quorum::handle::{Answer, Question};
 use crate::daemon::report::refusals::Names;
-use crate::daemon::rpc::dispatch::Outcome;
-use crate::daemon::runtime::node::{Answer, Node, Question};
+use crate::daemon::runtime::sinks::Node;
 
 /// Readdresses the request to `left`, a node that would survive.
 pub(crate) fn as_asked_of(mut request: Request, left: &str) -> Request {

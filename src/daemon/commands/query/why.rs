@@ -15,9 +15,10 @@ use replicator::types::{
 
 use crate::config::{Config, ResourceConfig};
 use crate::controller::{Blocker, Check, ForceLoss, Keeper, Order, PeerClaim, Precondition, Why};
+use crate::daemon::commands::Outcome;
+use crate::daemon::quorum::handle::{Answer, Question};
 use crate::daemon::report::refusals::Names;
-use crate::daemon::rpc::dispatch::Outcome;
-use crate::daemon::runtime::node::{Answer, Node, Question};
+use crate::daemon::runtime::sinks::Node;
 
 /// How many past decisions are shown with the answer.
 const HISTORY_SHOWN: usize = 3;

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::config::ResourceConfig;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::shard;
-use crate::daemon::shard::api::NbdClient;
+use crate::daemon::state::shard_snapshot::NbdClient;
 use replicator::admin::text::quoted;
 
 impl Node {

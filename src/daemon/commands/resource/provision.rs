@@ -15,10 +15,11 @@ use replicator::admin::{
 };
 use replicator::types::{NodeId, ResourceId};
 
+use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::os::subprocess;
+use crate::daemon::quorum::handle::{Answer, Question};
 use crate::daemon::report::status::in_sync_names;
-use crate::daemon::rpc::control_socket::{Answers, Asker};
-use crate::daemon::runtime::node::{Answer, Node, Question};
+use crate::daemon::runtime::sinks::Node;
 
 /// The command of `twinadm` that does it. No help shows it.
 const WORD: &str = "make-half";

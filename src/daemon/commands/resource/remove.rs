@@ -16,10 +16,11 @@ use super::up_down::Claim;
 use crate::config::ResourceConfig;
 use crate::controller::Order;
 use crate::daemon::commands::role::change_role::client_names;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::quorum::handle::{Answer, Question};
 use crate::daemon::report::errors;
-use crate::daemon::rpc::control_socket::{Answers, Asker};
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::{Answer, Node, Question};
+use crate::daemon::runtime::sinks::Node;
 
 /// Hidden subcommand of `twinadm` that removes this node's part.
 const WORD: &str = "remove-half";

@@ -12,8 +12,8 @@ use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::types::Role;
 
 use crate::config::ResourceConfig;
-use crate::daemon::rpc::control_socket::{Answers, Asker};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::shard::api::ShardCommand;
 
 /// How long the event loop may take to answer.

@@ -7,60 +7,11 @@ use replicator::engine::{AdminRequest, Snapshot, Suspension};
 use replicator::types::{DiskState, ResourceId, Role};
 
 use crate::config::ResourceConfig;
-use crate::daemon::rpc::control_socket::Asker;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::Asker;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
-
-/// Counts the orders under way of two kinds that would undo each other. Without force only one kind runs at a time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Passage {
-    suspending: u32,
-    leaving: u32,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    /// Guests' writes are being suspended.
-    Suspending,
-    /// The node gives up its role, and the guest is stopped for that; or a suspension is being ended.
-    Leaving,
-}
-
-impl Passage {
-    /// Begins an order, unless one of the other kind is under way. Returns whether it may go on; if so,
-    /// [`Self::end`] must follow.
-    fn begin(&mut self, way: Way, force: bool) -> bool {
-        let (own, other) = self.sides(way);
-        let free = force || *other == 0;
-        *own += u32::from(free);
-        free
-    }
-
-    /// Whether nothing of either kind is under way.
-    pub(crate) fn is_free(&self) -> bool {
-        *self == Self::default()
-    }
-
-    fn end(&mut self, way: Way) {
-        *self.sides(way).0 -= 1;
-    }
-
-    /// Makes an order that suspends writes one that ends a suspension. Returns whether writes may go on: no other order
-    /// waits until they are suspended.
-    fn give_up(&mut self) -> bool {
-        self.end(Way::Suspending);
-        self.leaving += 1;
-        self.suspending == 0
-    }
-
-    fn sides(&mut self, way: Way) -> (&mut u32, &mut u32) {
-        match way {
-            Way::Suspending => (&mut self.suspending, &mut self.leaving),
-            Way::Leaving => (&mut self.leaving, &mut self.suspending),
-        }
-    }
-}
+use crate::daemon::state::passage::Way;
 
 /// Keeps orders of the other kind from beginning. An order holds it until its end.
 pub(crate) struct Passing<'a> {
@@ -275,6 +226,7 @@ fn not_suspended(resource: &ResourceConfig, resumed_by: Option<String>) -> Error
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon::state::passage::Passage;
 
     #[test]
     fn who_suspends_and_who_gives_the_role_up_keep_out_of_each_others_way() {

@@ -10,19 +10,19 @@ use replicator::types::{
     AheadTerms, DiskState, Instant, NodeId, QuiesceId, ReplicationProtocol, ResourceId, Role,
 };
 
+use super::final_flush::await_flushes;
 use crate::config::{OnNoQuorum, ResourceConfig, ResyncConfig, ResyncSnapshot, VolumeConfig};
 use crate::controller::{Order, OrderRefusal};
+use crate::daemon::commands::checks::no_such_resource;
 use crate::daemon::commands::progress::{Voice, WORTH_TELLING};
-use crate::daemon::monitors::resync;
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::net::request::Answers;
 use crate::daemon::report::errors;
-use crate::daemon::rpc::control_socket::Answers;
-use crate::daemon::rpc::dispatch::{Outcome, done, no_such_resource};
-use crate::daemon::runtime::final_flush::await_flushes;
-use crate::daemon::runtime::node::Node;
-use crate::daemon::shard::api::{
-    AttachFailure, AttachSetup, NbdClient, ResourceSetup, ShardCommand, ShardSnapshot,
-};
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::shard::api::{AttachSetup, ResourceSetup, ShardCommand};
 use crate::daemon::state::board::{BoardState, Presence};
+use crate::daemon::state::replicas;
+use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient, ShardSnapshot};
 use crate::disk_owner::neighbours;
 use crate::guests::Stop;
 
@@ -644,7 +644,7 @@ impl Node {
                     it.engine.role == Role::Primary
                         && it.engine.equality != Equality::Assumed
                         && !serves_here(it)
-                }) && !known.is_some_and(resync::differs)
+                }) && !known.is_some_and(replicas::differs)
                     && !Self::has_guest(board, id)
             });
             // A guest that is between two connections keeps its disk here, too.

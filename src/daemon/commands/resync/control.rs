@@ -8,10 +8,10 @@ use replicator::engine::{AdminRequest, ResyncOrder};
 use replicator::types::{DiskState, ReplicationState, ResyncRate, Role};
 
 use crate::config::{ResourceConfig, size_text};
-use crate::daemon::monitors::resync::is_target;
-use crate::daemon::rpc::control_socket::Asker;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::Asker;
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::replicas::is_target;
 
 impl Node {
     pub(crate) fn hold_resync_order(

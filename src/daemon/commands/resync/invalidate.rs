@@ -13,9 +13,9 @@ use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceI
 
 use crate::config::{ResourceConfig, size_text};
 use crate::controller::PeerClaim;
-use crate::daemon::rpc::control_socket::Asker;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::Asker;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
 
 /// How long to wait for a record that had begun when the order was taken back.

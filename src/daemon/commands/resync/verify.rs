@@ -8,9 +8,9 @@ use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
 
 use crate::config::ResourceConfig;
 use crate::daemon::commands::role::move_resource::no_such_node;
-use crate::daemon::rpc::control_socket::Asker;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::Asker;
+use crate::daemon::runtime::sinks::Node;
 
 /// What a `verify` order asks for.
 pub(crate) enum Compare {

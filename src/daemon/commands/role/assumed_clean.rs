@@ -9,7 +9,7 @@ use replicator::engine::Equality;
 use replicator::types::ConnectionState;
 
 use crate::config::ResourceConfig;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
 
 /// How long a new resource waits for the peer's replica to connect, if the resource is up there.

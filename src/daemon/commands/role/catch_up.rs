@@ -8,7 +8,7 @@ use replicator::engine::{AdminRequest, Snapshot};
 use replicator::io::clock;
 
 use crate::config::ResourceConfig;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 
 /// Guests are held for the move once the peer is less than this far behind.
 const LAG_MAX: Duration = Duration::from_secs(1);

@@ -10,12 +10,12 @@ use replicator::types::Role;
 use crate::config::ResourceConfig;
 use crate::controller::Order;
 use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, PRIMARY_TIMEOUT, done};
+use crate::daemon::net::request::Answers;
 use crate::daemon::report::errors;
-use crate::daemon::rpc::control_socket::Answers;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, PRIMARY_TIMEOUT, done};
-use crate::daemon::runtime::node::Node;
-use crate::daemon::runtime::running::timing;
-use crate::daemon::shard::api::NbdClient;
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::settings::timing;
+use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::guests::Stop;
 
 /// How long `primary` waits for its first lease beyond the suspicion timeout: by then the peer has connected, or

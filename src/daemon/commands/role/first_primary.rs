@@ -19,12 +19,12 @@ use replicator::types::{ByteLen, NodeId};
 use super::assumed_clean::WORD_PATIENCE;
 use crate::config::MetaPlace;
 use crate::config::{ResourceConfig, size_text};
-use crate::daemon::rpc::control_socket::Asker;
-use crate::daemon::rpc::dispatch::{Outcome, done};
-use crate::daemon::runtime::node::Node;
-use crate::daemon::runtime::running::timing;
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::net::request::Asker;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::shard::offline_metadata::change_superblock;
 use crate::daemon::state::board::{BoardState, Presence};
+use crate::daemon::state::settings::timing;
 use crate::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
 
 /// How long the disks of this node are examined. A hard disk that is busy with a resync needs some seconds for a few

@@ -9,10 +9,11 @@ use replicator::types::NodeId;
 
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, ForceLoss, Keeper, Order, Why};
-use crate::daemon::rpc::control_socket::Answers;
-use crate::daemon::rpc::dispatch::Outcome;
-use crate::daemon::runtime::node::{Answer, Node, Question};
-use crate::daemon::runtime::running::timing;
+use crate::daemon::commands::Outcome;
+use crate::daemon::net::request::Answers;
+use crate::daemon::quorum::handle::{Answer, Question};
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::settings::timing;
 
 /// Waited in addition to the longest lease: by then a silent voter counts as absent, and a replica that may have more
 /// data had time to appear.

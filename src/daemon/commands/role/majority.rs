@@ -8,7 +8,7 @@ use replicator::types::VoterSet;
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, Order, OrderRefusal};
 use crate::daemon::report::errors;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
 
 /// How long to wait for a majority to be reachable again before an order that needs one is refused.

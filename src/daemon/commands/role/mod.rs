@@ -7,3 +7,4 @@ pub(crate) mod first_primary;
 pub(crate) mod force_primary;
 pub(crate) mod majority;
 pub(crate) mod move_resource;
+pub(crate) mod pre_promote;

@@ -17,12 +17,13 @@ use super::change_role::client_names;
 use crate::config::{GuestConfig, QemuConfig, ResourceConfig};
 use crate::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
 use crate::daemon::commands::progress::Voice;
-use crate::daemon::monitors::resync;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::Asker;
+use crate::daemon::quorum::handle::{Answer, Question};
 use crate::daemon::report::errors;
-use crate::daemon::rpc::control_socket::Asker;
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::{Answer, Node, Question};
-use crate::daemon::runtime::running::timing;
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::replicas;
+use crate::daemon::state::settings::timing;
 use crate::guests::Stop;
 
 /// How long to wait for the successor's engine to report that it serves, after its view is committed. That takes a
@@ -472,7 +473,7 @@ impl Node {
         let (name, to) = (&resource.name, self.config.node_name(self.node.peer()));
         let (differs, ran) = self.board.read(|board| {
             let known = board.resources.get(&resource.id());
-            known.map_or((false, false), |it| (resync::differs(it), it.guest.ran))
+            known.map_or((false, false), |it| (replicas::differs(it), it.guest.ran))
         });
         // Once the Primary has stepped down, it waits for its successor or for its own return. That time is added
         // to the order's.

@@ -18,12 +18,13 @@ use replicator::types::{BlockCount, NodeId, VolumeId};
 
 use super::resize::{Growing, growing};
 use crate::config::{ResourceConfig, VolumeConfig, size_text};
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::Kept;
 use crate::daemon::report::errors;
-use crate::daemon::rpc::control_socket::{Answers, Asker};
-use crate::daemon::rpc::dispatch::{Outcome, done};
-use crate::daemon::runtime::node::Node;
-use crate::daemon::shard::api::{AttachFailure, ShardCommand};
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::shard::api::ShardCommand;
+use crate::daemon::state::shard_snapshot::AttachFailure;
 use crate::disk_identity;
 use crate::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
 use crate::disk_users;

@@ -18,11 +18,11 @@ use replicator::types::{BlockCount, ConnectionState, DiskState, NodeId, Role, Vi
 use crate::config::ResourceConfig;
 use crate::controller::Order;
 use crate::daemon::commands::resource::up_down::Claim;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::Kept;
 use crate::daemon::report::errors;
-use crate::daemon::rpc::control_socket::{Answers, Asker};
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::{hypervisor, shard};
 
 /// How long to wait until both nodes have recorded the view, which every beacon repeats.

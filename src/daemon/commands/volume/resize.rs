@@ -14,10 +14,10 @@ use replicator::types::{
 };
 
 use crate::config::{ResourceConfig, VolumeConfig, size_text};
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::Kept;
-use crate::daemon::rpc::control_socket::{Answers, Asker};
-use crate::daemon::rpc::dispatch::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::state::board::Presence;
 

@@ -32,9 +32,9 @@ use replicator::types::{Instant, ResourceId};
 
 use super::GUARDIANS;
 use super::guardian::first_line;
-use super::guardian_links::GuardLinks;
 use crate::config::WatchdogMode;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::daemon::state::guardian_links::GuardLinks;
 
 use marker::Marker;
 pub(super) use message::Ward;
@@ -352,7 +352,7 @@ fn collect(mut child: Child) {
 mod tests {
     use super::*;
     use crate::config::TimingProfile;
-    use crate::daemon::runtime::running::timing;
+    use crate::daemon::state::settings::timing;
     use crate::guests::watchdog_timeout;
     use crate::test_dir::TestDir;
 

@@ -15,10 +15,9 @@ use replicator::io::clock;
 use replicator::types::NodeId;
 use ring::digest::{Context, SHA256};
 
-pub(crate) use self::probe::Probed;
 use crate::config::Config;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
 
 /// How often the files are compared. It need not be often: people change them on one node after the other.

@@ -3,10 +3,9 @@
 //!
 //! Only `status` uses the results: nothing is decided by them.
 
-use std::io;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use replicator::admin::{ErrorId, Problem, Response, Status, Verb};
 use replicator::io::clock;
@@ -14,7 +13,8 @@ use replicator::types::{Failover, Instant, NodeId, Role};
 
 use super::PATIENCE;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::Probed;
 
 /// How often the thread wakes, and the time between probes that confirm a finding.
 const TICK: Duration = Duration::from_secs(1);
@@ -31,17 +31,6 @@ const PEER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time between probes of a healthy arbitrator, which may serve hundreds of clusters.
 const ARBITRATOR_INTERVAL: Duration = Duration::from_secs(30);
-
-/// What probes have shown about another node. The fields are those of [`replicator::admin::NodeStatus`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Probed {
-    pub(crate) udp_blocked: bool,
-    pub(crate) ignores_this_node: bool,
-    pub(crate) tcp_error: Option<String>,
-    pub(crate) tcp_error_there: Option<String>,
-    pub(crate) takeover_blockers: Vec<Problem>,
-    pub(crate) serves: Vec<String>,
-}
 
 /// The recent probes of one node.
 #[derive(Debug, Default)]

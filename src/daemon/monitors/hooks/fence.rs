@@ -14,17 +14,17 @@ use replicator::admin::Status;
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId, ResourceId};
 
-use super::ask::{Said, Subject};
-use super::known::{HookBoard, Tries, Witness};
 use crate::controller::NodeSnapshot;
+use crate::daemon::hooks::ask::{Said, Subject};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
+use crate::daemon::state::hook_state::{FENCE, HookBoard, Tries, Witness};
 use crate::guests::Fence;
 
 /// Name of its file.
-pub(super) const NAME: &str = "fence";
+const NAME: &str = FENCE;
 
 /// How long it may run: an agent asks for the host's power and then switches it, and has a minute for each.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -304,11 +304,11 @@ mod tests {
     use replicator::admin::GuestStatus;
     use replicator::types::ViewNumber;
 
-    use super::super::known::Predecessor;
     use super::*;
     use crate::controller::VoterSnapshot;
     use crate::daemon::report::status::tests::of_a_serving_primary;
     use crate::daemon::state::board::GuestShown;
+    use crate::daemon::state::hook_state::Predecessor;
     use crate::guests::PrimaryChange;
 
     const VM: ResourceId = ResourceId(1);

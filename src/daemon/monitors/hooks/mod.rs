@@ -8,12 +8,7 @@
 //! Only two hooks are asked, and may say no: `pre_promote` and `fence`. The thread that watches starts a thread for each
 //! of their calls (`ask`); what they need to know is on the board (`known`). No hook can delay a write.
 
-mod ask;
-mod defect;
 mod fence;
-mod known;
-mod pre_promote;
-mod run;
 mod triggers;
 
 use std::io;
@@ -27,21 +22,15 @@ use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Status};
 use replicator::io::clock;
 use serde::Serialize;
 
-use self::known::Installed;
-pub(crate) use self::known::{HookBoard, Life, Predecessor, Witness};
 use self::triggers::{Call, Hook, Observer};
 use crate::controller::Input;
+use crate::daemon::hooks::{DIRECTORY, SCHEMA, defect, run};
 use crate::daemon::os::subprocess;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::report::metrics::Source;
-use crate::daemon::runtime::node::Node;
-use crate::daemon::runtime::running::timing;
-
-/// Directory of the hooks, beside `twinblk.toml`. Nodes may have different ones.
-const DIRECTORY: &str = "hooks";
-
-/// Name and version of what hooks read from their standard input.
-const SCHEMA: &str = "twinblk.hook/1";
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::hook_state::{FENCE, Installed, PRE_PROMOTE};
+use crate::daemon::state::settings::timing;
 
 /// How long a hook may run. Those behind it in the queue wait meanwhile.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -235,13 +224,13 @@ impl Node {
     /// The hooks of this node that cannot be run, for `doctor`: otherwise that shows only when they are needed.
     pub(crate) fn hook_findings(&self) -> Vec<ErrorReport> {
         let names = Hook::ALL.map(Hook::name).into_iter();
-        let names = names.chain([pre_promote::NAME]);
+        let names = names.chain([PRE_PROMOTE]);
         names.filter_map(|name| self.hook_finding(name)).collect()
     }
 
     /// Why the hook `fence` cannot be run. That is a problem in `status`, which `doctor` includes.
     pub(super) fn fence_hook_finding(&self) -> Option<ErrorReport> {
-        self.hook_finding(fence::NAME)
+        self.hook_finding(FENCE)
     }
 
     fn hook_finding(&self, name: &str) -> Option<ErrorReport> {

@@ -17,7 +17,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::controller::reach::{ROUND, Seen, Target};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use echo::{Echo, Token};
 
 /// Starts the thread, if there is anything to ping. It ends when the node stops, which does not wait for it.
@@ -150,17 +150,6 @@ impl Watch {
     }
 }
 
-/// The results for `status`, and for the peer that asks.
-pub(crate) fn shown(targets: &[Target], now: Instant) -> Vec<PingStatus> {
-    let seen = targets.iter().filter_map(|it| it.seen(now));
-    seen.map(|it| PingStatus {
-        address: it.address.to_string(),
-        reached: it.reached,
-        seconds: it.steady.as_secs_f64(),
-    })
-    .collect()
-}
-
 /// The results of another node. Addresses that this node does not ping are not compared anyway.
 pub(crate) fn heard(said: &[PingStatus]) -> Vec<Seen> {
     let seen = |it: &PingStatus| {
@@ -177,6 +166,7 @@ pub(crate) fn heard(said: &[PingStatus]) -> Vec<Seen> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon::report::status::cluster::ping_status;
 
     /// This host's own address answers, and nothing may be sent to a broadcast address. Skipped if neither kind of
     /// socket is allowed: then the daemon reports that, and concludes nothing.
@@ -194,7 +184,7 @@ mod tests {
         for _ in 0..5 {
             watch.round(clock::now());
         }
-        let told = heard(&shown(&watch.targets, clock::now()));
+        let told = heard(&ping_status(&watch.targets, clock::now()));
         let reached = told.iter().map(|it| (it.address, it.reached));
         assert_eq!(
             reached.collect::<Vec<_>>(),

@@ -4,10 +4,8 @@
 //! for long, since nobody is there to interrupt it.
 
 use replicator::admin::PlacementStatus;
-use replicator::types::Failback;
 
-use crate::config::failback_text;
-use crate::controller::placement::{Away, Wish};
+use crate::controller::placement::Away;
 
 /// The parts of the preferred node's status that matter.
 pub(super) struct Said<'a> {
@@ -37,14 +35,6 @@ pub(super) fn away(said: &Said<'_>, target: &str, failback: &str) -> Option<Away
         Some("not-here") => Some(Away::OtherWish),
         // It believes that it serves, or it is of an older version.
         _ => Some(Away::Unknown),
-    }
-}
-
-/// When a resource goes back, as text by which the files of two nodes are compared.
-pub(super) fn wish_text(wish: &Wish) -> String {
-    match wish.manual && wish.failback != Failback::Never {
-        true => "manual".to_owned(),
-        false => failback_text(wish.failback),
     }
 }
 

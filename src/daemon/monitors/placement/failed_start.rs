@@ -11,14 +11,15 @@ use replicator::io::clock;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, ResourceId};
 
-use super::{facts, serves};
+use super::facts;
 use crate::config::{GuestConfig, ResourceConfig};
 use crate::controller::placement::{Facts, Placement, Wish};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::report::refusals::Names;
-use crate::daemon::runtime::node::Node;
-use crate::daemon::shard::api::ShardSnapshot;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::{BoardState, WayBackShown};
+use crate::daemon::state::replicas::serves;
+use crate::daemon::state::shard_snapshot::ShardSnapshot;
 use crate::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
 
 /// How often the other node is asked whether it takes a guest back.

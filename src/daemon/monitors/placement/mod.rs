@@ -4,10 +4,8 @@
 //! It decides nothing: [`Placement`] judges facts from the board, and what it wishes is ordered as an operator
 //! would order `move`. If this thread ends or hangs, nothing goes back.
 
-mod describe;
 mod failback;
 mod failed_start;
-mod file;
 mod network_loss;
 mod newer_there;
 
@@ -18,29 +16,29 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, PlacementStatus, Response, Status, Verb};
 use replicator::engine::{Equality, Snapshot};
 use replicator::io::clock;
-use replicator::types::{Failback, Failover, Role};
+use replicator::types::{Failback, Failover};
 
 use super::ping;
-use super::resync;
 use crate::config::ResourceConfig;
 use crate::controller::placement::{
     Away, Busy, Clocks, Ended, Facts, Placement, PlacementState, Wish,
 };
 use crate::controller::reach::may_go_back;
 use crate::daemon::commands::progress::{Nobody, Voice};
+use crate::daemon::commands::{LONGEST_ORDER, Outcome};
+use crate::daemon::net::request::Asker;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::rpc::control_socket::Asker;
-use crate::daemon::rpc::dispatch::{LONGEST_ORDER, Outcome};
-use crate::daemon::runtime::node::Node;
-use crate::daemon::runtime::prepare::directory_refusal;
-use crate::daemon::shard::api::NbdClient;
+use crate::daemon::report::errors::directory_refusal;
+use crate::daemon::report::placement;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::{BoardState, GuestShown, PlacementShown, ResourceBoard};
+use crate::daemon::state::placement::{Chosen, Mark};
+use crate::daemon::state::replicas::{self, serves};
+use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::guests::{Stop, Trial};
 use failed_start::Trials;
-pub(crate) use file::{Chosen, Mark, PlacementFile};
 use network_loss::Loss;
-pub(crate) use newer_there::NewerThere;
 
 /// How often to check whether a resource may go back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -294,7 +292,7 @@ impl Node {
                 resource.hold_down,
             ),
         };
-        failback::away(&said, target, &failback::wish_text(&self.wish(resource)))
+        failback::away(&said, target, &placement::wish_text(&self.wish(resource)))
     }
 
     /// The peer's status, of one resource or of all. `None` if it does not answer in time.
@@ -389,17 +387,17 @@ impl Node {
         });
         let mark = self.placement.mark(&resource.name);
         let went = self.placement.went(name);
-        Some(describe::tell(&describe::Told {
+        Some(placement::tell(&placement::Told {
             names: self.names(resource),
             is_preferred: prefer == self.node,
             mark: mark.as_ref(),
             automation,
             guest_fails: match resource.guest.is_some() && !can_start {
-                true => Some(describe::CANNOT_START),
+                true => Some(placement::CANNOT_START),
                 false => failed.as_deref(),
             },
             went: &went,
-            failback: &failback::wish_text(&self.wish(resource)),
+            failback: &placement::wish_text(&self.wish(resource)),
             shown,
             now: clock::now(),
             unix_seconds: clocks().unix_seconds,
@@ -527,13 +525,6 @@ pub(crate) struct Choice {
     is_new: bool,
 }
 
-fn serves(board: &BoardState, resource: &ResourceConfig) -> bool {
-    let shard = board.shard_state(resource.id());
-    let controller = board.controller_state(resource.id());
-    shard.is_some_and(|it| it.engine.role == Role::Primary)
-        && controller.is_some_and(|it| it.activated)
-}
-
 /// Whether the guest shut down only after the order that had asked it to had given up.
 fn went_late(board: &BoardState, resource: &ResourceConfig) -> bool {
     let known = board.resources.get(&resource.id());
@@ -592,7 +583,7 @@ fn busy(known: &ResourceBoard, engine: &Snapshot, own: bool) -> Option<Busy> {
         Some(Busy::Order)
     } else if engine.equality == Equality::Assumed {
         Some(Busy::Uncompared)
-    } else if resync::differs(known) {
+    } else if replicas::differs(known) {
         Some(Busy::Differs)
     } else if resyncs {
         Some(Busy::Resync)

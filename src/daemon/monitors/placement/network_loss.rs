@@ -13,7 +13,7 @@ use replicator::admin::{ErrorId, ErrorReport, GuestStatus, Response, Status};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
-use super::{clocks, serves};
+use super::clocks;
 use crate::config::ResourceConfig;
 use crate::controller::placement::{Ended, Placement};
 use crate::controller::reach::{Seen, is_reason_to_leave, lost};
@@ -21,7 +21,8 @@ use crate::daemon::commands::guest::stop::{GuestStopped, time_to_stop};
 use crate::daemon::commands::progress::{Nobody, Voice};
 use crate::daemon::monitors::ping;
 use crate::daemon::os::log::message_ids;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::replicas::serves;
 use crate::guests::Stop;
 
 /// How often the peer is asked what it reaches, while this node does not reach everything.

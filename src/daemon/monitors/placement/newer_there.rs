@@ -1,146 +1,12 @@
-//! Remembers which guests have their newest data only on the other host: since an external snapshot such a guest
-//! writes to a file there, and the volume is older than that, or half merged with it. It is not started here then.
-//!
-//! The other host may die at any moment, so what it has said is kept in a small file of the state directory:
-//!
-//! ```text
-//! twinblk-newer-there 1
-//! vm-web kvm-a, where vda is /images/web.b
-//! ```
-//!
-//! Invariant: a note ends only when the guest runs, on the other host from the volume, or here because people started
-//! it. Any other news may be wrong: while a host shuts down, a guest that is off there may seem to be in order.
-
-use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+//! Asks the peer which guests have their newest data only there, and records that in
+//! [`NewerThere`](crate::daemon::state::newer_there::NewerThere).
 
 use replicator::admin::{GuestStatus, NEWEST_ELSEWHERE, Status};
 use replicator::types::Role;
 
 use crate::config::ResourceConfig;
-use crate::daemon::os::state_file;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::guests::Trial;
-
-/// Name of the file in the state directory.
-const NAME: &str = "newer-there";
-
-/// First line of the file.
-const HEAD: &str = "twinblk-newer-there 1";
-
-/// The file and its content.
-#[derive(Debug, Default)]
-pub(crate) struct NewerThere {
-    /// The state directory; `None`: everything is kept in memory only.
-    dir: Option<PathBuf>,
-    /// Held while the file is written, so that readers do not wait for the disk.
-    writing: Mutex<()>,
-    /// The last write failed, for example because the disk is full. The next note, even an old one, repeats it.
-    unwritten: AtomicBool,
-    /// Where the newest data are, by resource.
-    known: Mutex<BTreeMap<String, String>>,
-}
-
-impl NewerThere {
-    /// Reads the file. A missing one counts as empty.
-    pub(super) fn open(dir: &Path) -> Self {
-        let path = dir.join(NAME);
-        let read = match state_file::read(&path) {
-            Ok(text) => parse(&text).ok_or_else(|| "it is damaged".to_owned()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
-            Err(error) => Err(error.to_string()),
-        };
-        let known = read.unwrap_or_else(|why| {
-            tracing::error!(
-                "{}: {why}: until the other host is heard, a guest may be started here although its newest data are \
-                 only there",
-                path.display()
-            );
-            BTreeMap::new()
-        });
-        Self {
-            dir: Some(dir.to_owned()),
-            known: Mutex::new(known),
-            ..Self::default()
-        }
-    }
-
-    /// Where the newest data of the resource's guest are, if that is not the volume.
-    pub(crate) fn place(&self, resource: &str) -> Option<String> {
-        self.lock().get(resource).cloned()
-    }
-
-    /// Whether nothing is noted, neither in memory nor in the file.
-    fn is_empty(&self) -> bool {
-        self.lock().is_empty() && !self.unwritten.load(Ordering::Relaxed)
-    }
-
-    /// Notes where the newest data of the resource's guest are; `None`: in the volume. Returns whether that is news.
-    pub(crate) fn note(&self, resource: &str, place: Option<String>) -> bool {
-        let is_news = self.place(resource) != place;
-        if !is_news && !self.unwritten.load(Ordering::Relaxed) {
-            return false;
-        }
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let text = {
-            let mut known = self.lock();
-            match place {
-                Some(place) => known.insert(resource.to_owned(), place),
-                None => known.remove(resource),
-            };
-            text(&known)
-        };
-        if let Some(dir) = &self.dir {
-            let written = state_file::replace(dir, NAME, &text);
-            self.unwritten.store(written.is_err(), Ordering::Relaxed);
-            if let Some(error) = written.err().filter(|_| is_news) {
-                tracing::error!(%error, resource, "where its guest has its newest data is kept in memory only");
-            }
-        }
-        is_news
-    }
-
-    /// Notes that the resource's guest runs here. If its newest data are on the other host, twinblk has not started it:
-    /// people have, and gave that data up.
-    pub(crate) fn note_started(&self, resource: &str) {
-        let place = self.place(resource);
-        self.note(resource, None);
-        if let Some(place) = place {
-            tracing::warn!(
-                resource,
-                "somebody started its guest here without its newest data, which are only on {place}"
-            );
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        // Values are replaced as a whole, so they are consistent even if another thread panicked.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn text(known: &BTreeMap<String, String>) -> String {
-    let mut text = format!("{HEAD}\n");
-    for (resource, place) in known {
-        text += &format!("{resource} {place}\n");
-    }
-    text
-}
-
-fn parse(text: &str) -> Option<BTreeMap<String, String>> {
-    let mut lines = text.strip_suffix('\n')?.split('\n');
-    if lines.next() != Some(HEAD) {
-        return None;
-    }
-    let entry = |line: &str| {
-        let (resource, place) = line.split_once(' ')?;
-        Some((resource.to_owned(), place.to_owned()))
-    };
-    lines.map(entry).collect()
-}
 
 /// Where the newest data of a guest are.
 #[derive(Debug, PartialEq, Eq)]
@@ -235,53 +101,10 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
-    use crate::test_dir::TestDir;
 
     const PLACE: &str = "kvm-a, where vda is /images/web.b";
-
-    /// Story: the other host dies after it was heard, and this one restarts before it takes over.
-    #[test]
-    fn what_was_heard_outlasts_both_hosts_until_it_is_over() {
-        let dir = TestDir::new("newer-there");
-        let open = || NewerThere::open(&dir);
-        assert_eq!(open().place("vm-web"), None);
-        assert!(open().note("vm-web", Some(PLACE.to_owned())));
-        assert!(!open().note("vm-web", Some(PLACE.to_owned())));
-        open().note("vm-db", Some("kvm-a, where vdb is /b".to_owned()));
-        assert_eq!(open().place("vm-web").as_deref(), Some(PLACE));
-        assert!(open().note("vm-web", None));
-        assert_eq!(open().place("vm-web"), None);
-        assert!(open().place("vm-db").is_some());
-        // Half a line could name another resource.
-        fs::write(dir.join(NAME), format!("{HEAD}\nvm-w")).unwrap();
-        assert_eq!(open().place("vm-w"), None);
-    }
-
-    /// Story: the root disk was full when a merge ended, so only the memory knew that. After the next restart a guest
-    /// was not started, although nothing was missing here.
-    #[test]
-    fn a_note_that_could_not_be_written_is_written_later() {
-        let dir = TestDir::new("newer-there-late");
-        let state = dir.join("state");
-        let notes = NewerThere::open(&state);
-        assert!(notes.note("vm-web", Some(PLACE.to_owned())));
-        fs::create_dir(&state).unwrap();
-        assert!(!notes.note("vm-web", Some(PLACE.to_owned())), "no news");
-        let kept = NewerThere::open(&state).place("vm-web");
-        assert_eq!(kept.as_deref(), Some(PLACE));
-
-        let obstacle = state.join(format!("{NAME}.new"));
-        fs::create_dir(&obstacle).unwrap();
-        notes.note("vm-web", None);
-        assert!(!notes.is_empty(), "the file still has it");
-        fs::remove_dir(&obstacle).unwrap();
-        notes.note("vm-web", None);
-        assert!(notes.is_empty());
-        assert_eq!(NewerThere::open(&state).place("vm-web"), None);
-    }
 
     #[test]
     fn only_a_guest_that_runs_says_where_its_newest_data_are() {

@@ -14,7 +14,7 @@ use replicator::types::Instant;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::report::metrics::Source;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 
 /// How long a problem must last, or be gone, before it is reported: a `move`, a restart and a short resync are not
 /// worth a page at night.

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::{LastVerify, Status, VERIFY_DONE};
-use replicator::engine::{Snapshot, VerifyEnd};
+use replicator::engine::Snapshot;
 use replicator::types::{ConnectionState, Instant, ReplicationState, ResourceId, Role};
 
 use crate::daemon::os::state_file;
-use crate::daemon::state::board::ResourceBoard;
+use crate::daemon::state::replicas::learnt_at;
 
 /// Name of the file in the state directory: JSON, by the name of the resource.
 const NAME: &str = "differences";
@@ -40,14 +40,6 @@ struct Served {
     since: Instant,
     /// When to ask the other node what it found before; `None`: it has answered.
     ask_at: Option<Instant>,
-}
-
-/// Whether both copies are equal, as far as the engine knows.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Copies {
-    Unknown,
-    Equal,
-    Differ,
 }
 
 impl Found {
@@ -152,50 +144,6 @@ impl Found {
         if let Err(error) = state_file::replace(&self.dir, NAME, &text) {
             tracing::warn!(%error, "the result of the verify of {name} will be lost at the next restart");
         }
-    }
-}
-
-/// What the present engine knows about both copies. The other node knows more than a verify that ended before
-/// `settled`.
-pub(super) fn copies(engine: &Snapshot, settled: Option<Instant>) -> Copies {
-    if engine.verify.as_ref().is_some_and(|it| it.end.is_none()) {
-        return Copies::Unknown;
-    }
-    let copied = engine.resync.filter(|it| it.full && it.ended.is_some());
-    let Some((report, (end, why))) = engine.verify.as_ref().and_then(|it| Some((it, it.end?)))
-    else {
-        return match copied {
-            Some(_) => Copies::Equal,
-            None => Copies::Unknown,
-        };
-    };
-    if copied.is_some_and(|it| it.began >= end) {
-        return Copies::Equal;
-    }
-    let found = report.differing_blocks + report.unreadable_blocks;
-    match found > report.repaired_blocks {
-        true if settled.is_some_and(|settled| end <= settled) => Copies::Unknown,
-        true => Copies::Differ,
-        false if why == VerifyEnd::Done => Copies::Equal,
-        false => Copies::Unknown,
-    }
-}
-
-/// When this engine last compared or copied everything.
-pub(crate) fn learnt_at(engine: &Snapshot) -> Option<Instant> {
-    let compared = engine.verify.as_ref().and_then(|it| it.end);
-    let copied = engine.resync.filter(|it| it.full).and_then(|it| it.ended);
-    compared.map(|(at, _)| at).max(copied)
-}
-
-/// Whether both copies differ, as far as is known, and nobody has repaired that.
-pub(crate) fn differs(known: &ResourceBoard) -> bool {
-    let engine = known.shard.as_ref().map(|it| &it.engine);
-    let newest = engine.filter(|it| learnt_at(it) > known.peer_found_at);
-    match newest.map(|it| copies(it, known.settled)) {
-        Some(Copies::Equal) => false,
-        Some(Copies::Differ) => true,
-        Some(Copies::Unknown) | None => known.found.is_some(),
     }
 }
 

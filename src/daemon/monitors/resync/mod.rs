@@ -19,8 +19,7 @@ use replicator::engine::{AdminRequest, Equality, ResyncOrder, Snapshot, VerifyEn
 use replicator::io::clock;
 use replicator::types::{ConnectionState, DiskState, Instant, ReplicationState, ResourceId, Role};
 
-use self::differences::{Copies, Found, copies, found_there, is_settled};
-pub(crate) use self::differences::{differs, learnt_at};
+use self::differences::{Found, found_there, is_settled};
 use self::first_verify::Proofs;
 use self::queue::{Resync, Turns};
 use self::verify_schedule::{Looked, Rounds};
@@ -28,9 +27,10 @@ use crate::config::ResourceConfig;
 use crate::daemon::commands::resync::verify::Compare;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::report::status::{Moment, last_verify};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
 use crate::daemon::state::granted_timing::Answered;
+use crate::daemon::state::replicas::{Copies, copies, is_target, learnt_at};
 
 /// How often to check, if no resync begins or ends meanwhile.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -84,14 +84,6 @@ fn has_other_timing(board: &BoardState) -> bool {
 fn targets(board: &BoardState) -> usize {
     let engines = board.resources.values().filter_map(|it| it.shard.as_ref());
     engines.filter(|it| is_target(&it.engine)).count()
-}
-
-/// Whether a resync writes to this node's replica, or is about to.
-pub(crate) fn is_target(engine: &Snapshot) -> bool {
-    matches!(
-        engine.replication,
-        ReplicationState::WFBitMapT | ReplicationState::SyncTarget | ReplicationState::PausedSyncT
-    )
 }
 
 /// Whether an operator holds this resource's resyncs, on either node.

@@ -10,8 +10,6 @@
 //! answer, and the engine confirms that it waited the whole time. Any other may show a replica that is partly old
 //! and partly new, and is only removed.
 
-mod kept;
-
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
@@ -21,16 +19,14 @@ use std::time::Duration;
 use replicator::admin::Response;
 use replicator::engine::AdminRequest;
 use replicator::io::clock;
-use replicator::types::{BlockCount, NodeId, ResourceId, Role, View, ViewNumber};
+use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
 
-pub use self::kept::Kept;
-
-use self::kept::KeptFile;
-use super::resync::is_target;
 use crate::config::ResourceConfig;
 use crate::daemon::os::subprocess::ends_within;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::replicas::is_target;
+use crate::daemon::state::snapshots::{Kept, KeptFile, Question};
 
 /// How often to check whether snapshots are still needed and usable.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -43,17 +39,6 @@ const ACCEPT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Longest answer that is read, in bytes.
 const ANSWER_LEN_MAX: u64 = 64 * 1024;
-
-/// An engine's request for a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Question {
-    /// Id of this request; `SnapshotDone` repeats it.
-    pub asked: u64,
-    /// How many blocks will be copied.
-    pub blocks: u64,
-    /// The view in which the source of the resync serves.
-    pub view: ViewNumber,
-}
 
 /// Starts the thread. It ends when the node stops, which does not wait for it.
 pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
@@ -315,6 +300,7 @@ mod tests {
     use replicator::types::{DataGeneration, InSync, ViewCause, VoterSet};
 
     use super::*;
+    use replicator::types::ViewNumber;
 
     /// The source of a resync died, and its target was promoted by force before it went back.
     #[test]

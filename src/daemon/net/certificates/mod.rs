@@ -3,7 +3,6 @@
 //! Defines the names of the files, which are those of QEMU's `tls-creds-x509`, the protocol versions and the checks.
 //! Knows no connections: the shard asks for the current set when it begins TLS, and each connection keeps its set.
 
-pub(crate) mod renewal;
 mod subject;
 
 use std::fmt;

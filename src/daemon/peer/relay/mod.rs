@@ -8,33 +8,22 @@
 //! takes no longer than [`SET_UP_TIMEOUT`].
 
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
-use std::ops::Range;
-use std::os::fd::{AsFd, AsRawFd};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, SockaddrStorage, bind, connect, getsockopt, setsockopt,
-    socket, sockopt,
-};
 use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb};
 use replicator::io::clock;
-use replicator::protocol::{
-    PREAMBLE_LEN, PREAMBLE_REPLY_LEN, PreambleReply, PreambleStatus, Purpose, RelayPreamble,
-    SecurePreamble, VersionRange,
-};
+use replicator::protocol::{PreambleReply, PreambleStatus, RelayPreamble, VersionRange};
 use replicator::types::{Instant, NodeId};
-use rustls::Connection;
 use serde::Deserialize;
 
+use crate::daemon::net::accept::ConnectionPermit;
+use crate::daemon::net::dial::{ATTEMPT_TIMEOUT, OTHER_TLS, OutgoingCall, open_call, words};
 use crate::daemon::net::origin::PRIVILEGED_PORTS_END;
-use crate::daemon::net::security::Security;
+use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::udp::{address_of_path, source_for};
 use crate::daemon::net::wire::Wire;
-use crate::daemon::rpc::control_socket::{Answers, Asker, ConnectionPermit};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::{Board, BoardState};
 
 /// How many requests are passed on at once, and how many are served at once for other nodes. Scripts ask one
@@ -46,9 +35,6 @@ pub(crate) const RELAYS_MAX: usize = 16;
 /// waits for an answer (5 s).
 const SET_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time for one address of the other node. The data links give a path the same time.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Longest line that is handed on, in bytes: the status of well over a thousand resources. Each forwarded request
 /// holds one line at most, so all of them together take 64 MiB.
 const LINE_LEN_MAX: usize = 4 << 20;
@@ -56,25 +42,8 @@ const LINE_LEN_MAX: usize = 4 << 20;
 /// A line must be complete within this time after its first byte.
 const LINE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Range from which privileged ports are taken. Lower ones belong to services (bindresvport(3)).
-const PRIVILEGED_PORTS: Range<u16> = 600..PRIVILEGED_PORTS_END;
-
-/// Well-known services among them, which may be started at any time: ipp, ldaps, domain-s, rsync, ftps
-/// and telnets, imaps, pop3s.
-const SERVICE_PORTS: [u16; 9] = [631, 636, 853, 873, 989, 990, 992, 993, 995];
-
 /// How often to check, while no answer comes, that the client is still there.
 const CLIENT_LOOK: Duration = Duration::from_millis(500);
-
-/// An idle connection is probed after `PROBE_AFTER_SECS`, then every `PROBE_EVERY_SECS`. After `PROBES` probes
-/// without an answer the other host counts as dead. `events2` may be idle for days.
-const PROBE_AFTER_SECS: u32 = 5;
-const PROBE_EVERY_SECS: u32 = 2;
-const PROBES: u32 = 3;
-
-/// A connection also counts as dead if data sent on it is not acknowledged for this long: only idle connections are
-/// probed.
-const UNANSWERED_MILLIS: u32 = 10_000;
 
 /// How the transfer of an answer ended.
 #[derive(Debug)]
@@ -308,72 +277,6 @@ impl Node {
     }
 }
 
-/// How to connect to another node.
-pub(crate) struct OutgoingCall<'a> {
-    /// The address of this machine to connect from; `None`: any.
-    pub(crate) from: Option<SocketAddr>,
-    pub(crate) to: SocketAddr,
-    /// Connect from a privileged port, to show without TLS that no ordinary user calls.
-    pub(crate) privileged: bool,
-    /// The other node must have answered by then.
-    pub(crate) deadline: Instant,
-    /// Describes a refusal of the other node.
-    pub(crate) refusal: fn(PreambleStatus) -> &'static str,
-    /// Keys for TLS; `None`: clear text.
-    pub(crate) security: Option<&'a Security>,
-    pub(crate) cluster: u64,
-    /// This node, and the one that is called.
-    pub(crate) nodes: [NodeId; 2],
-}
-
-/// The reason to show if the other node has a different `[net] tls`.
-pub(crate) const OTHER_TLS: &str =
-    "[net] tls differs: it is \"off\" on one of the two nodes, but not on the other";
-
-/// Connects and introduces this node. Returns the connection if the other node accepted it.
-pub(crate) fn open_call(
-    call: &OutgoingCall<'_>,
-    preamble: &[u8; PREAMBLE_LEN],
-) -> io::Result<Wire> {
-    // A certificate proves more than a port.
-    let privileged = call.privileged && call.security.is_none();
-    let stream = dial(call.from, call.to, privileged, call.deadline)?;
-    tune(&stream)?;
-    stream.set_write_timeout(Some(ATTEMPT_TIMEOUT))?;
-    let mut wire = Wire::Clear(stream);
-    if let Some(security) = call.security {
-        let [from, to] = call.nodes;
-        let opening = SecurePreamble {
-            versions: VersionRange::SECURE,
-            cluster: call.cluster,
-            from,
-            to,
-            purpose: Purpose::Call,
-        };
-        introduce(&mut wire, &opening.encode(), call)?;
-        let client = security.peers(to).call(to.index());
-        let client = Connection::Client(client.map_err(io::Error::other)?);
-        wire = wire.secure(client, call.deadline)?;
-    }
-    introduce(&mut wire, preamble, call)?;
-    Ok(wire)
-}
-
-fn introduce(
-    wire: &mut Wire,
-    preamble: &[u8; PREAMBLE_LEN],
-    call: &OutgoingCall<'_>,
-) -> io::Result<()> {
-    wire.write_all(preamble)?;
-    let mut reply = [0; PREAMBLE_REPLY_LEN];
-    wire.read_until(&mut reply, call.deadline)?;
-    let reply = PreambleReply::parse(&reply).map_err(io::Error::other)?;
-    match reply.status {
-        PreambleStatus::Accepted => Ok(()),
-        status => Err(io::Error::other((call.refusal)(status))),
-    }
-}
-
 fn refusal(status: PreambleStatus) -> &'static str {
     match status {
         PreambleStatus::Version => "the daemon there has another version",
@@ -389,97 +292,12 @@ fn refusal(status: PreambleStatus) -> &'static str {
     }
 }
 
-/// Describes an error, without its number.
-pub(crate) fn words(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => "nothing listens there".to_owned(),
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
-            "the daemon there closed the connection".to_owned()
-        }
-        io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => "no answer in time".to_owned(),
-        _ => match error.raw_os_error() {
-            Some(number) => Errno::from_raw(number).desc().to_owned(),
-            None => error.to_string(),
-        },
-    }
-}
-
 fn ask(mut wire: Wire, request: &Request) -> io::Result<Wire> {
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');
     wire.write_all(&line)?;
     wire.socket().set_read_timeout(Some(CLIENT_LOOK))?;
     Ok(wire)
-}
-
-/// Connects from the local address `from` to `to` before `deadline`; from a privileged port, if `privileged` asks
-/// for it and one is available.
-fn dial(
-    from: Option<SocketAddr>,
-    to: SocketAddr,
-    privileged: bool,
-    deadline: Instant,
-) -> io::Result<TcpStream> {
-    let family = match to {
-        SocketAddr::V4(_) => AddressFamily::Inet,
-        SocketAddr::V6(_) => AddressFamily::Inet6,
-    };
-    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let stream = TcpStream::from(socket(family, SockType::Stream, flags, None)?);
-    let any = match to {
-        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-    };
-    let mut from = from.unwrap_or(SocketAddr::new(any, 0));
-    if !(privileged && bind_privileged(&stream, from)?) {
-        from.set_port(0);
-        bind(stream.as_raw_fd(), &SockaddrStorage::from(from))?;
-    }
-    match connect(stream.as_raw_fd(), &SockaddrStorage::from(to)) {
-        Ok(()) => {}
-        Err(Errno::EINPROGRESS) => {
-            let mut fds = [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)];
-            let left = deadline.since(clock::now());
-            let left = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-            if poll(&mut fds, left)? == 0 {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            let error = getsockopt(&stream, sockopt::SocketError)?;
-            if error != 0 {
-                return Err(io::Error::from_raw_os_error(error));
-            }
-        }
-        Err(errno) => return Err(errno.into()),
-    }
-    stream.set_nonblocking(false)?;
-    Ok(stream)
-}
-
-/// Binds a free port of [`PRIVILEGED_PORTS`], which shows the other host that no ordinary user asks. `false` if
-/// this process may not, or if none is free.
-fn bind_privileged(stream: &TcpStream, mut from: SocketAddr) -> io::Result<bool> {
-    let free = |port: &u16| !SERVICE_PORTS.contains(port);
-    for port in PRIVILEGED_PORTS.rev().filter(free) {
-        from.set_port(port);
-        match bind(stream.as_raw_fd(), &SockaddrStorage::from(from)) {
-            Ok(()) => return Ok(true),
-            Err(Errno::EADDRINUSE) => {}
-            Err(Errno::EACCES | Errno::EPERM) => return Ok(false),
-            Err(errno) => return Err(errno.into()),
-        }
-    }
-    Ok(false)
-}
-
-/// Sets the socket options of both ends: lines are sent at once, and the death of the other host is noticed.
-pub(crate) fn tune(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    setsockopt(stream, sockopt::KeepAlive, &true)?;
-    setsockopt(stream, sockopt::TcpKeepIdle, &PROBE_AFTER_SECS)?;
-    setsockopt(stream, sockopt::TcpKeepInterval, &PROBE_EVERY_SECS)?;
-    setsockopt(stream, sockopt::TcpKeepCount, &PROBES)?;
-    setsockopt(stream, sockopt::TcpUserTimeout, &UNANSWERED_MILLIS)?;
-    Ok(())
 }
 
 fn hand_lines_on(wire: Wire, verb: &Verb, answers: &mut dyn Answers) -> End {

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use super::*;
+use crate::daemon::net::dial::{PRIVILEGED_PORTS, dial};
+use crate::daemon::net::origin::PRIVILEGED_PORTS_END;
 
 /// A client that keeps what it is sent.
 #[derive(Default)]

@@ -19,23 +19,24 @@ use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, View};
 
 use self::succession::{HandOvers, Successions};
-use super::health;
+use super::handle::{Answer, ControllerRequest, Question};
 use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
 use super::store::StoreRequest;
 use crate::controller::{
     Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
     Input, NodeSnapshot,
 };
-use crate::daemon::monitors::hooks::Life;
 use crate::daemon::net::security::{Mismatch, Mismatches};
 use crate::daemon::net::udp::{Carrier, DATAGRAM_LEN_MAX};
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::node::{Answer, ControllerRequest, Node, NodeSink, Question};
-use crate::daemon::runtime::running::timing;
+use crate::daemon::runtime::sinks::{Node, NodeSink};
 use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::state::counters::Tally;
+use crate::daemon::state::health;
+use crate::daemon::state::hook_state::Life;
 use crate::daemon::state::lease_margin::LeaseMargin;
+use crate::daemon::state::settings::timing;
 use crate::identity::sealing::{Seals, named_sender};
 use crate::seam;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use replicator::types::{NodeId, ResourceId, View, ViewCause, ViewNumber};
 
 use crate::controller::Evidence;
-use crate::daemon::monitors::hooks::Predecessor;
+use crate::daemon::state::hook_state::Predecessor;
 use crate::guests::PrimaryChange;
 
 /// What came before an activation.

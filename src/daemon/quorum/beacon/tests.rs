@@ -1,6 +1,5 @@
 //! Three nodes of one process over real UDP on loopback, with real stores; the shard is a list.
 
-use crate::daemon::state::resources::Resources;
 use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -24,12 +23,14 @@ use crate::daemon::hypervisor;
 use crate::daemon::hypervisor::watchdog::Warden;
 use crate::daemon::os::listeners::KeptListeners;
 use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::quorum::handle::CONTROLLER_INPUTS_MAX;
 use crate::daemon::quorum::store::{self, STORE_REQUESTS_MAX};
 use crate::daemon::report::status::tests::{CONFIG, serving};
-use crate::daemon::runtime::node::CONTROLLER_INPUTS_MAX;
 use crate::daemon::shard::api::ShardHandle;
 use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::history::History;
+use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::resources::Resources;
 use crate::test_dir::TestDir;
 use crate::voter_store::{StoreIdentity, VoterStore};
 
@@ -132,7 +133,7 @@ impl Lab {
             history: History::in_memory(),
             state_dir: PathBuf::new(),
             automation: crate::daemon::state::automation::AutomationFile::in_memory(),
-            placement: crate::daemon::monitors::placement::PlacementFile::in_memory(),
+            placement: PlacementFile::in_memory(),
             board: Board::default(),
             ended: Mailbox::new(1).unwrap(),
             controller: Mailbox::new(CONTROLLER_INPUTS_MAX).unwrap(),

@@ -27,10 +27,10 @@ use nix::poll::{PollFd, PollFlags};
 use replicator::admin::Status;
 use replicator::io::clock;
 
+use crate::daemon::net::accept::{ACCEPT_PAUSE, ConnectionPermit};
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::rpc::control_socket::{ACCEPT_PAUSE, ConnectionPermit};
 
 /// How many connections are served at once: a scraper or two, and some browsers. More are closed.
 const CONNECTIONS_MAX: usize = 16;

@@ -1,14 +1,14 @@
 //! The part of `status` that is about the node and the voters.
 
 use replicator::admin::{
-    AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, NodeStatus,
+    AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, NodeStatus, PingStatus,
 };
-use replicator::types::{Ailment, NodeId};
+use replicator::types::{Ailment, Instant, NodeId};
 
 use super::{Moment, StatusContext};
-use crate::daemon::monitors::ping;
-use crate::daemon::quorum::health;
+use crate::controller::reach::Target;
 use crate::daemon::state::board::BoardState;
+use crate::daemon::state::health;
 
 pub(super) fn cluster_status(
     context: StatusContext<'_>,
@@ -63,7 +63,7 @@ pub(super) fn cluster_status(
             Some(config.node_name(id).to_owned())
         }),
         cut_off: board.cut_off,
-        ping: ping::shown(&board.reach, moment.now),
+        ping: ping_status(&board.reach, moment.now),
         config_drift: {
             let others = board.config_drift.iter();
             others.map(|it| config.node_name(*it).to_owned()).collect()
@@ -127,4 +127,15 @@ fn ailing_stores(
         })
     };
     NodeId::ALL.into_iter().filter_map(of).collect()
+}
+
+/// The results for `status`, and for the peer that asks.
+pub(crate) fn ping_status(targets: &[Target], now: Instant) -> Vec<PingStatus> {
+    let seen = targets.iter().filter_map(|it| it.seen(now));
+    seen.map(|it| PingStatus {
+        address: it.address.to_string(),
+        reached: it.reached,
+        seconds: it.steady.as_secs_f64(),
+    })
+    .collect()
 }

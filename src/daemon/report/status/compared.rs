@@ -10,8 +10,8 @@ use replicator::engine::{Equality, Progress, Snapshot, VerifyEnd, VerifyReport};
 use replicator::types::{BlockIndex, BlockRange, DiskState, Instant};
 
 use super::{Moment, bytes, throttled_words};
-use crate::daemon::shard::api::VolumeSnapshot;
 use crate::daemon::state::board::ResourceBoard;
+use crate::daemon::state::shard_snapshot::VolumeSnapshot;
 
 /// The first differences that a verify found. If `own` is one of several volumes: only those on it, relative to its
 /// start.

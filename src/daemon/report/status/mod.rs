@@ -1,9 +1,8 @@
 //! Assembles `status` from what the controller, the shard and the configuration say. Pure.
 
-mod cluster;
+pub(crate) mod cluster;
 mod compared;
 mod guest;
-mod times;
 mod votes;
 
 use std::num::NonZeroU64;
@@ -28,17 +27,19 @@ use self::cluster::cluster_status;
 use self::compared::{
     is_assumed_equal, is_clean, last_resync, last_verify_of_one, own_ranges, verify_status,
 };
-pub(crate) use self::compared::{last_verify, why_words};
 use self::guest::guest_status;
-pub(crate) use self::times::StateTimes;
 use self::votes::{nodes_without_vote, too_few_votes};
 use super::errors;
 use crate::config::{Config, OnNoQuorum, ResourceConfig, VolumeConfig, size_text};
-use crate::daemon::monitors::resync::learnt_at;
 use crate::daemon::net::udp::source_for;
-use crate::daemon::shard::api::{READ_ONLY_SUFFIX, ShardSnapshot, Traffic, VolumeSnapshot};
 use crate::daemon::state::board::{BoardState, Presence, ResourceBoard};
 use crate::daemon::state::counters::Tally;
+use crate::daemon::state::replicas::learnt_at;
+use crate::daemon::state::shard_snapshot::{
+    READ_ONLY_SUFFIX, ShardSnapshot, Traffic, VolumeSnapshot,
+};
+
+pub(crate) use self::compared::{last_verify, why_words};
 
 /// The node and the configuration that a status is about.
 #[derive(Clone, Copy, Debug)]

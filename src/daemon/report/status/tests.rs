@@ -16,7 +16,7 @@ use replicator::types::{
 use super::*;
 use crate::config::{FileKind, SourceFile, parse};
 use crate::controller;
-use crate::daemon::shard::api::{AttachFailure, NbdClient};
+use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient};
 
 /// Two data nodes, an arbitrator and one resource.
 pub(crate) const CONFIG: &str = r#"

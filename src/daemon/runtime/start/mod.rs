@@ -1,7 +1,6 @@
 //! Starts a daemon from its flags. Every refusal to start comes before `control.sock` appears.
 
 mod addresses;
-pub(crate) mod resource_files;
 
 use std::ffi::OsString;
 use std::io;
@@ -14,9 +13,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use replicator::admin::{ErrorId, ErrorReport, UnusedFile};
 use replicator::types::NodeId;
 
-use self::resource_files::Record;
 use super::args::Flags;
-use super::prepare;
 use super::running::{End, Prepared, Running};
 use crate::config::canonical::key_text;
 use crate::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Scope, Tls};
@@ -25,8 +22,9 @@ use crate::daemon::commands::node::reexec::{HELD_PORTS, collect_children};
 use crate::daemon::hypervisor::watchdog::stop_orphan;
 use crate::daemon::net::security::Security;
 use crate::daemon::os::listeners::InheritedSockets;
-use crate::daemon::os::log;
-use crate::daemon::os::log::Log;
+use crate::daemon::os::log::{self, Log};
+use crate::daemon::preflight::prepare;
+use crate::daemon::preflight::resource_files::{self, Record, log_unused};
 use crate::daemon::report::errors;
 use crate::voter_store::VoterStore;
 
@@ -159,7 +157,7 @@ pub(crate) fn rehearse(program: Program, flags: &Flags) -> Result<(), Failure> {
         ports.collect::<Vec<u16>>()
     });
     prepare::check_addresses(&config, node, held)?;
-    prepare::check_directories(&config, node, flags)?;
+    prepare::check_directories(&config, node, &flags.run_dir, &flags.state_dir)?;
     Ok(())
 }
 
@@ -218,19 +216,6 @@ pub(crate) fn program_path(called: Option<OsString>, found: io::Result<PathBuf>)
         .filter(|path| path.is_absolute() && path.is_file())
         .or_else(|| found.ok())
         .unwrap_or_default()
-}
-
-/// Logs the files of `resources.d` that are refused or ignored.
-pub(crate) fn log_unused(files: &[UnusedFile]) {
-    for UnusedFile {
-        file, id, message, ..
-    } in files
-    {
-        match id {
-            Some(id) => tracing::error!("[{id}] {file} is refused: {message}"),
-            None => tracing::warn!("{file} is ignored: {message}"),
-        }
-    }
 }
 
 fn load_config(

@@ -19,9 +19,9 @@ use replicator::admin::{
 use replicator::io::{Unmapping, clock, unmapping};
 
 use crate::controller::Timing;
-use crate::daemon::rpc::dispatch::Outcome;
-use crate::daemon::runtime::node::Node;
-use crate::daemon::runtime::running::timing;
+use crate::daemon::commands::Outcome;
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::settings::timing;
 use crate::disk_users::Holders;
 use crate::guests::GuestTiming;
 

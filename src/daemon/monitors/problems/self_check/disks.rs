@@ -11,7 +11,7 @@ use replicator::meta::layout::BITMAP_OFFSET;
 use replicator::types::{BlockCount, Role};
 
 use crate::config::{Config, ResourceConfig};
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 
 /// One problem for each such path. `files`: the configuration that a start would read.
 pub(super) fn unlinked(node: &Node, files: Option<&Config>) -> Vec<Problem> {

@@ -25,8 +25,9 @@ use crate::config::{
 };
 use crate::daemon::net::security::Security;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::node::{Answer, Node, Question};
-use crate::daemon::runtime::prepare;
+use crate::daemon::preflight::prepare;
+use crate::daemon::quorum::handle::{Answer, Question};
+use crate::daemon::runtime::sinks::Node;
 use crate::identity::files::KEYS_DIR;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use super::Certificates;
-use crate::daemon::runtime::node::Node;
+use super::sinks::Node;
+use crate::daemon::net::certificates::Certificates;
 use crate::daemon::state::board::Board;
 
 /// How long after a failed attempt the files are read again.

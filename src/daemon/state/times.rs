@@ -3,15 +3,15 @@
 use replicator::engine::{HeldReason, Snapshot};
 use replicator::types::{ConnectionState, DiskState, Instant, ReplicationState, Role};
 
-use crate::daemon::shard::api::ShardSnapshot;
+use super::shard_snapshot::ShardSnapshot;
 
 /// Since when a resource is unserved, degraded or unchanged.
 #[derive(Debug, Default)]
 pub(crate) struct StateTimes {
     /// Since when neither this node nor a connected peer serves, without an operator having ordered that.
-    pub(super) unserved: Option<Instant>,
+    pub(crate) unserved: Option<Instant>,
     /// Since when the replicas are not both connected and up to date.
-    pub(super) degraded: Option<Instant>,
+    pub(crate) degraded: Option<Instant>,
     /// The newest state, and since when it lasts.
     state: Option<(State, Instant)>,
 }
@@ -59,7 +59,7 @@ impl StateTimes {
     }
 
     /// Since when nothing has changed; `None` if nothing has to.
-    pub(super) fn unchanged(&self) -> Option<Instant> {
+    pub(crate) fn unchanged(&self) -> Option<Instant> {
         let (state, since) = self.state?;
         let is_waiting = self.degraded.is_some() || state.held.is_some();
         is_waiting.then_some(since)
@@ -68,8 +68,8 @@ impl StateTimes {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::serving;
     use super::*;
+    use crate::daemon::report::status::tests::serving;
 
     #[test]
     fn each_time_counts_from_the_beginning_of_its_state() {

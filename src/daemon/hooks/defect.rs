@@ -24,7 +24,7 @@ const SHELLS: [&str; 7] = ["sh", "ash", "bash", "dash", "ksh", "zsh", "busybox"]
 
 /// Why a file does not run as its author meant it to.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub(super) enum Defect {
+pub(crate) enum Defect {
     #[error("it has Windows line endings (CRLF): convert it with dos2unix")]
     Crlf,
     #[error("it begins with a byte order mark (BOM): save it as UTF-8 without one")]
@@ -40,7 +40,7 @@ pub(super) enum Defect {
 }
 
 /// The defect of the executable file at `path`, if it has one.
-pub(super) fn find(path: &Path) -> Option<Defect> {
+pub(crate) fn find(path: &Path) -> Option<Defect> {
     if statvfs(path).is_ok_and(|it| it.flags().contains(FsFlags::ST_NOEXEC)) {
         return Some(Defect::NoExec);
     }

@@ -2,13 +2,12 @@
 //! what is wrong, why, and what to do next.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use nix::fcntl::{Flock, FlockArg};
 use replicator::admin::text::quoted;
@@ -16,13 +15,13 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::{NodeId, VoterId};
 
-use super::args::Flags;
+use super::restart_changes::of_place;
 use crate::config::{Config, MetricsConfig};
-use crate::daemon::commands::node::restart_changes::of_place;
 use crate::daemon::net::binding::{self, How};
 use crate::daemon::net::certificates::Certificates;
 use crate::daemon::os::listeners::InheritedSockets;
 use crate::daemon::os::socket_group;
+use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::report::metrics::Listen;
 use crate::daemon::shard::api::NbdTcp;
 use crate::system_error;
@@ -222,9 +221,9 @@ pub(crate) fn held_ports(config: &Config, node: NodeId) -> Vec<u16> {
 pub(crate) fn check_directories(
     config: &Config,
     node: NodeId,
-    flags: &Flags,
+    run_dir: &Path,
+    state_dir: &Path,
 ) -> Result<(), ErrorReport> {
-    let (run_dir, state_dir) = (&flags.run_dir, &flags.state_dir);
     open_run_lock(run_dir).map_err(|error| directory_refusal(run_dir, &error))?;
     let identity = identity(config, node)?;
     VoterStore::check(state_dir, &identity).map_err(|error| store_refusal(state_dir, &error))
@@ -350,28 +349,6 @@ fn remove_left_over_exports(
         }
     }
     Ok(())
-}
-
-/// The refusal for a directory that cannot be used.
-pub(crate) fn directory_refusal(dir: &Path, error: &io::Error) -> ErrorReport {
-    let what = format!("cannot use {}", dir.display());
-    let id = match error.kind() {
-        io::ErrorKind::PermissionDenied => ErrorId::Permission,
-        _ => ErrorId::DirectoryUnusable,
-    };
-    let report = ErrorReport::new(id, what, error.to_string());
-    match error.kind() {
-        io::ErrorKind::InvalidInput => {
-            report.next("use a shorter path: the path of a socket has at most 107 bytes")
-        }
-        io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => {
-            report.next("name a directory, or move away the file that has its name")
-        }
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            report.next("free space on the file system of that directory")
-        }
-        _ => report,
-    }
 }
 
 /// Opens the voter store, and logs whatever is unusual about it.

@@ -86,7 +86,7 @@ impl GuardLinks {
     }
 
     /// Looks for guardians that the previous daemon process left behind.
-    pub(super) fn find(&self, dir: &Path, resource: &str) {
+    pub(crate) fn find(&self, dir: &Path, resource: &str) {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let is_ours = process_in(&name.to_string_lossy(), resource).is_some();
@@ -97,18 +97,18 @@ impl GuardLinks {
     }
 
     /// Whether a guardian listens at `path` now.
-    pub(super) fn is_there(path: &Path) -> bool {
+    pub(crate) fn is_there(path: &Path) -> bool {
         let connected = UnixDatagram::unbound().and_then(|socket| socket.connect(path));
         connected.is_ok()
     }
 
     /// Forgets a guardian that does not listen any more.
-    pub(super) fn forget(&self, path: &Path) {
+    pub(crate) fn forget(&self, path: &Path) {
         self.lock().links.retain(|link| link.path != path);
     }
 
     /// Connects to the guardian at `path` and tells it the last value; returns whether there is one.
-    pub(super) fn add(&self, path: &Path) -> bool {
+    pub(crate) fn add(&self, path: &Path) -> bool {
         let mut state = self.lock();
         if state.links.iter().any(|link| link.path == path) {
             return true;
@@ -142,7 +142,7 @@ impl GuardLinks {
 
 /// Path of the socket of the guardian for this very process. `kill_after` is part of it, so that a guardian that was
 /// started under another timing is not used.
-pub(super) fn socket_of(
+pub(crate) fn socket_of(
     dir: &Path,
     resource: &str,
     process: ProcessId,
@@ -163,7 +163,7 @@ fn name_of(resource: &str) -> Cow<'_, str> {
 }
 
 /// Every process that was given a guardian in `dir` as the guest of `resource`; it may have ended since.
-pub(super) fn guests_in(dir: &Path, resource: &str) -> Vec<ProcessId> {
+pub(crate) fn guests_in(dir: &Path, resource: &str) -> Vec<ProcessId> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.map(|entry| entry.file_name());
     names

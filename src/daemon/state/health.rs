@@ -5,8 +5,8 @@ use std::time::Duration;
 use replicator::engine::HeldReason;
 use replicator::types::{Ailment, DiskError, Instant};
 
+use super::shard_snapshot::ShardSnapshot;
 use crate::controller::Health;
-use crate::daemon::shard::api::ShardSnapshot;
 use crate::daemon::state::board::BoardState;
 
 /// A voter store hangs if a write has taken this long: as long as a grant of the slowest timing.

@@ -136,3 +136,16 @@ pub(crate) fn refusal(file: &RefusedFile, config_dir: &Path) -> ErrorReport {
 pub(crate) fn check_command(config_dir: &Path) -> String {
     format!("twinadm check {}", quoted(&config_dir.to_string_lossy()))
 }
+
+/// Logs the files of `resources.d` that are refused or ignored.
+pub(crate) fn log_unused(files: &[UnusedFile]) {
+    for UnusedFile {
+        file, id, message, ..
+    } in files
+    {
+        match id {
+            Some(id) => tracing::error!("[{id}] {file} is refused: {message}"),
+            None => tracing::warn!("{file} is ignored: {message}"),
+        }
+    }
+}

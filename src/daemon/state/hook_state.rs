@@ -12,10 +12,14 @@ use std::time::Duration;
 
 use replicator::types::{Instant, ResourceId};
 
-use super::{fence, pre_promote};
-use crate::controller::Header;
+use super::board::ResourceBoard;
+use crate::controller::{Blocker, Header};
 use crate::daemon::state::board::{BoardState, GuestBoard};
 use crate::guests::Fence;
+
+/// File names of the two hooks that can veto.
+pub(crate) const FENCE: &str = "fence";
+pub(crate) const PRE_PROMOTE: &str = "pre-promote";
 
 /// For how long the word that the peer is dead also counts for further takeovers: those of one failure follow each other
 /// within moments. Later the peer may have booted behind a cut link, and run guests again.
@@ -27,15 +31,15 @@ pub struct HookBoard {
     /// Which of them this node has.
     pub(crate) installed: Installed,
     /// The peer has a hook `pre-promote`, according to its last status.
-    pub(super) peer_asks: bool,
+    pub(crate) peer_asks: bool,
     /// Resources for which `pre-promote` runs now.
-    pub(super) asked: BTreeSet<ResourceId>,
+    pub(crate) asked: BTreeSet<ResourceId>,
     /// For each resource, the number of the last question for which it was started.
-    pub(super) begun: BTreeMap<ResourceId, u64>,
+    pub(crate) begun: BTreeMap<ResourceId, u64>,
     /// Calls of the hook `fence`.
-    pub(super) calls: Tries,
+    pub(crate) calls: Tries,
     /// Questions to a peer that is back, whether it runs the guests.
-    pub(super) inquiries: Tries,
+    pub(crate) inquiries: Tries,
     /// What says that the peer is dead, and since when, until anything comes from it again.
     dead: Option<(Witness, Instant)>,
     /// Until when that counts for further takeovers.
@@ -47,18 +51,18 @@ pub struct HookBoard {
 /// Which of the hooks that may say no a node has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Installed {
-    pub(super) pre_promote: bool,
-    pub(super) fence: bool,
+    pub(crate) pre_promote: bool,
+    pub(crate) fence: bool,
 }
 
 /// Something that is tried until it succeeds, one try at a time.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tries {
-    pub(super) runs: bool,
+pub(crate) struct Tries {
+    pub(crate) runs: bool,
     /// How many have failed in a row.
-    pub(super) failures: u32,
+    pub(crate) failures: u32,
     /// No try begins before this time.
-    pub(super) pause_until: Option<Instant>,
+    pub(crate) pause_until: Option<Instant>,
 }
 
 /// What says that the peer is dead.
@@ -93,7 +97,7 @@ pub(crate) enum Predecessor {
 impl Installed {
     /// Looks into the directory of the hooks. A link to a program that is gone counts, too, and so does a file that cannot
     /// be looked at: guests must not lose their fence unnoticed.
-    pub(super) fn within(directory: &Path) -> Self {
+    pub(crate) fn within(directory: &Path) -> Self {
         let has = |name: &str| {
             let path = directory.join(name);
             let found = fs::symlink_metadata(&path);
@@ -101,17 +105,14 @@ impl Installed {
             !is_missing && !path.is_dir()
         };
         Self {
-            pre_promote: has(pre_promote::NAME),
-            fence: has(fence::NAME),
+            pre_promote: has(PRE_PROMOTE),
+            fence: has(FENCE),
         }
     }
 
     /// The names of their files.
     pub(crate) fn names(self) -> Vec<String> {
-        let all = [
-            (self.pre_promote, pre_promote::NAME),
-            (self.fence, fence::NAME),
-        ];
+        let all = [(self.pre_promote, PRE_PROMOTE), (self.fence, FENCE)];
         let there = all.into_iter().filter(|(is_there, _)| *is_there);
         there.map(|(_, name)| name.to_owned()).collect()
     }
@@ -149,7 +150,7 @@ impl HookBoard {
 }
 
 impl GuestBoard {
-    pub(super) fn owes_fence(&self) -> bool {
+    pub(crate) fn owes_fence(&self) -> bool {
         matches!(self.fence, Fence::Owed { .. })
     }
 
@@ -217,18 +218,28 @@ impl BoardState {
     }
 
     /// Whether a guest owes a fence although it runs here.
-    pub(super) fn has_void_debts(&self) -> bool {
+    pub(crate) fn has_void_debts(&self) -> bool {
         let mut guests = self.resources.values().map(|it| &it.guest);
         guests.any(|it| it.owes_fence() && it.runs_here())
     }
 
     /// Releases guests that run here already, and all of them if there is no hook `fence`.
-    pub(super) fn end_void_debts(&mut self) {
+    pub(crate) fn end_void_debts(&mut self) {
         for guest in self.resources.values_mut().map(|it| &mut it.guest) {
             if guest.owes_fence() && (guest.runs_here() || !self.hooks.installed.fence) {
                 guest.fence = Fence::Bound;
             }
         }
+    }
+}
+
+impl ResourceBoard {
+    /// What the hook said, while it keeps this node from becoming Primary.
+    pub(crate) fn hook_refusal(&self) -> Option<&str> {
+        let blockers = &self.controller.as_ref()?.blockers;
+        blockers
+            .contains(&Blocker::HookRefused)
+            .then_some(&self.hook_said)
     }
 }
 

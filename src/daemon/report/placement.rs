@@ -3,40 +3,42 @@
 use std::time::Duration;
 
 use replicator::admin::{PlacementStatus, rfc3339_seconds};
-use replicator::types::Instant;
+use replicator::types::{Failback, Instant};
 
-use super::file::{Chosen, Mark};
-use crate::config::duration_text;
+use crate::config::{duration_text, failback_text};
 use crate::controller::Automation;
-use crate::controller::placement::{Away, Busy, FAILBACKS_MAX, PlacementState, Stay, flap_limit};
+use crate::controller::placement::{
+    Away, Busy, FAILBACKS_MAX, PlacementState, Stay, Wish, flap_limit,
+};
 use crate::daemon::report::refusals::Names;
 use crate::daemon::state::board::PlacementShown;
+use crate::daemon::state::placement::{Chosen, Mark};
 
 /// The facts that the description uses.
-pub(super) struct Told<'a> {
-    pub(super) names: Names<'a>,
+pub(crate) struct Told<'a> {
+    pub(crate) names: Names<'a>,
     /// This node is the preferred one.
-    pub(super) is_preferred: bool,
-    pub(super) mark: Option<&'a Mark>,
-    pub(super) automation: Automation,
+    pub(crate) is_preferred: bool,
+    pub(crate) mark: Option<&'a Mark>,
+    pub(crate) automation: Automation,
     /// Why its guest cannot be started here, or could not be at the last attempt.
-    pub(super) guest_fails: Option<&'a str>,
+    pub(crate) guest_fails: Option<&'a str>,
     /// When it last left this node automatically, in seconds since 1970-01-01 UTC, oldest first.
-    pub(super) went: &'a [u64],
+    pub(crate) went: &'a [u64],
     /// When the resource goes back, by this node's file.
-    pub(super) failback: &'a str,
+    pub(crate) failback: &'a str,
     /// Result of the newest check.
-    pub(super) shown: Option<PlacementShown>,
-    pub(super) now: Instant,
+    pub(crate) shown: Option<PlacementShown>,
+    pub(crate) now: Instant,
     /// Present wall-clock time, in seconds since 1970-01-01 UTC.
-    pub(super) unix_seconds: u64,
+    pub(crate) unix_seconds: u64,
 }
 
 /// Why a guest could not be started, as far as a status check shows.
-pub(super) const CANNOT_START: &str = "libvirt does not answer or does not know it, there is no memory \
+pub(crate) const CANNOT_START: &str = "libvirt does not answer or does not know it, there is no memory \
      for it, or `on-failover` does not start it";
 
-pub(super) fn tell(told: &Told<'_>) -> PlacementStatus {
+pub(crate) fn tell(told: &Told<'_>) -> PlacementStatus {
     let state = told.shown.map_or(PlacementState::NotHere, |it| it.state);
     let plain = |word: &str, text: String| PlacementStatus {
         word: word.to_owned(),
@@ -238,6 +240,14 @@ fn duration_words(span: Duration) -> String {
         rest %= unit;
     }
     text.trim_end().to_owned()
+}
+
+/// When a resource goes back, as text by which the files of two nodes are compared.
+pub(crate) fn wish_text(wish: &Wish) -> String {
+    match wish.manual && wish.failback != Failback::Never {
+        true => "manual".to_owned(),
+        false => failback_text(wish.failback),
+    }
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ use std::time::Duration;
 use replicator::engine::HeldReason;
 use replicator::types::DiskState;
 
-use super::node::Node;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
-use crate::daemon::shard::api::ShardSnapshot;
+use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::{Presence, ResourceBoard};
+use crate::daemon::state::shard_snapshot::ShardSnapshot;
 
 /// Waits until all these threads are gone, also for the kernel. `false`: that took longer than `patience`.
 pub(crate) fn are_gone(threads: Vec<JoinHandle<()>>, patience: Duration) -> bool {

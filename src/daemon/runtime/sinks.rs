@@ -4,78 +4,38 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use replicator::admin::{Status, WatchdogStatus};
 use replicator::engine::Event;
 use replicator::io::clock;
-use replicator::types::{Instant, NodeId, OpId, QuiesceId, ReplicationProtocol, ResourceId};
+use replicator::types::{NodeId, QuiesceId, ReplicationProtocol, ResourceId};
 
 use crate::config::{Config, ResourceConfig, ResyncConfig};
-use crate::controller::{
-    self, EngineReport, Fate, Input, NodeSnapshot, Order, OrderId, VotersSnapshot, Why,
-};
+use crate::controller::{self, EngineReport, Input, Order, OrderId};
 use crate::daemon::hypervisor::watchdog::Warden;
-use crate::daemon::monitors::placement::PlacementFile;
 use crate::daemon::net::incoming::IncomingCall;
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::{LogRateLimiter, Security};
 use crate::daemon::os::listeners::KeptListeners;
 use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::quorum::handle::{
+    ANSWER_PATIENCE, Answer, ControllerRequest, OrderUnderWay, Question,
+};
 use crate::daemon::quorum::store::{Persisted, StoreRequest, StoreSink};
 use crate::daemon::report::status::{self, Moment, StatusContext};
 use crate::daemon::report::transitions::transitions;
-use crate::daemon::shard::api::{
-    AttachFailure, ShardCommand, ShardEvent, ShardHandle, ShardSink, ShardSnapshot, StoredMarks,
-};
+use crate::daemon::shard::api::{ShardCommand, ShardEvent, ShardHandle, ShardSink};
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::history::History;
+use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::resources::Resources;
+use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
+use crate::daemon::state::snapshots;
 use crate::seam;
-
-/// How many inputs may wait for the controller. It empties its mailbox many times a second: if this many wait, its
-/// thread is stuck, and this process must not go on.
-pub(crate) const CONTROLLER_INPUTS_MAX: usize = 64 * 1024;
-
-/// What other threads send to the controller's thread.
-#[derive(Clone, Debug)]
-pub(crate) enum ControllerRequest {
-    /// An input for the controller.
-    Input(Input),
-    /// The answers of one write to the voter store: each operation, and whether its record is durable.
-    Persisted(Vec<(OpId, bool)>),
-    /// A question to the controller. Its answer goes to a queue with room for one.
-    Ask(Question, SyncSender<Answer>),
-    /// End the thread.
-    Stop,
-}
-
-/// A question to the controller that the snapshots on the board do not answer.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Question {
-    /// Why this node is Primary of that resource or is not.
-    Why(ResourceId),
-    /// Which voters there are, and what this one has recorded.
-    Voters,
-    /// What would become of all resources if that node died now.
-    Fates(NodeId),
-}
-
-/// The controller's answer to a [`Question`].
-#[derive(Clone, Debug)]
-pub(crate) enum Answer {
-    /// `None`: it does not know the resource.
-    Why(Option<Box<Why>>),
-    Voters(Box<VotersSnapshot>),
-    /// The fate of each resource, and which voters are seen now.
-    Fates(Vec<(ResourceId, Fate)>, NodeSnapshot),
-}
-
-/// How long to wait for an answer of the beacon thread, which turns many times a second.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
 
 /// State that all threads share.
 pub(crate) struct Node {
@@ -129,20 +89,6 @@ pub(crate) struct Node {
     pub(crate) security: Option<Arc<Security>>,
     /// Requests from other nodes, on their way from the shard to the control thread.
     pub(crate) incoming_calls: Arc<Mailbox<IncomingCall>>,
-}
-
-/// An order that the controller has and that has not ended.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct OrderUnderWay {
-    order: OrderId,
-    deadline: Instant,
-}
-
-impl OrderUnderWay {
-    /// Moves the deadline by `by`, so that what the order has begun can be completed.
-    pub(crate) fn prolong(&mut self, by: Duration) {
-        self.deadline = self.deadline.plus(by);
-    }
 }
 
 impl Node {
@@ -369,7 +315,7 @@ impl NodeSink {
             view,
         } = *event
         {
-            let question = crate::daemon::monitors::snapshots::Question {
+            let question = snapshots::Question {
                 asked,
                 blocks,
                 view,

@@ -14,6 +14,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use replicator::types::ViewNumber;
+
 use crate::daemon::os::state_file;
 
 /// Name of the file in the state directory.
@@ -43,13 +45,13 @@ impl Kept {
 
 /// The file and its records, by resource.
 #[derive(Debug)]
-pub(super) struct KeptFile {
+pub(crate) struct KeptFile {
     dir: PathBuf,
-    pub(super) all: BTreeMap<String, Kept>,
+    pub(crate) all: BTreeMap<String, Kept>,
 }
 
 impl KeptFile {
-    pub(super) fn open(dir: &Path) -> Self {
+    pub(crate) fn open(dir: &Path) -> Self {
         let all = match state_file::read(&dir.join(NAME)) {
             Ok(text) => parse(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(BTreeMap::new()),
@@ -68,7 +70,7 @@ impl KeptFile {
     }
 
     /// Changes the record of a resource, durably or not at all.
-    pub(super) fn note(&mut self, resource: &str, kept: Option<Kept>) -> io::Result<()> {
+    pub(crate) fn note(&mut self, resource: &str, kept: Option<Kept>) -> io::Result<()> {
         let mut all = self.all.clone();
         match kept {
             Some(kept) => all.insert(resource.to_owned(), kept),
@@ -117,6 +119,17 @@ fn parse(text: &str) -> Option<BTreeMap<String, Kept>> {
         Some((name.to_owned(), kept))
     };
     lines.map(line).collect()
+}
+
+/// An engine's request for a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Question {
+    /// Id of this request; `SnapshotDone` repeats it.
+    pub asked: u64,
+    /// How many blocks will be copied.
+    pub blocks: u64,
+    /// The view in which the source of the resync serves.
+    pub view: ViewNumber,
 }
 
 #[cfg(test)]

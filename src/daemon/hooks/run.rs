@@ -19,11 +19,11 @@ use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 const WRITABLE_BY_OTHERS: u32 = 0o022;
 
 /// Least capacity of a pipe. With no more input than this, a hook that reads nothing cannot block the caller.
-pub(super) const STDIN_LEN_MAX: usize = 32 * 1024;
+pub(crate) const STDIN_LEN_MAX: usize = 32 * 1024;
 
 /// Whether the hook exists. `Err` says why it must not be run, for example because others than the administrator
 /// could have written it.
-pub(super) fn is_there(path: &Path) -> Result<bool, String> {
+pub(crate) fn is_there(path: &Path) -> Result<bool, String> {
     let meta = match fs::metadata(path) {
         Ok(meta) => meta,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -50,7 +50,7 @@ pub(super) fn is_there(path: &Path) -> Result<bool, String> {
 }
 
 /// Runs the hook to its end, or kills it with all its children after `patience`. Its standard error is the daemon's.
-pub(super) fn run(
+pub(crate) fn run(
     mut hook: Command,
     variables: &[(&str, &str)],
     stdin: &[u8],
@@ -83,12 +83,12 @@ pub(super) fn run(
     judge(child.wait().map_err(|error| error.to_string())?)
 }
 
-pub(super) fn cannot_run(cause: impl Display) -> String {
+pub(crate) fn cannot_run(cause: impl Display) -> String {
     format!("it cannot be run: {cause}")
 }
 
 /// Waits for a killed hook in a thread of its own: one that waits for a hung disk outlives even SIGKILL.
-pub(super) fn reap_later(mut child: Child) {
+pub(crate) fn reap_later(mut child: Child) {
     // Without a thread it stays a zombie, which does no harm.
     spawn_named("hooks-end", STACK_LEN, move || drop(child.wait())).ok();
 }

@@ -10,19 +10,20 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb};
 use replicator::types::{NodeId, ResourceId, Role};
 
-use super::ask::{Said, Subject};
 use crate::config::ResourceConfig;
 use crate::controller::consent::{Occasion, Question, Reply};
 use crate::controller::{Blocker, Input};
 use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::hooks::ask::{Said, Subject};
+use crate::daemon::net::request::Asker;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::rpc::control_socket::Asker;
-use crate::daemon::rpc::dispatch::{Outcome, done};
-use crate::daemon::runtime::node::Node;
-use crate::daemon::state::board::{BoardState, ResourceBoard};
+use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::BoardState;
+use crate::daemon::state::hook_state::PRE_PROMOTE;
 
 /// Name of its file.
-pub(super) const NAME: &str = "pre-promote";
+const NAME: &str = PRE_PROMOTE;
 
 /// How long it may run. No node serves meanwhile, and guests wait half a minute for their disks.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -32,16 +33,6 @@ const WAY_PATIENCE: Duration = Duration::from_secs(4);
 
 /// Most calls at a time for the controller. A host that takes 200 resources over has guests to start, too.
 const RUNNING_MAX: usize = 8;
-
-impl ResourceBoard {
-    /// What the hook said, while it keeps this node from becoming Primary.
-    pub(crate) fn hook_refusal(&self) -> Option<&str> {
-        let blockers = &self.controller.as_ref()?.blockers;
-        blockers
-            .contains(&Blocker::HookRefused)
-            .then_some(&self.hook_said)
-    }
-}
 
 impl BoardState {
     /// The questions for which the hook can be started now. The oldest come first, so that repeated ones keep no other
@@ -70,7 +61,7 @@ impl BoardState {
 
 impl Node {
     /// Starts the hook for the controller's open questions.
-    pub(super) fn ask_pre_promote(self: &Arc<Self>, status: &Arc<Status>) {
+    pub(crate) fn ask_pre_promote(self: &Arc<Self>, status: &Arc<Status>) {
         for (id, question) in self.board.read(BoardState::due_questions) {
             self.board
                 .update(|board| board.begin_question(id, question));
@@ -174,7 +165,7 @@ impl Node {
     }
 
     /// Adds what a hook did to the history of a resource.
-    pub(super) fn note_hook(&self, id: ResourceId, text: String) {
+    pub(crate) fn note_hook(&self, id: ResourceId, text: String) {
         self.note_history(id, "hook", None, Some(self.name().to_owned()), text);
     }
 

@@ -19,11 +19,12 @@ use replicator::io::pidfd::PidFd;
 use replicator::types::Instant;
 use serde::Serialize;
 
+use super::defect;
 use super::run::{STDIN_LEN_MAX, cannot_run, is_there, reap_later};
-use super::{DIRECTORY, SCHEMA, defect};
+use super::{DIRECTORY, SCHEMA};
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess;
-use crate::daemon::runtime::node::Node;
+use crate::daemon::runtime::sinks::Node;
 
 /// How much of the end of a hook's output is kept, in bytes: enough for its last line.
 const OUTPUT_LEN_MAX: usize = 4096;
@@ -33,7 +34,7 @@ const WORDS_LEN_MAX: usize = 200;
 
 /// What a hook answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Said {
+pub(crate) enum Said {
     /// It ended with exit code 0.
     Yes,
     /// It ended in another way; its words.
@@ -44,13 +45,13 @@ pub(super) enum Said {
 
 /// What a hook is asked about.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Subject<'a> {
+pub(crate) struct Subject<'a> {
     /// Name of the hook's file.
-    pub(super) hook: &'static str,
+    pub(crate) hook: &'static str,
     /// The resource; `None` if the question concerns the other node.
-    pub(super) resource: Option<&'a str>,
+    pub(crate) resource: Option<&'a str>,
     /// Why it is asked, in a word.
-    pub(super) reason: &'static str,
+    pub(crate) reason: &'static str,
 }
 
 /// What such a hook reads from its standard input: one line of JSON. Later versions only add fields.
@@ -70,7 +71,7 @@ struct Asked<'a> {
 
 impl Node {
     /// Runs a hook, and kills it with all its children after `patience`.
-    pub(super) fn ask_hook(
+    pub(crate) fn ask_hook(
         &self,
         subject: Subject<'_>,
         status: &Status,

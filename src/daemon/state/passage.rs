@@ -1,0 +1,51 @@
+//! Keeps commands that suspend writes apart from those that end the role of Primary.
+
+/// Counts the orders under way of two kinds that would undo each other. Without force only one kind runs at a time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Passage {
+    suspending: u32,
+    leaving: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// Guests' writes are being suspended.
+    Suspending,
+    /// The node gives up its role, and the guest is stopped for that; or a suspension is being ended.
+    Leaving,
+}
+
+impl Passage {
+    /// Begins an order, unless one of the other kind is under way. Returns whether it may go on; if so,
+    /// [`Self::end`] must follow.
+    pub(crate) fn begin(&mut self, way: Way, force: bool) -> bool {
+        let (own, other) = self.sides(way);
+        let free = force || *other == 0;
+        *own += u32::from(free);
+        free
+    }
+
+    /// Whether nothing of either kind is under way.
+    pub(crate) fn is_free(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn end(&mut self, way: Way) {
+        *self.sides(way).0 -= 1;
+    }
+
+    /// Makes an order that suspends writes one that ends a suspension. Returns whether writes may go on: no other order
+    /// waits until they are suspended.
+    pub(crate) fn give_up(&mut self) -> bool {
+        self.end(Way::Suspending);
+        self.leaving += 1;
+        self.suspending == 0
+    }
+
+    fn sides(&mut self, way: Way) -> (&mut u32, &mut u32) {
+        match way {
+            Way::Suspending => (&mut self.suspending, &mut self.leaving),
+            Way::Leaving => (&mut self.leaving, &mut self.suspending),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! What the snapshots say about the two replicas of a resource.
+
+use replicator::engine::{Snapshot, VerifyEnd};
+use replicator::types::{Instant, ReplicationState, Role};
+
+use super::board::{BoardState, ResourceBoard};
+use crate::config::ResourceConfig;
+
+/// Whether both copies are equal, as far as the engine knows.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Copies {
+    Unknown,
+    Equal,
+    Differ,
+}
+
+/// What the present engine knows about both copies. The other node knows more than a verify that ended before
+/// `settled`.
+pub(crate) fn copies(engine: &Snapshot, settled: Option<Instant>) -> Copies {
+    if engine.verify.as_ref().is_some_and(|it| it.end.is_none()) {
+        return Copies::Unknown;
+    }
+    let copied = engine.resync.filter(|it| it.full && it.ended.is_some());
+    let Some((report, (end, why))) = engine.verify.as_ref().and_then(|it| Some((it, it.end?)))
+    else {
+        return match copied {
+            Some(_) => Copies::Equal,
+            None => Copies::Unknown,
+        };
+    };
+    if copied.is_some_and(|it| it.began >= end) {
+        return Copies::Equal;
+    }
+    let found = report.differing_blocks + report.unreadable_blocks;
+    match found > report.repaired_blocks {
+        true if settled.is_some_and(|settled| end <= settled) => Copies::Unknown,
+        true => Copies::Differ,
+        false if why == VerifyEnd::Done => Copies::Equal,
+        false => Copies::Unknown,
+    }
+}
+
+/// When this engine last compared or copied everything.
+pub(crate) fn learnt_at(engine: &Snapshot) -> Option<Instant> {
+    let compared = engine.verify.as_ref().and_then(|it| it.end);
+    let copied = engine.resync.filter(|it| it.full).and_then(|it| it.ended);
+    compared.map(|(at, _)| at).max(copied)
+}
+
+/// Whether both copies differ, as far as is known, and nobody has repaired that.
+pub(crate) fn differs(known: &ResourceBoard) -> bool {
+    let engine = known.shard.as_ref().map(|it| &it.engine);
+    let newest = engine.filter(|it| learnt_at(it) > known.peer_found_at);
+    match newest.map(|it| copies(it, known.settled)) {
+        Some(Copies::Equal) => false,
+        Some(Copies::Differ) => true,
+        Some(Copies::Unknown) | None => known.found.is_some(),
+    }
+}
+
+/// Whether a resync writes to this node's replica, or is about to.
+pub(crate) fn is_target(engine: &Snapshot) -> bool {
+    matches!(
+        engine.replication,
+        ReplicationState::WFBitMapT | ReplicationState::SyncTarget | ReplicationState::PausedSyncT
+    )
+}
+
+pub(crate) fn serves(board: &BoardState, resource: &ResourceConfig) -> bool {
+    let shard = board.shard_state(resource.id());
+    let controller = board.controller_state(resource.id());
+    shard.is_some_and(|it| it.engine.role == Role::Primary)
+        && controller.is_some_and(|it| it.activated)
+}
