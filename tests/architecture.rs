@@ -158,6 +158,71 @@ const fn arrow(from: &'static str, root: &'static str, to: &'static [&'static st
     Arrow { from, root, to }
 }
 
+/// The folders of `src/daemon`, from the bottom up, and which others each may use. All may use `os`, and all above
+/// `state` may use that and `net`.
+const DAEMON: &[(&str, &[&str])] = &[
+    ("os", &[]),
+    ("net", &[]),
+    ("state", &[]),
+    ("report", &[]),
+    ("peer", &[]),
+    ("hooks", &[]),
+    ("hypervisor", &["report"]),
+    ("shard", &[]),
+    ("quorum", &["report", "hypervisor", "shard"]),
+    ("preflight", &["report", "shard"]),
+    (
+        "commands",
+        &[
+            "report",
+            "peer",
+            "hooks",
+            "hypervisor",
+            "shard",
+            "quorum",
+            "preflight",
+        ],
+    ),
+    (
+        "monitors",
+        &[
+            "report",
+            "peer",
+            "hooks",
+            "shard",
+            "quorum",
+            "preflight",
+            "commands",
+        ],
+    ),
+    ("rpc", &["report", "peer", "shard", "quorum", "commands"]),
+    (
+        "runtime",
+        &[
+            "report",
+            "peer",
+            "hypervisor",
+            "shard",
+            "quorum",
+            "preflight",
+            "commands",
+            "monitors",
+            "rpc",
+        ],
+    ),
+    (
+        "arbitrator",
+        &[
+            "report",
+            "quorum",
+            "preflight",
+            "monitors",
+            "rpc",
+            "runtime",
+        ],
+    ),
+];
+
 /// The only files that name `bincode`, so that it can be replaced in an afternoon.
 const BINCODE: &[&str] = &["replicator/src/protocol/hello.rs"];
 
@@ -310,6 +375,37 @@ fn modules_use_only_what_the_arrows_allow() {
         }
     }
     assert_none(&found, "see the arrows in docs/ARCHITECTURE.md");
+}
+
+/// An arrow may only point to an earlier row, so there is no cycle.
+#[test]
+fn the_folders_of_the_daemon_use_each_other_one_way() {
+    let mut found = Vec::new();
+    for source in sources() {
+        let inner = source.path.strip_prefix("src/daemon/");
+        let Some((folder, rest)) = inner.and_then(|it| it.split_once('/')) else {
+            continue;
+        };
+        let Some(row) = DAEMON.iter().position(|(name, _)| *name == folder) else {
+            found.push(format!("{}: its folder has no row", source.path));
+            continue;
+        };
+        let code = source.production();
+        for used in used_modules(&code, "crate::daemon") {
+            let used = used.as_str();
+            let is_below = DAEMON[..row].iter().any(|(name, _)| *name == used);
+            let has_arrow = ["os", "net", "state"].contains(&used) || DAEMON[row].1.contains(&used);
+            if used != folder && !(is_below && has_arrow) {
+                found.push(format!("{}: crate::daemon::{used}", source.path));
+            }
+        }
+        // A relative path that leaves the folder would hide an arrow.
+        let depth = rest.split('/').filter(|it| *it != "mod.rs").count();
+        if code.contains(&"super::".repeat(depth + 1)) {
+            found.push(format!("{}: `super` leaves {folder}", source.path));
+        }
+    }
+    assert_none(&found, "move what both folders need into a lower one");
 }
 
 #[test]

@@ -11,16 +11,21 @@
 //!
 //! An arbitrator has no shard, and its threads serve many clusters: see `arbitrator`.
 //!
+//! A folder uses only folders below it in this table; `tests/architecture.rs` has the arrows. A function takes the
+//! handles that it needs. Only `runtime` and the dispatcher in `rpc` hold all of them.
+//!
 //! | folder | job |
 //! |---|---|
+//! | `arbitrator` | starts and serves the many clusters of an arbitrator |
 //! | `runtime` | starts a node, connects its parts, stops it in order |
-//! | `arbitrator` | the same for an arbitrator |
 //! | `rpc` | the control socket, calls from other nodes, dispatch of verbs |
 //! | `monitors` | what acts without a command |
 //! | `commands` | the verbs |
+//! | `preflight` | what a start needs and checks |
 //! | `quorum` | the threads of the controller and of the voter store |
 //! | `shard` | the data path |
 //! | `hypervisor` | libvirt, QEMU, guardians, the watchdog |
+//! | `hooks` | runs the administrator's programs |
 //! | `peer` | requests to other nodes |
 //! | `report` | status, metrics, error reports |
 //! | `state` | settings, snapshots, history |

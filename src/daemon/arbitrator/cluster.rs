@@ -22,10 +22,10 @@ use crate::daemon::report::errors;
 use crate::daemon::report::metrics::{Server, Source};
 use crate::daemon::rpc::control_socket::CONTROL_SOCKET;
 use crate::daemon::runtime::args::Flags;
+use crate::daemon::runtime::handles::Handles;
 use crate::daemon::runtime::running::{
-    addresses_of_others, controller_settings, failed, make_controller, make_node,
+    addresses_of_others, controller_settings, failed, make_controller,
 };
-use crate::daemon::runtime::sinks::Node;
 use crate::daemon::runtime::start::{NodeFiles, log_warnings};
 
 /// A cluster that is served.
@@ -34,7 +34,7 @@ pub(super) struct Cluster {
     pub(super) key: u64,
     /// Its name if it is a further cluster; `None` if it is the first one.
     pub(super) further: Option<Arc<str>>,
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<Handles>,
     /// The arbitrator's addresses, in the order of this cluster's configuration.
     pub(super) ports: Vec<Arc<Port>>,
     /// Locked by the thread that writes to it.
@@ -69,25 +69,28 @@ impl Cluster {
         let sockets = ports.iter().map(|it| Arc::clone(&it.datagrams)).collect();
         let carrier = Carrier::new(sockets, &addresses_of_others(&config, id));
         let carrier = carrier.map_err(failed("UDP sockets"))?;
-        let node = Arc::new(make_node(
-            Program::Arbitrator,
-            program_path,
-            config,
-            &settings,
-            flags,
-            KeptListeners::of_this_process(false),
-            files.security,
-        )?);
-        let beacon = Beacon::new(Arc::clone(&node), make_controller(settings)?, carrier);
+        let node = Arc::new(
+            Handles::new(
+                Program::Arbitrator,
+                program_path,
+                config,
+                &settings,
+                flags,
+                KeptListeners::of_this_process(false),
+                files.security,
+            )
+            .map_err(failed("eventfd"))?,
+        );
+        let beacon = Beacon::new(node.for_beacon(), make_controller(settings)?, carrier);
         let entrance = Entrance::new(&node, further.clone())
             .map_err(|error| errors::directory_refusal(&flags.run_dir, &error))?;
-        let source: Arc<dyn Source> = Arc::clone(&node) as _;
+        let source: Arc<dyn Source> = Arc::clone(&node.reporter) as _;
         let metrics = metrics.map(|listen| Server::start(listen, source));
         let metrics = metrics
             .transpose()
             .map_err(failed("thread for the metrics"))?;
         let cluster = Self {
-            key: node.cluster(),
+            key: node.settings.cluster(),
             further,
             node,
             ports,
@@ -114,7 +117,7 @@ impl Cluster {
     pub(super) fn close(&self) {
         self.node.board.update(|board| board.stopping = true);
         // The path is still this cluster's, by the lock on its run directory.
-        fs::remove_file(self.node.run_dir.join(CONTROL_SOCKET)).ok();
+        fs::remove_file(self.node.settings.run_dir().join(CONTROL_SOCKET)).ok();
         drop(lock(&self.metrics).take());
     }
 }

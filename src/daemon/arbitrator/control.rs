@@ -23,9 +23,11 @@ use crate::daemon::os::log::about_cluster;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::STACK_LEN;
 use crate::daemon::rpc::control_socket::{ControlHandler, accepted, admit, listen, spawn_client};
+use crate::daemon::rpc::dispatch::Dispatcher;
 use crate::daemon::rpc::incoming_calls::IncomingCalls;
+use crate::daemon::runtime::handles::Handles;
 use crate::daemon::runtime::running::call_policy;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::settings::Settings;
 
 /// How requests reach one cluster. The limits on their number are its own.
 pub(super) struct Entrance {
@@ -37,13 +39,14 @@ pub(super) struct Entrance {
 
 impl Entrance {
     /// Creates the control socket, which clients do not find yet. `further` is as in [`Cluster::further`].
-    pub(super) fn new(node: &Arc<Node>, further: Option<Arc<str>>) -> io::Result<Self> {
+    pub(super) fn new(node: &Arc<Handles>, further: Option<Arc<str>>) -> io::Result<Self> {
         Ok(Self {
-            listener: listen(&node.run_dir)?,
+            listener: listen(node.settings.run_dir())?,
             clients: Arc::default(),
             calls: IncomingCalls::new(Arc::clone(&node.incoming_calls), call_policy(node)),
             handler: Arc::new(Handler {
-                node: Arc::clone(node),
+                settings: Arc::clone(&node.settings),
+                dispatcher: node.dispatcher(),
                 further,
             }),
         })
@@ -119,7 +122,8 @@ fn admit_call(shared: &Arc<Shared>, clusters: &[Arc<Cluster>], stream: TcpStream
 
 /// Carries out requests for one cluster, except the only one that would concern the others.
 struct Handler {
-    node: Arc<Node>,
+    settings: Arc<Settings>,
+    dispatcher: Dispatcher,
     further: Option<Arc<str>>,
 }
 
@@ -129,9 +133,9 @@ impl Handler {
         let is_here = request
             .node
             .as_deref()
-            .is_none_or(|it| it == self.node.name());
+            .is_none_or(|it| it == self.settings.name());
         let has_further =
-            || !FurtherCluster::all(&self.node.config_dir).is_ok_and(|it| it.is_empty());
+            || !FurtherCluster::all(self.settings.config_dir()).is_ok_and(|it| it.is_empty());
         matches!(request.verb, Verb::Reexec)
             && is_here
             && (self.further.is_some() || asker.relayed_by.is_some() && has_further())
@@ -141,7 +145,7 @@ impl Handler {
 impl ControlHandler for Handler {
     fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
         if self.restarts_others(&request, asker) {
-            let (program, name) = (self.node.program, self.node.name());
+            let (program, name) = (self.settings.program(), self.settings.name());
             let what = format!("{program} is not restarted on {name}");
             let why = "it is the arbitrator of other clusters, too";
             let next = format!("on {name}: systemctl restart {program}");
@@ -149,11 +153,11 @@ impl ControlHandler for Handler {
             return answers.send(&Response::Error(report));
         }
         about_cluster(self.further.as_ref(), || {
-            self.node.handle(request, asker, answers)
+            self.dispatcher.handle(request, asker, answers)
         })
     }
 
     fn take_client(&self, stream: Wire, preamble: ForwardPreamble) {
-        self.node.take_client(stream, preamble);
+        self.dispatcher.take_client(stream, preamble);
     }
 }

@@ -165,7 +165,7 @@ impl Keeper {
             let why = format!("its [cluster] name is {configured}");
             (why, "give the directory the name of its cluster")
         } else if let Some(other) = self.shared.get(ResourceId::of_name(configured).0) {
-            let other = other.node.config_dir.display();
+            let other = other.node.settings.config_dir().display();
             let why = format!("its name cannot be told from that of the cluster in {other}");
             (why, "give one of them another [cluster] name")
         } else if self.shared.all().len() >= CLUSTERS_MAX {
@@ -214,7 +214,14 @@ impl Keeper {
                 if is_hangup {
                     read_files_again(&cluster.node);
                 }
-                key_rotation::check(&cluster.node, &cluster.keys_logged);
+                if let Some(security) = &cluster.node.security {
+                    key_rotation::check(
+                        &cluster.node.settings,
+                        &cluster.node.board,
+                        security,
+                        &cluster.keys_logged,
+                    );
+                }
             });
         }
     }

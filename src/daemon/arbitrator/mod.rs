@@ -1,6 +1,6 @@
 //! The arbitrator: one process that is the third voter of many clusters (docs/design.md#shared-arbitrator).
 //!
-//! Each cluster has what it would have in a process of its own: directories, keys, voter store, controller, [`Node`]
+//! Each cluster has what it would have in a process of its own: directories, keys, voter store, controller, [`Handles`]
 //! and control socket (`cluster`). All share the addresses (`ports`) and the threads:
 //!
 //! ```text
@@ -12,7 +12,7 @@
 //!
 //! Invariant: the cluster that a message names only chooses whose keys judge it. No state is shared behind that.
 //!
-//! [`Node`]: crate::daemon::runtime::sinks::Node
+//! [`Handles`]: crate::daemon::runtime::handles::Handles
 
 mod cluster;
 mod control;
@@ -35,8 +35,8 @@ use self::keeper::Keeper;
 use self::shared::Shared;
 use crate::config::{FurtherCluster, LogConfig, LogTarget};
 use crate::daemon::Program;
-use crate::daemon::commands::node::hung_disk::are_gone;
 use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::threads::are_gone;
 use crate::daemon::runtime::args::Flags;
 use crate::daemon::runtime::running::{ENDING_PATIENCE, End, failed, tell_ready};
 use crate::daemon::runtime::start::{Failure, NodeFiles, begin_process, program_path};
@@ -111,7 +111,7 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
         shared.main.drain();
         let clusters = shared.all();
         for cluster in &clusters {
-            cluster.node.ended.drain();
+            cluster.node.shutdown.wakeups().drain();
         }
         if shared.has_panicked.load(Ordering::Acquire) {
             return Err("a thread of this daemon panicked".to_owned());
@@ -133,7 +133,7 @@ fn wait_for_the_end(shared: &Shared, signals: &SignalFd) -> Result<bool, String>
         {
             return Ok(true);
         }
-        let ends = clusters.iter().map(|it| it.node.ended.as_fd());
+        let ends = clusters.iter().map(|it| it.node.shutdown.wakeups().as_fd());
         let fds = ends.chain([signals.as_fd(), shared.main.as_fd()]);
         let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         poll_until(&mut fds, None);

@@ -50,12 +50,14 @@ impl Stores {
             shared.spawn("store", STACK_LEN, |shared| run(shared))?;
             stores.threads.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(stores.ready.add(&*cluster.node.store, once(cluster))?)
+        Ok(stores
+            .ready
+            .add(&**cluster.node.quorum.store(), once(cluster))?)
     }
 
     pub(super) fn remove(&self, cluster: &Cluster) {
         // Fails if it was never added.
-        self.ready.delete(&*cluster.node.store).ok();
+        self.ready.delete(&**cluster.node.quorum.store()).ok();
     }
 
     pub(super) fn wake_all(&self) {
@@ -67,7 +69,7 @@ impl Stores {
 pub(super) fn try_if_due(cluster: &Cluster) {
     let is_due = |store: &store::Watched| clock::now() >= store.try_at();
     if cluster.store.try_lock().is_ok_and(|store| is_due(&store)) {
-        cluster.node.store.wake();
+        cluster.node.quorum.store().wake();
     }
 }
 
@@ -85,9 +87,11 @@ fn run(shared: &Shared) {
         let Some(cluster) = shared.get(events[0].data()) else {
             continue;
         };
-        let sink = NodeSink(Arc::clone(&cluster.node));
-        cluster.logged(|| lock(&cluster.store).turn(&cluster.node.store, &sink));
+        let sink = NodeSink::new(&cluster.node);
+        cluster.logged(|| lock(&cluster.store).turn(cluster.node.quorum.store(), &sink));
         // Fails if the cluster was removed meanwhile.
-        ready.modify(&*cluster.node.store, &mut once(&cluster)).ok();
+        ready
+            .modify(&**cluster.node.quorum.store(), &mut once(&cluster))
+            .ok();
     }
 }

@@ -169,9 +169,15 @@ impl Voting {
         let mut new = ports.filter(|it| !self.ports.contains_key(&it.address));
         let added = new
             .try_for_each(|it| self.ready.add(&*it.datagrams, readable(0)))
-            .and_then(|()| self.ready.add(&node.controller, readable(cluster.key)));
+            .and_then(|()| {
+                self.ready
+                    .add(node.quorum.requests(), readable(cluster.key))
+            });
         if let Err(errno) = added {
-            cluster.logged(|| node.fatal(&format!("its sockets cannot be watched: {errno}")));
+            cluster.logged(|| {
+                node.shutdown
+                    .fatal(&format!("its sockets cannot be watched: {errno}"))
+            });
         }
         let voter = Voter {
             cluster,
@@ -184,7 +190,7 @@ impl Voting {
     fn remove(&mut self, key: u64) {
         if let Some(voter) = self.voters.remove(&key) {
             // Fails if it was never added.
-            self.ready.delete(&voter.cluster.node.controller).ok();
+            self.ready.delete(voter.cluster.node.quorum.requests()).ok();
         }
     }
 }
@@ -209,9 +215,9 @@ impl Voter {
         // To wait for a thread counts as writing: all threads may hang in other clusters' stores. Checked under the
         // lock of the board, so a thread takes these records afterwards, and then clears the time.
         let node = &cluster.node;
-        if !node.store.is_empty() {
+        if !node.quorum.store().is_empty() {
             node.board.update(|board| {
-                if !node.store.is_empty() {
+                if !node.quorum.store().is_empty() {
                     board.votes_since.get_or_insert_with(clock::now);
                 }
             });

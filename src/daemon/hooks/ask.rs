@@ -19,12 +19,11 @@ use replicator::io::pidfd::PidFd;
 use replicator::types::Instant;
 use serde::Serialize;
 
-use super::defect;
 use super::run::{STDIN_LEN_MAX, cannot_run, is_there, reap_later};
-use super::{DIRECTORY, SCHEMA};
+use super::{DIRECTORY, SCHEMA, defect};
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::settings::Settings;
 
 /// How much of the end of a hook's output is kept, in bytes: enough for its last line.
 const OUTPUT_LEN_MAX: usize = 4096;
@@ -69,33 +68,31 @@ struct Asked<'a> {
     status: Option<&'a ResourceStatus>,
 }
 
-impl Node {
-    /// Runs a hook, and kills it with all its children after `patience`.
-    pub(crate) fn ask_hook(
-        &self,
-        subject: Subject<'_>,
-        status: &Status,
-        patience: Duration,
-    ) -> Said {
-        let path = self.config_dir.join(DIRECTORY).join(subject.hook);
-        match is_there(&path) {
-            Ok(true) => {}
-            Ok(false) => return Said::Nothing("its file is not there".to_owned()),
-            Err(why) => return Said::Nothing(why),
-        }
-        let peer = self.config.node_name(self.node.peer());
-        // Nothing would enforce its time limit once the daemon is gone.
-        let mut hook = subprocess::tied_command(&path);
-        hook.envs([
-            ("TWINBLK_HOOK", subject.hook),
-            ("TWINBLK_NODE", self.name()),
-            ("TWINBLK_PEER", peer),
-            ("TWINBLK_RESOURCE", subject.resource.unwrap_or("")),
-            ("TWINBLK_REASON", subject.reason),
-        ]);
-        let said = ask(hook, &line_for(subject, peer, status), patience);
-        judged(&path, said)
+/// Runs a hook, and kills it with all its children after `patience`.
+pub(crate) fn ask_hook(
+    settings: &Settings,
+    subject: Subject<'_>,
+    status: &Status,
+    patience: Duration,
+) -> Said {
+    let path = settings.config_dir().join(DIRECTORY).join(subject.hook);
+    match is_there(&path) {
+        Ok(true) => {}
+        Ok(false) => return Said::Nothing("its file is not there".to_owned()),
+        Err(why) => return Said::Nothing(why),
     }
+    let peer = settings.peer_name();
+    // Nothing would enforce its time limit once the daemon is gone.
+    let mut hook = subprocess::tied_command(&path);
+    hook.envs([
+        ("TWINBLK_HOOK", subject.hook),
+        ("TWINBLK_NODE", settings.name()),
+        ("TWINBLK_PEER", peer),
+        ("TWINBLK_RESOURCE", subject.resource.unwrap_or("")),
+        ("TWINBLK_REASON", subject.reason),
+    ]);
+    let said = ask(hook, &line_for(subject, peer, status), patience);
+    judged(&path, said)
 }
 
 /// A failure is the answer of the hook at `path` only if its file can be run.

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::daemon::state::settings::Settings;
 use crate::guests::Room;
 
 /// The one [`Room`] of this host. Nobody waits for anything while holding its lock.
@@ -16,4 +17,9 @@ impl SharedRoom {
     pub(super) fn lock(&self) -> MutexGuard<'_, Room> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// How many bytes of memory the guests of this node may have together; `None`: any number.
+pub(crate) fn guest_memory(settings: &Settings) -> Option<u64> {
+    settings.config().node(settings.node())?.guest_memory_bytes
 }

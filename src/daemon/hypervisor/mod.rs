@@ -24,7 +24,7 @@ mod driver;
 mod freezer;
 pub(super) mod guardian;
 mod memo;
-mod memory;
+pub(crate) mod memory;
 mod migration;
 mod overview;
 mod process;

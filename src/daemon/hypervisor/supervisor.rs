@@ -22,14 +22,14 @@ use super::disk_presence::Presence;
 use super::driver::{Driver, Job};
 use super::freezer::Freezer;
 use super::memo::MemoFile;
-use super::memory::SharedRoom;
+use super::memory::{SharedRoom, guest_memory};
 use super::overview::Overview;
 use super::process::Mark;
 use super::qemu::Qemu;
 use super::stopped::Stopped;
 use super::virsh::{Hypervisor, Virsh};
 use super::volume_clients::Hands;
-use super::watchdog::Ward;
+use super::watchdog::{Ward, Warden};
 use crate::config::{DemoteStep, GuestConfig, ResourceConfig};
 use crate::controller::Timing;
 use crate::daemon::os::log::message_ids;
@@ -37,9 +37,11 @@ use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::report::errors;
-use crate::daemon::runtime::sinks::{Node, NodeSink};
-use crate::daemon::state::board::{BoardState, GuestShown};
+use crate::daemon::state::board::{Board, BoardState, GuestShown};
 use crate::daemon::state::guardian_links::GuardLinks;
+use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::settings::Settings;
+use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
 use crate::guests::definition::Build;
 use crate::guests::{
     ActivationFacts, Arrival, Bound, Fault, Guest, GuestSettings, GuestTiming, Order, OrderId,
@@ -84,21 +86,31 @@ impl GuestsThread {
 
 /// Looks for guardians left by the previous daemon process, then starts the thread. To be called before the beacon
 /// thread is started.
-pub(crate) fn start(node: &Arc<Node>, timing: &Timing) -> io::Result<GuestsThread> {
+pub(crate) fn start(
+    settings: &Arc<Settings>,
+    board: &Board,
+    placement_file: &Arc<PlacementFile>,
+    warden: &Arc<Warden>,
+    shutdown: &Arc<Shutdown>,
+    timing: &Timing,
+) -> io::Result<GuestsThread> {
     let mailbox = Arc::new(Mailbox::new(ANSWERS_MAX)?);
-    let known = Arc::clone(node);
+    let known = Arc::clone(settings);
     let domains = move || {
-        let resources = known.resources.all();
+        let resources = known.resources().all();
         let guests = resources.iter().filter_map(|it| it.guest.as_ref());
         let guests = guests.filter(|it| it.qemu.is_none());
         guests.map(|guest| guest.domain.clone()).collect::<Vec<_>>()
     };
-    let own = node.config.node(node.node);
+    let own = settings.config().node(settings.node());
     let uri = own.map(|it| it.libvirt.clone()).unwrap_or_default();
     let overview = Overview::start(&uri, domains)?;
     let mut run = Guests {
-        _essential: NodeSink(Arc::clone(node)),
-        node: Arc::clone(node),
+        _essential: PanicGuard::new(shutdown),
+        settings: Arc::clone(settings),
+        board: board.clone(),
+        placement_file: Arc::clone(placement_file),
+        warden: Arc::clone(warden),
         timing: GuestTiming::of(timing),
         mailbox: Arc::clone(&mailbox),
         watched: BTreeMap::new(),
@@ -106,13 +118,13 @@ pub(crate) fn start(node: &Arc<Node>, timing: &Timing) -> io::Result<GuestsThrea
             overview: Arc::clone(&overview),
             ..Virsh::of_host(&uri)
         },
-        room: SharedRoom::new(node.guest_memory()),
-        warden: None,
+        room: SharedRoom::new(guest_memory(settings)),
+        warden_process: None,
         followed: None,
     };
     run.follow_configuration();
     let waker = Arc::clone(&mailbox);
-    node.board.watch(Box::new(move || waker.wake()));
+    board.watch(Box::new(move || waker.wake()));
     let thread = spawn_named("guests", STACK_LEN, move || run.run())?;
     Ok(GuestsThread {
         mailbox,
@@ -147,8 +159,11 @@ struct Watched {
 }
 
 struct Guests {
-    _essential: NodeSink,
-    node: Arc<Node>,
+    _essential: PanicGuard,
+    settings: Arc<Settings>,
+    board: Board,
+    placement_file: Arc<PlacementFile>,
+    warden: Arc<Warden>,
     timing: GuestTiming,
     mailbox: Arc<Mailbox<Finished>>,
     watched: BTreeMap<ResourceId, Watched>,
@@ -156,7 +171,7 @@ struct Guests {
     libvirt: Virsh,
     room: SharedRoom,
     /// The warden's process, once it was seen.
-    warden: Option<PidFd>,
+    warden_process: Option<PidFd>,
     /// The [`version`](crate::daemon::state::resources::Resources::version) of the configuration that `watched` agrees with.
     followed: Option<u64>,
 }
@@ -207,7 +222,8 @@ impl Guests {
         let first = starting.map(|it| it.priority).min();
         // Right after the daemon has started, it is not known yet which guests use the memory.
         let is_unknown = |it: &Watched| it.guest.state() == State::Unknown;
-        let counts = self.node.guest_memory().is_some() && self.watched.values().any(is_unknown);
+        let counts =
+            guest_memory(&self.settings).is_some() && self.watched.values().any(is_unknown);
         for one in self.watched.values_mut() {
             let waits = counts || first.is_some_and(|first| one.priority > first);
             one.guest.set_waits(waits);
@@ -217,16 +233,16 @@ impl Guests {
     /// Notices when the warden was killed: it leaves the watchdog running, and another one has to be started within
     /// seconds.
     fn look_at_warden(&mut self) {
-        if self.warden.take_if(|it| it.has_ended()).is_some() {
+        if self.warden_process.take_if(|it| it.has_ended()).is_some() {
             let wards: Vec<_> = self
                 .watched
                 .values()
                 .filter_map(|it| it.ward(self.timing))
                 .collect();
-            self.node.warden.note_end(&wards);
+            self.warden.note_end(&wards);
         }
-        if self.warden.is_none() {
-            self.warden = self.node.warden.process();
+        if self.warden_process.is_none() {
+            self.warden_process = self.warden.process();
         }
     }
 
@@ -234,17 +250,17 @@ impl Guests {
     /// down.
     fn follow_configuration(&mut self) {
         // Before the resources, so that a change in between is followed next time.
-        let version = Some(self.node.resources.version());
+        let version = Some(self.settings.resources().version());
         if self.followed == version {
             return;
         }
         self.followed = version;
-        let resources = self.node.resources.all();
+        let resources = self.settings.resources().all();
         let configured = |id: ResourceId, guest: &GuestConfig| {
             let found = resources.iter().find(|it| it.id() == id);
             found.is_some_and(|it| it.guest.as_ref() == Some(guest))
         };
-        let board = &self.node.board;
+        let board = &self.board;
         self.watched.retain(|id, one| {
             let stays = configured(*id, &one.config);
             if !stays {
@@ -290,7 +306,7 @@ impl Guests {
         let processes = self.watched.values().filter_map(|one| one.process.as_ref());
         let mut fds: Vec<_> = processes
             .map(|(_, process)| process.as_fd())
-            .chain(self.warden.as_ref().map(PidFd::as_fd))
+            .chain(self.warden_process.as_ref().map(PidFd::as_fd))
             .chain([self.mailbox.as_fd()])
             .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
             .collect();
@@ -302,7 +318,7 @@ impl Guests {
         let Some(one) = self.watched.get_mut(&resource) else {
             return;
         };
-        let board = &self.node.board;
+        let board = &self.board;
         if board.read(|board| {
             board
                 .resources
@@ -313,8 +329,8 @@ impl Guests {
             one.guest.recheck();
         }
         let until = one.links.until();
-        let me = self.node.node;
-        let (role, (stop, wish), arrival, elsewhere, clients) = self.node.board.read(|board| {
+        let me = self.settings.node();
+        let (role, (stop, wish), arrival, elsewhere, clients) = self.board.read(|board| {
             one.guest.set_still(board.automation.frozen);
             one.guest.set_standby(board.automation.standby);
             one.guest.set_moves(board.moves.is_some());
@@ -401,8 +417,7 @@ impl Guests {
             }
         }
         one.shown = Some(shown.clone());
-        self.node
-            .board
+        self.board
             .update(|board| board.resource(resource).guest.shown = Some(shown));
     }
 }
@@ -462,15 +477,17 @@ impl Watched {
         guest: &GuestConfig,
         virsh: Virsh,
     ) -> io::Result<Self> {
-        let (node, timing) = (&all.node, all.timing);
+        let timing = all.timing;
         let id = resource.id();
-        let links = node.resources.guards_of(id).unwrap_or_default();
-        let guardians = node.run_dir.join(GUARDIANS);
+        let links = all.settings.resources().guards_of(id).unwrap_or_default();
+        let guardians = all.settings.run_dir().join(GUARDIANS);
         links.find(&guardians, &resource.name);
         let stopped = Stopped::file(&guardians, &resource.name);
-        let socket = node
-            .config
-            .nbd_socket(node.node, &node.run_dir, &resource.name);
+        let socket = all.settings.config().nbd_socket(
+            all.settings.node(),
+            all.settings.run_dir(),
+            &resource.name,
+        );
         // Guests name the path from the root, as `guest xml` prints it.
         let socket = std::path::absolute(&socket).unwrap_or(socket);
         let mark = Mark::new(&guest.domain, &socket);
@@ -488,13 +505,13 @@ impl Watched {
             mark,
             links: Arc::clone(&links),
             guardians,
-            warden: Arc::clone(&node.warden),
+            warden: Arc::clone(&all.warden),
             kill_after: timing.kill_after,
             answers: Arc::clone(&all.mailbox),
             room: all.room.clone(),
             inspection: None,
             build: Build::default(),
-            newer: Arc::clone(node.placement.newer_there()),
+            newer: Arc::clone(all.placement_file.newer_there()),
         };
         let settings = GuestSettings {
             starts: guest.start_on_failover,
@@ -502,7 +519,11 @@ impl Watched {
             forwards: resource.forward,
             timing,
         };
-        let memo = MemoFile::open(&node.run_dir.join(GUARDIANS), &resource.name, &guest.domain);
+        let memo = MemoFile::open(
+            &all.settings.run_dir().join(GUARDIANS),
+            &resource.name,
+            &guest.domain,
+        );
         let mut machine = Guest::new(settings, clock::now());
         machine.recall(memo.known());
         Ok(Self {

@@ -1,18 +1,18 @@
 //! Notices when the keys of this node are being replaced, and ends that: as soon as every other node has used the new
 //! keys, the old ones are deleted and no longer accepted (docs/design.md#key-rotation).
 //!
-//! Its own thread, since the files may be on a disk that hangs. If it ends or hangs, both sets of keys stay valid.
+//! While the files are on a disk that hangs, both sets of keys stay valid.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 
+use super::scheduler::Monitor;
 use crate::daemon::net::security::{LogRateLimiter, Security};
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 use crate::identity::files::{self, KeysError};
 
 /// How often to check.
@@ -21,53 +21,71 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Shortest time between two messages that the files cannot be read or changed.
 const TELL_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Starts the thread, if this node has keys. It ends when the node stops, which does not wait for it.
-pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
-    if node.security.is_none() {
-        return Ok(());
-    }
-    let node = Arc::clone(node);
-    let run = move || {
-        let told = LogRateLimiter::new();
-        loop {
-            let stopping = node.board.wait(LOOK_EVERY, |it| it.stopping.then_some(()));
-            if stopping.is_some() {
-                return;
-            }
-            check(&node, &told);
+/// Follows a replacement of the keys.
+pub(crate) struct KeyMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    security: Arc<Security>,
+    told: LogRateLimiter,
+}
+
+impl KeyMonitor {
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, security: Arc<Security>) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            security,
+            told: LogRateLimiter::new(),
         }
-    };
-    spawn_named("keys", STACK_LEN, run).map(drop)
+    }
+}
+
+impl Monitor for KeyMonitor {
+    fn name(&self) -> &'static str {
+        "keys"
+    }
+
+    fn interval(&self) -> Duration {
+        LOOK_EVERY
+    }
+
+    fn run(&mut self) {
+        check(&self.settings, &self.board, &self.security, &self.told);
+    }
 }
 
 /// Checks once. `told` limits how often a failure is logged.
-pub(crate) fn check(node: &Node, told: &LogRateLimiter) {
-    if let Some(security) = &node.security
-        && let Err(report) = look(node, security)
+pub(crate) fn check(
+    settings: &Settings,
+    board: &Board,
+    security: &Security,
+    told: &LogRateLimiter,
+) {
+    if let Err(report) = look(settings, board, security)
         && told.is_due(clock::now(), TELL_INTERVAL)
     {
         tracing::error!(id = report.id, "{} ({})", report.what, report.why);
     }
 }
 
-fn look(node: &Node, security: &Security) -> Result<(), ErrorReport> {
+fn look(settings: &Settings, board: &Board, security: &Security) -> Result<(), ErrorReport> {
     if security.is_outdated() {
-        security.reload(&node.config.cluster)?;
+        security.reload(&settings.config().cluster)?;
         tracing::info!("{}", words(security));
     }
     let missing = security.without_next_keys();
     if missing.as_ref().is_some_and(Vec::is_empty) {
-        match files::replace(&node.state_dir) {
+        match files::replace(settings.state_dir()) {
             // An operator was faster.
             Ok(()) | Err(KeysError::Missing(_)) => {}
             Err(error) => return Err(unreplaced(&error)),
         }
-        security.reload(&node.config.cluster)?;
+        security.reload(&settings.config().cluster)?;
         tracing::info!("{}", words(security));
     }
     let missing = security.without_next_keys().unwrap_or_default();
-    if node.board.read(|board| board.without_next_keys != missing) {
-        node.board.update(|board| board.without_next_keys = missing);
+    if board.read(|board| board.without_next_keys != missing) {
+        board.update(|board| board.without_next_keys = missing);
     }
     Ok(())
 }

@@ -1,4 +1,7 @@
 //! What acts without a command: periodic checks, schedules, failback and hooks.
+//!
+//! A periodic check implements [`scheduler::Monitor`], and is listed where `runtime` starts the scheduler. `hooks` is
+//! apart: it starts before this node can be activated, and goes on during an orderly stop.
 
 pub(crate) mod drift;
 pub(crate) mod hooks;
@@ -7,4 +10,5 @@ pub(crate) mod ping;
 pub(crate) mod placement;
 pub(crate) mod problems;
 pub(crate) mod resync;
+pub(crate) mod scheduler;
 pub(crate) mod snapshots;

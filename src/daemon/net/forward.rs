@@ -4,11 +4,10 @@
 //! from the address that the peer knows, and from a privileged port if possible, since the Primary accepts no others
 //! ([`super::origin`]).
 
+use core::time::Duration;
 use std::io;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
-
-use core::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use replicator::io::clock;

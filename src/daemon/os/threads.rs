@@ -1,7 +1,9 @@
 //! Starts the daemon's threads.
 
 use std::io;
+use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 /// Stack of a thread that carries out orders, answers clients or builds a status: nothing there is recursive.
 pub(crate) const STACK_LEN: usize = 256 * 1024;
@@ -22,4 +24,40 @@ pub(crate) fn spawn_named<T: Send + 'static>(
         .name(name.to_owned())
         .stack_size(stack_len)
         .spawn(run)
+}
+
+/// Waits until all these threads are gone, also for the kernel. `false`: that took longer than `patience`.
+pub(crate) fn are_gone(threads: Vec<JoinHandle<()>>, patience: Duration) -> bool {
+    let (gone, all_gone) = channel();
+    let join = move || {
+        for thread in threads {
+            thread.join().ok();
+        }
+        // Fails if the caller has given up waiting.
+        gone.send(()).ok();
+    };
+    if let Err(error) = spawn_named("end", WAITER_STACK_LEN, join) {
+        tracing::error!(%error, "cannot start a thread that waits for the others");
+    }
+    all_gone.recv_timeout(patience).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc::sync_channel;
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn one_thread_that_hangs_is_not_waited_for_beyond_the_patience_for_all() {
+        let quick = || thread::spawn(|| {});
+        assert!(are_gone(vec![quick(), quick()], LONG));
+        let (release, released) = sync_channel::<()>(0);
+        let hangs = thread::spawn(move || {
+            released.recv().ok();
+        });
+        assert!(!are_gone(vec![quick(), hangs], Duration::from_millis(1)));
+        drop(release);
+    }
 }

@@ -1,15 +1,24 @@
 //! How other threads reach the controller and the voter store.
 
-use std::sync::mpsc::SyncSender;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
+use replicator::io::clock;
 use replicator::types::{Instant, NodeId, OpId, ResourceId};
 
-use crate::controller::{Fate, Input, NodeSnapshot, OrderId, VotersSnapshot, Why};
+use super::store::{STORE_REQUESTS_MAX, StoreRequest};
+use crate::config::ResourceConfig;
+use crate::controller::{self, Fate, Input, NodeSnapshot, Order, OrderId, VotersSnapshot, Why};
+use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::shutdown::Shutdown;
 
 /// How many inputs may wait for the controller. It empties its mailbox many times a second: if this many wait, its
 /// thread is stuck, and this process must not go on.
-pub(crate) const CONTROLLER_INPUTS_MAX: usize = 64 * 1024;
+const CONTROLLER_INPUTS_MAX: usize = 64 * 1024;
 
 /// What other threads send to the controller's thread.
 #[derive(Clone, Debug)]
@@ -46,7 +55,7 @@ pub(crate) enum Answer {
 }
 
 /// How long to wait for an answer of the beacon thread, which turns many times a second.
-pub(crate) const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An order that the controller has and that has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -59,5 +68,122 @@ impl OrderUnderWay {
     /// Moves the deadline by `by`, so that what the order has begun can be completed.
     pub(crate) fn prolong(&mut self, by: Duration) {
         self.deadline = self.deadline.plus(by);
+    }
+}
+
+/// The queues of the controller's thread and of the voter store's.
+pub(crate) struct QuorumHandle {
+    requests: Mailbox<ControllerRequest>,
+    store: Arc<Mailbox<StoreRequest>>,
+    next_order: AtomicU64,
+    board: Board,
+    shutdown: Arc<Shutdown>,
+}
+
+impl QuorumHandle {
+    pub(crate) fn new(board: &Board, shutdown: &Arc<Shutdown>) -> io::Result<Self> {
+        Ok(Self {
+            requests: Mailbox::new(CONTROLLER_INPUTS_MAX)?,
+            store: Arc::new(Mailbox::new(STORE_REQUESTS_MAX)?),
+            next_order: AtomicU64::new(1),
+            board: board.clone(),
+            shutdown: Arc::clone(shutdown),
+        })
+    }
+
+    /// What waits for the controller's thread.
+    pub(crate) fn requests(&self) -> &Mailbox<ControllerRequest> {
+        &self.requests
+    }
+
+    /// What waits for the voter store's thread.
+    pub(crate) fn store(&self) -> &Arc<Mailbox<StoreRequest>> {
+        &self.store
+    }
+
+    /// Tells the controller which of its records are durable.
+    pub(crate) fn persisted(&self, answers: Vec<(OpId, bool)>) {
+        self.request(ControllerRequest::Persisted(answers));
+    }
+
+    /// Hands an input to the controller.
+    pub(crate) fn tell(&self, input: Input) {
+        self.request(ControllerRequest::Input(input));
+    }
+
+    fn request(&self, request: ControllerRequest) {
+        if self.requests.push(request).is_err() {
+            self.shutdown
+                .fatal("the controller no longer accepts input");
+        }
+    }
+
+    /// Asks the controller. `None`: its thread does not answer, or ends.
+    pub(crate) fn ask(&self, question: Question) -> Option<Answer> {
+        let (sender, receiver) = sync_channel(1);
+        let request = ControllerRequest::Ask(question, sender);
+        self.requests.push(request).ok()?;
+        receiver.recv_timeout(REPLY_TIMEOUT).ok()
+    }
+
+    /// Gives an order to the controller and waits for its end. `None` if it did not end within `timeout` and half a
+    /// second more for the answer, or if `goes_on` returned `false` because nobody waits any more.
+    pub(crate) fn order(
+        &self,
+        resource: &ResourceConfig,
+        what: Order,
+        timeout: Duration,
+        goes_on: impl FnMut() -> bool,
+    ) -> Option<Result<controller::Done, controller::OrderRefusal>> {
+        let order = self.begin_order(resource, what, timeout);
+        self.end_order(order, goes_on)
+    }
+
+    /// Gives an order to the controller; [`Self::end_order`] waits for its end.
+    pub(crate) fn begin_order(
+        &self,
+        resource: &ResourceConfig,
+        what: Order,
+        timeout: Duration,
+    ) -> OrderUnderWay {
+        self.begin_order_about(resource.id(), what, timeout)
+    }
+
+    /// Like [`Self::begin_order`], for a resource that may be in no configuration file.
+    pub(crate) fn begin_order_about(
+        &self,
+        resource: ResourceId,
+        what: Order,
+        timeout: Duration,
+    ) -> OrderUnderWay {
+        let order = OrderId(self.next_order.fetch_add(1, Ordering::Relaxed));
+        let deadline = clock::now().plus(timeout);
+        self.tell(Input::Order {
+            order,
+            resource,
+            what,
+            deadline,
+        });
+        OrderUnderWay { order, deadline }
+    }
+
+    /// Waits for the end of an order, and calls `goes_on` every half second meanwhile.
+    pub(crate) fn end_order(
+        &self,
+        under_way: OrderUnderWay,
+        mut goes_on: impl FnMut() -> bool,
+    ) -> Option<Result<controller::Done, controller::OrderRefusal>> {
+        const GRACE: Duration = Duration::from_millis(500);
+        const LOOK: Duration = Duration::from_millis(500);
+        let OrderUnderWay { order, deadline } = under_way;
+        loop {
+            let left = deadline.plus(GRACE).since(clock::now());
+            let outcome = self
+                .board
+                .wait(left.min(LOOK), |state| state.take_outcome(order));
+            if outcome.is_some() || left.is_zero() || !goes_on() {
+                return outcome;
+            }
+        }
     }
 }

@@ -13,8 +13,8 @@ use replicator::types::{DiskError, NodeId, ResourceId};
 use super::refusals::Names;
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, Order, OrderRefusal};
-use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::BoardState;
+use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::AttachFailure;
 use crate::disk_users;
 use crate::guests::{Blocked, Fault, KillReason, State};
@@ -25,20 +25,18 @@ pub(crate) use replicator::admin::STILL_LEAVING;
 /// Last line of advice about disks that are lost or another one's.
 const MORE_ABOUT_DISKS: &str = "more: /usr/share/doc/twinblk/recovery.md";
 
-impl Node {
-    /// The names that the controller does not know.
-    pub(crate) fn names<'a>(&'a self, resource: &'a ResourceConfig) -> Names<'a> {
-        self.names_for(&resource.name)
-    }
+/// The names that the controller does not know.
+pub(crate) fn names_of<'a>(settings: &'a Settings, resource: &'a ResourceConfig) -> Names<'a> {
+    names_for(settings, &resource.name)
+}
 
-    /// The same for a resource that need not be configured.
-    pub(crate) fn names_for<'a>(&'a self, resource: &'a str) -> Names<'a> {
-        Names {
-            resource,
-            node: self.name(),
-            peer: self.config.node_name(self.node.peer()),
-            arbitrator: self.config.arbitrator().map(|it| it.name.as_str()),
-        }
+/// The same for a resource that need not be configured.
+pub(crate) fn names_for<'a>(settings: &'a Settings, resource: &'a str) -> Names<'a> {
+    Names {
+        resource,
+        node: settings.name(),
+        peer: settings.peer_name(),
+        arbitrator: settings.config().arbitrator().map(|it| it.name.as_str()),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Turns state into what people and programs read: status, metrics, history entries, error reports.
 
+pub(crate) mod current;
 pub(crate) mod decisions;
 pub(crate) mod errors;
 pub(crate) mod handshake;

@@ -4,26 +4,27 @@
 
 use replicator::types::{NodeId, View};
 
+use super::errors::names_of;
 use super::refusals::Names;
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, PeerClaim};
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 
-impl Node {
-    /// The steps in place of those for `blockers`, which keep this node from serving; `None` if the other node may be
-    /// able to serve.
-    pub(crate) fn steps_without_copy(
-        &self,
-        resource: &ResourceConfig,
-        blockers: &[Blocker],
-    ) -> Option<Vec<String>> {
-        let (view, claim) = self.board.read(|board| {
-            let controller = board.controller_state(resource.id())?;
-            Some((controller.view?, controller.peer))
-        })?;
-        let is_circle = sends_to_peer(blockers) && is_unfit(self.node.peer(), &view, claim);
-        is_circle.then(|| steps(&self.names(resource)))
-    }
+/// The steps in place of those for `blockers`, which keep this node from serving; `None` if the other node may be
+/// able to serve.
+pub(crate) fn steps_without_copy(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    blockers: &[Blocker],
+) -> Option<Vec<String>> {
+    let (view, claim) = board.read(|board| {
+        let controller = board.controller_state(resource.id())?;
+        Some((controller.view?, controller.peer))
+    })?;
+    let is_circle = sends_to_peer(blockers) && is_unfit(settings.peer(), &view, claim);
+    is_circle.then(|| steps(&names_of(settings, resource)))
 }
 
 fn sends_to_peer(blockers: &[Blocker]) -> bool {

@@ -429,7 +429,7 @@ impl Blocker {
                 ],
             ),
             Self::HookAsked => (format!("the hook pre-promote on {node} has not answered yet"), look()),
-            // `Node::quote_hook` adds the hook's own words.
+            // `quote_hook` adds the hook's own words.
             Self::HookRefused => (
                 format!("the hook pre-promote on {node} refuses"),
                 vec![

@@ -6,7 +6,7 @@
 //! [`REQUEST_TIMEOUT`].
 
 use std::fs;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::TcpStream;
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -322,6 +322,7 @@ fn parse(line: &[u8]) -> Result<Option<Request>, String> {
 #[cfg(test)]
 mod tests {
     use replicator::admin::{Verb, VersionInfo};
+    use std::io::Read;
 
     use super::*;
     use crate::daemon::rpc::incoming_calls::CallPolicy;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use super::sinks::Node;
 use crate::daemon::net::certificates::Certificates;
 use crate::daemon::state::board::Board;
 
@@ -40,15 +39,15 @@ pub(crate) fn note_expiry(board: &Board, certificates: &Certificates) {
 
 /// Reads the files again if the last attempt has failed. This takes a thread of its own, since they may be on a disk
 /// that hangs.
-pub(crate) fn begin_retry(node: &Arc<Node>, certificates: &Arc<Certificates>) {
+pub(crate) fn begin_retry(board: &Board, certificates: &Arc<Certificates>) {
     if !certificates.must_retry() {
         return;
     }
-    let (node, certificates) = (Arc::clone(node), Arc::clone(certificates));
+    let (board, certificates) = (board.clone(), Arc::clone(certificates));
     let retry = move || {
         if certificates.retry() {
             tracing::info!("new NBD clients get the new certificates, which were refused before");
-            note_expiry(&node.board, &certificates);
+            note_expiry(&board, &certificates);
         }
     };
     let thread = thread::Builder::new().name("adjust".to_owned());

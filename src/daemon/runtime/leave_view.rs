@@ -11,10 +11,11 @@ use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{NodeId, ResourceId, View};
 
-use super::sinks::Node;
 use crate::config::ResourceConfig;
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::settings::timing;
+use crate::daemon::commands::resource::up_down::running_resources;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::{Settings, timing};
 
 /// How long to wait for the views of all resources together: a few round trips and fsyncs each. If a Primary cannot
 /// go on alone, the wait ends after this time or after twice the suspicion timeout, whichever is longer.
@@ -55,37 +56,34 @@ fn tie(board: &BoardState, resource: ResourceId, node: NodeId) -> Tie {
     }
 }
 
-impl Node {
-    /// Disconnects from each Primary and waits, for a limited time, until it goes on alone.
-    pub(crate) fn part_from_primaries(&self) {
-        let timing = timing(self.config.quorum.timing);
-        let deadline = clock::now().plus(PATIENCE.max(timing.suspicion * 2));
-        let tie_of = |resource: &Arc<ResourceConfig>| {
-            self.board
-                .read(|board| tie(board, resource.id(), self.node))
-        };
-        let mut parting = self.running();
-        parting.retain(|resource| tie_of(resource) != Tie::None);
-        let returns = parting.iter().any(|it| tie_of(it) == Tie::LeftOut);
-        for resource in &parting {
-            self.admin(resource, AdminRequest::Disconnect);
-        }
-        if returns {
-            let settled = timing.beacon * SETTLED_BEACONS;
-            self.board.wait(settled, |_| None::<()>);
-        }
-        for resource in &parting {
-            let left = deadline.since(clock::now());
-            let parted = self.board.wait(left, |board| {
-                (tie(board, resource.id(), self.node) != Tie::Counted).then_some(())
-            });
-            if parted.is_none() {
-                let peer = self.config.node_name(self.node.peer());
-                tracing::warn!(
-                    resource = resource.name,
-                    "the view still counts on this node, so {peer} may hold its guests until this node is back"
-                );
-            }
+/// Disconnects from each Primary and waits, for a limited time, until it goes on alone.
+pub(crate) fn part_from_primaries(settings: &Settings, board: &Board, shards: &Shards) {
+    let timing = timing(settings.config().quorum.timing);
+    let deadline = clock::now().plus(PATIENCE.max(timing.suspicion * 2));
+    let tie_of = |resource: &Arc<ResourceConfig>| {
+        board.read(|board| tie(board, resource.id(), settings.node()))
+    };
+    let mut parting = running_resources(settings, board);
+    parting.retain(|resource| tie_of(resource) != Tie::None);
+    let returns = parting.iter().any(|it| tie_of(it) == Tie::LeftOut);
+    for resource in &parting {
+        shards.admin(resource, AdminRequest::Disconnect);
+    }
+    if returns {
+        let settled = timing.beacon * SETTLED_BEACONS;
+        board.wait(settled, |_| None::<()>);
+    }
+    for resource in &parting {
+        let left = deadline.since(clock::now());
+        let parted = board.wait(left, |board| {
+            (tie(board, resource.id(), settings.node()) != Tie::Counted).then_some(())
+        });
+        if parted.is_none() {
+            let peer = settings.peer_name();
+            tracing::warn!(
+                resource = resource.name,
+                "the view still counts on this node, so {peer} may hold its guests until this node is back"
+            );
         }
     }
 }

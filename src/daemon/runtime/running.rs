@@ -5,8 +5,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::num::NonZero;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -19,47 +19,53 @@ use replicator::types::{Instant, NodeId, ResourceId};
 
 use super::args::Flags;
 use super::certificate_renewal;
-use super::sinks::{Node, NodeSink};
+use super::handles::Handles;
+use super::leave_view::part_from_primaries;
+use super::sinks::NodeSink;
 use super::start::Failure;
-use crate::config::{Config, WatchdogMode};
+use crate::config::Config;
 use crate::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input, Timing};
-use crate::daemon::commands::node::adjust::configured as configured_as;
-use crate::daemon::commands::node::hung_disk::are_gone;
-use crate::daemon::hypervisor::watchdog::Warden;
+use crate::daemon::commands::node::adjust::{self, configured as configured_as};
+use crate::daemon::commands::node::maintenance::tell_automation;
+use crate::daemon::commands::resource::up_down::{
+    claim_what_was_up, hand_over_all, has_clients, leave_down, quiesce_all, remove_all, up_again,
+};
 use crate::daemon::hypervisor::{self, GuestsThread};
+use crate::daemon::monitors::drift::DriftMonitor;
+use crate::daemon::monitors::drift::probe::ProbeMonitor;
 use crate::daemon::monitors::hooks::{self, HooksThread};
-use crate::daemon::monitors::placement;
-use crate::daemon::monitors::{drift, key_rotation, ping, problems, resync, snapshots};
+use crate::daemon::monitors::key_rotation::KeyMonitor;
+use crate::daemon::monitors::ping::PingMonitor;
+use crate::daemon::monitors::placement::PlacementMonitor;
+use crate::daemon::monitors::problems::ProblemMonitor;
+use crate::daemon::monitors::problems::self_check::SelfCheck;
+use crate::daemon::monitors::resync::{self, ResyncMonitor};
+use crate::daemon::monitors::scheduler::{self, Monitor};
+use crate::daemon::monitors::snapshots::SnapshotMonitor;
 use crate::daemon::net::certificates::Certificates;
 use crate::daemon::net::forward::Caller;
-use crate::daemon::net::incoming::INCOMING_CALLS_MAX;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::udp::Carrier;
 use crate::daemon::os::listeners::{Inherited, InheritedSockets, KeptListeners};
 use crate::daemon::os::log::message_ids;
-use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::sd_notify;
+use crate::daemon::os::threads::are_gone;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::preflight::prepare::{Sockets, system};
 use crate::daemon::quorum::beacon;
-use crate::daemon::quorum::handle::{CONTROLLER_INPUTS_MAX, ControllerRequest};
-use crate::daemon::quorum::store::{self, STORE_REQUESTS_MAX, StoreRequest};
+use crate::daemon::quorum::handle::ControllerRequest;
+use crate::daemon::quorum::store::{self, StoreRequest};
 use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::report::metrics::{Listen, Server, Source};
 use crate::daemon::rpc::control_socket::ControlServer;
 use crate::daemon::rpc::incoming_calls::{CallPolicy, IncomingCalls};
 use crate::daemon::rpc::join_issuer::Issuer;
 use crate::daemon::shard::api::{InheritedSocket, NbdTcp, ShardCommand, ShardSetup, ShardSink};
-use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::granted_timing::Answered;
-use crate::daemon::state::history::History;
-use crate::daemon::state::placement::PlacementFile;
-use crate::daemon::state::resources::Resources;
 use crate::daemon::state::settings::timing;
 use crate::daemon::state::shard_snapshot::StoredMarks;
 use crate::daemon::{Program, shard};
-use crate::guests::watchdog_timeout;
 use crate::voter_store::VoterStore;
 
 /// How long an orderly stop waits for its last threads, all together. The end of an io_uring alone may take 2 s.
@@ -99,12 +105,14 @@ enum EndReason {
 
 /// All threads of a node.
 pub(crate) struct Running {
-    node: Arc<Node>,
+    node: Arc<Handles>,
     beacon: JoinHandle<()>,
     store: JoinHandle<()>,
     data: DataThreads,
     /// Certificates of NBD over TCP.
     certificates: Option<Arc<Certificates>>,
+    /// A SIGHUP has arrived, and the files have not been read since.
+    hangups: Arc<AtomicBool>,
 }
 
 /// Threads of a node that holds data.
@@ -118,14 +126,30 @@ impl DataThreads {
     /// Starts those besides the shards, which run already. Call it before this node can be activated: it finds the
     /// guardians of an earlier run.
     fn start(
-        node: &Arc<Node>,
+        node: &Arc<Handles>,
         timing: &Timing,
         shards: Vec<JoinHandle<()>>,
     ) -> Result<Self, ErrorReport> {
         Ok(Self {
             shards,
-            guests: hypervisor::start(node, timing).map_err(failed("thread for the guests"))?,
-            hooks: hooks::start(node).map_err(failed("thread for the hooks"))?,
+            guests: hypervisor::start(
+                &node.settings,
+                &node.board,
+                &node.placement_file,
+                &node.warden,
+                &node.shutdown,
+                timing,
+            )
+            .map_err(failed("thread for the guests"))?,
+            hooks: hooks::start(
+                &node.settings,
+                &node.board,
+                &node.quorum,
+                &node.peers,
+                &node.reporter,
+                &node.history,
+            )
+            .map_err(failed("thread for the hooks"))?,
         })
     }
 }
@@ -159,7 +183,7 @@ impl Running {
         let others = addresses_of_others(&config, id);
         let carrier = Carrier::new(sockets.datagrams, &others).map_err(failed("UDP sockets"))?;
         let kept_listeners = KeptListeners::of_this_process(inherited.were_kept_by_manager());
-        let node = make_node(
+        let node = Handles::new(
             Program::Daemon,
             program_path,
             config,
@@ -167,12 +191,13 @@ impl Running {
             flags,
             kept_listeners,
             security,
-        )?;
+        )
+        .map_err(failed("eventfd"))?;
         let node = Arc::new(node);
         note_marks(&node, &store);
         node.board.update(|board| board.unused_files = unused_files);
         note_without_file(&node, &store);
-        resync::recall(&node);
+        resync::recall(&node.settings, &node.board);
         if let Some(certificates) = &certificates {
             certificate_renewal::note_expiry(&node.board, certificates);
         }
@@ -186,7 +211,7 @@ impl Running {
         inherited.close(&node.kept_listeners);
         // Before the controller's first turn. At first it takes nothing over anyway, because of grants of an
         // earlier run (R7).
-        node.tell_automation(node.automation.now());
+        tell_automation(&node.board, &node.quorum, node.automation_file.now());
         if !lock_memory() {
             node.board.update(|board| board.refused.push("memory"));
         }
@@ -194,11 +219,11 @@ impl Running {
         let peer = others[id.peer().index()].clone();
         let setup = shard_setup(&node, &settings, sockets.listeners, peer, nbd_sockets)?;
         let shards = start_shards(&node, setup).map_err(failed("event loop"))?;
-        let requests = Arc::clone(&node.store);
-        let store = store::start(store, requests, NodeSink(Arc::clone(&node)))
+        let requests = Arc::clone(node.quorum.store());
+        let store = store::start(store, requests, NodeSink::new(&node))
             .map_err(failed("thread for the voter store"))?;
         let data = DataThreads::start(&node, &settings.timing, shards)?;
-        let beacon = beacon::start(Arc::clone(&node), controller, carrier)
+        let beacon = beacon::start(node.for_beacon(), controller, carrier)
             .map_err(failed("beacon thread"))?;
         Ok(Self {
             node,
@@ -206,6 +231,7 @@ impl Running {
             store,
             data,
             certificates,
+            hangups: Arc::default(),
         })
     }
 
@@ -216,37 +242,32 @@ impl Running {
         metrics: Option<Listen>,
         signals: &SignalFd,
     ) -> Result<End, Failure> {
-        let source: Arc<dyn Source> = Arc::clone(&self.node) as _;
+        let source: Arc<dyn Source> = Arc::clone(&self.node.reporter) as _;
         let _metrics = metrics
             .map(|listen| Server::start(listen, source))
             .transpose()
             .map_err(failed("thread for the metrics"))?;
         let ups = self.start_what_was_up();
-        let handler = Arc::clone(&self.node);
+        let handler = Arc::new(self.node.dispatcher());
         let calls = Arc::clone(&self.node.incoming_calls);
         let calls = IncomingCalls::new(calls, call_policy(&self.node));
         let control = ControlServer::start(run_dir, handler, calls)
             .map_err(|error| directory_refusal(run_dir, &error))?;
         tell_ready();
         log_running(&self.node);
-        key_rotation::start(&self.node).map_err(failed("thread for the keys"))?;
-        placement::start(&self.node).map_err(failed("thread for the placement"))?;
-        resync::start(&self.node).map_err(failed("thread for the upkeep"))?;
-        snapshots::start(&self.node).map_err(failed("thread for snapshots"))?;
-        ping::start(&self.node).map_err(failed("thread that pings"))?;
-        drift::start(&self.node).map_err(failed("thread that compares files"))?;
-        problems::start(&self.node).map_err(failed("thread that logs problems"))?;
+        scheduler::start(&self.node.board, monitors(&self.node))
+            .map_err(failed("thread for the monitors"))?;
         let again = match self.wait_for_the_end(signals) {
             EndReason::Stop => false,
             EndReason::Restart => true,
             EndReason::Failure(why) => {
-                let what = format!("{} ends", self.node.program);
+                let what = format!("{} ends", self.node.settings.program());
                 return Err(ErrorReport::new(ErrorId::DaemonGone, what, why).into());
             }
         };
         if !again {
             // First of all: the other host may be shutting down, too, and hand over at any moment.
-            self.node.tell_controller(Input::Stopping);
+            self.node.quorum.tell(Input::Stopping);
         }
         drop(control);
         self.node.board.update(|board| board.stopping = true);
@@ -259,12 +280,15 @@ impl Running {
             return Ok(End::Stopped);
         }
         if !ended {
-            let what = format!("{} stops, and does not restart automatically", node.program);
+            let what = format!(
+                "{} stops, and does not restart automatically",
+                node.settings.program()
+            );
             let why = "a disk does not answer, and a process that waits for a disk cannot start a new program";
             return Err(ErrorReport::new(ErrorId::DaemonGone, what, why).into());
         }
         Ok(End::Again {
-            program: node.program_path.clone(),
+            program: node.settings.program_path().to_owned(),
             sockets: node.kept_listeners.take(),
         })
     }
@@ -272,12 +296,14 @@ impl Running {
     /// Brings up what was up before, on one thread per resource: a slow disk delays only its own.
     fn start_what_was_up(&self) -> Vec<JoinHandle<()>> {
         let mut threads = Vec::new();
-        for resource in self.node.resources.all() {
-            if !self.node.claim_what_was_up(&resource) {
+        for resource in self.node.settings.resources().all() {
+            if !claim_what_was_up(&self.node.board, &resource) {
                 continue;
             }
             let (node, known) = (Arc::clone(&self.node), Arc::clone(&resource));
-            match spawn_named("up", STACK_LEN, move || node.up_again(&known)) {
+            match spawn_named("up", STACK_LEN, move || {
+                up_again(&node.settings, &node.board, &node.shards, &known)
+            }) {
                 Ok(thread) => threads.push(thread),
                 Err(error) => {
                     let name = &resource.name;
@@ -286,7 +312,7 @@ impl Running {
                         resource = name,
                         "no thread can be started that brings it up, so it stays down until: twinadm up {name}"
                     );
-                    self.node.leave_down(&resource);
+                    leave_down(&self.node.board, &resource);
                 }
             }
         }
@@ -298,13 +324,13 @@ impl Running {
     fn wait_for_the_end(&self, signals: &SignalFd) -> EndReason {
         let mut retry_at = clock::now().plus(certificate_renewal::RETRY_AFTER);
         loop {
-            let mut fds = [signals.as_fd(), self.node.ended.as_fd()]
+            let mut fds = [signals.as_fd(), self.node.shutdown.wakeups().as_fd()]
                 .map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             poll_until(&mut fds, Some(retry_at));
             if clock::now() >= retry_at {
                 retry_at = clock::now().plus(certificate_renewal::RETRY_AFTER);
                 if let Some(certificates) = &self.certificates {
-                    certificate_renewal::begin_retry(&self.node, certificates);
+                    certificate_renewal::begin_retry(&self.node.board, certificates);
                 }
             }
             let (fatal, again) = self
@@ -330,13 +356,13 @@ impl Running {
     /// Handles SIGHUP on a separate thread: the files may be on a disk that hangs, and the main thread must notice
     /// when to end. If an earlier SIGHUP still waits to be handled, it will read the newest files.
     fn begin_adjusting(&self) {
-        let node = Arc::clone(&self.node);
-        if node.hangups.swap(true, Ordering::AcqRel) {
+        let (node, hangups) = (Arc::clone(&self.node), Arc::clone(&self.hangups));
+        if hangups.swap(true, Ordering::AcqRel) {
             return;
         }
         let certificates = self.certificates.clone();
         let adjust = move || {
-            node.hangups.store(false, Ordering::Release);
+            hangups.store(false, Ordering::Release);
             if let Some(certificates) = certificates {
                 certificate_renewal::read_again(&node.board, &certificates);
             }
@@ -346,7 +372,7 @@ impl Running {
             .name("adjust".to_owned())
             .spawn(adjust)
         {
-            self.node.hangups.store(false, Ordering::Release);
+            self.hangups.store(false, Ordering::Release);
             tracing::error!(%error, "cannot start a thread that reads the files");
         }
     }
@@ -354,13 +380,13 @@ impl Running {
     /// Stops all threads in order. Returns whether all have ended that another program would have to wait for.
     fn stop(self, again: bool) -> bool {
         tracing::info!("stopping");
-        let with_guests = self.node.has_clients();
+        let with_guests = has_clients(&self.node.settings, &self.node.board);
         // Before any client is disconnected, so that those that come back wait for the next run.
         if again || self.node.kept_listeners.manager_has_some() {
             self.node.kept_listeners.close();
-            self.node.command(ShardCommand::KeepListeners);
+            self.node.shards.send(ShardCommand::KeepListeners);
         }
-        self.node.command(ShardCommand::Closing);
+        self.node.shards.send(ShardCommand::Closing);
         let DataThreads {
             shards,
             guests,
@@ -373,23 +399,34 @@ impl Running {
         }
         if !again {
             self.node.warden.leave();
-            self.node.hand_over_all();
+            hand_over_all(&self.node.settings, &self.node.board, &self.node.quorum);
             // Wait for these hooks: the other node now takes over the addresses of what was handed over.
             hooks.settle();
         }
-        self.node.quiesce_all();
+        quiesce_all(&self.node.settings, &self.node.board, &self.node.shards);
         if !again {
-            self.node.part_from_primaries();
+            part_from_primaries(&self.node.settings, &self.node.board, &self.node.shards);
         }
         // If the mailbox is full, the thread is stuck; the process ends either way.
-        if self.node.controller.push(ControllerRequest::Stop).is_ok() {
+        if self
+            .node
+            .quorum
+            .requests()
+            .push(ControllerRequest::Stop)
+            .is_ok()
+        {
             self.beacon.join().ok();
         }
-        self.node.remove_all(again);
+        remove_all(
+            &self.node.settings,
+            &self.node.board,
+            &self.node.shards,
+            again,
+        );
         // No resource has anything left to record. Stop the store before the shards: a shard may hang as long as a
         // disk does, and the next process needs the store. If the store takes no requests, it hangs, too.
-        self.node.store.push(StoreRequest::Stop).ok();
-        self.node.command(ShardCommand::Stop);
+        self.node.quorum.store().push(StoreRequest::Stop).ok();
+        self.node.shards.send(ShardCommand::Stop);
         let mut threads = vec![self.store];
         threads.extend(shards);
         let ended = are_gone(threads, ENDING_PATIENCE);
@@ -412,10 +449,65 @@ impl Running {
     }
 }
 
+/// The monitors of a data node.
+fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
+    let mut all: Vec<Box<dyn Monitor>> = vec![
+        Box::new(PlacementMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.peers,
+            &node.mover,
+            &node.history,
+            &node.placement_file,
+        )),
+        Box::new(ResyncMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.shards,
+            &node.peers,
+        )),
+        Box::new(SnapshotMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.shards,
+        )),
+        Box::new(DriftMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.peers,
+            &node.placement_file,
+        )),
+        Box::new(ProbeMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.peers,
+            &node.reporter,
+        )),
+        Box::new(SelfCheck::new(
+            &node.settings,
+            &node.board,
+            &node.quorum,
+            &node.reporter,
+        )),
+        Box::new(ProblemMonitor::new(&node.board, &node.reporter)),
+    ];
+    if let Some(security) = node.security.clone() {
+        all.push(Box::new(KeyMonitor::new(
+            &node.settings,
+            &node.board,
+            security,
+        )));
+    }
+    if let Some(ping) = PingMonitor::new(&node.settings, &node.board) {
+        all.push(Box::new(ping));
+    }
+    all
+}
+
 /// Reads the keys and the configuration again, after SIGHUP.
-pub(crate) fn read_files_again(node: &Node) {
+pub(crate) fn read_files_again(node: &Handles) {
     if let Some(security) = &node.security {
-        match security.reload(&node.config.cluster) {
+        match security.reload(&node.settings.config().cluster) {
             Ok(()) => {
                 tracing::info!("SIGHUP: new connections between nodes use the new keys");
             }
@@ -427,7 +519,14 @@ pub(crate) fn read_files_again(node: &Node) {
             ),
         }
     }
-    match node.adjust(None, false) {
+    match adjust::adjust(
+        &node.settings,
+        &node.board,
+        &node.quorum,
+        &node.shards,
+        None,
+        false,
+    ) {
         Ok(Response::Adjusted { changes, .. }) => {
             tracing::info!(
                 "SIGHUP: {} differences between the files and the running state",
@@ -471,14 +570,14 @@ pub(crate) fn tell_ready() {
 }
 
 /// Logs which program runs as which node.
-pub(crate) fn log_running(node: &Node) {
+pub(crate) fn log_running(node: &Handles) {
     tracing::info!(
         message_id = message_ids::RUNS,
         "{} {} runs as {} of cluster {}",
-        node.program,
+        node.settings.program(),
         env!("CARGO_PKG_VERSION"),
-        node.name(),
-        node.config.cluster
+        node.settings.name(),
+        node.settings.config().cluster
     );
 }
 
@@ -520,71 +619,18 @@ pub(crate) fn controller_settings(
     })
 }
 
-/// Creates the state that all threads share.
-pub(crate) fn make_node(
-    program: Program,
-    program_path: PathBuf,
-    mut config: Config,
-    settings: &ControllerSettings,
-    flags: &Flags,
-    kept_listeners: KeptListeners,
-    security: Option<Arc<Security>>,
-) -> Result<Node, ErrorReport> {
-    let state_dir = &flags.state_dir;
-    let (history, automation, placement) = match program {
-        Program::Daemon => (
-            History::open(state_dir),
-            AutomationFile::open(state_dir),
-            PlacementFile::open(state_dir),
-        ),
-        Program::Arbitrator => (
-            History::in_memory(),
-            AutomationFile::in_memory(),
-            PlacementFile::in_memory(),
-        ),
-    };
-    Ok(Node {
-        program: program.name(),
-        program_path,
-        warden: make_warden(&config, program, &settings.timing, flags),
-        kept_listeners,
-        started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
-        node: settings.node,
-        run_dir: flags.run_dir.clone(),
-        history,
-        state_dir: state_dir.clone(),
-        automation,
-        placement,
-        board: crate::daemon::state::board::Board::default(),
-        ended: Mailbox::new(1).map_err(failed("eventfd"))?,
-        controller: Mailbox::new(CONTROLLER_INPUTS_MAX).map_err(failed("eventfd"))?,
-        store: Arc::new(Mailbox::new(STORE_REQUESTS_MAX).map_err(failed("eventfd"))?),
-        silent_paths: Arc::default(),
-        isolation: Arc::default(),
-        shard: OnceLock::new(),
-        config_dir: flags.config.clone(),
-        resources: Resources::new(std::mem::take(&mut config.resources)),
-        adjusting: Mutex::new(()),
-        hangups: AtomicBool::new(false),
-        orders: AtomicU64::new(1),
-        relays: Arc::new(AtomicUsize::new(0)),
-        measured: Arc::new(AtomicUsize::new(0)),
-        incoming_calls: Arc::new(Mailbox::new(INCOMING_CALLS_MAX).map_err(failed("eventfd"))?),
-        security,
-        net_protocol: Mutex::new(config.net.protocol),
-        resync: Mutex::new(config.resync),
-        config,
-    })
-}
-
 fn shard_setup(
-    node: &Node,
+    node: &Handles,
     settings: &ControllerSettings,
     listeners: Vec<TcpListener>,
     peer_addresses: Vec<SocketAddr>,
     nbd_sockets: NbdSockets,
 ) -> Result<ShardSetup, ErrorReport> {
-    let own = node.config.node(node.node).map(|it| it.addresses.clone());
+    let own = node
+        .settings
+        .config()
+        .node(node.settings.node())
+        .map(|it| it.addresses.clone());
     let caller = Caller {
         own: own.unwrap_or_default(),
         peer: peer_addresses.clone(),
@@ -592,40 +638,34 @@ fn shard_setup(
     };
     Ok(ShardSetup {
         caller: Arc::new(caller),
-        node: node.node,
+        node: node.settings.node(),
         cluster: settings.cluster,
         listeners,
         peer_addresses,
-        silent_paths: Arc::clone(&node.silent_paths),
-        lease_changes: Arc::clone(&node.resources.lease_changes),
+        silent_paths: Arc::clone(node.shards.silent_paths()),
+        lease_changes: Arc::clone(&node.settings.resources().lease_changes),
         isolation: Arc::clone(&node.isolation),
         boot_id: settings.boot_id,
         incarnation: clock::random_id().map_err(failed("randomness"))?,
-        nbd_connections_max: usize::try_from(node.config.nbd.max_connections).unwrap_or(usize::MAX),
+        nbd_connections_max: usize::try_from(node.settings.config().nbd.max_connections)
+            .unwrap_or(usize::MAX),
         nbd_tcp: nbd_sockets.tcp,
         inherited_sockets: nbd_sockets.inherited,
         security: node.security.clone(),
     })
 }
 
-/// Creates the daemon's side of the warden. An arbitrator has no guests, and needs no watchdog.
-fn make_warden(config: &Config, program: Program, timing: &Timing, flags: &Flags) -> Arc<Warden> {
-    let wanted = match program {
-        Program::Daemon => config.quorum.watchdog,
-        Program::Arbitrator => WatchdogMode::Off,
-    };
-    let dir = flags.run_dir.join(hypervisor::GUARDIANS);
-    let longest = watchdog_timeout(timing);
-    Arc::new(Warden::new(dir, flags.state_dir.clone(), wanted, longest))
-}
-
 /// Creates the policy by which calls of the configured nodes are accepted.
-pub(crate) fn call_policy(node: &Node) -> CallPolicy {
+pub(crate) fn call_policy(node: &Handles) -> CallPolicy {
     CallPolicy {
-        node: node.node,
-        cluster: node.cluster(),
+        node: node.settings.node(),
+        cluster: node.settings.cluster(),
         addresses: NodeId::ALL.map(|other| {
-            let known = node.config.node(other).map(|it| it.addresses.iter());
+            let known = node
+                .settings
+                .config()
+                .node(other)
+                .map(|it| it.addresses.iter());
             known
                 .into_iter()
                 .flatten()
@@ -633,12 +673,13 @@ pub(crate) fn call_policy(node: &Node) -> CallPolicy {
                 .collect()
         }),
         names: NodeId::ALL.map(|id| {
-            node.config
+            node.settings
+                .config()
                 .node(id)
                 .map_or_else(String::new, |it| it.name.clone())
         }),
         security: node.security.clone(),
-        issuer: Issuer::new(node.state_dir.clone()),
+        issuer: Issuer::new(node.settings.state_dir().to_owned()),
     }
 }
 
@@ -646,14 +687,16 @@ pub(crate) fn call_policy(node: &Node) -> CallPolicy {
 /// units for resources that may be configured later. From now on all of them are kept: the next run may begin
 /// before the shard takes them.
 fn inherited_nbd_sockets(
-    node: &Node,
+    node: &Handles,
     inherited: &mut InheritedSockets,
 ) -> Vec<InheritedSocket<OwnedFd>> {
     let mut sockets = Vec::new();
-    for resource in node.resources.all() {
-        let path = node
-            .config
-            .nbd_socket(node.node, &node.run_dir, &resource.name);
+    for resource in node.settings.resources().all() {
+        let path = node.settings.config().nbd_socket(
+            node.settings.node(),
+            node.settings.run_dir(),
+            &resource.name,
+        );
         let awaited = node
             .board
             .update(|board| board.resource(resource.id()).was_up);
@@ -669,7 +712,10 @@ fn inherited_nbd_sockets(
             });
         }
     }
-    let directory = node.config.nbd_directory(node.node, &node.run_dir);
+    let directory = node
+        .settings
+        .config()
+        .nbd_directory(node.settings.node(), node.settings.run_dir());
     for (bound, Inherited { fd, own }) in inherited.take_given(&directory) {
         let (Some(name), Some(file)) = (bound.file_stem(), bound.file_name()) else {
             continue;
@@ -686,7 +732,7 @@ fn inherited_nbd_sockets(
     sockets
 }
 
-fn keep(node: &Node, resource: &str, path: &Path, fd: &OwnedFd, own: bool) {
+fn keep(node: &Handles, resource: &str, path: &Path, fd: &OwnedFd, own: bool) {
     match fd.try_clone() {
         Ok(fd) => node.kept_listeners.keep_unix(resource, path, fd, own),
         Err(error) => {
@@ -697,13 +743,14 @@ fn keep(node: &Node, resource: &str, path: &Path, fd: &OwnedFd, own: bool) {
 
 /// Reports resources that were up here and are in no file any more: their guests wait in vain, and their names are
 /// found nowhere else.
-fn note_without_file(node: &Node, store: &VoterStore) {
+fn note_without_file(node: &Handles, store: &VoterStore) {
     let was_up = store.records().filter(|(_, record)| {
         // A resource that was removed while this node was away is not missing.
         record.up && !record.newest().is_some_and(|view| view.is_end())
     });
-    let missing =
-        was_up.filter(|(id, _)| node.node.is_data() && node.resources.with_id(*id).is_none());
+    let missing = was_up.filter(|(id, _)| {
+        node.settings.node().is_data() && node.settings.resources().with_id(*id).is_none()
+    });
     let missing: Vec<_> = missing
         .map(|(id, _)| (id, node.history.name_of(id)))
         .collect();
@@ -715,22 +762,22 @@ fn note_without_file(node: &Node, store: &VoterStore) {
     node.board.update(|board| board.without_file = missing);
 }
 
-fn note_marks(node: &Node, store: &VoterStore) {
+fn note_marks(node: &Handles, store: &VoterStore) {
     node.board.update(|board| {
         for (resource, record) in store.records() {
             let known = board.resource(resource);
-            known.marks = StoredMarks::of(node.node, record);
+            known.marks = StoredMarks::of(node.settings.node(), record);
             known.was_up = record.up;
         }
     });
 }
 
-fn start_shards(node: &Arc<Node>, setup: ShardSetup) -> io::Result<Vec<JoinHandle<()>>> {
+fn start_shards(node: &Arc<Handles>, setup: ShardSetup) -> io::Result<Vec<JoinHandle<()>>> {
     let count = shard_count();
-    let sink = || Box::new(NodeSink(Arc::clone(node))) as Box<dyn ShardSink>;
+    let sink = || Box::new(NodeSink::new(node)) as Box<dyn ShardSink>;
     let started = shard::start(count, setup, sink)?;
     tracing::debug!(count, "event loops");
-    if node.shard.set(started.handle).is_err() {
+    if !node.shards.install(started.handle) {
         return Err(io::Error::other("shards were started before"));
     }
     Ok(started.threads)

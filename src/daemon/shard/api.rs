@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::mpsc::SyncSender;
+use std::sync::{Arc, OnceLock};
 
-use replicator::engine::{Event, Input, ReplicaMark};
+use replicator::engine::{AdminRequest, Event, Input, ReplicaMark};
 use replicator::io::{Disk, OpenError};
 use replicator::meta::MetaOptions;
 use replicator::types::{
@@ -25,19 +25,20 @@ use replicator::types::{
 };
 
 use super::{Devices, Moved};
-use crate::config::{MetaPlace, NbdAllow};
+use crate::config::{MetaPlace, NbdAllow, ResourceConfig};
 use crate::daemon::net::certificates::Certificates;
 use crate::daemon::net::forward::Caller;
 use crate::daemon::net::incoming::IncomingCall;
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
-pub use crate::daemon::state::shard_snapshot::{
+use crate::disk_identity::Identified;
+use crate::disk_owner::Neighbour;
+
+pub(crate) use crate::daemon::state::shard_snapshot::{
     AttachFailure, NbdClient, OpenDevices, PathTraffic, READ_ONLY_SUFFIX, ShardSnapshot,
     StoredMarks, Traffic, VolumeSnapshot,
 };
-use crate::disk_identity::Identified;
-use crate::disk_owner::Neighbour;
 
 /// Commands a shard may have waiting. The controller sends a few per view change and none while
 /// nothing changes, so this many means that the shard is stuck: the sender then stops the process
@@ -405,4 +406,42 @@ pub trait ShardHandle: Send + Sync {
     /// Turns of the event loop so far. A shard that waits makes another one when it is woken; one that hangs does
     /// not.
     fn turns(&self) -> u64;
+}
+
+/// The data path of this node, as the other threads see it. The arbitrator's is empty.
+#[derive(Default)]
+pub(crate) struct Shards {
+    running: OnceLock<Arc<dyn ShardHandle>>,
+    silent_paths: Arc<AtomicU8>,
+}
+
+impl Shards {
+    /// Connects the shards, before the first resource. Returns `false` if that was done before.
+    pub(crate) fn install(&self, handle: Arc<dyn ShardHandle>) -> bool {
+        self.running.set(handle).is_ok()
+    }
+
+    pub(crate) fn get(&self) -> Option<&Arc<dyn ShardHandle>> {
+        self.running.get()
+    }
+
+    /// See [`ShardSetup::silent_paths`].
+    pub(crate) fn silent_paths(&self) -> &Arc<AtomicU8> {
+        &self.silent_paths
+    }
+
+    /// Queues a command. The arbitrator's controller commands no engines.
+    pub(crate) fn send(&self, command: ShardCommand) {
+        if let Some(shard) = self.get() {
+            shard.send(command);
+        }
+    }
+
+    /// Hands an operator's request to the resource's engine.
+    pub(crate) fn admin(&self, resource: &ResourceConfig, request: AdminRequest) {
+        self.send(ShardCommand::Engine {
+            resource: resource.id(),
+            input: Box::new(Input::Admin(request)),
+        });
+    }
 }

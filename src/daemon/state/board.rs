@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use replicator::admin::{LastVerify, Problem, UnusedFile};
-use replicator::engine::HeldReason;
+use replicator::engine::{HeldReason, Snapshot};
 use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewNumber};
 
 use super::counters::Tally;
@@ -17,13 +17,12 @@ use super::hook_state::HookBoard;
 use super::lease_margin::LeaseMargin;
 use super::passage::Passage;
 use super::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
-use super::snapshots::Kept;
-use super::snapshots::Question;
+use super::snapshots::{Kept, Question};
 use super::times::StateTimes;
-use crate::controller;
+use crate::config::ResourceConfig;
 use crate::controller::placement::PlacementState;
 use crate::controller::reach::Target;
-use crate::controller::{Automation, Done, NodeSnapshot, OrderId, OrderRefusal};
+use crate::controller::{self, Automation, Done, NodeSnapshot, OrderId, OrderRefusal};
 use crate::guests::definition::Build;
 use crate::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};
 
@@ -415,9 +414,12 @@ impl ResourceBoard {
     }
 }
 
-/// The board behind its lock.
+/// The board behind its lock. Clones share one board.
+#[derive(Clone, Default)]
+pub struct Board(Arc<Shared>);
+
 #[derive(Default)]
-pub struct Board {
+struct Shared {
     state: Mutex<BoardState>,
     changed: Condvar,
     watcher: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -430,8 +432,8 @@ impl Board {
         let result = change(&mut state);
         state.generation += 1;
         drop(state);
-        self.changed.notify_all();
-        if let Some(wake) = self.watcher.get() {
+        self.0.changed.notify_all();
+        if let Some(wake) = self.0.watcher.get() {
             wake();
         }
         result
@@ -440,8 +442,8 @@ impl Board {
     /// Has `wake` called after each change, for a thread that waits for other things, too. It must not block. There
     /// is one watcher: a second one is ignored.
     pub fn watch(&self, wake: Box<dyn Fn() + Send + Sync>) {
-        debug_assert!(self.watcher.get().is_none());
-        self.watcher.get_or_init(|| wake);
+        debug_assert!(self.0.watcher.get().is_none());
+        self.0.watcher.get_or_init(|| wake);
     }
 
     /// Reads from the board.
@@ -457,6 +459,7 @@ impl Board {
     ) -> Option<T> {
         let mut found = None;
         let waited = self
+            .0
             .changed
             .wait_timeout_while(self.lock(), timeout, |state| {
                 found = look(state);
@@ -466,9 +469,54 @@ impl Board {
         found
     }
 
+    /// Has all waiting threads check their conditions again, for one that also waits for something beside the board.
+    pub(crate) fn wake_waiters(&self) {
+        // A waiter is then either asleep, or has not checked its condition yet.
+        drop(self.lock());
+        self.0.changed.notify_all();
+    }
+
+    /// Whether the shard has the resource.
+    pub(crate) fn presence(&self, resource: &ResourceConfig) -> Presence {
+        let id = resource.id();
+        self.read(|board| {
+            let known = board.resources.get(&id);
+            known.map_or(Presence::Away, |it| it.presence)
+        })
+    }
+
+    /// Whether the newest snapshot of the engine satisfies `is_so`.
+    pub(crate) fn engine(
+        &self,
+        resource: &ResourceConfig,
+        is_so: impl Fn(&Snapshot) -> bool,
+    ) -> bool {
+        self.wait_engine(resource, Duration::ZERO, is_so)
+    }
+
+    /// Waits until the engine's snapshot satisfies `is_so`; `false` if it does not within `timeout`.
+    pub(crate) fn wait_engine(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+        is_so: impl Fn(&Snapshot) -> bool,
+    ) -> bool {
+        let found = self.wait(timeout, |board| {
+            let shard = board.shard_state(resource.id());
+            shard.filter(|it| is_so(&it.engine)).map(|_| ())
+        });
+        found.is_some()
+    }
+
+    /// What the voter store has recorded about the replica here: whether it failed, and which one it was.
+    pub(crate) fn marks(&self, resource: ResourceId) -> StoredMarks {
+        self.read(|state| state.resources.get(&resource).map(|it| it.marks))
+            .unwrap_or_default()
+    }
+
     fn lock(&self) -> MutexGuard<'_, BoardState> {
         // A panic elsewhere ends the process; until then snapshots are whole values.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

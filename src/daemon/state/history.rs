@@ -10,15 +10,13 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use replicator::admin::{HISTORY_SCHEMA, HistoryEntry, HistoryReport, Response};
+use replicator::admin::HistoryEntry;
 use replicator::types::ResourceId;
 
 use super::history_file::{HistoryFile, Line};
 use crate::config::ResourceConfig;
 use crate::controller::RESOURCES_MAX;
-use crate::daemon::commands::Outcome;
 use crate::daemon::os::threads::spawn_named;
-use crate::daemon::runtime::sinks::Node;
 
 /// Decisions kept of each resource: months of a quiet one, and all of a bad day.
 const ENTRIES_MAX: usize = 256;
@@ -163,24 +161,6 @@ fn write_all(mut file: HistoryFile, requests: &Receiver<Request>) {
             sender.try_send(()).ok();
             return;
         }
-    }
-}
-
-impl Node {
-    pub(crate) fn history(&self, resource: &ResourceConfig, count: u32) -> Outcome {
-        let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let (entries, more) = self.history.newest(resource.id(), count);
-        Ok(Response::History(HistoryReport {
-            schema: HISTORY_SCHEMA.to_owned(),
-            node: self.name().to_owned(),
-            resource: resource.name.clone(),
-            entries,
-            more,
-        }))
-    }
-
-    pub(crate) fn newest_history(&self, resource: ResourceId, count: usize) -> Vec<HistoryEntry> {
-        self.history.newest(resource, count).0
     }
 }
 

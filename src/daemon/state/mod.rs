@@ -17,5 +17,6 @@ pub(crate) mod replicas;
 pub(crate) mod resources;
 pub(crate) mod settings;
 pub(crate) mod shard_snapshot;
+pub(crate) mod shutdown;
 pub(crate) mod snapshots;
 pub(crate) mod times;

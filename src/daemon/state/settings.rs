@@ -1,6 +1,14 @@
 //! Who this node is, and the configuration that it runs with.
 
-use crate::config::TimingProfile;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
+
+use super::resources::Resources;
+use crate::config::{Config, ResourceConfig, ResyncConfig, TimingProfile};
 use crate::controller::Timing;
 
 pub(crate) fn timing(profile: TimingProfile) -> Timing {
@@ -8,5 +16,147 @@ pub(crate) fn timing(profile: TimingProfile) -> Timing {
         TimingProfile::Fast => Timing::FAST,
         TimingProfile::Default => Timing::DEFAULT,
         TimingProfile::Relaxed => Timing::RELAXED,
+    }
+}
+
+/// What this process was started with.
+pub(crate) struct Invocation {
+    /// Name of the program, for `version`.
+    pub(crate) program: &'static str,
+    /// Path of the program's file.
+    pub(crate) program_path: PathBuf,
+    /// The directory that the configuration was read from.
+    pub(crate) config_dir: PathBuf,
+    pub(crate) run_dir: PathBuf,
+    pub(crate) state_dir: PathBuf,
+}
+
+/// The configuration in force. Only `adjust` changes it.
+pub(crate) struct Settings {
+    invocation: Invocation,
+    started: f64,
+    node: NodeId,
+    config: Config,
+    /// Of the cluster's keys only `[net] protocol` and `[resync]` can change while the daemon runs.
+    net_protocol: Mutex<ReplicationProtocol>,
+    resync: Mutex<ResyncConfig>,
+    resources: Resources,
+    adjusting: Mutex<()>,
+}
+
+impl Settings {
+    pub(crate) fn new(invocation: Invocation, node: NodeId, mut config: Config) -> Self {
+        Self {
+            invocation,
+            started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
+            node,
+            net_protocol: Mutex::new(config.net.protocol),
+            resync: Mutex::new(config.resync),
+            resources: Resources::new(std::mem::take(&mut config.resources)),
+            adjusting: Mutex::new(()),
+            config,
+        }
+    }
+
+    pub(crate) fn program(&self) -> &'static str {
+        self.invocation.program
+    }
+
+    pub(crate) fn program_path(&self) -> &Path {
+        &self.invocation.program_path
+    }
+
+    pub(crate) fn config_dir(&self) -> &Path {
+        &self.invocation.config_dir
+    }
+
+    pub(crate) fn run_dir(&self) -> &Path {
+        &self.invocation.run_dir
+    }
+
+    pub(crate) fn state_dir(&self) -> &Path {
+        &self.invocation.state_dir
+    }
+
+    /// When this process started, in seconds since 1970-01-01 UTC.
+    pub(crate) fn started(&self) -> f64 {
+        self.started
+    }
+
+    /// This node.
+    pub(crate) fn node(&self) -> NodeId {
+        self.node
+    }
+
+    /// The other data node.
+    pub(crate) fn peer(&self) -> NodeId {
+        self.node.peer()
+    }
+
+    /// The configuration as it was read at the start, without its resources.
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    pub(crate) fn resources(&self) -> &Resources {
+        &self.resources
+    }
+
+    pub(crate) fn node_name(&self, node: NodeId) -> &str {
+        self.config.node_name(node)
+    }
+
+    pub(crate) fn peer_name(&self) -> &str {
+        self.node_name(self.peer())
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.config.node_name(self.node)
+    }
+
+    /// Hash of the cluster's identity, as sent in datagrams and preambles.
+    pub(crate) fn cluster(&self) -> u64 {
+        ResourceId::of_name(&self.config.cluster).0
+    }
+
+    /// Name of a resource for people.
+    pub(crate) fn resource_name(&self, id: ResourceId) -> String {
+        self.resources.with_id(id).map_or_else(
+            || format!("resource {:016x}", id.0),
+            |resource| resource.name.clone(),
+        )
+    }
+
+    pub(crate) fn net_protocol(&self) -> ReplicationProtocol {
+        // A single value, consistent even if a thread panicked.
+        *self
+            .net_protocol
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Current `[resync]`, locked. Keep the lock until a new engine has been given these values: a later change
+    /// then reaches that engine, too.
+    pub(crate) fn resync(&self) -> MutexGuard<'_, ResyncConfig> {
+        self.resync.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The protocol that a resource is configured with.
+    pub(crate) fn protocol_of(&self, resource: &ResourceConfig) -> ReplicationProtocol {
+        resource.protocol.unwrap_or_else(|| self.net_protocol())
+    }
+
+    pub(crate) fn set_net_protocol(&self, protocol: ReplicationProtocol) {
+        *self
+            .net_protocol
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = protocol;
+    }
+
+    /// Keeps other threads from changing the settings for as long as the guard lives.
+    pub(crate) fn lock_for_adjust(&self) -> MutexGuard<'_, ()> {
+        self.adjusting
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -9,319 +9,343 @@ use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Role};
 
 use crate::config::ResourceConfig;
 use crate::controller::Input;
-use crate::daemon::commands::resource::up_down::Claim;
+use crate::daemon::commands::checks::check_running;
+use crate::daemon::commands::resource::connection::set_connected;
+use crate::daemon::commands::resource::up_down::{Claim, attach_disk};
+use crate::daemon::commands::role::assumed_clean::check_compared;
+use crate::daemon::commands::role::catch_up::let_peer_catch_up;
+use crate::daemon::commands::role::move_resource::peer_claim;
 use crate::daemon::commands::volume::resize::all_volumes;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::report::errors::names_of;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::replicas;
+use crate::daemon::state::settings::Settings;
 
 /// How long `detach` waits for a peer that cannot serve now, but may in a moment.
 const PEER_PATIENCE: Duration = Duration::from_secs(4);
 
-impl Node {
-    pub(crate) fn attach_order(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Option<Duration>,
-    ) -> Outcome {
-        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        let _claim = self.claim_running(resource, timeout)?;
-        let attached = |disk| {
-            !matches!(
-                disk,
-                DiskState::Diskless
-                    | DiskState::Detaching
-                    | DiskState::Attaching
-                    | DiskState::Failed
-            )
-        };
-        if self.engine(resource, |it| attached(it.disk)) {
-            return done(false, format!("{} is already attached", resource.name));
-        }
-        // An earlier `attach` or `detach` may have begun to release it, and still waits for the disk.
-        if self.engine(resource, |it| {
-            matches!(it.disk, DiskState::Failed | DiskState::Detaching)
-        }) {
-            self.let_failed_disk_go(resource, timeout)?;
-        }
-        self.attach(resource, timeout).map_err(|report| {
-            let serves = self.engine(resource, |it| it.role == Role::Primary);
-            or_another_disk(report, &resource.name, serves)
-        })?;
-        self.board
-            .update(|board| board.resource(resource.id()).retried = false);
-        done(
-            true,
-            format!("{}{} is attached", resource.name, all_volumes(resource)),
+pub(crate) fn attach(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    timeout: Option<Duration>,
+) -> Outcome {
+    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    let _claim = claim_running(settings, board, resource, timeout)?;
+    let attached = |disk| {
+        !matches!(
+            disk,
+            DiskState::Diskless | DiskState::Detaching | DiskState::Attaching | DiskState::Failed
         )
+    };
+    if board.engine(resource, |it| attached(it.disk)) {
+        return done(false, format!("{} is already attached", resource.name));
     }
-
-    /// Takes the claim of a resource that is up. The order that had the claim before may have been a `down`.
-    fn claim_running(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Duration,
-    ) -> Result<Claim<'_>, ErrorReport> {
-        let claim = Claim::take(self, resource, timeout)?;
-        self.check_running(resource)?;
-        Ok(claim)
+    // An earlier `attach` or `detach` may have begun to release it, and still waits for the disk.
+    if board.engine(resource, |it| {
+        matches!(it.disk, DiskState::Failed | DiskState::Detaching)
+    }) {
+        let_failed_disk_go(settings, board, shards, resource, timeout)?;
     }
+    attach_disk(settings, board, shards, resource, timeout).map_err(|report| {
+        let serves = board.engine(resource, |it| it.role == Role::Primary);
+        or_another_disk(report, &resource.name, serves)
+    })?;
+    board.update(|board| board.resource(resource.id()).retried = false);
+    done(
+        true,
+        format!("{}{} is attached", resource.name, all_volumes(resource)),
+    )
+}
 
-    /// `up` of a resource that is up: attaches and connects it again if that was undone by hand. Returns whether
-    /// anything was done. The caller must hold the resource's claim.
-    pub(crate) fn make_whole(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Duration,
-    ) -> Result<bool, ErrorReport> {
-        // A Primary without a disk serves from its peer's, and this one may be dead: `attach` tries it.
-        let detached = self.engine(resource, |it| {
-            it.disk == DiskState::Diskless && it.role != Role::Primary
-        });
-        if detached {
-            self.attach(resource, timeout)?;
-            self.board
-                .update(|board| board.resource(resource.id()).retried = false);
-        }
-        // If the peer was refused, trying again does not help.
-        let alone = self.engine(resource, |it| {
-            it.connection == ConnectionState::StandAlone && it.refused.is_none()
-        });
-        if alone {
-            self.connection_order(resource, true, Some(timeout))?;
-        }
-        Ok(detached || alone)
+/// Takes the claim of a resource that is up. The order that had the claim before may have been a `down`.
+fn claim_running<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    resource: &ResourceConfig,
+    timeout: Duration,
+) -> Result<Claim<'a>, ErrorReport> {
+    let claim = Claim::take(settings, board, resource, timeout)?;
+    check_running(settings, board, resource)?;
+    Ok(claim)
+}
+
+/// `up` of a resource that is up: attaches and connects it again if that was undone by hand. Returns whether
+/// anything was done. The caller must hold the resource's claim.
+pub(crate) fn make_whole(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    timeout: Duration,
+) -> Result<bool, ErrorReport> {
+    // A Primary without a disk serves from its peer's, and this one may be dead: `attach` tries it.
+    let detached = board.engine(resource, |it| {
+        it.disk == DiskState::Diskless && it.role != Role::Primary
+    });
+    if detached {
+        attach_disk(settings, board, shards, resource, timeout)?;
+        board.update(|board| board.resource(resource.id()).retried = false);
     }
-
-    /// Detaches a failed disk so that it can be attached from the beginning. Waits until no operation can land on it
-    /// any more.
-    fn let_failed_disk_go(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Duration,
-    ) -> Result<(), ErrorReport> {
-        let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
-        // Guests of the only replica are held anyway, and are served again once it is attached.
-        let serves = self.engine(resource, |it| it.role == Role::Primary);
-        let serves_from_peer = self.serves_from_peer(resource);
-        if serves && !serves_from_peer && !self.is_only_replica(resource) {
-            let what = format!("{name} cannot be attached on {} now", self.name());
-            let why =
-                format!("it is Primary here, and {peer} does not serve for its failed disk yet");
-            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
-                .next(format!("once {peer} does: twinadm attach {name}"))
-                .next(format!(
-                    "if {peer} is lost permanently, this says what helps: twinadm status {name}"
-                )));
-        }
-        self.admin(resource, AdminRequest::Detach);
-        let gone = |it: &replicator::engine::Snapshot| {
-            it.disk == DiskState::Diskless && (serves_from_peer || it.role != Role::Primary)
-        };
-        if self.wait_engine(resource, timeout, gone) {
-            return Ok(());
-        }
-        let what = format!("{name} is not attached on {}", self.name());
-        let why = "operations on the failed disk have not ended and could still change the disk";
-        Err(ErrorReport::new(ErrorId::TimedOut, what, why)
-            .next("fix the disk that does not answer")
-            .next(format!("then: twinadm attach {name}")))
+    // If the peer was refused, trying again does not help.
+    let alone = board.engine(resource, |it| {
+        it.connection == ConnectionState::StandAlone && it.refused.is_none()
+    });
+    if alone {
+        set_connected(settings, board, shards, resource, true, Some(timeout))?;
     }
+    Ok(detached || alone)
+}
 
-    /// Whether the newest view known here counts on this node's replica alone.
-    fn is_only_replica(&self, resource: &ResourceConfig) -> bool {
-        self.counts_on_only(resource, self.node)
-    }
-
-    /// Whether the newest view known here counts on the peer's replica alone. Then a Primary here serves from it, and
-    /// its own disk can be exchanged.
-    fn serves_from_peer(&self, resource: &ResourceConfig) -> bool {
-        self.counts_on_only(resource, self.node.peer())
-    }
-
-    /// Whether the newest view that is known here has only the replica of `node` in sync.
-    pub(crate) fn counts_on_only(&self, resource: &ResourceConfig, node: NodeId) -> bool {
-        self.board.update(|board| {
-            let controller = board.resource(resource.id()).controller.as_ref();
-            let view = controller.and_then(|it| it.view.as_ref());
-            view.is_some_and(|view| view.in_sync == InSync::only(node))
-        })
-    }
-
-    /// Refuses an order that would take the only up-to-date copy away while the peer, without a disk, serves guests
-    /// from it. Nothing else on a Secondary shows this.
-    pub(crate) fn check_no_guests_live_here(
-        &self,
-        resource: &ResourceConfig,
-        state: &str,
-        order: &str,
-    ) -> Result<(), ErrorReport> {
-        let peer_serves = self.peer_claim(resource).is_some_and(|it| it.active);
-        // If it is detached or has failed, no guest uses it.
-        let is_whole = self.engine(resource, |it| it.disk == DiskState::UpToDate);
-        if !is_whole || !peer_serves || !self.is_only_replica(resource) {
-            return Ok(());
-        }
-        let (name, node) = (&resource.name, self.name());
-        let peer = self.config.node_name(self.node.peer());
-        let what = format!("{name} stays {state} on {node}");
-        let why = format!("{peer} has no up-to-date copy: its guests read and write this disk");
-        Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+/// Detaches a failed disk so that it can be attached from the beginning. Waits until no operation can land on it
+/// any more.
+fn let_failed_disk_go(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    timeout: Duration,
+) -> Result<(), ErrorReport> {
+    let (name, peer) = (&resource.name, settings.peer_name());
+    // Guests of the only replica are held anyway, and are served again once it is attached.
+    let serves = board.engine(resource, |it| it.role == Role::Primary);
+    let serves_from_peer = serves_from_peer(settings, board, resource);
+    if serves && !serves_from_peer && !is_only_replica(settings, board, resource) {
+        let what = format!("{name} cannot be attached on {} now", settings.name());
+        let why = format!("it is Primary here, and {peer} does not serve for its failed disk yet");
+        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!("once {peer} does: twinadm attach {name}"))
             .next(format!(
-                "on {peer}, once its disk works: twinadm attach {name}, then twinadm wait-sync {name}"
-            ))
-            .next(format!("then, here: twinadm {order} {name}"))
-            .next(format!(
-                "or, if the guests on {peer} may be left without their disk: twinadm down {name} --force"
-            )))
+                "if {peer} is lost permanently, this says what helps: twinadm status {name}"
+            )));
     }
-
-    /// Whether this node is Primary and its guests use the peer's disk, also while everything is still being copied to
-    /// its own one.
-    pub(crate) fn needs_peers_disk(&self, resource: &ResourceConfig) -> bool {
-        let serves_from_peer = self.serves_from_peer(resource);
-        let needs_peer = |it: &replicator::engine::Snapshot| {
-            let is_away = matches!(it.disk, DiskState::Diskless | DiskState::Failed);
-            it.role == Role::Primary && (is_away || serves_from_peer)
-        };
-        self.engine(resource, needs_peer) && !self.is_only_replica(resource)
+    shards.admin(resource, AdminRequest::Detach);
+    let gone = |it: &replicator::engine::Snapshot| {
+        it.disk == DiskState::Diskless && (serves_from_peer || it.role != Role::Primary)
+    };
+    if board.wait_engine(resource, timeout, gone) {
+        return Ok(());
     }
+    let what = format!("{name} is not attached on {}", settings.name());
+    let why = "operations on the failed disk have not ended and could still change the disk";
+    Err(ErrorReport::new(ErrorId::TimedOut, what, why)
+        .next("fix the disk that does not answer")
+        .next(format!("then: twinadm attach {name}")))
+}
 
-    /// Refuses to disconnect a Primary from its peer while its guests use the peer's disk.
-    pub(crate) fn check_disk_is_here(&self, resource: &ResourceConfig) -> Result<(), ErrorReport> {
-        if !self.needs_peers_disk(resource) {
-            return Ok(());
-        }
-        let (name, node) = (&resource.name, self.name());
-        let peer = self.config.node_name(self.node.peer());
-        let what = format!("{name} stays connected on {node}");
-        let why = format!("no disk here is up to date: its guests read and write that of {peer}");
-        Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
-            .next(format!("twinadm move {name} {peer}"))
-            .next(format!("then: twinadm disconnect {name}")))
+/// Whether the newest view known here counts on this node's replica alone.
+fn is_only_replica(settings: &Settings, board: &Board, resource: &ResourceConfig) -> bool {
+    counts_on_only(board, resource, settings.node())
+}
+
+/// Whether the newest view known here counts on the peer's replica alone. Then a Primary here serves from it, and
+/// its own disk can be exchanged.
+fn serves_from_peer(settings: &Settings, board: &Board, resource: &ResourceConfig) -> bool {
+    counts_on_only(board, resource, settings.peer())
+}
+
+/// Whether the newest view that is known here has only the replica of `node` in sync.
+pub(crate) fn counts_on_only(board: &Board, resource: &ResourceConfig, node: NodeId) -> bool {
+    board.update(|board| {
+        let controller = board.resource(resource.id()).controller.as_ref();
+        let view = controller.and_then(|it| it.view.as_ref());
+        view.is_some_and(|view| view.in_sync == InSync::only(node))
+    })
+}
+
+/// Refuses an order that would take the only up-to-date copy away while the peer, without a disk, serves guests
+/// from it. Nothing else on a Secondary shows this.
+pub(crate) fn check_no_guests_live_here(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    state: &str,
+    order: &str,
+) -> Result<(), ErrorReport> {
+    let peer_serves = peer_claim(board, resource).is_some_and(|it| it.active);
+    // If it is detached or has failed, no guest uses it.
+    let is_whole = board.engine(resource, |it| it.disk == DiskState::UpToDate);
+    if !is_whole || !peer_serves || !is_only_replica(settings, board, resource) {
+        return Ok(());
     }
-
-    pub(crate) fn detach_order(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Option<Duration>,
-    ) -> Outcome {
-        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        let _claim = self.claim_running(resource, timeout)?;
-        let name = &resource.name;
-        let retried = self.board.update(|board| {
-            let known = board.resource(resource.id());
-            core::mem::replace(&mut known.retried, false)
-        });
-        if self.engine(resource, |it| it.disk == DiskState::Diskless) {
-            return match retried {
-                true => done(true, format!("{name} is no longer attached automatically")),
-                false => done(false, format!("{name} is already detached")),
-            };
-        }
-        let failed = self.engine(resource, |it| it.disk == DiskState::Failed);
-        let serves = self.engine(resource, |it| it.role == Role::Primary);
-        let serves_from_peer = self.serves_from_peer(resource);
-        let works = serves && !failed && !serves_from_peer;
-        let deadline = clock::now().plus(timeout);
-        if works {
-            self.leave_guests_to_peer(resource, timeout)?;
-        } else if serves && !(failed && (serves_from_peer || self.is_only_replica(resource))) {
-            let what = format!("{name} stays attached on {}", self.name());
-            let why = match failed {
-                true => "it is Primary here, and the view still counts on its failed disk",
-                false => "it is Primary here, and everything is being copied to this disk",
-            };
-            let peer = self.config.node_name(self.node.peer());
-            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
-                .next(format!("twinadm move {name} {peer}"))
-                .next(format!("then: twinadm detach {name}")));
-        }
-        self.check_no_guests_live_here(resource, "attached", "detach")?;
-        self.admin(resource, AdminRequest::Detach);
-        let left = deadline.since(clock::now()).max(timeout / 4);
-        if self.wait_engine(resource, left, |it| it.disk == DiskState::Diskless) {
-            let guests = match works {
-                true => format!(
-                    "; its guests use the disk of {}, the only up-to-date copy until you attach one here",
-                    self.config.node_name(self.node.peer())
-                ),
-                false => String::new(),
-            };
-            let message = format!("{name}{} is detached{guests}", all_volumes(resource));
-            return done(true, message);
-        }
-        let what = format!("{name} is still attached on {}", self.name());
-        Err(ErrorReport::new(
-            ErrorId::TimedOut,
-            what,
-            "the engine did not release the disk",
+    let (name, node) = (&resource.name, settings.name());
+    let peer = settings.peer_name();
+    let what = format!("{name} stays {state} on {node}");
+    let why = format!("{peer} has no up-to-date copy: its guests read and write this disk");
+    Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        .next(format!(
+            "on {peer}, once its disk works: twinadm attach {name}, then twinadm wait-sync {name}"
         ))
-    }
+        .next(format!("then, here: twinadm {order} {name}"))
+        .next(format!(
+            "or, if the guests on {peer} may be left without their disk: twinadm down {name} --force"
+        )))
+}
 
-    /// Has the guests of this Primary use the peer's disk, although the one here works. Refuses if they might have to
-    /// wait for that.
-    fn leave_guests_to_peer(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Duration,
-    ) -> Result<(), ErrorReport> {
-        let deadline = clock::now().plus(timeout);
-        let (name, id, node) = (&resource.name, resource.id(), self.name());
-        let what = format!("{name} stays attached on {node}");
-        let again = format!("twinadm detach {name}");
-        if self.engine(resource, |it| it.suspension.is_some()) {
-            let why = "writes are suspended (suspend-io): snapshots of this disk may be under way";
-            let report = ErrorReport::new(ErrorId::IoSuspended, what, why);
-            return Err(report.next(format!("twinadm resume-io {name}, then: {again}")));
-        }
-        self.check_compared(resource)?;
-        let differs = |board: &BoardState| board.resources.get(&id).is_some_and(replicas::differs);
-        if self.board.read(differs) {
-            // A `move` may choose the other copy, since guests are started again for it.
-            let peer = self.config.node_name(self.node.peer());
-            let why = format!("the copy of {peer} differs, and guests would continue with it");
-            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
-                .next(format!(
-                    "if the copy of {node} is good: twinadm verify {name} --repair --keep {node}, then: {again}"
-                ))
-                .next(format!("if that of {peer} is: twinadm move {name} {peer}")));
-        }
-        // It must be as ready as for a `move`.
-        self.tell_controller(Input::PeerNeeded(id));
-        let mut blocker = None;
-        self.board.wait(PEER_PATIENCE.min(timeout / 2), |board| {
-            blocker = board.controller_state(id).and_then(|it| it.move_blocker);
-            blocker.is_none_or(|it| !it.may_pass()).then_some(())
-        });
-        if let Some(blocker) = blocker {
-            let why = format!(
-                "it is Primary here, and no other disk can serve its guests: {}",
-                blocker.why(&self.names(resource))
-            );
-            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
-                .next(format!("twinadm wait-sync {name}"))
-                .next(format!("then: {again}")));
-        }
-        let left = || deadline.since(clock::now());
-        let _hurried = self.let_peer_catch_up(resource, &again, left())?;
-        self.admin(resource, AdminRequest::Leave);
-        let peer = self.node.peer();
-        let decided = self.board.wait(left(), |board| {
-            let view = board.controller_state(id)?.view?;
-            let engine = &board.shard_state(id)?.engine;
-            let is_left = view.in_sync == InSync::only(peer) && engine.view >= view.number;
-            is_left.then_some(())
-        });
-        decided.ok_or_else(|| {
-            let peer = self.config.node_name(peer);
-            let why = format!("its guests do not use the disk of {peer} yet");
-            ErrorReport::new(ErrorId::TimedOut, what, why)
-                .next(format!("twinadm status {name}"))
-                .next(format!("then: {again}"))
-        })
+/// Whether this node is Primary and its guests use the peer's disk, also while everything is still being copied to
+/// its own one.
+pub(crate) fn needs_peers_disk(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> bool {
+    let serves_from_peer = serves_from_peer(settings, board, resource);
+    let needs_peer = |it: &replicator::engine::Snapshot| {
+        let is_away = matches!(it.disk, DiskState::Diskless | DiskState::Failed);
+        it.role == Role::Primary && (is_away || serves_from_peer)
+    };
+    board.engine(resource, needs_peer) && !is_only_replica(settings, board, resource)
+}
+
+/// Refuses to disconnect a Primary from its peer while its guests use the peer's disk.
+pub(crate) fn check_disk_is_here(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Result<(), ErrorReport> {
+    if !needs_peers_disk(settings, board, resource) {
+        return Ok(());
     }
+    let (name, node) = (&resource.name, settings.name());
+    let peer = settings.peer_name();
+    let what = format!("{name} stays connected on {node}");
+    let why = format!("no disk here is up to date: its guests read and write that of {peer}");
+    Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        .next(format!("twinadm move {name} {peer}"))
+        .next(format!("then: twinadm disconnect {name}")))
+}
+
+pub(crate) fn detach(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    timeout: Option<Duration>,
+) -> Outcome {
+    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    let _claim = claim_running(settings, board, resource, timeout)?;
+    let name = &resource.name;
+    let retried = board.update(|board| {
+        let known = board.resource(resource.id());
+        core::mem::replace(&mut known.retried, false)
+    });
+    if board.engine(resource, |it| it.disk == DiskState::Diskless) {
+        return match retried {
+            true => done(true, format!("{name} is no longer attached automatically")),
+            false => done(false, format!("{name} is already detached")),
+        };
+    }
+    let failed = board.engine(resource, |it| it.disk == DiskState::Failed);
+    let serves = board.engine(resource, |it| it.role == Role::Primary);
+    let serves_from_peer = serves_from_peer(settings, board, resource);
+    let works = serves && !failed && !serves_from_peer;
+    let deadline = clock::now().plus(timeout);
+    if works {
+        leave_guests_to_peer(settings, board, quorum, shards, resource, timeout)?;
+    } else if serves
+        && !(failed && (serves_from_peer || is_only_replica(settings, board, resource)))
+    {
+        let what = format!("{name} stays attached on {}", settings.name());
+        let why = match failed {
+            true => "it is Primary here, and the view still counts on its failed disk",
+            false => "it is Primary here, and everything is being copied to this disk",
+        };
+        let peer = settings.peer_name();
+        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!("twinadm move {name} {peer}"))
+            .next(format!("then: twinadm detach {name}")));
+    }
+    check_no_guests_live_here(settings, board, resource, "attached", "detach")?;
+    shards.admin(resource, AdminRequest::Detach);
+    let left = deadline.since(clock::now()).max(timeout / 4);
+    if board.wait_engine(resource, left, |it| it.disk == DiskState::Diskless) {
+        let guests = match works {
+            true => format!(
+                "; its guests use the disk of {}, the only up-to-date copy until you attach one here",
+                settings.peer_name()
+            ),
+            false => String::new(),
+        };
+        let message = format!("{name}{} is detached{guests}", all_volumes(resource));
+        return done(true, message);
+    }
+    let what = format!("{name} is still attached on {}", settings.name());
+    Err(ErrorReport::new(
+        ErrorId::TimedOut,
+        what,
+        "the engine did not release the disk",
+    ))
+}
+
+/// Has the guests of this Primary use the peer's disk, although the one here works. Refuses if they might have to
+/// wait for that.
+fn leave_guests_to_peer(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    timeout: Duration,
+) -> Result<(), ErrorReport> {
+    let deadline = clock::now().plus(timeout);
+    let (name, id, node) = (&resource.name, resource.id(), settings.name());
+    let what = format!("{name} stays attached on {node}");
+    let again = format!("twinadm detach {name}");
+    if board.engine(resource, |it| it.suspension.is_some()) {
+        let why = "writes are suspended (suspend-io): snapshots of this disk may be under way";
+        let report = ErrorReport::new(ErrorId::IoSuspended, what, why);
+        return Err(report.next(format!("twinadm resume-io {name}, then: {again}")));
+    }
+    check_compared(settings, board, resource)?;
+    let differs = |board: &BoardState| board.resources.get(&id).is_some_and(replicas::differs);
+    if board.read(differs) {
+        // A `move` may choose the other copy, since guests are started again for it.
+        let peer = settings.peer_name();
+        let why = format!("the copy of {peer} differs, and guests would continue with it");
+        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!(
+                "if the copy of {node} is good: twinadm verify {name} --repair --keep {node}, then: {again}"
+            ))
+            .next(format!("if that of {peer} is: twinadm move {name} {peer}")));
+    }
+    // It must be as ready as for a `move`.
+    quorum.tell(Input::PeerNeeded(id));
+    let mut blocker = None;
+    board.wait(PEER_PATIENCE.min(timeout / 2), |board| {
+        blocker = board.controller_state(id).and_then(|it| it.move_blocker);
+        blocker.is_none_or(|it| !it.may_pass()).then_some(())
+    });
+    if let Some(blocker) = blocker {
+        let why = format!(
+            "it is Primary here, and no other disk can serve its guests: {}",
+            blocker.why(&names_of(settings, resource))
+        );
+        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!("twinadm wait-sync {name}"))
+            .next(format!("then: {again}")));
+    }
+    let left = || deadline.since(clock::now());
+    let _hurried = let_peer_catch_up(settings, board, shards, resource, &again, left())?;
+    shards.admin(resource, AdminRequest::Leave);
+    let peer = settings.peer();
+    let decided = board.wait(left(), |board| {
+        let view = board.controller_state(id)?.view?;
+        let engine = &board.shard_state(id)?.engine;
+        let is_left = view.in_sync == InSync::only(peer) && engine.view >= view.number;
+        is_left.then_some(())
+    });
+    decided.ok_or_else(|| {
+        let peer = settings.node_name(peer);
+        let why = format!("its guests do not use the disk of {peer} yet");
+        ErrorReport::new(ErrorId::TimedOut, what, why)
+            .next(format!("twinadm status {name}"))
+            .next(format!("then: {again}"))
+    })
 }
 
 /// Adds how to attach another disk instead. The files are read by `adjust`, and `up` would leave a Primary without one.

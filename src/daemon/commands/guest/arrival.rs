@@ -12,8 +12,9 @@ use replicator::types::ResourceId;
 
 use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::commands::progress::Voice;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
 use crate::guests::Stop;
 
 /// How long guests are waited for. The other node tries five times in a quarter of a minute; if it gives the resource
@@ -32,7 +33,8 @@ const SPEAKS_AFTER: Duration = Duration::from_secs(5);
 /// A resource that an order moves away, and whose guest is waited for. While this value lives, this node would take
 /// the resource back even if it is in standby.
 pub(crate) struct Awaited<'a> {
-    node: &'a Node,
+    settings: &'a Settings,
+    board: &'a Board,
     resource: Arc<ResourceConfig>,
     /// Number of this node's newest activation before the move.
     activation: u64,
@@ -78,8 +80,7 @@ enum Fate {
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
-        self.node
-            .board
+        self.board
             .update(|board| board.resource(self.resource.id()).guest.awaited -= 1);
     }
 }
@@ -111,7 +112,7 @@ impl Awaited<'_> {
             self.failed = Some(why);
         }
         let (id, before) = (self.resource.id(), self.activation);
-        let here = self.node.board.read(|board| here(board, id, before));
+        let here = self.board.read(|board| here(board, id, before));
         match (here, there) {
             (Some(arrival), _) => arrival,
             (None, Some(guest)) if guest.state.starts_with("running") => {
@@ -139,8 +140,8 @@ impl Awaited<'_> {
 
     fn report(&self, fate: &Fate) -> ErrorReport {
         let (name, domain) = (&self.resource.name, self.domain());
-        let here = self.node.name();
-        let there = self.node.config.node_name(self.node.node.peer());
+        let here = self.settings.name();
+        let there = self.settings.peer_name();
         let failed = match &self.failed {
             Some(why) => format!("it did not start on {there}: {why}"),
             None => format!("{there} no longer serves it"),
@@ -202,76 +203,81 @@ fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival
     })
 }
 
-impl Node {
-    /// To be called before an order moves a resource away. `None` if the other node starts no guest, or if none runs or
-    /// is about to start here: one that was off before is no failure of the move. A migration waits for its guest itself.
-    pub(crate) fn await_guest(&self, stop: Stop, resource: &ResourceConfig) -> Option<Awaited<'_>> {
-        let guest = resource.guest.as_ref();
-        let resource = self.resources.named(&resource.name)?;
-        guest.filter(|it| it.start_on_failover && stop != Stop::Migrates)?;
-        let is_wanted = self.board.read(|board| {
-            let known = board.resources.get(&resource.id());
-            known.is_some_and(|it| it.guest.is_wanted())
-        });
-        if !is_wanted {
-            return None;
-        }
-        let activation = self.board.update(|board| {
-            let guest = &mut board.resource(resource.id()).guest;
-            guest.awaited += 1;
-            guest.activation.map_or(0, |it| it.number)
-        });
-        Some(Awaited {
-            node: self,
-            resource,
-            activation,
-            looks: 0,
-            told: None,
-            failed: None,
-        })
+/// To be called before an order moves a resource away. `None` if the other node starts no guest, or if none runs or
+/// is about to start here: one that was off before is no failure of the move. A migration waits for its guest itself.
+pub(crate) fn await_guest<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    stop: Stop,
+    resource: &ResourceConfig,
+) -> Option<Awaited<'a>> {
+    let guest = resource.guest.as_ref();
+    let resource = settings.resources().named(&resource.name)?;
+    guest.filter(|it| it.start_on_failover && stop != Stop::Migrates)?;
+    let is_wanted = board.read(|board| {
+        let known = board.resources.get(&resource.id());
+        known.is_some_and(|it| it.guest.is_wanted())
+    });
+    if !is_wanted {
+        return None;
     }
+    let activation = board.update(|board| {
+        let guest = &mut board.resource(resource.id()).guest;
+        guest.awaited += 1;
+        guest.activation.map_or(0, |it| it.number)
+    });
+    Some(Awaited {
+        settings,
+        board,
+        resource,
+        activation,
+        looks: 0,
+        told: None,
+        failed: None,
+    })
+}
 
-    /// Waits until each guest runs on the other node or is back here, at most [`PATIENCE`]. Returns those that do not
-    /// run on the other node.
-    pub(crate) fn see_guests_start(
-        &self,
-        mut awaited: Vec<Awaited<'_>>,
-        voice: &mut Voice<'_>,
-    ) -> Vec<Astray> {
-        let peer = self.config.node_name(self.node.peer());
-        let deadline = clock::now().plus(PATIENCE);
-        let mut astray = Vec::new();
-        while !awaited.is_empty() {
-            let said = self.ask_peer(None);
-            let is_over = clock::now() >= deadline || self.board.read(|board| board.stopping);
-            awaited.retain_mut(|it| {
-                let there = resource_of(said.as_deref(), &it.resource.name);
-                let fate = match it.look(there) {
-                    Arrival::Runs => return false,
-                    Arrival::Open(why) if !is_over => {
-                        it.tell(why, peer, voice);
-                        return true;
-                    }
-                    Arrival::Open(why) => Fate::Unseen(why),
-                    Arrival::Astray(fate) => fate,
-                };
-                astray.push(Astray {
-                    resource: Arc::clone(&it.resource),
-                    is_back: matches!(fate, Fate::Back | Fate::Nowhere(_)),
-                    report: it.report(&fate),
-                });
-                false
+/// Waits until each guest runs on the other node or is back here, at most [`PATIENCE`]. Returns those that do not
+/// run on the other node.
+pub(crate) fn see_guests_start(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    mut awaited: Vec<Awaited<'_>>,
+    voice: &mut Voice<'_>,
+) -> Vec<Astray> {
+    let peer = settings.peer_name();
+    let deadline = clock::now().plus(PATIENCE);
+    let mut astray = Vec::new();
+    while !awaited.is_empty() {
+        let said = peers.peer_status(None);
+        let is_over = clock::now() >= deadline || board.read(|board| board.stopping);
+        awaited.retain_mut(|it| {
+            let there = resource_of(said.as_deref(), &it.resource.name);
+            let fate = match it.look(there) {
+                Arrival::Runs => return false,
+                Arrival::Open(why) if !is_over => {
+                    it.tell(why, peer, voice);
+                    return true;
+                }
+                Arrival::Open(why) => Fate::Unseen(why),
+                Arrival::Astray(fate) => fate,
+            };
+            astray.push(Astray {
+                resource: Arc::clone(&it.resource),
+                is_back: matches!(fate, Fate::Back | Fate::Nowhere(_)),
+                report: it.report(&fate),
             });
-            if let Some(first) = awaited.first() {
-                voice.remind_after(SPEAKS_AFTER, || {
-                    format!("waiting until {} runs on {peer}", first.domain())
-                });
-                self.board
-                    .wait(ASK_EVERY, |board| board.stopping.then_some(()));
-            }
+            false
+        });
+        if let Some(first) = awaited.first() {
+            voice.remind_after(SPEAKS_AFTER, || {
+                format!("waiting until {} runs on {peer}", first.domain())
+            });
+            board.wait(ASK_EVERY, |board| board.stopping.then_some(()));
         }
-        astray
     }
+    astray
 }
 
 fn resource_of<'a>(status: Option<&'a Status>, name: &str) -> Option<&'a ResourceStatus> {

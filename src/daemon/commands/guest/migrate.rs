@@ -17,23 +17,28 @@ use replicator::io::clock;
 use replicator::types::{Role, ViewNumber};
 
 use super::receive::RELEASE_PATIENCE;
-use super::stop::GuestStopped;
+use super::stop::{GuestStopped, ask_guest, has_guest};
 use crate::config::{GuestConfig, MigrationConfig, ResourceConfig};
 use crate::controller::{Automation, Blocker};
 use crate::daemon::commands::progress::Voice;
-use crate::daemon::commands::role::catch_up::Hurried;
-use crate::daemon::commands::role::move_resource::HandedOver;
+use crate::daemon::commands::role::catch_up::{Hurried, hurry_if_behind};
+use crate::daemon::commands::role::manual_placement::lost_addresses;
+use crate::daemon::commands::role::move_resource::{
+    self, HandedOver, peer_claim, see_successor_serve,
+};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::hypervisor::LiveMigration;
 use crate::daemon::net::dial;
 use crate::daemon::net::request::{Asker, ClientStream};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::process_stat::ProcessStat;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::shard::api::{MigrationSide, ShardCommand};
-use crate::daemon::state::board::BoardState;
-use crate::daemon::state::placement::Chosen;
+use crate::daemon::shard::api::{MigrationSide, ShardCommand, Shards};
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::placement::{Chosen, PlacementFile};
+use crate::daemon::state::settings::Settings;
 use crate::guests::{Fault, Stop};
 
 /// How often a migration is checked, and a step after it that has failed is repeated.
@@ -51,7 +56,12 @@ const STEP_PATIENCE: Duration = Duration::from_secs(20);
 
 /// A guest on its way to the other node. While this value lives, no other guest gets the volume on either node.
 struct Departure<'a> {
-    node: &'a Node,
+    settings: &'a Settings,
+    board: &'a Board,
+    quorum: &'a QuorumHandle,
+    shards: &'a Shards,
+    peers: &'a PeerClient,
+    placement_file: &'a PlacementFile,
     resource: &'a ResourceConfig,
     guest: &'a GuestConfig,
     /// The guest's process.
@@ -65,7 +75,7 @@ struct Departure<'a> {
     hurried: Option<Hurried<'a>>,
     /// The other node awaits the guest for as long as this is open.
     awaited: Wire,
-    stopped: GuestStopped<'a>,
+    stopped: GuestStopped,
 }
 
 /// What a migration was decided on. It is given up when that changes for the worse.
@@ -78,23 +88,23 @@ struct Circumstances {
 
 impl Drop for Departure<'_> {
     fn drop(&mut self) {
-        self.node.tell_of_migration(self.resource, None);
+        tell_of_migration(self.shards, self.resource, None);
     }
 }
 
-impl Node {
-    /// What a move does to the guest here: it is migrated if it may be, and otherwise stopped as `stop` says.
-    pub(crate) fn migrate_or(&self, stop: Stop, resource: &ResourceConfig) -> Stop {
-        let may = resource.guest.iter().any(|it| it.migration.is_some());
-        let is_here = |board: &BoardState| Self::has_guest(board, resource.id());
-        match may && self.board.read(is_here) {
-            true => Stop::Migrates,
-            false => stop,
-        }
-    }
+/// A move with a live migration.
+pub(crate) struct Migrate<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) quorum: &'a QuorumHandle,
+    pub(crate) shards: &'a Shards,
+    pub(crate) peers: &'a PeerClient,
+    pub(crate) placement_file: &'a PlacementFile,
+}
 
+impl Migrate<'_> {
     /// Migrates the guest, and moves its volume in the moment in which it is paused. `still` may refuse before that.
-    pub(crate) fn move_live(
+    pub(crate) fn run(
         &self,
         resource: &ResourceConfig,
         timeout: Duration,
@@ -105,18 +115,18 @@ impl Node {
         let (guest, how) = guest
             .and_then(|it| Some((it, it.migration.as_ref()?)))
             .expect("only a guest with `migrate-to` migrates");
-        let stays = |why: String| self.not_migrated(resource, guest, why);
-        let pid = match self.wait_until_ready(resource, timeout) {
+        let stays = |why: String| not_migrated(self.settings, resource, guest, why);
+        let pid = match wait_until_ready(self.settings, self.board, resource, timeout) {
             Ok(pid) => pid,
             // Another order has moved it meanwhile.
-            Err(_) if self.peer_claim(resource).is_some_and(|it| it.active) => {
-                let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
+            Err(_) if peer_claim(self.board, resource).is_some_and(|it| it.active) => {
+                let (name, peer) = (&resource.name, self.settings.peer_name());
                 return done(false, format!("{name} is Primary on {peer} already"));
             }
             Err(why) => return Err(stays(why)),
         };
         // Read first, so that whatever `still` misses counts as a change.
-        let before = self.circumstances(resource);
+        let before = circumstances(self.board, resource);
         still()?;
         let departure = self.begin_departure(resource, guest, pid, before);
         let mut departure = departure.map_err(stays)?;
@@ -129,61 +139,11 @@ impl Node {
         let handed = handed.map_err(|why| departure.lost(why))?;
         let released = departure.release(handed.ended.view, voice);
         released.map_err(|why| departure.lost(why))?;
-        let mut outcome = self.see_successor_serve(resource, &handed);
+        let mut outcome = see_successor_serve(self.settings, self.board, resource, &handed);
         if let Ok(Response::Done { message, .. }) = &mut outcome {
             *message += &format!("; {} was migrated live, and runs there", guest.domain);
         }
         outcome
-    }
-
-    pub(crate) fn tell_of_migration(&self, resource: &ResourceConfig, side: Option<MigrationSide>) {
-        let resource = resource.id();
-        self.command(ShardCommand::Migration { resource, side });
-    }
-
-    /// Waits until the guest runs, and the other node could take its volume at once. Returns the guest's process id.
-    fn wait_until_ready(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Duration,
-    ) -> Result<i32, String> {
-        let ready = |board: &BoardState| {
-            self.check_peer_could_serve(board, resource)?;
-            let known = board.resources.get(&resource.id()).map(|it| &it.guest);
-            if known.is_some_and(|it| it.incoming.is_some() || it.stop != Stop::No) {
-                return Err("another command for it is under way".to_owned());
-            }
-            let shown = known.and_then(|it| it.shown.as_ref());
-            let shown = shown.ok_or("it is not known whether it runs")?;
-            let pid = shown.pid.filter(|_| shown.runs);
-            pid.ok_or_else(|| format!("it is {}", shown.word))
-        };
-        let pid = self.board.wait(timeout / 2, |board| ready(board).ok());
-        pid.map_or_else(|| self.board.read(ready), Ok)
-    }
-
-    fn check_peer_could_serve(
-        &self,
-        board: &BoardState,
-        resource: &ResourceConfig,
-    ) -> Result<(), String> {
-        let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
-        let controller = board.controller_state(resource.id());
-        match controller.and_then(|it| it.move_blocker) {
-            None => Ok(()),
-            Some(Blocker::PeerSilent) => Err(format!("{peer} does not answer")),
-            Some(_) => Err(format!(
-                "{peer} could not serve {name} now; see: twinadm why {name} {peer}"
-            )),
-        }
-    }
-
-    fn circumstances(&self, resource: &ResourceConfig) -> Circumstances {
-        let (automation, moves) = self.board.read(|board| (board.automation, board.moves));
-        Circumstances {
-            automation,
-            failback: (moves == Some(resource.id())).then(|| self.lost_addresses()),
-        }
     }
 
     fn begin_departure<'a>(
@@ -194,10 +154,15 @@ impl Node {
         before: Circumstances,
     ) -> Result<Departure<'a>, String> {
         let ticket = clock::now().0;
-        let awaited = self.have_peer_await(resource, ticket)?;
-        self.tell_of_migration(resource, Some(MigrationSide::Source { pid }));
+        let awaited = have_peer_await(self.settings, self.peers, resource, ticket)?;
+        tell_of_migration(self.shards, resource, Some(MigrationSide::Source { pid }));
         Ok(Departure {
-            node: self,
+            settings: self.settings,
+            board: self.board,
+            quorum: self.quorum,
+            shards: self.shards,
+            peers: self.peers,
+            placement_file: self.placement_file,
             resource,
             guest,
             pid,
@@ -206,53 +171,124 @@ impl Node {
             before,
             hurried: None,
             awaited,
-            stopped: self.ask_guest(resource, Stop::Migrates),
+            stopped: ask_guest(self.board, resource, Stop::Migrates),
         })
     }
+}
 
-    /// Asks the other node to await the guest, which it does until the connection is closed.
-    fn have_peer_await(&self, resource: &ResourceConfig, ticket: u64) -> Result<Wire, String> {
-        let peer = self.config.node_name(self.node.peer());
-        let resource = resource.name.clone();
-        let request = Request::from(Verb::AwaitGuest { resource, ticket });
-        let called = self.call(self.node.peer(), &request, Asker::DAEMON);
-        let mut wire = called.map_err(|it| format!("{}: {}", it.what, it.why))?;
-        match wire.first_answer(ANSWER_PATIENCE) {
-            Ok(Response::Progress { .. }) => Ok(wire),
-            Ok(Response::Error(it)) if it.id != ErrorId::BadRequest.code() => {
-                Err(format!("{}: {}", it.what, it.why))
-            }
-            Ok(_) => Err(format!(
-                "the daemon of {peer} is older, and cannot receive it"
-            )),
-            Err(error) => Err(format!("{peer}: {}", dial::words(&error))),
+/// What a move does to the guest here: it is migrated if it may be, and otherwise stopped as `stop` says.
+pub(crate) fn migrate_or(board: &Board, stop: Stop, resource: &ResourceConfig) -> Stop {
+    let may = resource.guest.iter().any(|it| it.migration.is_some());
+    let is_here = |board: &BoardState| has_guest(board, resource.id());
+    match may && board.read(is_here) {
+        true => Stop::Migrates,
+        false => stop,
+    }
+}
+
+pub(crate) fn tell_of_migration(
+    shards: &Shards,
+    resource: &ResourceConfig,
+    side: Option<MigrationSide>,
+) {
+    let resource = resource.id();
+    shards.send(ShardCommand::Migration { resource, side });
+}
+
+/// Waits until the guest runs, and the other node could take its volume at once. Returns the guest's process id.
+fn wait_until_ready(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    timeout: Duration,
+) -> Result<i32, String> {
+    let ready = |board: &BoardState| {
+        check_peer_could_serve(settings, board, resource)?;
+        let known = board.resources.get(&resource.id()).map(|it| &it.guest);
+        if known.is_some_and(|it| it.incoming.is_some() || it.stop != Stop::No) {
+            return Err("another command for it is under way".to_owned());
         }
-    }
+        let shown = known.and_then(|it| it.shown.as_ref());
+        let shown = shown.ok_or("it is not known whether it runs")?;
+        let pid = shown.pid.filter(|_| shown.runs);
+        pid.ok_or_else(|| format!("it is {}", shown.word))
+    };
+    let pid = board.wait(timeout / 2, |board| ready(board).ok());
+    pid.map_or_else(|| board.read(ready), Ok)
+}
 
-    fn not_migrated(
-        &self,
-        resource: &ResourceConfig,
-        guest: &GuestConfig,
-        why: String,
-    ) -> ErrorReport {
-        let (name, domain) = (&resource.name, &guest.domain);
-        let (here, there) = (self.name(), self.config.node_name(self.node.peer()));
-        let what =
-            format!("{name} stays on {here}: its guest {domain} could not be migrated to {there}");
-        ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
-            .next(format!("fix that, then: twinadm move {name} {there}"))
-            .next(format!(
-                "or shut {domain} down, and start it there: twinadm move {name} {there} --restart"
-            ))
+fn check_peer_could_serve(
+    settings: &Settings,
+    board: &BoardState,
+    resource: &ResourceConfig,
+) -> Result<(), String> {
+    let (name, peer) = (&resource.name, settings.peer_name());
+    let controller = board.controller_state(resource.id());
+    match controller.and_then(|it| it.move_blocker) {
+        None => Ok(()),
+        Some(Blocker::PeerSilent) => Err(format!("{peer} does not answer")),
+        Some(_) => Err(format!(
+            "{peer} could not serve {name} now; see: twinadm why {name} {peer}"
+        )),
     }
+}
+
+fn circumstances(board: &Board, resource: &ResourceConfig) -> Circumstances {
+    let (automation, moves) = board.read(|board| (board.automation, board.moves));
+    Circumstances {
+        automation,
+        failback: (moves == Some(resource.id())).then(|| lost_addresses(board)),
+    }
+}
+
+/// Asks the other node to await the guest, which it does until the connection is closed.
+fn have_peer_await(
+    settings: &Settings,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+    ticket: u64,
+) -> Result<Wire, String> {
+    let peer = settings.peer_name();
+    let resource = resource.name.clone();
+    let request = Request::from(Verb::AwaitGuest { resource, ticket });
+    let called = peers.call(settings.peer(), &request, Asker::DAEMON);
+    let mut wire = called.map_err(|it| format!("{}: {}", it.what, it.why))?;
+    match wire.first_answer(ANSWER_PATIENCE) {
+        Ok(Response::Progress { .. }) => Ok(wire),
+        Ok(Response::Error(it)) if it.id != ErrorId::BadRequest.code() => {
+            Err(format!("{}: {}", it.what, it.why))
+        }
+        Ok(_) => Err(format!(
+            "the daemon of {peer} is older, and cannot receive it"
+        )),
+        Err(error) => Err(format!("{peer}: {}", dial::words(&error))),
+    }
+}
+
+fn not_migrated(
+    settings: &Settings,
+    resource: &ResourceConfig,
+    guest: &GuestConfig,
+    why: String,
+) -> ErrorReport {
+    let (name, domain) = (&resource.name, &guest.domain);
+    let (here, there) = (settings.name(), settings.peer_name());
+    let what =
+        format!("{name} stays on {here}: its guest {domain} could not be migrated to {there}");
+    ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
+        .next(format!("fix that, then: twinadm move {name} {there}"))
+        .next(format!(
+            "or shut {domain} down, and start it there: twinadm move {name} {there} --restart"
+        ))
 }
 
 impl Departure<'_> {
     /// Migrates the guest. Success means that the other host has all of it, and that it has ended here.
     fn send(&mut self, how: &MigrationConfig, voice: &mut Voice<'_>) -> Result<(), String> {
-        let (node, domain) = (self.node, &self.guest.domain);
-        let [own, peer] = [node.node, node.node.peer()].map(|it| {
-            node.config
+        let domain = &self.guest.domain;
+        let [own, peer] = [self.settings.node(), self.settings.peer()].map(|it| {
+            self.settings
+                .config()
                 .node(it)
                 .expect("both data nodes are configured")
         });
@@ -268,7 +304,7 @@ impl Departure<'_> {
                     return migration.abort().map_err(|_| why);
                 }
                 if self.hurried.is_none() {
-                    self.hurried = node.hurry_if_behind(self.resource);
+                    self.hurried = hurry_if_behind(self.board, self.shards, self.resource);
                 }
             } else if clock::now().since(here_at) >= STEP_PATIENCE {
                 break;
@@ -288,9 +324,8 @@ impl Departure<'_> {
 
     /// Why the migration must be given up, while the guest can still go on here.
     fn check(&self) -> Result<(), String> {
-        let node = self.node;
         self.check_failback()?;
-        node.board.read(|board| {
+        self.board.read(|board| {
             self.check_still_wanted(board)?;
             let (before, now) = (self.before.automation, board.automation);
             if before.standby && !now.standby || now.keeps_places() && !before.keeps_places() {
@@ -298,7 +333,7 @@ impl Departure<'_> {
                     "an operator has ended the drain, or stopped automatic moves".to_owned(),
                 );
             }
-            node.check_peer_could_serve(board, self.resource)
+            check_peer_could_serve(self.settings, board, self.resource)
         })?;
         self.check_awaited()
     }
@@ -308,15 +343,13 @@ impl Departure<'_> {
             return Ok(());
         };
         // Automatic moves take turns, and this one must not keep the other guests from leaving.
-        if self
-            .node
-            .lost_addresses()
+        if lost_addresses(self.board)
             .iter()
             .any(|it| !lost.contains(it))
         {
             return Err("this host has lost its network".to_owned());
         }
-        match self.node.placement.mark(&self.resource.name) {
+        match self.placement_file.mark(&self.resource.name) {
             Some(mark) if mark.chosen == Chosen::Here => {
                 Err("an operator has chosen this host".to_owned())
             }
@@ -325,7 +358,7 @@ impl Departure<'_> {
     }
 
     fn check_awaited(&self) -> Result<(), String> {
-        let peer = self.node.config.node_name(self.node.node.peer());
+        let peer = self.settings.peer_name();
         match self.awaited.is_gone() {
             true => Err(format!(
                 "{peer} awaits it no longer: it was drained or stopped, or a link has failed"
@@ -345,26 +378,34 @@ impl Departure<'_> {
 
     /// Moves the volume of the guest, which has left. What is in the way may pass, so this is repeated.
     fn hand_over(&self, timeout: Duration, voice: &mut Voice<'_>) -> Result<HandedOver, String> {
-        let (node, resource) = (self.node, self.resource);
+        let resource = self.resource;
         let deadline = clock::now().plus(STEP_PATIENCE);
         if !self.stopped.is_off_within(STEP_PATIENCE) {
             return Err("its process does not end".to_owned());
         }
         loop {
-            node.board.read(|board| self.check_still_wanted(board))?;
+            self.board.read(|board| self.check_still_wanted(board))?;
             // Otherwise the other node has killed the guest, and may be about to be switched off.
             self.check_awaited()?;
-            let report = match node.hand_over(resource, timeout, voice) {
+            let report = match move_resource::hand_over(
+                self.settings,
+                self.board,
+                self.quorum,
+                self.placement_file,
+                resource,
+                timeout,
+                voice,
+            ) {
                 Ok(handed) => return Ok(handed),
                 Err(report) => report,
             };
-            let may_pass = node.board.read(|board| {
+            let may_pass = self.board.read(|board| {
                 let blocker = board
                     .controller_state(resource.id())
                     .and_then(|it| it.move_blocker);
                 blocker.is_none_or(|it| it.may_pass())
             });
-            let serves = node.engine(resource, |it| it.role == Role::Primary);
+            let serves = self.board.engine(resource, |it| it.role == Role::Primary);
             if !(serves && may_pass) || clock::now() >= deadline {
                 return Err(format!("{}: {}", report.what, report.why));
             }
@@ -374,8 +415,7 @@ impl Departure<'_> {
 
     /// Has the other node, which `view` names, let the guest run. That is repeated until that node answers.
     fn release(&self, view: ViewNumber, voice: &mut Voice<'_>) -> Result<(), String> {
-        let node = self.node;
-        if node.board.read(|board| taken(board, self.resource)) != self.taken {
+        if self.board.read(|board| taken(board, self.resource)) != self.taken {
             // The guest would take them for durable (R17).
             return Err("acknowledged writes may have been lost meanwhile".to_owned());
         }
@@ -384,10 +424,13 @@ impl Departure<'_> {
             ticket: self.ticket,
             view: view.0,
         };
-        let (peer, deadline) = (node.node.peer(), clock::now().plus(STEP_PATIENCE));
-        while clock::now() < deadline && !node.board.read(|board| board.stopping) {
+        let (peer, deadline) = (self.settings.peer(), clock::now().plus(STEP_PATIENCE));
+        while clock::now() < deadline && !self.board.read(|board| board.stopping) {
             let patience = RELEASE_PATIENCE + SPEAKS_AFTER;
-            match node.ask_node_for(Asker::DAEMON, peer, verb.clone(), patience) {
+            match self
+                .peers
+                .ask_for(Asker::DAEMON, peer, verb.clone(), patience)
+            {
                 Some(Response::Done { .. }) => return Ok(()),
                 Some(Response::Error(it)) if it.id == ErrorId::GuestNotMigrated.code() => {
                     return Err(format!("{}: {}", it.what, it.why));
@@ -395,7 +438,7 @@ impl Departure<'_> {
                 _ => self.pause(voice),
             }
         }
-        Err(format!("{} does not answer", node.config.node_name(peer)))
+        Err(format!("{} does not answer", self.settings.node_name(peer)))
     }
 
     /// Waits before a step is repeated.
@@ -403,15 +446,14 @@ impl Departure<'_> {
         voice.remind_after(SPEAKS_AFTER, || {
             format!("{} is paused until its volume has moved", self.guest.domain)
         });
-        self.node
-            .board
+        self.board
             .wait(CHECK_EVERY, |board| board.stopping.then_some(()));
     }
 
     /// The error for a guest that has ended on this host, and was not seen to continue on the other one.
     fn lost(&self, why: String) -> ErrorReport {
         let (name, domain) = (&self.resource.name, &self.guest.domain);
-        let here = self.node.name();
+        let here = self.settings.name();
         let what =
             format!("{domain} has ended on {here}, and was not seen to continue on the other host");
         let next = match self.guest.start_on_failover {

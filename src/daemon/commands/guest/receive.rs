@@ -13,13 +13,15 @@ use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::{DiskState, Instant, NodeId, ResourceId, Role, ViewNumber};
 
+use super::migrate::tell_of_migration;
 use crate::config::ResourceConfig;
 use crate::controller::Automation;
+use crate::daemon::commands::checks::find_resource;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::shard::api::MigrationSide;
-use crate::daemon::state::board::{BoardState, GuestBoard, Incoming, Presence};
+use crate::daemon::shard::api::{MigrationSide, Shards};
+use crate::daemon::state::board::{Board, BoardState, GuestBoard, Incoming, Presence};
+use crate::daemon::state::settings::Settings;
 use crate::guests::{Arrival, Stop};
 
 /// How long a release may take: this node has to serve, and libvirt to resume the guest.
@@ -37,150 +39,155 @@ const SOURCE_LOOK: Duration = Duration::from_millis(100);
 
 /// While this value lives, a guest is awaited.
 struct Reception<'a> {
-    node: &'a Node,
+    board: &'a Board,
+    shards: &'a Shards,
     resource: &'a ResourceConfig,
 }
 
 impl Drop for Reception<'_> {
     fn drop(&mut self) {
         // The shard first: a process that it has let in is then there when the guest is checked.
-        self.node.tell_of_migration(self.resource, None);
+        tell_of_migration(self.shards, self.resource, None);
         let id = self.resource.id();
-        let board = &self.node.board;
+        let board = self.board;
         board.update(|board| board.resource(id).guest.incoming = None);
     }
 }
 
-impl Node {
-    /// Awaits the resource's guest until the source closes its connection, or the migration can no longer succeed.
-    ///
-    /// # Errors
-    /// When the source is gone.
-    pub(crate) fn receive_guest(
-        &self,
-        name: &str,
-        ticket: u64,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> io::Result<()> {
-        let resource = match self.check_source(asker).and_then(|()| self.resource(name)) {
-            Ok(resource) => resource,
-            Err(report) => return answers.send(&Response::Error(report)),
-        };
-        let automation = self.board.read(|board| board.automation);
-        let _reception = match self.begin_reception(&resource, ticket) {
-            Ok(reception) => reception,
-            Err(why) => return answers.send(&Response::Error(self.not_received(name, why))),
-        };
-        let message = format!("{} awaits the guest of {name}", self.name());
-        answers.send(&Response::Progress { message })?;
-        let mut watch = Watch {
-            source: self.node.peer(),
-            automation,
-            serves_since: None,
-        };
-        while !answers.is_gone() {
-            let is_over =
-                |board: &mut BoardState| watch.is_hopeless(board, resource.id()).then_some(());
-            if self.board.wait(SOURCE_LOOK, is_over).is_some() {
-                break;
-            }
+/// Awaits the resource's guest until the source closes its connection, or the migration can no longer succeed.
+///
+/// # Errors
+/// When the source is gone.
+pub(crate) fn receive_guest(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    name: &str,
+    ticket: u64,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let resource = match check_source(settings, asker).and_then(|()| find_resource(settings, name))
+    {
+        Ok(resource) => resource,
+        Err(report) => return answers.send(&Response::Error(report)),
+    };
+    let automation = board.read(|board| board.automation);
+    let _reception = match begin_reception(board, shards, &resource, ticket) {
+        Ok(reception) => reception,
+        Err(why) => return answers.send(&Response::Error(not_received(settings, name, why))),
+    };
+    let message = format!("{} awaits the guest of {name}", settings.name());
+    answers.send(&Response::Progress { message })?;
+    let mut watch = Watch {
+        source: settings.peer(),
+        automation,
+        serves_since: None,
+    };
+    while !answers.is_gone() {
+        let is_over =
+            |board: &mut BoardState| watch.is_hopeless(board, resource.id()).then_some(());
+        if board.wait(SOURCE_LOOK, is_over).is_some() {
+            break;
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    fn begin_reception<'a>(
-        &'a self,
-        resource: &'a ResourceConfig,
-        ticket: u64,
-    ) -> Result<Reception<'a>, String> {
-        let id = resource.id();
-        if !self.engine(resource, |it| {
-            it.role != Role::Primary && it.disk == DiskState::UpToDate
-        }) {
-            return Err("it is no Secondary with an up-to-date disk".to_owned());
-        }
-        // What is left of a migration that has just failed may take a moment to end.
-        let is_free = |board: &mut BoardState| check_free(&board.resource(id).guest).ok();
-        self.board.wait(NOTE_PATIENCE, is_free);
-        self.board.update(|board| {
-            let guest = &mut board.resource(id).guest;
-            check_free(guest)?;
-            guest.incoming = Some(Incoming {
-                ticket,
-                after: guest.activation.map_or(0, |it| it.number),
-                arrival: Arrival::Awaited,
-            });
-            Ok::<(), String>(())
-        })?;
-        let reception = Reception {
-            node: self,
-            resource,
-        };
-        let noted = self.board.wait(NOTE_PATIENCE, |board| {
-            let shown = board.resource(id).guest.shown.as_ref()?;
-            shown.awaits_incoming.then_some(())
+fn begin_reception<'a>(
+    board: &'a Board,
+    shards: &'a Shards,
+    resource: &'a ResourceConfig,
+    ticket: u64,
+) -> Result<Reception<'a>, String> {
+    let id = resource.id();
+    if !board.engine(resource, |it| {
+        it.role != Role::Primary && it.disk == DiskState::UpToDate
+    }) {
+        return Err("it is no Secondary with an up-to-date disk".to_owned());
+    }
+    // What is left of a migration that has just failed may take a moment to end.
+    let is_free = |board: &mut BoardState| check_free(&board.resource(id).guest).ok();
+    board.wait(NOTE_PATIENCE, is_free);
+    board.update(|board| {
+        let guest = &mut board.resource(id).guest;
+        check_free(guest)?;
+        guest.incoming = Some(Incoming {
+            ticket,
+            after: guest.activation.map_or(0, |it| it.number),
+            arrival: Arrival::Awaited,
         });
-        noted.ok_or("its thread for guests does not answer")?;
-        self.tell_of_migration(resource, Some(MigrationSide::Target));
-        Ok(reception)
-    }
+        Ok::<(), String>(())
+    })?;
+    let reception = Reception {
+        board,
+        shards,
+        resource,
+    };
+    let noted = board.wait(NOTE_PATIENCE, |board| {
+        let shown = board.resource(id).guest.shown.as_ref()?;
+        shown.awaits_incoming.then_some(())
+    });
+    noted.ok_or("its thread for guests does not answer")?;
+    tell_of_migration(shards, resource, Some(MigrationSide::Target));
+    Ok(reception)
+}
 
-    /// Lets the guest of the migration `ticket` run, and waits until it does. `view` is the one by which the source
-    /// knows that this node follows it.
-    pub(crate) fn release_guest(
-        &self,
-        resource: &ResourceConfig,
-        ticket: u64,
-        view: ViewNumber,
-        asker: Asker,
-    ) -> Outcome {
-        self.check_source(asker)?;
-        let id = resource.id();
-        let refused = |why: &str| self.not_received(&resource.name, why.to_owned());
-        let deadline = clock::now().plus(RELEASE_PATIENCE);
-        let left = || deadline.since(clock::now());
-        let activation =
-            |board: &mut BoardState| activation_for(&board.resource(id).guest, ticket, view);
-        let number = self.board.wait(left(), activation);
-        let number = number
-            .unwrap_or(Err("it does not serve the volume"))
-            .map_err(refused)?;
-        self.board.update(|board| {
-            let incoming = board.resource(id).guest.incoming.as_mut();
-            if let Some(incoming) = incoming.filter(|it| it.ticket == ticket) {
-                incoming.arrival = Arrival::Released { activation: number };
-            }
-        });
-        let runs = self.board.wait(left(), |board| {
-            let guest = &board.resource(id).guest;
-            // Without the migration, a guest that runs has booted.
-            let is_on = guest.incoming.is_some_and(|it| it.ticket == ticket);
-            let runs = guest.shown.as_ref().is_some_and(|it| it.runs);
-            (runs || !is_on).then_some(is_on)
-        });
-        match runs {
-            Some(true) => done(true, "the guest runs"),
-            Some(false) | None => Err(refused("the guest does not continue there")),
+/// Lets the guest of the migration `ticket` run, and waits until it does. `view` is the one by which the source
+/// knows that this node follows it.
+pub(crate) fn release_guest(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    ticket: u64,
+    view: ViewNumber,
+    asker: Asker,
+) -> Outcome {
+    check_source(settings, asker)?;
+    let id = resource.id();
+    let refused = |why: &str| not_received(settings, &resource.name, why.to_owned());
+    let deadline = clock::now().plus(RELEASE_PATIENCE);
+    let left = || deadline.since(clock::now());
+    let activation =
+        |board: &mut BoardState| activation_for(&board.resource(id).guest, ticket, view);
+    let number = board.wait(left(), activation);
+    let number = number
+        .unwrap_or(Err("it does not serve the volume"))
+        .map_err(refused)?;
+    board.update(|board| {
+        let incoming = board.resource(id).guest.incoming.as_mut();
+        if let Some(incoming) = incoming.filter(|it| it.ticket == ticket) {
+            incoming.arrival = Arrival::Released { activation: number };
         }
+    });
+    let runs = board.wait(left(), |board| {
+        let guest = &board.resource(id).guest;
+        // Without the migration, a guest that runs has booted.
+        let is_on = guest.incoming.is_some_and(|it| it.ticket == ticket);
+        let runs = guest.shown.as_ref().is_some_and(|it| it.runs);
+        (runs || !is_on).then_some(is_on)
+    });
+    match runs {
+        Some(true) => done(true, "the guest runs"),
+        Some(false) | None => Err(refused("the guest does not continue there")),
     }
+}
 
-    fn check_source(&self, asker: Asker) -> Result<(), ErrorReport> {
-        if self.node.is_data() && asker.relayed_by == Some(self.node.peer()) {
-            return Ok(());
-        }
-        let why = "it is a step of `twinadm move`";
-        Err(ErrorReport::new(
-            ErrorId::BadRequest,
-            "only the other data node may request this",
-            why,
-        ))
+fn check_source(settings: &Settings, asker: Asker) -> Result<(), ErrorReport> {
+    if settings.node().is_data() && asker.relayed_by == Some(settings.peer()) {
+        return Ok(());
     }
+    let why = "it is a step of `twinadm move`";
+    Err(ErrorReport::new(
+        ErrorId::BadRequest,
+        "only the other data node may request this",
+        why,
+    ))
+}
 
-    fn not_received(&self, name: &str, why: String) -> ErrorReport {
-        let what = format!("{} does not take the guest of {name}", self.name());
-        ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
-    }
+fn not_received(settings: &Settings, name: &str, why: String) -> ErrorReport {
+    let what = format!("{} does not take the guest of {name}", settings.name());
+    ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
 }
 
 /// Why no guest can be migrated here now.

@@ -9,35 +9,34 @@ use replicator::types::ResourceId;
 
 use crate::config::{DemoteStep, ResourceConfig};
 use crate::daemon::commands::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::{BoardState, GuestBoard};
+use crate::daemon::state::board::{Board, BoardState, GuestBoard};
+use crate::daemon::state::settings::Settings;
 use crate::guests::Stop;
 
 /// Added to the time that `on-demote` allows: to give up a hung hypervisor, and to let the kernel end the process.
 const STOP_GRACE: Duration = Duration::from_secs(65);
 
 /// While this value lives, the guest stays stopped on this node.
-pub(crate) struct GuestStopped<'a> {
-    node: &'a Node,
+pub(crate) struct GuestStopped {
+    board: Board,
     resource: Option<ResourceId>,
 }
 
-impl Drop for GuestStopped<'_> {
+impl Drop for GuestStopped {
     /// If the order came to nothing and this node still serves, the guest starts again.
     fn drop(&mut self) {
         if let Some(resource) = self.resource {
-            self.node
-                .board
+            self.board
                 .update(|board| board.resource(resource).guest.end_stop());
         }
     }
 }
 
-impl GuestStopped<'_> {
+impl GuestStopped {
     /// Waits until the guest is off, at most `patience`. Returns whether it is.
     pub(crate) fn is_off_within(&self, patience: Duration) -> bool {
         self.resource.is_none_or(|id| {
-            let off = self.node.board.wait(patience, |board| {
+            let off = self.board.wait(patience, |board| {
                 let guest = &board.resource(id).guest;
                 stop_end(guest, guest.wish).filter(|end| *end == StopEnd::Off)
             });
@@ -48,7 +47,7 @@ impl GuestStopped<'_> {
     /// Whether there is nothing to wait for: the guest is off, or does not stop as it was asked to.
     pub(crate) fn is_over(&self) -> bool {
         self.resource.is_none_or(|id| {
-            self.node.board.read(|board| {
+            self.board.read(|board| {
                 let known = board.resources.get(&id);
                 known.is_none_or(|it| stop_end(&it.guest, it.guest.wish).is_some())
             })
@@ -77,147 +76,150 @@ enum StopEnd {
     TimedOut,
 }
 
-impl Node {
-    /// Stops the resource's guest on this node, if there is one. That may take a minute; the client hears of it by
-    /// `voice`.
-    pub(crate) fn stop_guest(
-        &self,
-        resource: &ResourceConfig,
-        stop: Stop,
-        voice: &mut Voice<'_>,
-    ) -> Result<GuestStopped<'_>, ErrorReport> {
-        let Some(guest) = &resource.guest else {
-            return Ok(GuestStopped {
-                node: self,
-                resource: None,
-            });
-        };
-        let request = StopRequest {
-            resource,
-            domain: &guest.domain,
-            stop,
-            given: match stop {
-                Stop::KeptOff | Stop::Forced => Duration::ZERO,
-                _ => time_to_shut_down(&guest.on_demote),
-            },
-            wish: self.begin_stop(resource.id(), stop),
-        };
-        let stopped = GuestStopped {
-            node: self,
-            resource: Some(resource.id()),
-        };
-        match self.await_stop(&request, voice) {
-            StopEnd::Off => Ok(stopped),
-            end => Err(self.still_runs_report(&request, end)),
-        }
-    }
-
-    /// Like [`Self::stop_guest`], but does not wait for the guest, so that others can be asked at the same time.
-    pub(crate) fn ask_guest(&self, resource: &ResourceConfig, stop: Stop) -> GuestStopped<'_> {
-        let id = resource.guest.is_some().then(|| resource.id());
-        if let Some(id) = id {
-            self.begin_stop(id, stop);
-        }
-        GuestStopped {
-            node: self,
-            resource: id,
-        }
-    }
-
-    /// Puts the request to stop on the board, for the thread of the guests. Returns its number.
-    fn begin_stop(&self, id: ResourceId, stop: Stop) -> u64 {
-        self.board
-            .update(|board| board.resource(id).guest.begin_stop(stop))
-    }
-
-    fn await_stop(&self, request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {
-        let (id, domain) = (request.resource.id(), request.domain);
-        let begun = clock::now();
-        let asked_until = begun.plus(request.given);
-        let until = asked_until.plus(STOP_GRACE);
-        loop {
-            let left = until.since(clock::now());
-            let ended = self.board.wait(left.min(SPEAKS_EVERY), |board| {
-                let end = stop_end(&board.resource(id).guest, request.wish);
-                end.or(board.stopping.then_some(StopEnd::Stays))
-            });
-            match ended {
-                Some(StopEnd::Off) if clock::now().since(begun) >= WORTH_TELLING => {
-                    // The client counts the time for the next step from the newest line.
-                    voice.tell(format!("{domain} is off"));
-                    return StopEnd::Off;
-                }
-                Some(end) => return end,
-                None if left.is_zero() => return StopEnd::TimedOut,
-                None => voice.tell(waits_for(domain, asked_until.since(clock::now()))),
-            }
-        }
-    }
-
-    /// Why the guest still runs, and what to do about it.
-    fn still_runs_report(&self, request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
-        let StopRequest {
-            resource,
-            domain,
-            stop,
-            given,
-            ..
-        } = *request;
-        let (name, node) = (&resource.name, self.name());
-        let what = format!("{name} stays on {node}: its guest {domain} runs there");
-        let astray = self.board.read(|board| {
-            let known = board.resources.get(&resource.id());
-            known.and_then(|it| it.guest.shown.as_ref()?.astray.clone())
+/// Stops the resource's guest on this node, if there is one. That may take a minute; the client hears of it by
+/// `voice`.
+pub(crate) fn stop_guest(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    stop: Stop,
+    voice: &mut Voice<'_>,
+) -> Result<GuestStopped, ErrorReport> {
+    let Some(guest) = &resource.guest else {
+        return Ok(GuestStopped {
+            board: board.clone(),
+            resource: None,
         });
-        if let (StopEnd::Stays, Some(why)) = (end, astray) {
-            let domain = quoted(domain);
-            return ErrorReport::new(ErrorId::GuestStays, what, why)
-                .next(format!(
-                    "bring its data back into the volume: virsh blockcommit {domain} DISK --active --pivot"
-                ))
-                .next(format!(
-                    "or shut it down first: virsh shutdown {domain}; --force kills it, and the data that is only \
-                     there stays there"
-                ));
-        }
-        let why = match (end, stop) {
-            (StopEnd::TimedOut, _) => "it could not be stopped in time",
-            (_, Stop::KeptOff) => "it runs again, and no command asked to stop it",
-            (_, Stop::Wished) if given.is_zero() => {
-                "`on-demote` has no `shutdown`, and no command asked to end it"
+    };
+    let request = StopRequest {
+        resource,
+        domain: &guest.domain,
+        stop,
+        given: match stop {
+            Stop::KeptOff | Stop::Forced => Duration::ZERO,
+            _ => time_to_shut_down(&guest.on_demote),
+        },
+        wish: begin_stop(board, resource.id(), stop),
+    };
+    let stopped = GuestStopped {
+        board: board.clone(),
+        resource: Some(resource.id()),
+    };
+    match await_stop(board, &request, voice) {
+        StopEnd::Off => Ok(stopped),
+        end => Err(still_runs_report(settings, board, &request, end)),
+    }
+}
+
+/// Like [`stop_guest`], but does not wait for the guest, so that others can be asked at the same time.
+pub(crate) fn ask_guest(board: &Board, resource: &ResourceConfig, stop: Stop) -> GuestStopped {
+    let id = resource.guest.is_some().then(|| resource.id());
+    if let Some(id) = id {
+        begin_stop(board, id, stop);
+    }
+    GuestStopped {
+        board: board.clone(),
+        resource: id,
+    }
+}
+
+/// Puts the request to stop on the board, for the thread of the guests. Returns its number.
+fn begin_stop(board: &Board, id: ResourceId, stop: Stop) -> u64 {
+    board.update(|board| board.resource(id).guest.begin_stop(stop))
+}
+
+fn await_stop(board: &Board, request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {
+    let (id, domain) = (request.resource.id(), request.domain);
+    let begun = clock::now();
+    let asked_until = begun.plus(request.given);
+    let until = asked_until.plus(STOP_GRACE);
+    loop {
+        let left = until.since(clock::now());
+        let ended = board.wait(left.min(SPEAKS_EVERY), |board| {
+            let end = stop_end(&board.resource(id).guest, request.wish);
+            end.or(board.stopping.then_some(StopEnd::Stays))
+        });
+        match ended {
+            Some(StopEnd::Off) if clock::now().since(begun) >= WORTH_TELLING => {
+                // The client counts the time for the next step from the newest line.
+                voice.tell(format!("{domain} is off"));
+                return StopEnd::Off;
             }
-            (_, Stop::Wished) => {
-                "it was asked to shut down, but has not done so yet; if it still does, the move follows"
-            }
-            _ => "it did not stop as `on-demote` says",
-        };
-        let report = ErrorReport::new(ErrorId::GuestStays, what, why);
-        if (end, stop) == (StopEnd::TimedOut, Stop::Forced) {
-            // The kernel ends the process as soon as the disk that it waits for answers.
-            return report.next(format!(
-                "it was killed, but waits for a disk: check which disk hangs on {node}"
-            ));
+            Some(end) => return end,
+            None if left.is_zero() => return StopEnd::TimedOut,
+            None => voice.tell(waits_for(domain, asked_until.since(clock::now()))),
         }
-        report
+    }
+}
+
+/// Why the guest still runs, and what to do about it.
+fn still_runs_report(
+    settings: &Settings,
+    board: &Board,
+    request: &StopRequest<'_>,
+    end: StopEnd,
+) -> ErrorReport {
+    let StopRequest {
+        resource,
+        domain,
+        stop,
+        given,
+        ..
+    } = *request;
+    let (name, node) = (&resource.name, settings.name());
+    let what = format!("{name} stays on {node}: its guest {domain} runs there");
+    let astray = board.read(|board| {
+        let known = board.resources.get(&resource.id());
+        known.and_then(|it| it.guest.shown.as_ref()?.astray.clone())
+    });
+    if let (StopEnd::Stays, Some(why)) = (end, astray) {
+        let domain = quoted(domain);
+        return ErrorReport::new(ErrorId::GuestStays, what, why)
             .next(format!(
-                "run the command again, and shut {domain} down from within the guest meanwhile"
+                "bring its data back into the volume: virsh blockcommit {domain} DISK --active --pivot"
             ))
-            .next("or kill it: the same command with --force")
+            .next(format!(
+                "or shut it down first: virsh shutdown {domain}; --force kills it, and the data that is only \
+                 there stays there"
+            ));
     }
+    let why = match (end, stop) {
+        (StopEnd::TimedOut, _) => "it could not be stopped in time",
+        (_, Stop::KeptOff) => "it runs again, and no command asked to stop it",
+        (_, Stop::Wished) if given.is_zero() => {
+            "`on-demote` has no `shutdown`, and no command asked to end it"
+        }
+        (_, Stop::Wished) => {
+            "it was asked to shut down, but has not done so yet; if it still does, the move follows"
+        }
+        _ => "it did not stop as `on-demote` says",
+    };
+    let report = ErrorReport::new(ErrorId::GuestStays, what, why);
+    if (end, stop) == (StopEnd::TimedOut, Stop::Forced) {
+        // The kernel ends the process as soon as the disk that it waits for answers.
+        return report.next(format!(
+            "it was killed, but waits for a disk: check which disk hangs on {node}"
+        ));
+    }
+    report
+        .next(format!(
+            "run the command again, and shut {domain} down from within the guest meanwhile"
+        ))
+        .next("or kill it: the same command with --force")
+}
 
-    /// Whether the resource's guest is here, or was until it was stopped for a move.
-    pub(crate) fn had_guest(board: &BoardState, resource: ResourceId) -> bool {
-        let known = board.resources.get(&resource);
-        let shown = known.and_then(|it| it.guest.shown.as_ref());
-        shown.is_some_and(|it| it.here || it.went_late)
-    }
+/// Whether the resource's guest is here, or was until it was stopped for a move.
+pub(crate) fn had_guest(board: &BoardState, resource: ResourceId) -> bool {
+    let known = board.resources.get(&resource);
+    let shown = known.and_then(|it| it.guest.shown.as_ref());
+    shown.is_some_and(|it| it.here || it.went_late)
+}
 
-    /// Whether a process of the resource's guest is on this node.
-    pub(crate) fn has_guest(board: &BoardState, resource: ResourceId) -> bool {
-        let known = board.resources.get(&resource);
-        let shown = known.and_then(|it| it.guest.shown.as_ref());
-        shown.is_some_and(|it| it.here)
-    }
+/// Whether a process of the resource's guest is on this node.
+pub(crate) fn has_guest(board: &BoardState, resource: ResourceId) -> bool {
+    let known = board.resources.get(&resource);
+    let shown = known.and_then(|it| it.guest.shown.as_ref());
+    shown.is_some_and(|it| it.here)
 }
 
 /// What became of the request `wish`; `None`: the guest may still stop.

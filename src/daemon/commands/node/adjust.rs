@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{ChangeEffect, ConfigChange, ErrorId, ErrorReport, Response};
-use replicator::io::DiskNumber;
-
 use replicator::engine::{AdminRequest, ResyncOrder, ResyncPolicy};
+use replicator::io::DiskNumber;
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
 
 use crate::config::{
@@ -21,13 +20,17 @@ use crate::config::{
 use crate::controller::{Configured, Input};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::no_such_resource;
+use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::resource::up_down::Claim;
-use crate::daemon::preflight::resource_files::log_unused;
-use crate::daemon::preflight::resource_files::{self, Record};
+use crate::daemon::commands::volume::add::{
+    effect_on_volumes, open_further, take_volumes, without_waiting_volumes,
+};
+use crate::daemon::preflight::resource_files::{self, Record, log_unused};
 use crate::daemon::preflight::restart_changes::of_place;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::shard::api::{NbdAccess, ShardCommand};
-use crate::daemon::state::board::Presence;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::shard::api::{NbdAccess, ShardCommand, Shards};
+use crate::daemon::state::board::{Board, Presence};
+use crate::daemon::state::settings::Settings;
 use crate::disk_users;
 
 /// How what runs can follow the files.
@@ -86,311 +89,337 @@ impl Plan<'_> {
     }
 }
 
-impl Node {
-    /// Applies the files to `resource`, or all they say if it is `None`. With `dry_run` only lists the changes.
-    pub(crate) fn adjust(&self, resource: Option<&str>, dry_run: bool) -> Outcome {
-        let alone = self.adjusting.lock();
-        let _alone = alone.unwrap_or_else(std::sync::PoisonError::into_inner);
-        let files = self.read_usable()?;
-        let (in_force, new) = (self.config_in_force(), &files.checked.config);
-        if !dry_run {
-            self.publish_unused(&files);
-        }
-        self.check_files(&files, &in_force, resource)?;
-        let plan = self.plan(&in_force, new, resource);
-        plan.check_devices(self.node)?;
-        let changes = self.changes_of(&plan);
-        if !dry_run {
-            if self.node.is_data() {
-                Record::of(&files).write(&self.state_dir);
-            }
-            self.put_plan_in_force(plan, &changes)?;
-        }
-        let Some(refused) = files.refused.first().filter(|_| resource.is_none()) else {
-            return Ok(Response::Adjusted { changes, dry_run });
-        };
-        let done = if dry_run { "would be" } else { "were" };
-        let others = format!(
-            "the valid files {done} applied, with {} changes",
-            changes.len()
-        );
-        let report = resource_files::refusal(refused, &self.config_dir).next(others);
-        Err(changes
-            .iter()
-            .map(ToString::to_string)
-            .fold(report, ErrorReport::next))
+/// Applies the files to `resource`, or all they say if it is `None`. With `dry_run` only lists the changes.
+pub(crate) fn adjust(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    shards: &Shards,
+    resource: Option<&str>,
+    dry_run: bool,
+) -> Outcome {
+    let _alone = settings.lock_for_adjust();
+    let files = read_usable(settings)?;
+    let (in_force, new) = (config_in_force(settings), &files.checked.config);
+    if !dry_run {
+        publish_unused(board, &files);
     }
-
-    fn publish_unused(&self, files: &Usable) {
-        let unused = resource_files::unused(files);
-        if self.board.read(|board| board.unused_files != unused) {
-            log_unused(&unused);
-            self.board.update(|board| board.unused_files = unused);
+    check_files(settings, &files, &in_force, resource)?;
+    let plan = plan(settings, board, &in_force, new, resource);
+    plan.check_devices(settings.node())?;
+    let changes = changes_of(settings, board, &plan);
+    if !dry_run {
+        if settings.node().is_data() {
+            Record::of(&files).write(settings.state_dir());
         }
+        put_plan_in_force(settings, board, quorum, shards, plan, &changes)?;
     }
+    let Some(refused) = files.refused.first().filter(|_| resource.is_none()) else {
+        return Ok(Response::Adjusted { changes, dry_run });
+    };
+    let done = if dry_run { "would be" } else { "were" };
+    let others = format!(
+        "the valid files {done} applied, with {} changes",
+        changes.len()
+    );
+    let report = resource_files::refusal(refused, settings.config_dir()).next(others);
+    Err(changes
+        .iter()
+        .map(ToString::to_string)
+        .fold(report, ErrorReport::next))
+}
 
-    /// Refuses if the file of the resource that is `asked` for is wrong, or if a resource would be lost with its file.
-    fn check_files(
-        &self,
-        files: &Usable,
-        in_force: &Config,
-        asked: Option<&str>,
-    ) -> Result<(), ErrorReport> {
-        let is_defined = |name: &str| files.checked.config.resource(name).is_some();
-        let refused = match asked {
-            Some(name) if is_defined(name) => files.refusal_of(name).filter(|it| it.is_replaced),
-            Some(name) if in_force.resource(name).is_some() => files.refusal_of(name),
-            // Any refused file may have been meant to define it.
-            Some(name) => {
-                let file = files.refusal_of(name).or(files.refused.first());
-                Some(file.ok_or_else(|| no_such_resource(name))?)
-            }
-            // Its earlier text does not fit either, so `twinblk.toml` may be what is wrong: none of it is applied.
-            None => {
-                let mut lost = in_force.resources.iter().filter(|it| !is_defined(&it.name));
-                lost.find_map(|it| files.refusal_of(&it.name))
-            }
-        };
-        refused.map_or(Ok(()), |it| {
-            Err(resource_files::refusal(it, &self.config_dir))
-        })
+fn publish_unused(board: &Board, files: &Usable) {
+    let unused = resource_files::unused(files);
+    if board.read(|board| board.unused_files != unused) {
+        log_unused(&unused);
+        board.update(|board| board.unused_files = unused);
     }
+}
 
-    /// Works out how each resource can follow the files now.
-    fn plan<'a>(
-        &'a self,
-        in_force: &'a Config,
-        new: &'a Config,
-        only: Option<&'a str>,
-    ) -> Plan<'a> {
-        let mut plan = Plan {
-            in_force,
-            new,
-            only,
-            list: Vec::new(),
-            reshaped: Vec::new(),
-            busy: Vec::new(),
-            diskless: Vec::new(),
-            claims: Vec::new(),
+/// Refuses if the file of the resource that is `asked` for is wrong, or if a resource would be lost with its file.
+fn check_files(
+    settings: &Settings,
+    files: &Usable,
+    in_force: &Config,
+    asked: Option<&str>,
+) -> Result<(), ErrorReport> {
+    let is_defined = |name: &str| files.checked.config.resource(name).is_some();
+    let refused = match asked {
+        Some(name) if is_defined(name) => files.refusal_of(name).filter(|it| it.is_replaced),
+        Some(name) if in_force.resource(name).is_some() => files.refusal_of(name),
+        // Any refused file may have been meant to define it.
+        Some(name) => {
+            let file = files.refusal_of(name).or(files.refused.first());
+            Some(file.ok_or_else(|| no_such_resource(name))?)
+        }
+        // Its earlier text does not fit either, so `twinblk.toml` may be what is wrong: none of it is applied.
+        None => {
+            let mut lost = in_force.resources.iter().filter(|it| !is_defined(&it.name));
+            lost.find_map(|it| files.refusal_of(&it.name))
+        }
+    };
+    refused.map_or(Ok(()), |it| {
+        Err(resource_files::refusal(it, settings.config_dir()))
+    })
+}
+
+/// Works out how each resource can follow the files now.
+fn plan<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    in_force: &'a Config,
+    new: &'a Config,
+    only: Option<&'a str>,
+) -> Plan<'a> {
+    let mut plan = Plan {
+        in_force,
+        new,
+        only,
+        list: Vec::new(),
+        reshaped: Vec::new(),
+        busy: Vec::new(),
+        diskless: Vec::new(),
+        claims: Vec::new(),
+    };
+    let names = in_force.resources.iter().chain(&new.resources);
+    let mut names: Vec<&str> = names.map(|it| it.name.as_str()).collect();
+    names.sort_unstable();
+    names.dedup();
+    for name in names {
+        let (old, new) = (in_force.resource(name), new.resource(name));
+        let Some(one) = old.or(new).filter(|_| plan.is_asked(name) && old != new) else {
+            plan.list.extend(old.cloned());
+            continue;
         };
-        let names = in_force.resources.iter().chain(&new.resources);
-        let mut names: Vec<&str> = names.map(|it| it.name.as_str()).collect();
-        names.sort_unstable();
-        names.dedup();
-        for name in names {
-            let (old, new) = (in_force.resource(name), new.resource(name));
-            let Some(one) = old.or(new).filter(|_| plan.is_asked(name) && old != new) else {
+        // Nobody can bring the resource up or down while its configuration is replaced.
+        let claim = Claim::take_unknown(board, one, Duration::ZERO);
+        let claimed = claim.is_ok();
+        let free = claimed && is_away(board, one, new.is_none());
+        plan.claims.extend(claim);
+        match (old, new) {
+            _ if free => plan.list.extend(new.cloned()),
+            (Some(old), Some(new)) => {
+                plan.busy.push(name);
+                if claimed && board.engine(old, |it| it.disk == DiskState::Diskless) {
+                    plan.diskless.push(name);
+                }
+                let old = &plan.with_free_paths(old, new, settings.node());
+                let live = old.with_live_values_of(new);
+                let live = live.unwrap_or_else(|| new.clone());
+                let other = old.with_further_volumes_of(new);
+                let other = other.or_else(|| without_waiting_volumes(board, old, new));
+                let other = other.filter(|_| claimed);
+                plan.reshaped.extend(other.map(|new| (old.clone(), new)));
+                plan.list.push(live);
+            }
+            _ => {
+                plan.busy.push(name);
                 plan.list.extend(old.cloned());
-                continue;
-            };
-            // Nobody can bring the resource up or down while its configuration is replaced.
-            let claim = Claim::take_unknown(self, one, Duration::ZERO);
-            let claimed = claim.is_ok();
-            let free = claimed && self.is_away(one, new.is_none());
-            plan.claims.extend(claim);
-            match (old, new) {
-                _ if free => plan.list.extend(new.cloned()),
-                (Some(old), Some(new)) => {
-                    plan.busy.push(name);
-                    if claimed && self.engine(old, |it| it.disk == DiskState::Diskless) {
-                        plan.diskless.push(name);
-                    }
-                    let old = &plan.with_free_paths(old, new, self.node);
-                    let live = old.with_live_values_of(new);
-                    let live = live.unwrap_or_else(|| new.clone());
-                    let other = old.with_further_volumes_of(new);
-                    let other = other.or_else(|| self.without_waiting_volumes(old, new));
-                    let other = other.filter(|_| claimed);
-                    plan.reshaped.extend(other.map(|new| (old.clone(), new)));
-                    plan.list.push(live);
-                }
-                _ => {
-                    plan.busy.push(name);
-                    plan.list.extend(old.cloned());
-                }
             }
         }
-        plan
     }
+    plan
+}
 
-    /// What `adjust` reports about each difference that it was asked about.
-    fn changes_of(&self, plan: &Plan<'_>) -> Vec<ConfigChange> {
-        let differences = plan.in_force.differences(plan.new);
-        let of_asked = |it: &&Difference| match it.resource() {
-            Some(name) => plan.is_asked(name),
-            None => plan.only.is_none(),
-        };
-        differences
-            .iter()
-            .filter(of_asked)
-            .filter_map(|difference| change(difference, plan, self))
-            .collect()
-    }
+/// What `adjust` reports about each difference that it was asked about.
+fn changes_of(settings: &Settings, board: &Board, plan: &Plan<'_>) -> Vec<ConfigChange> {
+    let differences = plan.in_force.differences(plan.new);
+    let of_asked = |it: &&Difference| match it.resource() {
+        Some(name) => plan.is_asked(name),
+        None => plan.only.is_none(),
+    };
+    differences
+        .iter()
+        .filter(of_asked)
+        .filter_map(|difference| change(difference, plan, settings, board))
+        .collect()
+}
 
-    /// Applies the plan and logs its `changes`. `Err` names the resources that cannot take their new volumes now: they
-    /// keep the old ones, so that the configuration in force matches what runs.
-    fn put_plan_in_force(
-        &self,
-        plan: Plan<'_>,
-        changes: &[ConfigChange],
-    ) -> Result<(), ErrorReport> {
-        // The claims are held until the end.
-        let (mut list, _claims) = (plan.list, plan.claims);
-        let mut refused = Vec::new();
-        for (old, new) in &plan.reshaped {
-            let disks = self.open_further(old, new);
-            match disks.and_then(|disks| self.take_volumes(new, disks)) {
-                Ok(()) => replace(&mut list, new),
-                Err(report) => refused.push((&new.name, report)),
-            }
-        }
-        if plan.only.is_none() {
-            let mut protocol = self
-                .net_protocol
-                .lock()
-                .unwrap_or_else(std::sync::PoisonError::into_inner);
-            *protocol = plan.new.net.protocol;
-        }
-        self.put_in_force(list);
-        if plan.only.is_none() {
-            self.put_resync_in_force(plan.new.resync);
-        }
-        log_adjusted(changes, refused)
-    }
-
-    fn put_resync_in_force(&self, new: ResyncConfig) {
-        // `parallel` needs no message: the upkeep thread reads it every second.
-        if std::mem::replace(&mut *self.resync(), new) == new {
-            return;
-        }
-        let policy = ResyncPolicy {
-            rate: new.max_rate.resync_rate(),
-            guest_latency_target: new.guest_latency_target,
-            checksum_first: new.checksum_first,
-        };
-        for resource in self.resources.all() {
-            let order = ResyncOrder::Configured(policy);
-            self.admin(&resource, AdminRequest::Resync(order));
+/// Applies the plan and logs its `changes`. `Err` names the resources that cannot take their new volumes now: they
+/// keep the old ones, so that the configuration in force matches what runs.
+fn put_plan_in_force(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    shards: &Shards,
+    plan: Plan<'_>,
+    changes: &[ConfigChange],
+) -> Result<(), ErrorReport> {
+    // The claims are held until the end.
+    let (mut list, _claims) = (plan.list, plan.claims);
+    let mut refused = Vec::new();
+    for (old, new) in &plan.reshaped {
+        let disks = open_further(settings, board, old, new);
+        match disks.and_then(|disks| take_volumes(shards, new, disks)) {
+            Ok(()) => replace(&mut list, new),
+            Err(report) => refused.push((&new.name, report)),
         }
     }
-
-    /// The configuration that the files would give now.
-    pub(crate) fn read_files(&self) -> Result<Config, ErrorReport> {
-        Ok(self.read_usable()?.checked.config)
+    if plan.only.is_none() {
+        settings.set_net_protocol(plan.new.net.protocol);
     }
-
-    /// Loads the files as a start of this node would.
-    pub(crate) fn load_usable(&self) -> Result<Usable, Vec<config::Diagnostic>> {
-        if self.node.is_data() {
-            return Record::read(&self.state_dir).load(&self.config_dir);
-        }
-        config::load(&self.config_dir, Scope::Cluster).map(|checked| Usable {
-            checked,
-            files: Vec::new(),
-            refused: Vec::new(),
-            ignored: Vec::new(),
-        })
+    put_in_force(settings, board, quorum, shards, list);
+    if plan.only.is_none() {
+        put_resync_in_force(settings, shards, plan.new.resync);
     }
+    log_adjusted(changes, refused)
+}
 
-    fn read_usable(&self) -> Result<Usable, ErrorReport> {
-        let files = self.load_usable().map_err(|mistakes| {
-            let first = mistakes.iter().find(|it| !it.id.is_warning());
-            let id = first.map_or(ErrorId::ConfigSyntax, |it| it.id);
-            let what = format!("the files in {} are not valid", self.config_dir.display());
-            let why = first.map_or_else(String::new, |it| match &it.place {
-                Some(place) => format!("{}:{}: {}", place.path, place.line, it.message),
-                None => it.message.clone(),
-            });
-            let next = resource_files::check_command(&self.config_dir);
-            ErrorReport::new(id, what, why).next(next)
-        })?;
-        for warning in &files.checked.warnings {
-            tracing::warn!("[{}] {}", warning.id.code(), warning.message);
-        }
-        let new = &files.checked.config;
-        // Paths and preferences are kept by node id, and this process keeps the ids that it started with.
-        let same = |id: NodeId| new.node_name(id) == self.config.node_name(id);
-        if ![NodeId::A, NodeId::B, self.node].into_iter().all(same) {
-            let what = "the files define other nodes than those that this daemon was started with";
-            let own = new.node_id(self.name()).filter(|it| it.is_data());
-            if let Some(place) = own.filter(|place| *place != self.node) {
-                let harm = of_place(self.name(), self.node, new.node_name(place.peer()));
-                let report = ErrorReport::new(ErrorId::ClusterShape, what, harm.why);
-                return Err(report.next(harm.next));
-            }
-            let why = "the nodes of a cluster cannot change while the daemon runs";
-            let next = "restart the daemons, one after the other";
-            return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
-        }
-        Ok(files)
+fn put_resync_in_force(settings: &Settings, shards: &Shards, new: ResyncConfig) {
+    // `parallel` needs no message: the resync monitor reads it every second.
+    if std::mem::replace(&mut *settings.resync(), new) == new {
+        return;
     }
+    let policy = ResyncPolicy {
+        rate: new.max_rate.resync_rate(),
+        guest_latency_target: new.guest_latency_target,
+        checksum_first: new.checksum_first,
+    };
+    for resource in settings.resources().all() {
+        let order = ResyncOrder::Configured(policy);
+        shards.admin(&resource, AdminRequest::Resync(order));
+    }
+}
 
-    /// Whether nothing of the resource runs on this node. If it is `removed` from the files, it must not be
-    /// recorded as up either: the next start would report it as missing.
-    pub(crate) fn is_away(&self, resource: &ResourceConfig, removed: bool) -> bool {
-        let up = self.board.read(|board| {
-            let controller = board.controller_state(resource.id());
-            controller.is_some_and(|it| it.up)
+/// The configuration that the files would give now.
+pub(crate) fn read_files(settings: &Settings) -> Result<Config, ErrorReport> {
+    Ok(read_usable(settings)?.checked.config)
+}
+
+/// Loads the files as a start of this node would.
+pub(crate) fn load_usable(settings: &Settings) -> Result<Usable, Vec<config::Diagnostic>> {
+    if settings.node().is_data() {
+        return Record::read(settings.state_dir()).load(settings.config_dir());
+    }
+    config::load(settings.config_dir(), Scope::Cluster).map(|checked| Usable {
+        checked,
+        files: Vec::new(),
+        refused: Vec::new(),
+        ignored: Vec::new(),
+    })
+}
+
+fn read_usable(settings: &Settings) -> Result<Usable, ErrorReport> {
+    let files = load_usable(settings).map_err(|mistakes| {
+        let first = mistakes.iter().find(|it| !it.id.is_warning());
+        let id = first.map_or(ErrorId::ConfigSyntax, |it| it.id);
+        let what = format!(
+            "the files in {} are not valid",
+            settings.config_dir().display()
+        );
+        let why = first.map_or_else(String::new, |it| match &it.place {
+            Some(place) => format!("{}:{}: {}", place.path, place.line, it.message),
+            None => it.message.clone(),
         });
-        self.presence(resource) == Presence::Away && !(removed && up)
+        let next = resource_files::check_command(settings.config_dir());
+        ErrorReport::new(id, what, why).next(next)
+    })?;
+    for warning in &files.checked.warnings {
+        tracing::warn!("[{}] {}", warning.id.code(), warning.message);
     }
-
-    /// Whether `path` leads to the device that `resource` already has for `key` (as [`Difference::Key`] names it).
-    /// If so, only the name of the device has changed.
-    pub(crate) fn is_in_use(&self, resource: &ResourceConfig, key: &str, path: &Path) -> bool {
-        let open = self
-            .board
-            .read(|board| board.shard_state(resource.id())?.devices.clone());
-        let Some(open) = open else {
-            let has = resource.device(key, self.node);
-            return has.is_some_and(|has| disk_users::is_same(has, path));
-        };
-        // Compares device numbers, since the old path may be gone or belong to another device by now.
-        let has = match resource.volume_key(key) {
-            Some((nr, "disk")) => open.disks.get(nr).copied(),
-            Some((_, "meta")) => Some(open.meta),
-            _ => None,
-        };
-        let there = std::fs::metadata(path).map(|it| DiskNumber::of(&it));
-        has.is_some() && has == there.ok()
-    }
-
-    /// What this process runs with: the configuration of its start, with the resources, protocol and resync
-    /// settings that were applied since.
-    pub(crate) fn config_in_force(&self) -> Config {
-        let mut config = self.config.clone();
-        config.net.protocol = self.net_protocol();
-        config.resync = *self.resync();
-        let resources = self.resources.all();
-        config.resources = resources.iter().map(|it| (**it).clone()).collect();
-        config
-    }
-
-    fn put_in_force(&self, list: Vec<ResourceConfig>) {
-        let configured = list.iter().map(|it| self.configured(it)).collect();
-        let access = NbdAccess {
-            has_default: list.len() == 1,
-            allowed: list
-                .iter()
-                .map(|it| (it.id(), it.nbd_allow.clone()))
-                .collect(),
-        };
-        // First, so that the lease of a new resource exists before the controller's first command for it.
-        self.resources.put(list.into_iter().map(Arc::new).collect());
-        for resource in self.resources.all() {
-            // Has no effect on a resource that is not up.
-            self.admin(&resource, AdminRequest::AheadTerms(resource.ahead));
-            let snapshot = resource.resync_snapshot == ResyncSnapshot::Lvm;
-            self.admin(&resource, AdminRequest::SnapshotFirst(snapshot));
+    let new = &files.checked.config;
+    // Paths and preferences are kept by node id, and this process keeps the ids that it started with.
+    let same = |id: NodeId| new.node_name(id) == settings.node_name(id);
+    if ![NodeId::A, NodeId::B, settings.node()]
+        .into_iter()
+        .all(same)
+    {
+        let what = "the files define other nodes than those that this daemon was started with";
+        let own = new.node_id(settings.name()).filter(|it| it.is_data());
+        if let Some(place) = own.filter(|place| *place != settings.node()) {
+            let harm = of_place(
+                settings.name(),
+                settings.node(),
+                new.node_name(place.peer()),
+            );
+            let report = ErrorReport::new(ErrorId::ClusterShape, what, harm.why);
+            return Err(report.next(harm.next));
         }
-        self.tell_controller(Input::Configured(configured));
-        self.command(ShardCommand::NbdAccess(Box::new(access)));
-        self.board.update(|_| ());
+        let why = "the nodes of a cluster cannot change while the daemon runs";
+        let next = "restart the daemons, one after the other";
+        return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
     }
+    Ok(files)
+}
 
-    pub(crate) fn configured(&self, resource: &ResourceConfig) -> Configured {
-        configured(resource, self.protocol_of(resource))
+/// Whether nothing of the resource runs on this node. If it is `removed` from the files, it must not be
+/// recorded as up either: the next start would report it as missing.
+pub(crate) fn is_away(board: &Board, resource: &ResourceConfig, removed: bool) -> bool {
+    let up = board.read(|board| {
+        let controller = board.controller_state(resource.id());
+        controller.is_some_and(|it| it.up)
+    });
+    board.presence(resource) == Presence::Away && !(removed && up)
+}
+
+/// Whether `path` leads to the device that `resource` already has for `key` (as [`Difference::Key`] names it).
+/// If so, only the name of the device has changed.
+pub(crate) fn is_in_use(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    key: &str,
+    path: &Path,
+) -> bool {
+    let open = board.read(|board| board.shard_state(resource.id())?.devices.clone());
+    let Some(open) = open else {
+        let has = resource.device(key, settings.node());
+        return has.is_some_and(|has| disk_users::is_same(has, path));
+    };
+    // Compares device numbers, since the old path may be gone or belong to another device by now.
+    let has = match resource.volume_key(key) {
+        Some((nr, "disk")) => open.disks.get(nr).copied(),
+        Some((_, "meta")) => Some(open.meta),
+        _ => None,
+    };
+    let there = std::fs::metadata(path).map(|it| DiskNumber::of(&it));
+    has.is_some() && has == there.ok()
+}
+
+/// What this process runs with: the configuration of its start, with the resources, protocol and resync
+/// settings that were applied since.
+pub(crate) fn config_in_force(settings: &Settings) -> Config {
+    let mut config = settings.config().clone();
+    config.net.protocol = settings.net_protocol();
+    config.resync = *settings.resync();
+    let resources = settings.resources().all();
+    config.resources = resources.iter().map(|it| (**it).clone()).collect();
+    config
+}
+
+fn put_in_force(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    shards: &Shards,
+    list: Vec<ResourceConfig>,
+) {
+    let configured = list.iter().map(|it| configured_now(settings, it)).collect();
+    let access = NbdAccess {
+        has_default: list.len() == 1,
+        allowed: list
+            .iter()
+            .map(|it| (it.id(), it.nbd_allow.clone()))
+            .collect(),
+    };
+    // First, so that the lease of a new resource exists before the controller's first command for it.
+    settings
+        .resources()
+        .put(list.into_iter().map(Arc::new).collect());
+    for resource in settings.resources().all() {
+        // Has no effect on a resource that is not up.
+        shards.admin(&resource, AdminRequest::AheadTerms(resource.ahead));
+        let snapshot = resource.resync_snapshot == ResyncSnapshot::Lvm;
+        shards.admin(&resource, AdminRequest::SnapshotFirst(snapshot));
     }
+    quorum.tell(Input::Configured(configured));
+    shards.send(ShardCommand::NbdAccess(Box::new(access)));
+    board.update(|_| ());
+}
+
+pub(crate) fn configured_now(settings: &Settings, resource: &ResourceConfig) -> Configured {
+    configured(resource, settings.protocol_of(resource))
 }
 
 /// Logs the changes that were applied, and the resources that refused theirs. `Err` names these.
@@ -445,17 +474,22 @@ fn blocks_min(resource: &ResourceConfig) -> u64 {
 }
 
 /// One difference and what `adjust` does about it. `None` if another difference already covers it.
-fn change(difference: &Difference, plan: &Plan<'_>, node: &Node) -> Option<ConfigChange> {
+fn change(
+    difference: &Difference,
+    plan: &Plan<'_>,
+    settings: &Settings,
+    board: &Board,
+) -> Option<ConfigChange> {
     if let Difference::Key {
         resource: Some(name),
         key,
         ..
     } = difference
         && let (Some(old), Some(new)) = (plan.in_force.resource(name), plan.new.resource(name))
-        && let old = &plan.with_free_paths(old, new, node.node)
+        && let old = &plan.with_free_paths(old, new, settings.node())
         && let Some((nr, own)) = old.volume_key(key)
         && nr >= old.volumes.len().min(new.volumes.len())
-        && let Some(effect) = node.effect_on_volumes(old, new)
+        && let Some(effect) = effect_on_volumes(board, old, new)
     {
         // One line for the whole volume instead of one for each of its keys.
         return (own == "id").then(|| ConfigChange {
@@ -465,10 +499,15 @@ fn change(difference: &Difference, plan: &Plan<'_>, node: &Node) -> Option<Confi
             effect,
         });
     }
-    Some(change_of(difference, plan, node))
+    Some(change_of(difference, plan, settings, board))
 }
 
-fn change_of(difference: &Difference, plan: &Plan<'_>, node: &Node) -> ConfigChange {
+fn change_of(
+    difference: &Difference,
+    plan: &Plan<'_>,
+    settings: &Settings,
+    board: &Board,
+) -> ConfigChange {
     let (in_force, new) = (plan.in_force, plan.new);
     let is_fixed = |name: &str, key: &str| {
         let (old, new) = (in_force.resource(name), new.resource(name));
@@ -514,7 +553,7 @@ fn change_of(difference: &Difference, plan: &Plan<'_>, node: &Node) -> ConfigCha
                 Some(name) if !is_busy(name) => ChangeEffect::Live,
                 Some(name) => match in_force.resource(name) {
                     Some(old) if old.is_live(key) => ChangeEffect::Live,
-                    Some(old) => of_device(old, plan, key, node),
+                    Some(old) => of_device(old, plan, key, settings, board),
                     None => ChangeEffect::WaitsForDown,
                 },
             },
@@ -523,24 +562,30 @@ fn change_of(difference: &Difference, plan: &Plan<'_>, node: &Node) -> ConfigCha
 }
 
 /// What happens to a changed key that cannot be applied while its resource is up.
-fn of_device(old: &ResourceConfig, plan: &Plan<'_>, key: &str, node: &Node) -> ChangeEffect {
+fn of_device(
+    old: &ResourceConfig,
+    plan: &Plan<'_>,
+    key: &str,
+    settings: &Settings,
+    board: &Board,
+) -> ChangeEffect {
     let Some(new) = plan.new.resource(&old.name) else {
         return ChangeEffect::WaitsForDown;
     };
-    let taken = plan.with_free_paths(old, new, node.node);
+    let taken = plan.with_free_paths(old, new, settings.node());
     // A restart under running guests applies every key but those that name a guest's disks, or the guest itself.
-    let has_guest = node.board.read(|board| Node::has_guest(board, old.id()));
+    let has_guest = board.read(|board| has_guest(board, old.id()));
     let renames_guest = has_guest && key == format!("{}.guest.domain", old.name);
     if !matches!(old.volume_key(key), Some((_, "disk" | "meta"))) && !renames_guest {
         return ChangeEffect::WaitsForRestart;
     }
-    if key.ends_with(".meta") && taken.meta(node.node) == new.meta(node.node) {
+    if key.ends_with(".meta") && taken.meta(settings.node()) == new.meta(settings.node()) {
         return ChangeEffect::Live;
     }
-    match new.device(key, node.node) {
+    match new.device(key, settings.node()) {
         // Only the peer's path has changed, or no disk is attached here.
-        Some(gets) if taken.device(key, node.node) == Some(gets) => ChangeEffect::Live,
-        Some(gets) if node.is_in_use(old, key, gets) => ChangeEffect::WaitsForRestart,
+        Some(gets) if taken.device(key, settings.node()) == Some(gets) => ChangeEffect::Live,
+        Some(gets) if is_in_use(settings, board, old, key, gets) => ChangeEffect::WaitsForRestart,
         // The old disk is still attached.
         Some(_) if key.ends_with(".disk") => ChangeEffect::WaitsForReplaceDisk,
         _ => ChangeEffect::WaitsForDown,

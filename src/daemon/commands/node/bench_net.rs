@@ -8,11 +8,10 @@
 //! Invariant: a measurement ends by itself on both sides, whatever happens to the other side, and holds at most
 //! [`STREAMS`] messages in memory on each.
 
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use replicator::admin::{
@@ -27,7 +26,8 @@ use crate::daemon::net::dial::words;
 use crate::daemon::net::forward::forget_at_the_end;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::settings::Settings;
 
 /// Connections that together use the full bandwidth: a single one is limited by one core on each side, or by its
 /// window.
@@ -66,220 +66,229 @@ const CLIENT_LOOK: Duration = Duration::from_millis(200);
 /// `TC_PRIO_BULK` (linux/pkt_sched.h): a kernel queue with priorities sends beacons and replicated writes first.
 const PRIORITY: i32 = 2;
 
-impl Node {
-    /// Measures the connection to `peer` for `time_ms`, at least 1 s and at most 60 s.
-    ///
-    /// # Errors
-    /// When the client is gone.
-    pub(crate) fn bench_net(
-        &self,
-        peer: &str,
-        time_ms: u64,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> io::Result<()> {
-        let time = Duration::from_millis(time_ms).clamp(TIME_MIN, TIME_MAX);
-        let report = self
-            .other_node(peer)
-            .and_then(|target| self.measure_way(target, time, asker, answers));
-        let report = report.map(|report| Response::Net(Box::new(report)));
-        answers.send(&report.unwrap_or_else(Response::Error))
-    }
+/// Measures the connection to `peer` for `time_ms`, at least 1 s and at most 60 s.
+///
+/// # Errors
+/// When the client is gone.
+pub(crate) fn bench_net(
+    settings: &Settings,
+    peers: &PeerClient,
+    peer: &str,
+    time_ms: u64,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let time = Duration::from_millis(time_ms).clamp(TIME_MIN, TIME_MAX);
+    let report = other_node(settings, peer)
+        .and_then(|target| measure_way(settings, peers, target, time, asker, answers));
+    let report = report.map(|report| Response::Net(Box::new(report)));
+    answers.send(&report.unwrap_or_else(Response::Error))
+}
 
-    fn other_node(&self, name: &str) -> Result<NodeId, ErrorReport> {
-        match self.config.node_id(name) {
-            Some(node) if node == self.node => {
-                let what = format!("{name} is the node that measures");
-                let why = "it can only measure the connection to another node";
-                Err(ErrorReport::new(ErrorId::NoSuchNode, what, why)
-                    .next("name another node: twinadm bench net PEER"))
-            }
-            Some(node) => Ok(node),
-            None => {
-                let what = format!("there is no node {name}");
-                Err(
-                    ErrorReport::new(ErrorId::NoSuchNode, what, "it is not configured")
-                        .next("twinadm quorum show lists the nodes"),
-                )
-            }
+fn other_node(settings: &Settings, name: &str) -> Result<NodeId, ErrorReport> {
+    match settings.config().node_id(name) {
+        Some(node) if node == settings.node() => {
+            let what = format!("{name} is the node that measures");
+            let why = "it can only measure the connection to another node";
+            Err(ErrorReport::new(ErrorId::NoSuchNode, what, why)
+                .next("name another node: twinadm bench net PEER"))
+        }
+        Some(node) => Ok(node),
+        None => {
+            let what = format!("there is no node {name}");
+            Err(
+                ErrorReport::new(ErrorId::NoSuchNode, what, "it is not configured")
+                    .next("twinadm quorum show lists the nodes"),
+            )
         }
     }
+}
 
-    fn measure_way(
-        &self,
-        target: NodeId,
-        time: Duration,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> Result<NetReport, ErrorReport> {
-        let name = self.config.node_name(target);
-        let tell = |answers: &mut dyn Answers, message: String| {
-            // [`Self::run`] notices when the client is gone.
-            answers.send(&Response::Progress { message }).ok();
-        };
-        let echo_time = time / 4;
-        let flood_time = time - echo_time;
-        let wire = self.open_way(target, ECHO, asker)?;
-        let ends = [wire.socket().local_addr(), wire.socket().peer_addr()];
-        let [from, to] = ends.map(|it| it.map_or("?".to_owned(), |it| it.ip().to_string()));
-        let mtu = getsockopt(wire.socket(), sockopt::IpMtu).ok();
-        tell(
-            answers,
-            format!("{name}: sending one small message at a time"),
-        );
-        let echo = self.run(target, vec![wire], ECHO, echo_time, answers)?;
-        let wires: Result<Vec<_>, _> = (0..STREAMS)
-            .map(|_| self.open_way(target, FLOOD, asker))
-            .collect();
-        let seconds = flood_time.as_secs_f64();
-        tell(
-            answers,
-            format!(
-                "{name}: sending as much as possible for {seconds:.0} s; replicated writes and resyncs use the same \
-                 link and may be slower"
-            ),
-        );
-        let throughput = self.run(target, wires?, FLOOD, flood_time, answers)?;
-        let end = |node: &str, address| NetEnd {
-            node: node.to_owned(),
-            address,
-        };
-        Ok(NetReport {
-            from: end(self.name(), from),
-            to: end(name, to),
-            mtu: mtu.and_then(|mtu| u32::try_from(mtu).ok()),
-            tls: self.security.as_ref().is_some_and(|it| it.covers_links()),
-            replicates: self.node.is_data() && target.is_data(),
-            echo,
-            throughput,
-        })
+fn measure_way(
+    settings: &Settings,
+    peers: &PeerClient,
+    target: NodeId,
+    time: Duration,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> Result<NetReport, ErrorReport> {
+    let name = settings.node_name(target);
+    let tell = |answers: &mut dyn Answers, message: String| {
+        // [`run`] notices when the client is gone.
+        answers.send(&Response::Progress { message }).ok();
+    };
+    let echo_time = time / 4;
+    let flood_time = time - echo_time;
+    let wire = open_way(settings, peers, target, ECHO, asker)?;
+    let ends = [wire.socket().local_addr(), wire.socket().peer_addr()];
+    let [from, to] = ends.map(|it| it.map_or("?".to_owned(), |it| it.ip().to_string()));
+    let mtu = getsockopt(wire.socket(), sockopt::IpMtu).ok();
+    tell(
+        answers,
+        format!("{name}: sending one small message at a time"),
+    );
+    let echo = run(settings, target, vec![wire], ECHO, echo_time, answers)?;
+    let wires: Result<Vec<_>, _> = (0..STREAMS)
+        .map(|_| open_way(settings, peers, target, FLOOD, asker))
+        .collect();
+    let seconds = flood_time.as_secs_f64();
+    tell(
+        answers,
+        format!(
+            "{name}: sending as much as possible for {seconds:.0} s; replicated writes and resyncs use the same \
+             link and may be slower"
+        ),
+    );
+    let throughput = run(settings, target, wires?, FLOOD, flood_time, answers)?;
+    let end = |node: &str, address| NetEnd {
+        node: node.to_owned(),
+        address,
+    };
+    Ok(NetReport {
+        from: end(settings.name(), from),
+        to: end(name, to),
+        mtu: mtu.and_then(|mtu| u32::try_from(mtu).ok()),
+        tls: peers.security().is_some_and(|it| it.covers_links()),
+        replicates: settings.node().is_data() && target.is_data(),
+        echo,
+        throughput,
+    })
+}
+
+/// Opens a connection on which `target` answers messages of this load.
+fn open_way(
+    settings: &Settings,
+    peers: &PeerClient,
+    target: NodeId,
+    load: Load,
+    asker: Asker,
+) -> Result<Wire, ErrorReport> {
+    let clear = peers.security().is_some_and(|it| !it.covers_links());
+    let verb = Verb::AnswerNet {
+        message_bytes: load.message_len as u64,
+        clear,
+    };
+    let mut wire = peers.call(target, &Request::from(verb), asker)?;
+    let greeted = wire.first_answer(SILENCE_MAX).and_then(|greeting| {
+        prepare(&wire)?;
+        setsockopt(wire.socket(), sockopt::Priority, &PRIORITY)?;
+        forget_at_the_end(wire.socket())?;
+        Ok(greeting)
+    });
+    match greeted {
+        Ok(Response::Progress { .. }) if clear => Ok(Wire::Clear(wire.into_parts().1)),
+        Ok(Response::Progress { .. }) => Ok(wire),
+        Ok(Response::Error(report)) if report.id != ErrorId::BadRequest.code() => Err(report),
+        Ok(_) => Err(does_not_know(settings, target)),
+        Err(error) => Err(cut(settings, target, &error)),
     }
+}
 
-    /// Opens a connection on which `target` answers messages of this load.
-    fn open_way(&self, target: NodeId, load: Load, asker: Asker) -> Result<Wire, ErrorReport> {
-        let clear = self.security.as_ref().is_some_and(|it| !it.covers_links());
-        let verb = Verb::AnswerNet {
-            message_bytes: load.message_len as u64,
-            clear,
-        };
-        let mut wire = self.call(target, &Request::from(verb), asker)?;
-        let greeted = wire.first_answer(SILENCE_MAX).and_then(|greeting| {
-            prepare(&wire)?;
-            setsockopt(wire.socket(), sockopt::Priority, &PRIORITY)?;
-            forget_at_the_end(wire.socket())?;
-            Ok(greeting)
-        });
-        match greeted {
-            Ok(Response::Progress { .. }) if clear => Ok(Wire::Clear(wire.into_parts().1)),
-            Ok(Response::Progress { .. }) => Ok(wire),
-            Ok(Response::Error(report)) if report.id != ErrorId::BadRequest.code() => Err(report),
-            Ok(_) => Err(self.does_not_know(target)),
-            Err(error) => Err(self.cut(target, &error)),
+fn does_not_know(settings: &Settings, target: NodeId) -> ErrorReport {
+    let name = settings.node_name(target);
+    let what = format!("the connection to {name} cannot be measured");
+    let why = format!("the daemon of {name} is older and does not support this");
+    ErrorReport::new(ErrorId::BadRequest, what, why)
+        .next(format!("install this version of twinblk on {name}, too"))
+}
+
+fn cut(settings: &Settings, target: NodeId, error: &io::Error) -> ErrorReport {
+    let name = settings.node_name(target);
+    let what = format!("{name} disconnected during the measurement");
+    ErrorReport::new(ErrorId::DaemonGone, what, words(error))
+        .next(format!(
+            "check whether its daemon runs, and the link to {name}"
+        ))
+        .next("then measure again: nothing was changed")
+}
+
+/// Sends `load` on all connections for `time`. The first tenth does not count, since TCP is still speeding up.
+fn run(
+    settings: &Settings,
+    target: NodeId,
+    wires: Vec<Wire>,
+    load: Load,
+    time: Duration,
+    answers: &dyn Answers,
+) -> Result<NetCase, ErrorReport> {
+    let streams = wires.len();
+    let now = clock::now();
+    let span = Span {
+        from: now.plus(time / 10),
+        until: now.plus(time),
+    };
+    let stop = AtomicBool::new(false);
+    let (done, results) = sync_channel(streams);
+    let mut latencies = Histogram::default();
+    let mut failed = None;
+    thread::scope(|scope| {
+        for mut wire in wires {
+            let (done, stop) = (done.clone(), &stop);
+            scope.spawn(move || done.send(measure(&mut wire, load, span, stop)));
         }
-    }
-
-    fn does_not_know(&self, target: NodeId) -> ErrorReport {
-        let name = self.config.node_name(target);
-        let what = format!("the connection to {name} cannot be measured");
-        let why = format!("the daemon of {name} is older and does not support this");
-        ErrorReport::new(ErrorId::BadRequest, what, why)
-            .next(format!("install this version of twinblk on {name}, too"))
-    }
-
-    fn cut(&self, target: NodeId, error: &io::Error) -> ErrorReport {
-        let name = self.config.node_name(target);
-        let what = format!("{name} disconnected during the measurement");
-        ErrorReport::new(ErrorId::DaemonGone, what, words(error))
-            .next(format!(
-                "check whether its daemon runs, and the link to {name}"
-            ))
-            .next("then measure again: nothing was changed")
-    }
-
-    /// Sends `load` on all connections for `time`. The first tenth does not count, since TCP is still speeding up.
-    fn run(
-        &self,
-        target: NodeId,
-        wires: Vec<Wire>,
-        load: Load,
-        time: Duration,
-        answers: &dyn Answers,
-    ) -> Result<NetCase, ErrorReport> {
-        let streams = wires.len();
-        let now = clock::now();
-        let span = Span {
-            from: now.plus(time / 10),
-            until: now.plus(time),
-        };
-        let stop = AtomicBool::new(false);
-        let (done, results) = sync_channel(streams);
-        let mut latencies = Histogram::default();
-        let mut failed = None;
-        thread::scope(|scope| {
-            for mut wire in wires {
-                let (done, stop) = (done.clone(), &stop);
-                scope.spawn(move || done.send(measure(&mut wire, load, span, stop)));
-            }
-            drop(done);
-            loop {
-                match results.recv_timeout(CLIENT_LOOK) {
-                    Ok(Ok(more)) => latencies.merge(&more),
-                    Ok(Err(error)) => {
-                        stop.store(true, Ordering::Relaxed);
-                        failed.get_or_insert(error);
-                    }
-                    Err(RecvTimeoutError::Timeout) if answers.is_gone() => {
-                        stop.store(true, Ordering::Relaxed);
-                    }
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Err(RecvTimeoutError::Disconnected) => break,
+        drop(done);
+        loop {
+            match results.recv_timeout(CLIENT_LOOK) {
+                Ok(Ok(more)) => latencies.merge(&more),
+                Ok(Err(error)) => {
+                    stop.store(true, Ordering::Relaxed);
+                    failed.get_or_insert(error);
                 }
+                Err(RecvTimeoutError::Timeout) if answers.is_gone() => {
+                    stop.store(true, Ordering::Relaxed);
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
             }
-        });
-        if let Some(error) = failed {
-            return Err(self.cut(target, &error));
         }
-        let seconds = span.until.since(span.from).as_secs_f64();
-        Ok(case(&latencies, load, streams, seconds))
+    });
+    if let Some(error) = failed {
+        return Err(cut(settings, target, &error));
     }
+    let seconds = span.until.since(span.from).as_secs_f64();
+    Ok(case(&latencies, load, streams, seconds))
+}
 
-    /// Answers the messages of another node until that node closes the connection.
-    ///
-    /// # Errors
-    /// When it is gone.
-    pub(crate) fn answer_net(
-        &self,
-        message_bytes: u64,
-        clear: bool,
-        answers: &mut dyn Answers,
-    ) -> io::Result<()> {
-        let len = usize::try_from(message_bytes).unwrap_or(usize::MAX);
-        if !(1..=MESSAGE_LEN_MAX).contains(&len) || answers.wire().is_none() {
-            let what = "only another node can request this, and only for short messages";
-            let why = format!(
-                "the request is for {message_bytes} bytes, and comes from another program or version"
-            );
-            let report = ErrorReport::new(ErrorId::BadRequest, what, why);
-            return answers.send(&Response::Error(report.next("twinadm bench net PEER")));
-        }
-        let Some(_permit) = ConnectionPermit::take(&self.measured, ANSWERED_MAX) else {
-            let what = format!("{} is already answering other measurements", self.name());
-            let why = format!("{ANSWERED_MAX} connections are open for them");
-            let report = ErrorReport::new(ErrorId::Busy, what, why);
-            return answers.send(&Response::Error(report));
-        };
-        let message = "messages are answered from now on".to_owned();
-        answers.send(&Response::Progress { message })?;
-        let Some(wire) = answers.wire() else {
-            return Ok(());
-        };
-        prepare(wire)?;
-        let deadline = clock::now().plus(TIME_MAX + SILENCE_MAX);
-        if clear {
-            answer(&mut wire.socket(), len, deadline)
-        } else {
-            answer(wire, len, deadline)
-        }
+/// Answers the messages of another node until that node closes the connection.
+///
+/// # Errors
+/// When it is gone.
+pub(crate) fn answer_net(
+    settings: &Settings,
+    peers: &PeerClient,
+    message_bytes: u64,
+    clear: bool,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let len = usize::try_from(message_bytes).unwrap_or(usize::MAX);
+    if !(1..=MESSAGE_LEN_MAX).contains(&len) || answers.wire().is_none() {
+        let what = "only another node can request this, and only for short messages";
+        let why = format!(
+            "the request is for {message_bytes} bytes, and comes from another program or version"
+        );
+        let report = ErrorReport::new(ErrorId::BadRequest, what, why);
+        return answers.send(&Response::Error(report.next("twinadm bench net PEER")));
+    }
+    let Some(_permit) = ConnectionPermit::take(peers.measured(), ANSWERED_MAX) else {
+        let what = format!(
+            "{} is already answering other measurements",
+            settings.name()
+        );
+        let why = format!("{ANSWERED_MAX} connections are open for them");
+        let report = ErrorReport::new(ErrorId::Busy, what, why);
+        return answers.send(&Response::Error(report));
+    };
+    let message = "messages are answered from now on".to_owned();
+    answers.send(&Response::Progress { message })?;
+    let Some(wire) = answers.wire() else {
+        return Ok(());
+    };
+    prepare(wire)?;
+    let deadline = clock::now().plus(TIME_MAX + SILENCE_MAX);
+    if clear {
+        answer(&mut wire.socket(), len, deadline)
+    } else {
+        answer(wire, len, deadline)
     }
 }
 

@@ -10,12 +10,21 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, Status};
 use replicator::types::Role;
 
+use super::maintenance::change_automation;
 use crate::config::{GuestConfig, ResourceConfig};
+use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
+use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::progress::Voice;
-use crate::daemon::commands::role::move_resource::starts_by_hand;
+use crate::daemon::commands::role::move_resource::{
+    Mover, clients_left_behind, guest_left_off, starts_by_hand,
+};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Answers;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::state::automation::AutomationFile;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 use crate::guests::Stop;
 
 /// What happened to the resources that were served.
@@ -32,25 +41,44 @@ struct Drained {
     off: Vec<(String, ErrorReport)>,
 }
 
-impl Node {
+/// The command `node drain`.
+pub(crate) struct Drain<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) quorum: &'a QuorumHandle,
+    pub(crate) peers: &'a PeerClient,
+    pub(crate) mover: &'a Mover,
+    pub(crate) automation_file: &'a AutomationFile,
+}
+
+impl Drain<'_> {
     /// Sets standby first, so that nothing comes back meanwhile; then moves one resource after the other.
-    pub(crate) fn node_drain(
-        &self,
-        timeout: Option<Duration>,
-        answers: &mut dyn Answers,
-    ) -> Outcome {
-        let standby = self.change_automation(|now| now.standby = true);
-        let mut changed = standby.map_err(|report| self.or_move_each(report))?;
+    pub(crate) fn run(&self, timeout: Option<Duration>, answers: &mut dyn Answers) -> Outcome {
+        let standby = change_automation(
+            self.settings,
+            self.board,
+            self.quorum,
+            self.automation_file,
+            |now| now.standby = true,
+        );
+        let mut changed = standby.map_err(|report| or_move_each(self.settings, report))?;
         if self
-            .ask_peer(None)
-            .is_some_and(|peer| self.needs_this_node(&peer))
+            .peers
+            .peer_status(None)
+            .is_some_and(|peer| needs_this_node(self.settings, self.board, &peer))
         {
             if changed {
-                self.change_automation(|now| now.standby = false)?;
+                change_automation(
+                    self.settings,
+                    self.board,
+                    self.quorum,
+                    self.automation_file,
+                    |now| now.standby = false,
+                )?;
             }
-            return Err(self.nobody_left());
+            return Err(nobody_left(self.settings));
         }
-        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
+        let (node, peer) = (self.settings.name(), self.settings.peer_name());
         let each = timeout.unwrap_or(ORDER_TIMEOUT).min(ORDER_TIMEOUT);
         let drained = self.move_all(peer, each, &mut Voice::new(answers));
         let moved = drained.moved;
@@ -64,15 +92,15 @@ impl Node {
             report.why += &left_off;
             Err(report)
         };
-        if let Err(mut report) = self.check_drains() {
+        if let Err(mut report) = check_drains(self.settings, self.automation_file) {
             report.why += &format!("; {moved} moved to {peer} before that");
             return refuse(report);
         }
         if !drained.stay.is_empty() {
-            return refuse(self.still_serves(&drained.stay, &drained.off));
+            return refuse(still_serves(self.settings, &drained.stay, &drained.off));
         }
         if !drained.off.is_empty() {
-            return refuse(self.do_not_run(&drained.off));
+            return refuse(do_not_run(self.settings, &drained.off));
         }
         let left = match drained.cut_off.is_empty() {
             true => String::new(),
@@ -91,18 +119,6 @@ impl Node {
         )
     }
 
-    /// Adds the way that is left if standby cannot be recorded: a `move` does not need that.
-    fn or_move_each(&self, mut report: ErrorReport) -> ErrorReport {
-        if self.node.is_data() {
-            let peer = self.config.node_name(self.node.peer());
-            // `ErrorReport::next` would replace the general steps of this error.
-            report.next.push(format!(
-                "or move each resource by itself: twinadm move RES {peer}"
-            ));
-        }
-        report
-    }
-
     /// Moves all resources to the peer, also one that arrives meanwhile by an earlier order. One that comes back
     /// because its guest did not start there is not moved again. All guests boot at the same time, and are waited for
     /// together.
@@ -110,25 +126,28 @@ impl Node {
         let mut drained = Drained::default();
         let mut tried = BTreeSet::new();
         let mut awaited = Vec::new();
-        while self.check_drains().is_ok() {
-            let mut serving = self.serving();
+        while check_drains(self.settings, self.automation_file).is_ok() {
+            let mut serving = serving(self.settings, self.board);
             serving.retain(|it| tried.insert(it.id()));
             if serving.is_empty() {
                 break;
             }
             for (index, resource) in serving.iter().enumerate() {
-                if self.check_drains().is_err() {
+                if check_drains(self.settings, self.automation_file).is_err() {
                     break;
                 }
                 let name = &resource.name;
                 let place = format!("{} of {}", index + 1, serving.len());
                 voice.tell(format!("{place}: moving {name} to {peer}"));
-                let clients = self.clients_left_behind(resource);
-                let stop = self.migrate_or(Stop::Asked, resource);
-                let guest = self.await_guest(stop, resource);
-                let left_off = self.guest_left_off(stop, resource);
-                let drains = || self.check_drains();
-                match self.move_volume(stop, resource, peer, Some(each), voice, drains) {
+                let clients = clients_left_behind(self.settings, self.board, resource);
+                let stop = migrate_or(self.board, Stop::Asked, resource);
+                let guest = await_guest(self.settings, self.board, stop, resource);
+                let left_off = guest_left_off(self.board, stop, resource);
+                let drains = || check_drains(self.settings, self.automation_file);
+                match self
+                    .mover
+                    .move_volume(stop, resource, peer, Some(each), voice, drains)
+                {
                     Ok(_) => {
                         awaited.extend(guest);
                         drained.moved += 1;
@@ -141,7 +160,7 @@ impl Node {
                         }
                     }
                     // Its migration failed after the volume had moved.
-                    Err(report) if stop == Stop::Migrates && !self.serves(resource) => {
+                    Err(report) if stop == Stop::Migrates && !serves(self.board, resource) => {
                         voice.tell(format!("{}: {}", report.what, report.why));
                         drained.moved += 1;
                         drained.off.push((name.clone(), report));
@@ -153,7 +172,7 @@ impl Node {
                 }
             }
         }
-        for astray in self.see_guests_start(awaited, voice) {
+        for astray in see_guests_start(self.settings, self.board, self.peers, awaited, voice) {
             let (name, report) = (astray.resource.name.clone(), astray.report);
             voice.tell(format!("{}: {}", report.what, report.why));
             match astray.is_back {
@@ -166,104 +185,116 @@ impl Node {
         }
         drained
     }
+}
 
-    /// Refuses to go on once `node resume` has ended the standby: perhaps the other node should have been drained. A
-    /// client that is gone changes nothing, since its connection may just have failed.
-    fn check_drains(&self) -> Result<(), ErrorReport> {
-        if self.automation.now().standby {
-            return Ok(());
-        }
-        let node = self.name();
-        let what = format!("{node} is not drained");
-        let why = "`node resume` has ended its standby meanwhile";
-        Err(ErrorReport::new(ErrorId::NotDrained, what, why)
-            .next("to see where each resource is now: twinadm status")
-            .next(format!("to move one back: twinadm move RESOURCE {node}")))
+/// Adds the way that is left if standby cannot be recorded: a `move` does not need that.
+fn or_move_each(settings: &Settings, mut report: ErrorReport) -> ErrorReport {
+    if settings.node().is_data() {
+        let peer = settings.peer_name();
+        // `ErrorReport::next` would replace the general steps of this error.
+        report.next.push(format!(
+            "or move each resource by itself: twinadm move RES {peer}"
+        ));
     }
+    report
+}
 
-    fn serving(&self) -> Vec<Arc<ResourceConfig>> {
-        let mut all = self.resources.all();
-        all.retain(|it| self.serves(it));
-        all
+/// Refuses to go on once `node resume` has ended the standby: perhaps the other node should have been drained. A
+/// client that is gone changes nothing, since its connection may just have failed.
+fn check_drains(settings: &Settings, automation_file: &AutomationFile) -> Result<(), ErrorReport> {
+    if automation_file.now().standby {
+        return Ok(());
     }
+    let node = settings.name();
+    let what = format!("{node} is not drained");
+    let why = "`node resume` has ended its standby meanwhile";
+    Err(ErrorReport::new(ErrorId::NotDrained, what, why)
+        .next("to see where each resource is now: twinadm status")
+        .next(format!("to move one back: twinadm move RESOURCE {node}")))
+}
 
-    fn serves(&self, resource: &ResourceConfig) -> bool {
-        self.engine(resource, |engine| engine.role == Role::Primary)
-    }
+fn serving(settings: &Settings, board: &Board) -> Vec<Arc<ResourceConfig>> {
+    let mut all = settings.resources().all();
+    all.retain(|it| serves(board, it));
+    all
+}
 
-    /// Whether the peer says that it is in standby; `None` if it does not answer.
-    pub(crate) fn peer_is_drained(&self) -> Option<bool> {
-        Some(self.ask_peer(None)?.cluster.standby)
-    }
+fn serves(board: &Board, resource: &ResourceConfig) -> bool {
+    board.engine(resource, |engine| engine.role == Role::Primary)
+}
 
-    /// Whether the peer is in standby, too, while either node serves something: then this node must not be drained.
-    fn needs_this_node(&self, peer: &Status) -> bool {
-        let mut theirs = peer.resources.iter();
-        let serves = theirs.any(|it| it.role == Some(Role::Primary));
-        peer.cluster.standby && (serves || !self.serving().is_empty())
-    }
+/// Whether the peer says that it is in standby; `None` if it does not answer.
+pub(crate) fn peer_is_drained(peers: &PeerClient) -> Option<bool> {
+    Some(peers.peer_status(None)?.cluster.standby)
+}
 
-    fn nobody_left(&self) -> ErrorReport {
-        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
-        let what = format!("{node} is not drained");
-        let why = format!(
-            "{peer} is in standby, too: if resources moved there, no node could take them over"
-        );
-        ErrorReport::new(ErrorId::NotDrained, what, why)
-            .next(format!("twinadm node resume {peer}"))
-            .next(format!("then: twinadm node drain {node}"))
-    }
+/// Whether the peer is in standby, too, while either node serves something: then this node must not be drained.
+fn needs_this_node(settings: &Settings, board: &Board, peer: &Status) -> bool {
+    let mut theirs = peer.resources.iter();
+    let serves = theirs.any(|it| it.role == Some(Role::Primary));
+    peer.cluster.standby && (serves || !serving(settings, board).is_empty())
+}
 
-    fn do_not_run(&self, off: &[(String, ErrorReport)]) -> ErrorReport {
-        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
-        let names: Vec<_> = off.iter().map(|(name, _)| name.as_str()).collect();
-        let reasons: Vec<_> = off
-            .iter()
-            .map(|(name, report)| format!("{name}: {}", report.why))
-            .collect();
-        let what = format!(
-            "{node} is in standby and serves nothing, but {peer} does not run the guests of {}",
-            names.join(", ")
-        );
-        // The same id as for a single `move` that only gave up waiting.
-        let is_slow = |(_, it): &(String, ErrorReport)| it.id == ErrorId::TimedOut.code();
-        let id = match off.iter().all(is_slow) {
-            true => ErrorId::TimedOut,
-            false => ErrorId::GuestNotStarted,
-        };
-        let report = ErrorReport::new(id, what, reasons.join("; "));
-        let steps = off.first().map(|(_, first)| first.next.as_slice());
-        let steps = steps.unwrap_or_default().iter().cloned();
-        steps.fold(report, ErrorReport::next)
-    }
+fn nobody_left(settings: &Settings) -> ErrorReport {
+    let (node, peer) = (settings.name(), settings.peer_name());
+    let what = format!("{node} is not drained");
+    let why = format!(
+        "{peer} is in standby, too: if resources moved there, no node could take them over"
+    );
+    ErrorReport::new(ErrorId::NotDrained, what, why)
+        .next(format!("twinadm node resume {peer}"))
+        .next(format!("then: twinadm node drain {node}"))
+}
 
-    /// `off`: resources that did move, but whose guests do not run on the peer.
-    fn still_serves(
-        &self,
-        stay: &[(String, ErrorReport)],
-        off: &[(String, ErrorReport)],
-    ) -> ErrorReport {
-        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
-        let names = |all: &[(String, ErrorReport)]| {
-            let names: Vec<_> = all.iter().map(|(name, _)| name.as_str()).collect();
-            names.join(", ")
-        };
-        let reasons: Vec<_> = stay
-            .iter()
-            .chain(off)
-            .map(|(name, report)| format!("{name}: {}", report.why))
-            .collect();
-        let mut what = format!("{node} is in standby and still serves {}", names(stay));
-        if !off.is_empty() {
-            what += &format!("; {peer} does not run the guests of {}", names(off));
-        }
-        let mut report = ErrorReport::new(ErrorId::NotDrained, what, reasons.join("; "));
-        let steps = stay.first().map(|(_, first)| first.next.as_slice());
-        for step in steps.unwrap_or_default() {
-            report = report.next(step.clone());
-        }
-        report
-            .next(format!("then: twinadm node drain {node}"))
-            .next(format!("or cancel the standby: twinadm node resume {node}"))
+fn do_not_run(settings: &Settings, off: &[(String, ErrorReport)]) -> ErrorReport {
+    let (node, peer) = (settings.name(), settings.peer_name());
+    let names: Vec<_> = off.iter().map(|(name, _)| name.as_str()).collect();
+    let reasons: Vec<_> = off
+        .iter()
+        .map(|(name, report)| format!("{name}: {}", report.why))
+        .collect();
+    let what = format!(
+        "{node} is in standby and serves nothing, but {peer} does not run the guests of {}",
+        names.join(", ")
+    );
+    // The same id as for a single `move` that only gave up waiting.
+    let is_slow = |(_, it): &(String, ErrorReport)| it.id == ErrorId::TimedOut.code();
+    let id = match off.iter().all(is_slow) {
+        true => ErrorId::TimedOut,
+        false => ErrorId::GuestNotStarted,
+    };
+    let report = ErrorReport::new(id, what, reasons.join("; "));
+    let steps = off.first().map(|(_, first)| first.next.as_slice());
+    let steps = steps.unwrap_or_default().iter().cloned();
+    steps.fold(report, ErrorReport::next)
+}
+
+/// `off`: resources that did move, but whose guests do not run on the peer.
+fn still_serves(
+    settings: &Settings,
+    stay: &[(String, ErrorReport)],
+    off: &[(String, ErrorReport)],
+) -> ErrorReport {
+    let (node, peer) = (settings.name(), settings.peer_name());
+    let names = |all: &[(String, ErrorReport)]| {
+        let names: Vec<_> = all.iter().map(|(name, _)| name.as_str()).collect();
+        names.join(", ")
+    };
+    let reasons: Vec<_> = stay
+        .iter()
+        .chain(off)
+        .map(|(name, report)| format!("{name}: {}", report.why))
+        .collect();
+    let mut what = format!("{node} is in standby and still serves {}", names(stay));
+    if !off.is_empty() {
+        what += &format!("; {peer} does not run the guests of {}", names(off));
     }
+    let mut report = ErrorReport::new(ErrorId::NotDrained, what, reasons.join("; "));
+    let steps = stay.first().map(|(_, first)| first.next.as_slice());
+    for step in steps.unwrap_or_default() {
+        report = report.next(step.clone());
+    }
+    report
+        .next(format!("then: twinadm node drain {node}"))
+        .next(format!("or cancel the standby: twinadm node resume {node}"))
 }

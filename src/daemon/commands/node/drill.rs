@@ -8,101 +8,112 @@ use replicator::admin::{
 use replicator::io::clock;
 use replicator::types::NodeId;
 
+use crate::daemon::commands::checks::asker_words;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::peer::relay::Kept;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::peer::relay::{Kept, PeerClient};
+use crate::daemon::state::settings::Settings;
 
-impl Node {
-    /// Whether a drill cuts this node off from the others just now.
-    pub(crate) fn is_cut_off(&self) -> bool {
-        self.isolation.holds(clock::now())
-    }
-
-    /// Carried out by the node that will be cut off. It sends the same order to the others, which only note it.
-    pub(crate) fn drill_isolate(&self, name: &str, time: Duration, asker: Asker) -> Outcome {
-        let seconds = time.as_secs_f64();
-        let what = || format!("{name} is not cut off");
-        let refused = |why: String| ErrorReport::new(ErrorId::DrillRefused, what(), why);
-        if name != self.name() {
-            // Only the node itself can announce that it will be cut off.
-            if asker
-                .relayed_by
-                .is_none_or(|by| self.config.node_name(by) != name)
-            {
-                return Err(refused(format!("only {name} itself can do that")));
-            }
-            let now = clock::now();
-            if !self.isolation.note_other(now, now.plus(DRILL_DELAY + time)) {
-                return Err(refused(format!(
-                    "{} reports that another drill is running",
-                    self.name()
-                )));
-            }
-            let text =
-                format!("{name} is cut off from the other nodes for {seconds} s, on purpose");
-            tracing::warn!("drill: {text}");
-            return done(true, text);
-        }
-        if !drill_time_is_sane(time) {
-            return Err(refused(format!("a drill cannot last {seconds} s")));
-        }
-        let others: Vec<NodeId> = [NodeId::A, NodeId::B]
-            .into_iter()
-            .filter(|node| *node != self.node)
-            .collect();
-        // The first one would have to serve, so it is asked what would happen.
-        let Some(&left) = others.first() else {
-            return Err(refused("there is no other node".to_owned()));
-        };
-        let kill = name.to_owned();
-        match self.ask_other(left, Verb::WhatIf { kill }, asker)? {
-            Response::WhatIf(report) => match harm(&report) {
-                None => {}
-                Some(why) => return Err(refused(why)),
-            },
-            _ => return Err(self.not_understood(left)),
-        }
-        for other in others {
-            let verb = Verb::DrillIsolate {
-                isolated: name.to_owned(),
-                time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
-            };
-            self.ask_other(other, verb, asker)?;
+/// Carried out by the node that will be cut off. It sends the same order to the others, which only note it.
+pub(crate) fn drill_isolate(
+    settings: &Settings,
+    peers: &PeerClient,
+    name: &str,
+    time: Duration,
+    asker: Asker,
+) -> Outcome {
+    let seconds = time.as_secs_f64();
+    let what = || format!("{name} is not cut off");
+    let refused = |why: String| ErrorReport::new(ErrorId::DrillRefused, what(), why);
+    if name != settings.name() {
+        // Only the node itself can announce that it will be cut off.
+        if asker
+            .relayed_by
+            .is_none_or(|by| settings.node_name(by) != name)
+        {
+            return Err(refused(format!("only {name} itself can do that")));
         }
         let now = clock::now();
-        if !self.isolation.begin(now, now.plus(DRILL_DELAY), time) {
-            return Err(refused("a drill is already running".to_owned()));
+        if !peers
+            .isolation()
+            .note_other(now, now.plus(DRILL_DELAY + time))
+        {
+            return Err(refused(format!(
+                "{} reports that another drill is running",
+                settings.name()
+            )));
         }
-        let text = format!("{name} is cut off from the other nodes for {seconds} s");
-        tracing::warn!("drill: {text}, by order of {}", self.asker_words(asker));
-        done(true, text)
+        let text = format!("{name} is cut off from the other nodes for {seconds} s, on purpose");
+        tracing::warn!("drill: {text}");
+        return done(true, text);
     }
-
-    /// Passes a request to another node and returns its final answer. Its refusal is returned as an error.
-    fn ask_other(&self, node: NodeId, verb: Verb, asker: Asker) -> Result<Response, ErrorReport> {
-        let request = Request {
-            verb,
-            node: Some(self.config.node_name(node).to_owned()),
-            timeout_ms: None,
+    if !drill_time_is_sane(time) {
+        return Err(refused(format!("a drill cannot last {seconds} s")));
+    }
+    let others: Vec<NodeId> = [NodeId::A, NodeId::B]
+        .into_iter()
+        .filter(|node| *node != settings.node())
+        .collect();
+    // The first one would have to serve, so it is asked what would happen.
+    let Some(&left) = others.first() else {
+        return Err(refused("there is no other node".to_owned()));
+    };
+    let kill = name.to_owned();
+    match ask_other(settings, peers, left, Verb::WhatIf { kill }, asker)? {
+        Response::WhatIf(report) => match harm(&report) {
+            None => {}
+            Some(why) => return Err(refused(why)),
+        },
+        _ => return Err(not_understood(settings, left)),
+    }
+    for other in others {
+        let verb = Verb::DrillIsolate {
+            isolated: name.to_owned(),
+            time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
         };
-        let mut kept = Kept::default();
-        let passed = self.pass_on(node, &request, asker, &mut kept);
-        match (passed, kept.0) {
-            (Ok(()), Some(Response::Error(report))) => Err(report),
-            (Ok(()), Some(response)) => Ok(response),
-            _ => Err(self.not_understood(node)),
-        }
+        ask_other(settings, peers, other, verb, asker)?;
     }
+    let now = clock::now();
+    if !peers.isolation().begin(now, now.plus(DRILL_DELAY), time) {
+        return Err(refused("a drill is already running".to_owned()));
+    }
+    let text = format!("{name} is cut off from the other nodes for {seconds} s");
+    tracing::warn!(
+        "drill: {text}, by order of {}",
+        asker_words(settings, asker)
+    );
+    done(true, text)
+}
 
-    fn not_understood(&self, node: NodeId) -> ErrorReport {
-        let what = format!("{} is not cut off", self.name());
-        let why = format!(
-            "{} did not say what would happen to its resources",
-            self.config.node_name(node)
-        );
-        ErrorReport::new(ErrorId::DrillRefused, what, why)
+/// Passes a request to another node and returns its final answer. Its refusal is returned as an error.
+fn ask_other(
+    settings: &Settings,
+    peers: &PeerClient,
+    node: NodeId,
+    verb: Verb,
+    asker: Asker,
+) -> Result<Response, ErrorReport> {
+    let request = Request {
+        verb,
+        node: Some(settings.node_name(node).to_owned()),
+        timeout_ms: None,
+    };
+    let mut kept = Kept::default();
+    let passed = peers.pass_on(node, &request, asker, &mut kept);
+    match (passed, kept.0) {
+        (Ok(()), Some(Response::Error(report))) => Err(report),
+        (Ok(()), Some(response)) => Ok(response),
+        _ => Err(not_understood(settings, node)),
     }
+}
+
+fn not_understood(settings: &Settings, node: NodeId) -> ErrorReport {
+    let what = format!("{} is not cut off", settings.name());
+    let why = format!(
+        "{} did not say what would happen to its resources",
+        settings.node_name(node)
+    );
+    ErrorReport::new(ErrorId::DrillRefused, what, why)
 }
 
 /// What speaks against a drill: resources that are served now and would not be any more, and guests that it would kill

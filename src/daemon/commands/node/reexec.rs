@@ -5,8 +5,7 @@
 //! current files, and these give no running resource another disk. From then on writes cannot be suspended here,
 //! since the next run would let them go on.
 
-use std::io;
-use std::io::Read;
+use std::io::{self, Read};
 use std::mem::ManuallyDrop;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -20,18 +19,29 @@ use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::{Role, VoterSet};
 
+use super::adjust::{self, config_in_force, is_away, load_usable};
+use super::hung_disk::hanging_disk;
 use crate::config::{Config, ResourceConfig};
-use crate::daemon::commands::resource::suspend_io::Passing;
+use crate::daemon::commands::disk::attach::needs_peers_disk;
+use crate::daemon::commands::guest::stop::has_guest;
+use crate::daemon::commands::resource::idle_clients::{
+    forget_idle_clients, idle_clients, idle_passed_on,
+};
+use crate::daemon::commands::resource::suspend_io::{Passing, check_not_suspended};
 use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::role::majority::votes_seen;
+use crate::daemon::commands::volume::add::size_in_force;
 use crate::daemon::net::request::Answers;
 use crate::daemon::os::subprocess::ends_within;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::preflight::prepare::held_ports;
 use crate::daemon::preflight::restart_changes::{Harm, Runs, harms};
+use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::quorum::store::StoreRequest;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
+use crate::daemon::state::shutdown::Shutdown;
 use crate::guests::Stop;
 
 /// First argument of a program that should only report whether it would start.
@@ -55,248 +65,272 @@ const STORE_HANGS: &str = "the disk of the state directory does not answer";
 /// How much of the rehearsal's output is read, in bytes.
 const REHEARSAL_WORDS_MAX: u64 = 4096;
 
-impl Node {
-    /// Answers the client, then has the main thread restart the program: this thread ends with it, and the answer
-    /// would be lost.
-    pub(crate) fn reexec(&self, answers: &mut dyn Answers) -> io::Result<()> {
-        let passings = match self.check_reexec() {
-            Ok(passings) => passings,
-            Err(report) => return answers.send(&Response::Error(report)),
-        };
-        let taken = self.board.update(|board| {
-            let free = !board.stopping && !board.again;
-            board.again |= free;
-            free
-        });
-        if !taken {
-            let why = "the daemon is already about to stop";
-            let report = ErrorReport::new(ErrorId::OrderUnderWay, self.not_again(), why);
-            return answers.send(&Response::Error(report));
-        }
-        // Kept until this process ends.
-        let _held = ManuallyDrop::new(passings);
-        tracing::info!("reexec: restarting as {}", self.program_path.display());
-        let message = format!("{} is restarting its program", self.name());
-        let changed = true;
-        let told = answers.send(&Response::Done { changed, message });
-        self.ended.wake();
-        told
+/// Answers the client, then has the main thread restart the program: this thread ends with it, and the answer
+/// would be lost.
+pub(crate) fn reexec(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    shutdown: &Shutdown,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let passings = match check_reexec(settings, board, quorum) {
+        Ok(passings) => passings,
+        Err(report) => return answers.send(&Response::Error(report)),
+    };
+    let taken = board.update(|board| {
+        let free = !board.stopping && !board.again;
+        board.again |= free;
+        free
+    });
+    if !taken {
+        let why = "the daemon is already about to stop";
+        let report = ErrorReport::new(ErrorId::OrderUnderWay, not_again(settings), why);
+        return answers.send(&Response::Error(report));
     }
+    // Kept until this process ends.
+    let _held = ManuallyDrop::new(passings);
+    tracing::info!(
+        "reexec: restarting as {}",
+        settings.program_path().display()
+    );
+    let message = format!("{} is restarting its program", settings.name());
+    let changed = true;
+    let told = answers.send(&Response::Done { changed, message });
+    shutdown.wakeups().wake();
+    told
+}
 
-    fn not_again(&self) -> String {
-        format!("{} is not restarted on {}", self.program, self.name())
+fn not_again(settings: &Settings) -> String {
+    format!(
+        "{} is not restarted on {}",
+        settings.program(),
+        settings.name()
+    )
+}
+
+fn check_reexec<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    quorum: &'a QuorumHandle,
+) -> Result<Vec<Passing<'a>>, ErrorReport> {
+    let resources = settings.resources().all();
+    // Snapshots that an operator is taking depend on the writes that are held here.
+    let passings = resources
+        .iter()
+        .map(|resource| check_not_suspended(settings, board, resource, false))
+        .collect::<Result<_, _>>()?;
+    check_no_migration(settings, board)?;
+    check_disks(settings, board)?;
+    check_served_again(settings, board)?;
+    let refused = |why| ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why);
+    let begun = clock::now();
+    let written = begin_writing_votes(quorum).map_err(refused)?;
+    rehearse(
+        settings.program_path(),
+        &held_ports(settings.config(), settings.node()),
+    )
+    .map_err(refused)?;
+    let left = STORE_PATIENCE.saturating_sub(clock::now().since(begun));
+    await_votes(&written, left).map_err(refused)?;
+    check_changes(settings, board)?;
+    // The rehearsal took a while, so check again.
+    check_no_migration(settings, board)?;
+    check_disks(settings, board)?;
+    check_served_again(settings, board)?;
+    Ok(passings)
+}
+
+/// Refuses while a guest is migrated live: that would be given up, and in its last moment the guest would boot.
+fn check_no_migration(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+    let migrates = |resource: &&Arc<ResourceConfig>| {
+        board.read(|board| {
+            let guest = board.resources.get(&resource.id()).map(|it| &it.guest);
+            guest.is_some_and(|it| it.stop == Stop::Migrates || it.incoming.is_some())
+        })
+    };
+    let resources = settings.resources().all();
+    let Some(resource) = resources.iter().find(migrates) else {
+        return Ok(());
+    };
+    let why = format!("the guest of {} is being migrated", resource.name);
+    let report = ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why);
+    Err(report.next("run the command again when that has ended"))
+}
+
+/// Refuses while a disk hangs. The new program begins only when the last operation of this one has ended, so no
+/// client here would be served until that disk answers.
+fn check_disks(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+    let Some(disk) = hanging_disk(settings, board) else {
+        return Ok(());
+    };
+    let why = format!(
+        "operations on {disk} have not ended: everything that is served here would wait for that disk"
+    );
+    Err(ErrorReport::new(
+        ErrorId::RestartRefused,
+        not_again(settings),
+        why,
+    ))
+}
+
+/// Begins to write the voter store, which is the first thing that a start does. If its disk hangs or takes no
+/// writes, the next run could not start.
+fn begin_writing_votes(quorum: &QuorumHandle) -> Result<Receiver<io::Result<()>>, String> {
+    let (answer, written) = sync_channel(1);
+    match quorum.store().push(StoreRequest::Rehearse(answer)) {
+        Ok(()) => Ok(written),
+        Err(_) => Err(STORE_HANGS.to_owned()),
     }
+}
 
-    fn check_reexec(&self) -> Result<Vec<Passing<'_>>, ErrorReport> {
-        let resources = self.resources.all();
-        // Snapshots that an operator is taking depend on the writes that are held here.
-        let passings = resources
-            .iter()
-            .map(|resource| self.check_not_suspended(resource, false))
-            .collect::<Result<_, _>>()?;
-        self.check_no_migration()?;
-        self.check_disks()?;
-        self.check_served_again()?;
-        let refused = |why| ErrorReport::new(ErrorId::RestartRefused, self.not_again(), why);
-        let begun = clock::now();
-        let written = self.begin_writing_votes().map_err(refused)?;
-        rehearse(&self.program_path, &held_ports(&self.config, self.node)).map_err(refused)?;
-        let left = STORE_PATIENCE.saturating_sub(clock::now().since(begun));
-        await_votes(&written, left).map_err(refused)?;
-        self.check_changes()?;
-        // The rehearsal took a while, so check again.
-        self.check_no_migration()?;
-        self.check_disks()?;
-        self.check_served_again()?;
-        Ok(passings)
+/// Refuses if a start would apply changes that `adjust` holds back while a resource is up: they would take
+/// effect under running guests.
+fn check_changes(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+    // The arbitrator has no resources. Files that only the newer program can read are not compared.
+    if !settings.node().is_data() {
+        return Ok(());
     }
-
-    /// Refuses while a guest is migrated live: that would be given up, and in its last moment the guest would boot.
-    fn check_no_migration(&self) -> Result<(), ErrorReport> {
-        let migrates = |resource: &&Arc<ResourceConfig>| {
-            self.board.read(|board| {
-                let guest = board.resources.get(&resource.id()).map(|it| &it.guest);
-                guest.is_some_and(|it| it.stop == Stop::Migrates || it.incoming.is_some())
-            })
-        };
-        let resources = self.resources.all();
-        let Some(resource) = resources.iter().find(migrates) else {
-            return Ok(());
-        };
-        let why = format!("the guest of {} is being migrated", resource.name);
-        let report = ErrorReport::new(ErrorId::RestartRefused, self.not_again(), why);
-        Err(report.next("run the command again when that has ended"))
-    }
-
-    /// Refuses while a disk hangs. The new program begins only when the last operation of this one has ended, so no
-    /// client here would be served until that disk answers.
-    fn check_disks(&self) -> Result<(), ErrorReport> {
-        let Some(disk) = self.hanging_disk() else {
-            return Ok(());
-        };
-        let why = format!(
-            "operations on {disk} have not ended: everything that is served here would wait for that disk"
+    let Ok(files) = load_usable(settings).map(|it| it.checked) else {
+        tracing::warn!(
+            "reexec: this version cannot read the files, so their changes are not checked"
         );
-        Err(ErrorReport::new(
-            ErrorId::RestartRefused,
-            self.not_again(),
-            why,
-        ))
+        return Ok(());
+    };
+    let harms = restart_harms(settings, board, &files.config);
+    if harms.is_empty() {
+        return Ok(());
     }
+    let why: Vec<_> = harms.iter().map(|it| it.why.as_str()).collect();
+    let why = format!(
+        "a restart applies the files as they are: {}",
+        why.join("; ")
+    );
+    let report = ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why);
+    let report = harms
+        .into_iter()
+        .fold(report, |report, it| report.next(it.next));
+    Err(report.next("then: twinadm reexec"))
+}
 
-    /// Begins to write the voter store, which is the first thing that a start does. If its disk hangs or takes no
-    /// writes, the next run could not start.
-    fn begin_writing_votes(&self) -> Result<Receiver<io::Result<()>>, String> {
-        let (answer, written) = sync_channel(1);
-        match self.store.push(StoreRequest::Rehearse(answer)) {
-            Ok(()) => Ok(written),
-            Err(_) => Err(STORE_HANGS.to_owned()),
-        }
+/// What a start with `files` would take away from what runs here.
+pub(crate) fn restart_harms(settings: &Settings, board: &Board, files: &Config) -> Vec<Harm> {
+    let in_force = config_in_force(settings);
+    if in_force == *files {
+        return Vec::new();
     }
+    let runs = |resource: &ResourceConfig| Runs {
+        up: !is_away(board, resource, true),
+        guest: board.read(|board| has_guest(board, resource.id())),
+        clients: has_local_clients(settings, board, resource),
+        blocks: size_in_force(board, resource),
+    };
+    let is_in_use =
+        |resource: &_, key: &_, path: &_| adjust::is_in_use(settings, board, resource, key, path);
+    harms(&in_force, files, settings.node(), runs, is_in_use)
+}
 
-    /// Refuses if a start would apply changes that `adjust` holds back while a resource is up: they would take
-    /// effect under running guests.
-    fn check_changes(&self) -> Result<(), ErrorReport> {
-        // The arbitrator has no resources. Files that only the newer program can read are not compared.
-        if !self.node.is_data() {
-            return Ok(());
-        }
-        let Ok(files) = self.load_usable().map(|it| it.checked) else {
-            tracing::warn!(
-                "reexec: this version cannot read the files, so their changes are not checked"
+/// Whether a client has the resource by its own Unix socket, connected or not.
+fn has_local_clients(settings: &Settings, board: &Board, resource: &ResourceConfig) -> bool {
+    let is_connected = board.read(|board| {
+        let shard = board.shard_state(resource.id());
+        let is_local = |it: &NbdClient| !it.forwarded && it.address.is_none();
+        shard.is_some_and(|it| it.nbd_clients.iter().any(is_local))
+    });
+    is_connected || !idle_clients(settings, board, resource).is_empty()
+}
+
+/// Refuses if a client that has a disk here would not get it back after the restart.
+fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+    for resource in settings.resources().all() {
+        let id = resource.id();
+        let connected = board.read(|board| {
+            let shard = board.shard_state(id);
+            let secondary = shard.filter(|it| it.engine.role != Role::Primary);
+            secondary.map(|it| it.nbd_clients.to_vec())
+        });
+        // A restart of the Primary cuts all of them off, and those that are idle do not connect again at once.
+        let idle = match connected {
+            Some(_) => idle_passed_on(settings, board, &resource),
+            None => Vec::new(),
+        };
+        let passed_on = [connected.unwrap_or_default(), idle.clone()].concat();
+        if !passed_on.is_empty() {
+            let passed_on = client_names(&passed_on);
+            let why = format!(
+                "clients of {} reach the Primary through this node, and would not be accepted after the restart: \
+                 what they know about the data could then be outdated ({passed_on})",
+                resource.name
             );
-            return Ok(());
-        };
-        let harms = self.restart_harms(&files.config);
-        if harms.is_empty() {
-            return Ok(());
-        }
-        let why: Vec<_> = harms.iter().map(|it| it.why.as_str()).collect();
-        let why = format!(
-            "a restart applies the files as they are: {}",
-            why.join("; ")
-        );
-        let report = ErrorReport::new(ErrorId::RestartRefused, self.not_again(), why);
-        let report = harms
-            .into_iter()
-            .fold(report, |report, it| report.next(it.next));
-        Err(report.next("then: twinadm reexec"))
-    }
-
-    /// What a start with `files` would take away from what runs here.
-    pub(crate) fn restart_harms(&self, files: &Config) -> Vec<Harm> {
-        let in_force = self.config_in_force();
-        if in_force == *files {
-            return Vec::new();
-        }
-        let runs = |resource: &ResourceConfig| Runs {
-            up: !self.is_away(resource, true),
-            guest: self
-                .board
-                .read(|board| Self::has_guest(board, resource.id())),
-            clients: self.has_local_clients(resource),
-            blocks: self.size_in_force(resource),
-        };
-        let is_in_use = |resource: &_, key: &_, path: &_| self.is_in_use(resource, key, path);
-        harms(&in_force, files, self.node, runs, is_in_use)
-    }
-
-    /// Whether a client has the resource by its own Unix socket, connected or not.
-    fn has_local_clients(&self, resource: &ResourceConfig) -> bool {
-        let is_connected = self.board.read(|board| {
-            let shard = board.shard_state(resource.id());
-            let is_local = |it: &NbdClient| !it.forwarded && it.address.is_none();
-            shard.is_some_and(|it| it.nbd_clients.iter().any(is_local))
-        });
-        is_connected || !self.idle_clients(resource).is_empty()
-    }
-
-    /// Refuses if a client that has a disk here would not get it back after the restart.
-    fn check_served_again(&self) -> Result<(), ErrorReport> {
-        for resource in self.resources.all() {
-            let id = resource.id();
-            let connected = self.board.read(|board| {
-                let shard = board.shard_state(id);
-                let secondary = shard.filter(|it| it.engine.role != Role::Primary);
-                secondary.map(|it| it.nbd_clients.to_vec())
+            let report = ErrorReport::new(ErrorId::ClientsAttached, not_again(settings), why);
+            let report = report.next(format!(
+                "move {} here, or move its guest away, or stop these clients; then: twinadm reexec",
+                resource.name
+            ));
+            return Err(match idle.is_empty() {
+                true => report,
+                false => report.next(forget_idle_clients(settings, &resource)),
             });
-            // A restart of the Primary cuts all of them off, and those that are idle do not connect again at once.
-            let idle = match connected {
-                Some(_) => self.idle_passed_on(&resource),
-                None => Vec::new(),
-            };
-            let passed_on = [connected.unwrap_or_default(), idle.clone()].concat();
-            if !passed_on.is_empty() {
-                let passed_on = client_names(&passed_on);
-                let why = format!(
-                    "clients of {} reach the Primary through this node, and would not be accepted after the restart: \
-                     what they know about the data could then be outdated ({passed_on})",
-                    resource.name
-                );
-                let report = ErrorReport::new(ErrorId::ClientsAttached, self.not_again(), why);
-                let report = report.next(format!(
-                    "move {} here, or move its guest away, or stop these clients; then: twinadm reexec",
-                    resource.name
-                ));
-                return Err(match idle.is_empty() {
-                    true => report,
-                    false => report.next(self.forget_idle_clients(&resource)),
-                });
-            }
-            self.check_own_disk_serves(&resource)?;
-            let serves = self.engine(&resource, |it| it.role == Role::Primary);
-            // A voter whose store is new answers, but has no vote. This node's own vote is not enough either, even if
-            // it once decided alone: after a start it would wait for a command.
-            let seen = self.board.read(|board| votes_seen(board, &resource));
-            if serves && seen < VoterSet::MAJORITY {
-                let why = format!(
-                    "it serves {}, and needs a majority of the voters to serve it again, but too few voters with a \
-                     vote answer",
-                    resource.name
-                );
-                return Err(ErrorReport::new(ErrorId::NoQuorum, self.not_again(), why)
+        }
+        check_own_disk_serves(settings, board, &resource)?;
+        let serves = board.engine(&resource, |it| it.role == Role::Primary);
+        // A voter whose store is new answers, but has no vote. This node's own vote is not enough either, even if
+        // it once decided alone: after a start it would wait for a command.
+        let seen = board.read(|board| votes_seen(board, &resource));
+        if serves && seen < VoterSet::MAJORITY {
+            let why = format!(
+                "it serves {}, and needs a majority of the voters to serve it again, but too few voters with a \
+                 vote answer",
+                resource.name
+            );
+            return Err(
+                ErrorReport::new(ErrorId::NoQuorum, not_again(settings), why)
                     .next("to see which voters answer: twinadm quorum show")
                     .next("bring back those that do not answer, or the link to them")
-                    .next("for one whose store is new: twinadm voter readmit NODE"));
-            }
+                    .next("for one whose store is new: twinadm voter readmit NODE"),
+            );
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Refuses while clients of this Primary use the peer's disk. Only a node whose own disk counts can begin to serve,
-    /// so the peer would take over, and what these clients know about the data would then be outdated.
-    fn check_own_disk_serves(&self, resource: &ResourceConfig) -> Result<(), ErrorReport> {
-        if !self.needs_peers_disk(resource) {
-            return Ok(());
-        }
-        let idle = self.idle_clients(resource);
-        let mut clients = self.board.read(|board| {
-            let shard = board.shard_state(resource.id());
-            shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec())
-        });
-        clients.retain(NbdClient::needs_this_node);
-        clients.extend(idle.iter().cloned());
-        if clients.is_empty() {
-            return Ok(());
-        }
-        let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
-        let why = format!(
-            "clients of {name} use the disk of {peer}, because the one here is not up to date: {peer} would serve \
-             after the restart, and they would lose their disk ({})",
-            client_names(&clients)
-        );
-        let report = ErrorReport::new(ErrorId::ClientsAttached, self.not_again(), why);
-        let report = report
-            .next(format!(
-                "once a disk works here: twinadm attach {name}, then twinadm wait-sync {name}"
-            ))
-            .next(format!("or: twinadm move {name} {peer}"))
-            .next("then: twinadm reexec");
-        Err(match idle.is_empty() {
-            true => report,
-            false => report.next(self.forget_idle_clients(resource)),
-        })
+/// Refuses while clients of this Primary use the peer's disk. Only a node whose own disk counts can begin to serve,
+/// so the peer would take over, and what these clients know about the data would then be outdated.
+fn check_own_disk_serves(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Result<(), ErrorReport> {
+    if !needs_peers_disk(settings, board, resource) {
+        return Ok(());
     }
+    let idle = idle_clients(settings, board, resource);
+    let mut clients = board.read(|board| {
+        let shard = board.shard_state(resource.id());
+        shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec())
+    });
+    clients.retain(NbdClient::needs_this_node);
+    clients.extend(idle.iter().cloned());
+    if clients.is_empty() {
+        return Ok(());
+    }
+    let (name, peer) = (&resource.name, settings.peer_name());
+    let why = format!(
+        "clients of {name} use the disk of {peer}, because the one here is not up to date: {peer} would serve \
+         after the restart, and they would lose their disk ({})",
+        client_names(&clients)
+    );
+    let report = ErrorReport::new(ErrorId::ClientsAttached, not_again(settings), why);
+    let report = report
+        .next(format!(
+            "once a disk works here: twinadm attach {name}, then twinadm wait-sync {name}"
+        ))
+        .next(format!("or: twinadm move {name} {peer}"))
+        .next("then: twinadm reexec");
+    Err(match idle.is_empty() {
+        true => report,
+        false => report.next(forget_idle_clients(settings, resource)),
+    })
 }
 
 fn await_votes(written: &Receiver<io::Result<()>>, patience: Duration) -> Result<(), String> {

@@ -10,12 +10,14 @@ use replicator::types::{NodeId, ResourceId};
 
 use crate::config::ResourceConfig;
 use crate::controller::Order;
+use crate::daemon::commands::checks::order_result;
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::role::move_resource::no_such_node;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Answers;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
 
 /// How long to wait for a voter that is not heard before the order is refused.
 const SILENT_PATIENCE: Duration = Duration::from_secs(5);
@@ -34,157 +36,169 @@ struct VoteOrder<'a> {
     timeout: Duration,
 }
 
-impl Node {
-    /// Gives the vote of the node `name` to the voter store that it has now. With `gone` it ends the vote if there
-    /// is none, so that the next store under that name gets it.
-    pub(crate) fn voter_order(
-        &self,
-        name: &str,
-        gone: bool,
-        timeout: Option<Duration>,
-        answers: &mut dyn Answers,
-    ) -> Outcome {
-        let mut command = self.vote_order(name, gone, timeout)?;
-        let (own, others): (Vec<_>, Vec<_>) = self
-            .resources
-            .all()
-            .into_iter()
-            .partition(|it| self.primary_of_record(it.id()) == Some(self.node));
-        let its_own: Vec<String> = others
+/// Gives the vote of the node `name` to the voter store that it has now. With `gone` it ends the vote if there
+/// is none, so that the next store under that name gets it.
+pub(crate) fn restore_vote(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    name: &str,
+    gone: bool,
+    timeout: Option<Duration>,
+    answers: &mut dyn Answers,
+) -> Outcome {
+    let mut command = vote_order(settings, name, gone, timeout)?;
+    let (own, others): (Vec<_>, Vec<_>) = settings
+        .resources()
+        .all()
+        .into_iter()
+        .partition(|it| primary_of_record(board, it.id()) == Some(settings.node()));
+    let its_own: Vec<String> = others
+        .iter()
+        .filter(|it| gone && primary_of_record(board, it.id()) == Some(command.voter))
+        .map(|it| it.name.clone())
+        .collect();
+    if !gone && !own.is_empty() {
+        await_voter(board, &mut command);
+    }
+    let (changed, refused) = order_all(settings, board, quorum, &command, &own, answers);
+    if let Some((_, first)) = refused.first() {
+        let names: Vec<_> = refused.iter().map(|(name, _)| name.as_str()).collect();
+        let mut report = first.clone();
+        report.what = format!("the vote of {name} is not changed for {}", names.join(", "));
+        for step in &mut report.next {
+            *step = step.replace("NODE", name);
+        }
+        return Err(report);
+    }
+    if let Some(first) = its_own.first() {
+        // Only the Primary decides for these resources, and that is the very node in question.
+        let all = its_own.join(", ");
+        let what = format!("the vote of {name} is not changed for {all}");
+        let why =
+            format!("{name} is their Primary in the newest view, and only a Primary can end votes");
+        let mut report = ErrorReport::new(ErrorId::NobodyServes, what, why)
+            .next(format!(
+                "twinadm primary {first} --node {}",
+                settings.name()
+            ))
+            .next(format!("then: twinadm voter replace {name}"));
+        if changed > 0 {
+            report.why += &format!("; it ended for {changed} other resources");
+        }
+        return Err(report);
+    }
+    done(
+        changed > 0,
+        vote_summary(settings, &command, changed, own.len()),
+    )
+}
+
+/// Checks the command.
+fn vote_order<'a>(
+    settings: &Settings,
+    name: &'a str,
+    gone: bool,
+    timeout: Option<Duration>,
+) -> Result<VoteOrder<'a>, ErrorReport> {
+    if !settings.node().is_data() {
+        let what = format!("{} cannot change votes", settings.name());
+        let why = "it is the arbitrator, and only the Primary of a resource proposes who votes";
+        return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
+    }
+    let Some(voter) = settings.config().node_id(name) else {
+        return Err(no_such_node(settings, name));
+    };
+    Ok(VoteOrder {
+        name,
+        voter,
+        gone,
+        timeout: timeout.unwrap_or(ORDER_TIMEOUT),
+    })
+}
+
+/// Waits until the voter has answered since the command came. If it was started just now with a new store, it still
+/// passes for the voter that it replaces, which has its vote. If it is silent it may be starting, but an operator
+/// who forgot to start it should soon know.
+fn await_voter(board: &Board, command: &mut VoteOrder<'_>) {
+    let (begun, voter) = (clock::now(), command.voter);
+    let patience = SILENT_PATIENCE.min(command.timeout);
+    let answered = board.wait(patience, |board| {
+        let ago = board.node.as_ref()?.voters[voter.index()].last_seen?;
+        (board.node_at? >= begun.plus(ago)).then_some(())
+    });
+    if answered.is_none() && !is_heard(board, voter) {
+        command.timeout = Duration::ZERO;
+    }
+}
+
+/// Has the controller carry the command out for these resources. Returns how many votes changed, and the names of
+/// the resources that refused, with their reasons.
+fn order_all(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    command: &VoteOrder<'_>,
+    resources: &[Arc<ResourceConfig>],
+    answers: &mut dyn Answers,
+) -> (usize, Vec<(String, ErrorReport)>) {
+    let order = match command.gone {
+        true => Order::ReplaceVoter(command.voter),
+        false => Order::ReadmitVoter(command.voter),
+    };
+    let (name, timeout) = (command.name, command.timeout);
+    let (mut changed, mut refused) = (0, Vec::new());
+    let mut voice = Voice::new(answers);
+    for some in resources.chunks(AT_ONCE) {
+        let begun: Vec<_> = some
             .iter()
-            .filter(|it| gone && self.primary_of_record(it.id()) == Some(command.voter))
-            .map(|it| it.name.clone())
+            .map(|it| (it, quorum.begin_order(it, order, timeout)))
             .collect();
-        if !gone && !own.is_empty() {
-            self.await_voter(&mut command);
-        }
-        let (changed, refused) = self.order_all(&command, &own, answers);
-        if let Some((_, first)) = refused.first() {
-            let names: Vec<_> = refused.iter().map(|(name, _)| name.as_str()).collect();
-            let mut report = first.clone();
-            report.what = format!("the vote of {name} is not changed for {}", names.join(", "));
-            for step in &mut report.next {
-                *step = step.replace("NODE", name);
-            }
-            return Err(report);
-        }
-        if let Some(first) = its_own.first() {
-            // Only the Primary decides for these resources, and that is the very node in question.
-            let all = its_own.join(", ");
-            let what = format!("the vote of {name} is not changed for {all}");
-            let why = format!(
-                "{name} is their Primary in the newest view, and only a Primary can end votes"
-            );
-            let mut report = ErrorReport::new(ErrorId::NobodyServes, what, why)
-                .next(format!("twinadm primary {first} --node {}", self.name()))
-                .next(format!("then: twinadm voter replace {name}"));
-            if changed > 0 {
-                report.why += &format!("; it ended for {changed} other resources");
-            }
-            return Err(report);
-        }
-        done(changed > 0, self.vote_summary(&command, changed, own.len()))
-    }
-
-    /// Checks the command.
-    fn vote_order<'a>(
-        &self,
-        name: &'a str,
-        gone: bool,
-        timeout: Option<Duration>,
-    ) -> Result<VoteOrder<'a>, ErrorReport> {
-        if !self.node.is_data() {
-            let what = format!("{} cannot change votes", self.name());
-            let why = "it is the arbitrator, and only the Primary of a resource proposes who votes";
-            return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
-        }
-        let Some(voter) = self.config.node_id(name) else {
-            return Err(no_such_node(self, name));
-        };
-        Ok(VoteOrder {
-            name,
-            voter,
-            gone,
-            timeout: timeout.unwrap_or(ORDER_TIMEOUT),
-        })
-    }
-
-    /// Waits until the voter has answered since the command came. If it was started just now with a new store, it still
-    /// passes for the voter that it replaces, which has its vote. If it is silent it may be starting, but an operator
-    /// who forgot to start it should soon know.
-    fn await_voter(&self, command: &mut VoteOrder<'_>) {
-        let (begun, voter) = (clock::now(), command.voter);
-        let patience = SILENT_PATIENCE.min(command.timeout);
-        let answered = self.board.wait(patience, |board| {
-            let ago = board.node.as_ref()?.voters[voter.index()].last_seen?;
-            (board.node_at? >= begun.plus(ago)).then_some(())
-        });
-        if answered.is_none() && !self.is_heard(voter) {
-            command.timeout = Duration::ZERO;
-        }
-    }
-
-    /// Has the controller carry the command out for these resources. Returns how many votes changed, and the names of
-    /// the resources that refused, with their reasons.
-    fn order_all(
-        &self,
-        command: &VoteOrder<'_>,
-        resources: &[Arc<ResourceConfig>],
-        answers: &mut dyn Answers,
-    ) -> (usize, Vec<(String, ErrorReport)>) {
-        let order = match command.gone {
-            true => Order::ReplaceVoter(command.voter),
-            false => Order::ReadmitVoter(command.voter),
-        };
-        let (name, timeout) = (command.name, command.timeout);
-        let (mut changed, mut refused) = (0, Vec::new());
-        let mut voice = Voice::new(answers);
-        for some in resources.chunks(AT_ONCE) {
-            let begun: Vec<_> = some
-                .iter()
-                .map(|it| (it, self.begin_order(it, order, timeout)))
-                .collect();
-            for (resource, under_way) in begun {
-                let outcome = self.end_order(under_way, || {
-                    voice.remind(|| format!("waiting for {name} and a majority of voters"));
-                    !voice.is_unheard()
-                });
-                match self.order_result(resource, order, timeout, outcome) {
-                    Ok(ended) => changed += usize::from(!ended.already),
-                    Err(report) => refused.push((resource.name.clone(), report)),
-                }
+        for (resource, under_way) in begun {
+            let outcome = quorum.end_order(under_way, || {
+                voice.remind(|| format!("waiting for {name} and a majority of voters"));
+                !voice.is_unheard()
+            });
+            match order_result(settings, board, resource, order, timeout, outcome) {
+                Ok(ended) => changed += usize::from(!ended.already),
+                Err(report) => refused.push((resource.name.clone(), report)),
             }
         }
-        (changed, refused)
     }
+    (changed, refused)
+}
 
-    /// The result for the client. `own`: number of resources whose Primary is this node.
-    fn vote_summary(&self, command: &VoteOrder<'_>, changed: usize, own: usize) -> String {
-        let (node, name) = (self.name(), command.name);
-        match (own, changed, command.gone) {
-            (0, ..) => {
-                format!("{node}: nothing to decide, since it is not Primary of any resource")
-            }
-            (_, 0, true) => format!("{node}: {name} already has no vote"),
-            (_, 0, false) => format!("{node}: {name} already has its vote"),
-            (_, _, true) => {
-                format!(
-                    "{node}: the next node that starts as {name} gets its vote, for {changed} of {own}"
-                )
-            }
-            (..) => format!("{node}: {name} votes again, for {changed} of {own}"),
+/// The result for the client. `own`: number of resources whose Primary is this node.
+fn vote_summary(
+    settings: &Settings,
+    command: &VoteOrder<'_>,
+    changed: usize,
+    own: usize,
+) -> String {
+    let (node, name) = (settings.name(), command.name);
+    match (own, changed, command.gone) {
+        (0, ..) => {
+            format!("{node}: nothing to decide, since it is not Primary of any resource")
         }
+        (_, 0, true) => format!("{node}: {name} already has no vote"),
+        (_, 0, false) => format!("{node}: {name} already has its vote"),
+        (_, _, true) => {
+            format!(
+                "{node}: the next node that starts as {name} gets its vote, for {changed} of {own}"
+            )
+        }
+        (..) => format!("{node}: {name} votes again, for {changed} of {own}"),
     }
+}
 
-    fn is_heard(&self, voter: NodeId) -> bool {
-        let seen = |board: &BoardState| Some(board.node.as_ref()?.voters[voter.index()].seen);
-        self.board.read(seen) == Some(true)
-    }
+fn is_heard(board: &Board, voter: NodeId) -> bool {
+    let seen = |board: &BoardState| Some(board.node.as_ref()?.voters[voter.index()].seen);
+    board.read(seen) == Some(true)
+}
 
-    fn primary_of_record(&self, resource: ResourceId) -> Option<NodeId> {
-        self.board.read(|board| {
-            let view = board.controller_state(resource)?.view.as_ref()?;
-            Some(view.primary)
-        })
-    }
+fn primary_of_record(board: &Board, resource: ResourceId) -> Option<NodeId> {
+    board.read(|board| {
+        let view = board.controller_state(resource)?.view.as_ref()?;
+        Some(view.primary)
+    })
 }

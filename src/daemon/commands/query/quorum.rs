@@ -5,119 +5,123 @@ use replicator::admin::{
 };
 use replicator::types::{Ballot, NodeId, ResourceId, ViewNumber, VoterSet};
 
-use super::why::{view_report, votes_needed};
+use super::why::{controller_silent, view_report, votes_needed};
 use crate::config::TimingProfile;
 use crate::controller::{NodeSnapshot, VoterRecord, VotersSnapshot};
 use crate::daemon::commands::Outcome;
-use crate::daemon::quorum::handle::{Answer, Question};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::settings::timing;
+use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::daemon::report::current::moment;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::{Settings, timing};
 
-impl Node {
-    pub(crate) fn quorum(&self) -> Outcome {
-        let Some(Answer::Voters(voters)) = self.ask(Question::Voters) else {
-            return Err(self.controller_silent());
-        };
-        let seen = &self.counted(voters.seen.clone());
-        let mut resources: Vec<_> = voters
-            .records
-            .iter()
-            .map(|(id, record)| self.ballot_report(*id, record))
-            .collect();
-        resources.sort_by(|one, other| one.resource.cmp(&other.resource));
-        Ok(Response::Quorum(Box::new(QuorumReport {
-            schema: QUORUM_SCHEMA.to_owned(),
-            generated: rfc3339_seconds(Self::moment().unix_millis),
-            node: self.name().to_owned(),
-            cluster: self.config.cluster.clone(),
-            quorum: seen.quorum,
-            votes_seen: u8::try_from(seen.voters_seen).unwrap_or(u8::MAX),
-            votes_needed: votes_needed(),
-            voters: self.reports_of(&voters),
-            store_error: self.board.read(|board| board.store_error.clone()),
-            timing: timing_report(self.config.quorum.timing),
-            outlook: self.outlook(seen).to_owned(),
-            resources,
-        })))
-    }
+pub(crate) fn show_quorum(settings: &Settings, board: &Board, quorum: &QuorumHandle) -> Outcome {
+    let Some(Answer::Voters(voters)) = quorum.ask(Question::Voters) else {
+        return Err(controller_silent(settings));
+    };
+    let seen = &counted(board, voters.seen.clone());
+    let mut resources: Vec<_> = voters
+        .records
+        .iter()
+        .map(|(id, record)| ballot_report(settings, *id, record))
+        .collect();
+    resources.sort_by(|one, other| one.resource.cmp(&other.resource));
+    Ok(Response::Quorum(Box::new(QuorumReport {
+        schema: QUORUM_SCHEMA.to_owned(),
+        generated: rfc3339_seconds(moment().unix_millis),
+        node: settings.name().to_owned(),
+        cluster: settings.config().cluster.clone(),
+        quorum: seen.quorum,
+        votes_seen: u8::try_from(seen.voters_seen).unwrap_or(u8::MAX),
+        votes_needed: votes_needed(),
+        voters: reports_of(settings, &voters),
+        store_error: board.read(|board| board.store_error.clone()),
+        timing: timing_report(settings.config().quorum.timing),
+        outlook: outlook_now(settings, board, seen).to_owned(),
+        resources,
+    })))
+}
 
-    /// Like `seen`, but without voters that answer and have no vote because their store is new.
-    fn counted(&self, mut seen: NodeSnapshot) -> NodeSnapshot {
-        let forgot = self.board.read(|board| {
-            let known = board.resources.values();
-            let all = known
-                .filter_map(|it| it.controller.as_ref())
-                .map(|it| it.forgot);
-            all.fold([false; 3], |sum, it| [0, 1, 2].map(|nr| sum[nr] || it[nr]))
-        });
-        for (voter, forgot) in seen.voters.iter_mut().zip(forgot) {
-            voter.seen &= !forgot;
-        }
-        seen.voters_seen = seen.voters.iter().filter(|voter| voter.seen).count();
-        seen.quorum = seen.voters_seen >= VoterSet::MAJORITY;
-        seen
+/// Like `seen`, but without voters that answer and have no vote because their store is new.
+fn counted(board: &Board, mut seen: NodeSnapshot) -> NodeSnapshot {
+    let forgot = board.read(|board| {
+        let known = board.resources.values();
+        let all = known
+            .filter_map(|it| it.controller.as_ref())
+            .map(|it| it.forgot);
+        all.fold([false; 3], |sum, it| [0, 1, 2].map(|nr| sum[nr] || it[nr]))
+    });
+    for (voter, forgot) in seen.voters.iter_mut().zip(forgot) {
+        voter.seen &= !forgot;
     }
+    seen.voters_seen = seen.voters.iter().filter(|voter| voter.seen).count();
+    seen.quorum = seen.voters_seen >= VoterSet::MAJORITY;
+    seen
+}
 
-    /// What the loss of one more of the voters in `seen` would mean.
-    pub(crate) fn outlook(&self, seen: &NodeSnapshot) -> &'static str {
-        let has_arbitrator = self.config.arbitrator().is_some();
-        outlook(&self.counted(seen.clone()), has_arbitrator)
-    }
+/// What the loss of one more of the voters in `seen` would mean.
+pub(crate) fn outlook_now(settings: &Settings, board: &Board, seen: &NodeSnapshot) -> &'static str {
+    let has_arbitrator = settings.config().arbitrator().is_some();
+    outlook(&counted(board, seen.clone()), has_arbitrator)
+}
 
-    /// The voters, for other reports. Empty if the controller does not answer.
-    pub(crate) fn voter_reports(&self) -> Vec<VoterReport> {
-        match self.ask(Question::Voters) {
-            Some(Answer::Voters(voters)) => self.reports_of(&voters),
-            _ => Vec::new(),
-        }
+/// The voters, for other reports. Empty if the controller does not answer.
+pub(crate) fn voter_reports(settings: &Settings, quorum: &QuorumHandle) -> Vec<VoterReport> {
+    match quorum.ask(Question::Voters) {
+        Some(Answer::Voters(voters)) => reports_of(settings, &voters),
+        _ => Vec::new(),
     }
+}
 
-    fn reports_of(&self, voters: &VotersSnapshot) -> Vec<VoterReport> {
-        let VotersSnapshot { seen, ids, .. } = voters;
-        NodeId::ALL
-            .into_iter()
-            .filter(|node| self.config.node(*node).is_some())
-            .map(|node| self.voter_report(node, seen, ids[node.index()].map(|id| id.0)))
-            .collect()
-    }
+fn reports_of(settings: &Settings, voters: &VotersSnapshot) -> Vec<VoterReport> {
+    let VotersSnapshot { seen, ids, .. } = voters;
+    NodeId::ALL
+        .into_iter()
+        .filter(|node| settings.config().node(*node).is_some())
+        .map(|node| voter_report(settings, node, seen, ids[node.index()].map(|id| id.0)))
+        .collect()
+}
 
-    fn voter_report(&self, node: NodeId, seen: &NodeSnapshot, id: Option<u128>) -> VoterReport {
-        let voter = seen.voters[node.index()];
-        let role = if node.is_data() { "data" } else { "arbitrator" };
-        VoterReport {
-            node: self.config.node_name(node).to_owned(),
-            role: role.to_owned(),
-            id: id.map(|id| format!("{id:032x}")),
-            seen: voter.seen,
-            last_seen_seconds: voter.last_seen.map(|ago| ago.as_secs_f64()),
-            rtt_seconds: voter.rtt.map(|rtt| rtt.as_secs_f64()),
-            paths_up: u8::try_from(voter.paths_up.count_ones()).unwrap_or(u8::MAX),
-        }
+fn voter_report(
+    settings: &Settings,
+    node: NodeId,
+    seen: &NodeSnapshot,
+    id: Option<u128>,
+) -> VoterReport {
+    let voter = seen.voters[node.index()];
+    let role = if node.is_data() { "data" } else { "arbitrator" };
+    VoterReport {
+        node: settings.node_name(node).to_owned(),
+        role: role.to_owned(),
+        id: id.map(|id| format!("{id:032x}")),
+        seen: voter.seen,
+        last_seen_seconds: voter.last_seen.map(|ago| ago.as_secs_f64()),
+        rtt_seconds: voter.rtt.map(|rtt| rtt.as_secs_f64()),
+        paths_up: u8::try_from(voter.paths_up.count_ones()).unwrap_or(u8::MAX),
     }
+}
 
-    fn ballot_report(&self, id: ResourceId, record: &VoterRecord) -> BallotReport {
-        let committed = record
-            .committed
-            .map_or(ViewNumber::NONE, |view| view.number);
-        let accepted = record.acceptor.accepted;
-        let voters = record.newest().map(|view| view.voters).unwrap_or_default();
-        BallotReport {
-            resource: self.resource_name(id),
-            promised: ballot_text(record.acceptor.promised),
-            accepted: accepted.map(|(ballot, _)| ballot_text(ballot)),
-            accepted_view: accepted.map(|(_, view)| view_report(&self.config, &view, committed)),
-            committed_view: record.committed.map(|view| view.number.0),
-            recorded: self.recorded(&voters),
-            seal: record.seal.0,
-        }
+fn ballot_report(settings: &Settings, id: ResourceId, record: &VoterRecord) -> BallotReport {
+    let committed = record
+        .committed
+        .map_or(ViewNumber::NONE, |view| view.number);
+    let accepted = record.acceptor.accepted;
+    let voters = record.newest().map(|view| view.voters).unwrap_or_default();
+    BallotReport {
+        resource: settings.resource_name(id),
+        promised: ballot_text(record.acceptor.promised),
+        accepted: accepted.map(|(ballot, _)| ballot_text(ballot)),
+        accepted_view: accepted.map(|(_, view)| view_report(settings.config(), &view, committed)),
+        committed_view: record.committed.map(|view| view.number.0),
+        recorded: recorded(settings, &voters),
+        seal: record.seal.0,
     }
+}
 
-    fn recorded(&self, voters: &VoterSet) -> Vec<String> {
-        let all = NodeId::ALL.into_iter().zip(voters.0);
-        all.filter(|(_, id)| id.is_some())
-            .map(|(node, _)| self.config.node_name(node).to_owned())
-            .collect()
-    }
+fn recorded(settings: &Settings, voters: &VoterSet) -> Vec<String> {
+    let all = NodeId::ALL.into_iter().zip(voters.0);
+    all.filter(|(_, id)| id.is_some())
+        .map(|(node, _)| settings.node_name(node).to_owned())
+        .collect()
 }
 
 fn ballot_text(ballot: Ballot) -> String {

@@ -8,13 +8,19 @@ use replicator::admin::{
 };
 use replicator::types::{NodeId, ResourceId, Role};
 
+use super::quorum::outlook_now;
+use super::status::Reporter;
+use super::why::controller_silent;
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, Fate, Order};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::role::move_resource::no_such_node;
-use crate::daemon::quorum::handle::{Answer, Question};
+use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::daemon::report::current::moment;
+use crate::daemon::report::errors::names_of;
 use crate::daemon::report::refusals::Names;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 
 /// Readdresses the request to `left`, a node that would survive.
 pub(crate) fn as_asked_of(mut request: Request, left: &str) -> Request {
@@ -22,108 +28,122 @@ pub(crate) fn as_asked_of(mut request: Request, left: &str) -> Request {
     request
 }
 
-impl Node {
-    /// The node that has to answer `what-if`, if it is not this one: a data node that would survive. `None` if this
-    /// node can answer, and for any other verb.
-    pub(crate) fn left_by(&self, verb: &Verb) -> Result<Option<NodeId>, ErrorReport> {
-        let Verb::WhatIf { kill } = verb else {
-            return Ok(None);
-        };
-        let dead = self
-            .config
-            .node_id(kill)
-            .ok_or_else(|| no_such_node(self, kill))?;
-        // A data node can answer about its peer and about the arbitrator. About a data node its peer answers.
-        let can = self.node.is_data() && dead != self.node;
-        let left = if dead.is_data() {
-            dead.peer()
-        } else {
-            NodeId::A
-        };
-        Ok((!can).then_some(left))
-    }
+/// The node that has to answer `what-if`, if it is not this one: a data node that would survive. `None` if this
+/// node can answer, and for any other verb.
+pub(crate) fn left_by(settings: &Settings, verb: &Verb) -> Result<Option<NodeId>, ErrorReport> {
+    let Verb::WhatIf { kill } = verb else {
+        return Ok(None);
+    };
+    let dead = settings
+        .config()
+        .node_id(kill)
+        .ok_or_else(|| no_such_node(settings, kill))?;
+    // A data node can answer about its peer and about the arbitrator. About a data node its peer answers.
+    let can = settings.node().is_data() && dead != settings.node();
+    let left = if dead.is_data() {
+        dead.peer()
+    } else {
+        NodeId::A
+    };
+    Ok((!can).then_some(left))
+}
 
-    pub(crate) fn what_if(&self, kill: &str) -> Outcome {
-        let dead = self
-            .config
-            .node_id(kill)
-            .ok_or_else(|| no_such_node(self, kill))?;
-        let Some(Answer::Fates(fates, mut seen)) = self.ask(Question::Fates(dead)) else {
-            return Err(self.controller_silent());
-        };
-        let gone = &mut seen.voters[dead.index()];
-        seen.voters_seen -= usize::from(core::mem::replace(&mut gone.seen, false));
-        let resources = self.resources.all();
-        let mut told: Vec<_> = resources
-            .iter()
-            .filter_map(|resource| {
-                let fate = find(&fates, resource.id())?;
-                Some(self.fate_report(resource, kill, fate))
-            })
-            .collect();
-        told.sort_by(|one, other| one.resource.cmp(&other.resource));
-        Ok(Response::WhatIf(Box::new(WhatIfReport {
-            schema: WHAT_IF_SCHEMA.to_owned(),
-            generated: rfc3339_seconds(Self::moment().unix_millis),
-            node: self.name().to_owned(),
-            dead: kill.to_owned(),
-            resources: told,
-            outlook: self.outlook(&seen).to_owned(),
-        })))
-    }
+pub(crate) fn what_if(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    reporter: &Reporter,
+    kill: &str,
+) -> Outcome {
+    let dead = settings
+        .config()
+        .node_id(kill)
+        .ok_or_else(|| no_such_node(settings, kill))?;
+    let Some(Answer::Fates(fates, mut seen)) = quorum.ask(Question::Fates(dead)) else {
+        return Err(controller_silent(settings));
+    };
+    let gone = &mut seen.voters[dead.index()];
+    seen.voters_seen -= usize::from(core::mem::replace(&mut gone.seen, false));
+    let resources = settings.resources().all();
+    let mut told: Vec<_> = resources
+        .iter()
+        .filter_map(|resource| {
+            let fate = find(&fates, resource.id())?;
+            Some(fate_report(settings, board, reporter, resource, kill, fate))
+        })
+        .collect();
+    told.sort_by(|one, other| one.resource.cmp(&other.resource));
+    Ok(Response::WhatIf(Box::new(WhatIfReport {
+        schema: WHAT_IF_SCHEMA.to_owned(),
+        generated: rfc3339_seconds(moment().unix_millis),
+        node: settings.name().to_owned(),
+        dead: kill.to_owned(),
+        resources: told,
+        outlook: outlook_now(settings, board, &seen).to_owned(),
+    })))
+}
 
-    fn fate_report(&self, resource: &ResourceConfig, dead: &str, fate: &Fate) -> FateReport {
-        let names = self.names(resource);
-        let now = self.primary_now(resource);
-        let told = tell(fate, &names, dead, now.as_deref());
-        FateReport {
-            resource: resource.name.clone(),
-            fate: told.kind,
-            text: told.text,
-            primary_then: match told.kind {
-                FateKind::Unaffected => now.clone(),
-                FateKind::GoesOn | FateKind::Moves => Some(self.name().to_owned()),
-                FateKind::Held | FateKind::NobodyServes => None,
-            },
-            primary_now: now,
-            after_seconds: told.after.map(|after| after.as_secs_f64()),
-            why: told.why,
-            guest_stays_off: (told.kind == FateKind::Moves)
-                .then(|| self.why_guest_stays_off(resource))
-                .flatten(),
-            help: told.help,
-        }
+fn fate_report(
+    settings: &Settings,
+    board: &Board,
+    reporter: &Reporter,
+    resource: &ResourceConfig,
+    dead: &str,
+    fate: &Fate,
+) -> FateReport {
+    let names = names_of(settings, resource);
+    let now = primary_now(settings, board, resource);
+    let told = tell(fate, &names, dead, now.as_deref());
+    FateReport {
+        resource: resource.name.clone(),
+        fate: told.kind,
+        text: told.text,
+        primary_then: match told.kind {
+            FateKind::Unaffected => now.clone(),
+            FateKind::GoesOn | FateKind::Moves => Some(settings.name().to_owned()),
+            FateKind::Held | FateKind::NobodyServes => None,
+        },
+        primary_now: now,
+        after_seconds: told.after.map(|after| after.as_secs_f64()),
+        why: told.why,
+        guest_stays_off: (told.kind == FateKind::Moves)
+            .then(|| why_guest_stays_off(settings, reporter, resource))
+            .flatten(),
+        help: told.help,
     }
+}
 
-    /// Why this node would not start the resource's guest after a takeover.
-    fn why_guest_stays_off(&self, resource: &ResourceConfig) -> Option<String> {
-        let configured = resource.guest.as_ref()?;
-        let why = if configured.start_on_failover {
-            let status = self.status(Some(&resource.name)).resources.pop()?;
-            let guest = status.guest.filter(|it| it.can_start == Some(false))?;
-            let unknown =
-                || "it is not defined there, or its hypervisor does not answer".to_owned();
-            guest.why.unwrap_or_else(unknown)
-        } else {
-            "its table says on-failover = \"leave\"".to_owned()
-        };
-        let (domain, node) = (&configured.domain, self.name());
-        Some(format!("{domain} would not be started on {node}: {why}"))
-    }
+/// Why this node would not start the resource's guest after a takeover.
+fn why_guest_stays_off(
+    settings: &Settings,
+    reporter: &Reporter,
+    resource: &ResourceConfig,
+) -> Option<String> {
+    let configured = resource.guest.as_ref()?;
+    let why = if configured.start_on_failover {
+        let status = reporter.status(Some(&resource.name)).resources.pop()?;
+        let guest = status.guest.filter(|it| it.can_start == Some(false))?;
+        let unknown = || "it is not defined there, or its hypervisor does not answer".to_owned();
+        guest.why.unwrap_or_else(unknown)
+    } else {
+        "its table says on-failover = \"leave\"".to_owned()
+    };
+    let (domain, node) = (&configured.domain, settings.name());
+    Some(format!("{domain} would not be started on {node}: {why}"))
+}
 
-    /// Name of the node that serves the resource, as far as this node knows.
-    fn primary_now(&self, resource: &ResourceConfig) -> Option<String> {
-        let serves = self.board.read(|board| {
-            let shard = board.shard_state(resource.id());
-            let here = shard.is_some_and(|it| it.engine.role == Role::Primary);
-            let controller = board.controller_state(resource.id());
-            let claim = controller.and_then(|it| it.peer);
-            let there = claim.is_some_and(|it| it.active);
-            here.then_some(self.node)
-                .or(there.then(|| self.node.peer()))
-        });
-        serves.map(|node| self.config.node_name(node).to_owned())
-    }
+/// Name of the node that serves the resource, as far as this node knows.
+fn primary_now(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<String> {
+    let serves = board.read(|board| {
+        let shard = board.shard_state(resource.id());
+        let here = shard.is_some_and(|it| it.engine.role == Role::Primary);
+        let controller = board.controller_state(resource.id());
+        let claim = controller.and_then(|it| it.peer);
+        let there = claim.is_some_and(|it| it.active);
+        here.then_some(settings.node())
+            .or(there.then(|| settings.peer()))
+    });
+    serves.map(|node| settings.node_name(node).to_owned())
 }
 
 fn find(fates: &[(ResourceId, Fate)], resource: ResourceId) -> Option<&Fate> {

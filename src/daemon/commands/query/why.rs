@@ -13,12 +13,24 @@ use replicator::types::{
     BLOCK_LEN, ConnectionState, DiskState, NodeId, View, ViewNumber, VoterSet,
 };
 
+use super::history::newest_history;
+use super::quorum::voter_reports;
+use super::status::Reporter;
 use crate::config::{Config, ResourceConfig};
 use crate::controller::{Blocker, Check, ForceLoss, Keeper, Order, PeerClaim, Precondition, Why};
 use crate::daemon::commands::Outcome;
-use crate::daemon::quorum::handle::{Answer, Question};
+use crate::daemon::commands::checks::steps_without_vote;
+use crate::daemon::commands::role::manual_placement::place_of;
+use crate::daemon::commands::role::pre_promote::quote_hook;
+use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::daemon::report::current::moment;
+use crate::daemon::report::errors::names_of;
+use crate::daemon::report::no_good_copy::steps_without_copy;
 use crate::daemon::report::refusals::Names;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::history::History;
+use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::settings::Settings;
 
 /// How many past decisions are shown with the answer.
 const HISTORY_SHOWN: usize = 3;
@@ -28,114 +40,119 @@ pub(crate) fn votes_needed() -> u8 {
     u8::try_from(VoterSet::MAJORITY).unwrap_or(u8::MAX)
 }
 
-impl Node {
-    pub(crate) fn why(&self, resource: &ResourceConfig) -> Outcome {
-        let name = &resource.name;
-        let Some(Answer::Why(why)) = self.ask(Question::Why(resource.id())) else {
-            return Err(self.controller_silent());
-        };
-        let Some(why) = why else {
-            let what = format!("{} knows nothing about {name}", self.name());
-            return Err(ErrorReport::new(
-                ErrorId::NoSuchResource,
-                what,
-                "it is not configured",
-            ));
-        };
-        let (engine, claim, mismatch) = self.board.read(|board| {
-            let shard = board.shard_state(resource.id());
-            let engine = shard.map(|it| it.engine.clone());
-            let controller = board.controller_state(resource.id());
-            let claim = controller.and_then(|it| it.peer);
-            let mismatch = board.version_mismatch.clone();
-            (
-                engine,
-                claim,
-                mismatch.or_else(|| board.tls_mismatch.clone()),
-            )
-        });
-        let not_understood = mismatch.map(|text| PreconditionReport {
-            name: "understood".to_owned(),
-            met: Some(false),
-            text,
-        });
-        let not_understood = Vec::from_iter(not_understood);
-        let told = self.told(resource, &why, engine.as_ref());
-        let mut preconditions = told.preconditions();
-        for row in &mut preconditions {
-            row.text = self.quote_hook(resource, &row.text);
-        }
-        Ok(Response::Why(Box::new(WhyReport {
-            schema: WHY_SCHEMA.to_owned(),
-            generated: rfc3339_seconds(Self::moment().unix_millis),
-            node: self.name().to_owned(),
-            resource: name.clone(),
-            verdict: told.verdict(),
-            summary: self.quote_hook(resource, &told.summary()),
-            preconditions: [preconditions, not_understood].concat(),
-            view: why
-                .view
-                .map(|view| view_report(&self.config, &view, why.committed)),
-            voters: self.voter_reports(),
-            votes_needed: votes_needed(),
-            lease: LeaseReport {
-                needed: why.lease.needed,
-                lapsed: why.lease.lapsed,
-                remaining_seconds: why.lease.remaining.map(|left| left.as_secs_f64()),
-            },
-            grant: GrantReport {
-                remaining_seconds: why.grant.remaining.map(|left| left.as_secs_f64()),
-                boot_wait: why.grant.boot_wait && why.grant.remaining.is_some(),
-                seal: why.grant.seal.0,
-            },
-            failover: why.failover,
-            order: why.order.map(|order| order.word().to_owned()),
-            proposal: why.proposal.map(|kind| kind.to_string()),
-            last_abort: why
-                .last_abort
-                .map(|(kind, abort)| format!("{kind}: {abort}")),
-            peer: claim.map(|claim| peer_report(&self.config, self.node.peer(), claim)),
-            force_loses: told.force_loses().0,
-            force_loses_bytes: told.force_loses().1,
-            placement: self.place_of(resource),
-            guest: {
-                let mut shown = self.status(Some(name)).resources;
-                shown.pop().and_then(|it| it.guest)
-            },
-            history: self.newest_history(resource.id(), HISTORY_SHOWN),
-            help: match self.steps_without_vote(resource) {
-                Some(steps) => steps.to_vec(),
-                None => self
-                    .steps_without_copy(resource, &why.order_blockers)
-                    .unwrap_or_else(|| told.help()),
-            },
-        })))
-    }
-
-    pub(crate) fn told<'a>(
-        &'a self,
-        resource: &'a ResourceConfig,
-        why: &'a Why,
-        engine: Option<&'a Snapshot>,
-    ) -> Told<'a> {
-        Told {
-            config: &self.config,
-            node: self.node,
-            names: self.names(resource),
-            why,
-            engine,
-        }
-    }
-
-    pub(crate) fn controller_silent(&self) -> ErrorReport {
-        let what = format!("the controller of {} does not answer", self.name());
-        ErrorReport::new(
-            ErrorId::TimedOut,
+pub(crate) fn explain(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    reporter: &Reporter,
+    history: &History,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+) -> Outcome {
+    let name = &resource.name;
+    let Some(Answer::Why(why)) = quorum.ask(Question::Why(resource.id())) else {
+        return Err(controller_silent(settings));
+    };
+    let Some(why) = why else {
+        let what = format!("{} knows nothing about {name}", settings.name());
+        return Err(ErrorReport::new(
+            ErrorId::NoSuchResource,
             what,
-            "its thread is busy, or the daemon is stopping",
+            "it is not configured",
+        ));
+    };
+    let (engine, claim, mismatch) = board.read(|board| {
+        let shard = board.shard_state(resource.id());
+        let engine = shard.map(|it| it.engine.clone());
+        let controller = board.controller_state(resource.id());
+        let claim = controller.and_then(|it| it.peer);
+        let mismatch = board.version_mismatch.clone();
+        (
+            engine,
+            claim,
+            mismatch.or_else(|| board.tls_mismatch.clone()),
         )
-        .next("see the daemon's log, then try again")
+    });
+    let not_understood = mismatch.map(|text| PreconditionReport {
+        name: "understood".to_owned(),
+        met: Some(false),
+        text,
+    });
+    let not_understood = Vec::from_iter(not_understood);
+    let told = told(settings, resource, &why, engine.as_ref());
+    let mut preconditions = told.preconditions();
+    for row in &mut preconditions {
+        row.text = quote_hook(settings, board, resource, &row.text);
     }
+    Ok(Response::Why(Box::new(WhyReport {
+        schema: WHY_SCHEMA.to_owned(),
+        generated: rfc3339_seconds(moment().unix_millis),
+        node: settings.name().to_owned(),
+        resource: name.clone(),
+        verdict: told.verdict(),
+        summary: quote_hook(settings, board, resource, &told.summary()),
+        preconditions: [preconditions, not_understood].concat(),
+        view: why
+            .view
+            .map(|view| view_report(settings.config(), &view, why.committed)),
+        voters: voter_reports(settings, quorum),
+        votes_needed: votes_needed(),
+        lease: LeaseReport {
+            needed: why.lease.needed,
+            lapsed: why.lease.lapsed,
+            remaining_seconds: why.lease.remaining.map(|left| left.as_secs_f64()),
+        },
+        grant: GrantReport {
+            remaining_seconds: why.grant.remaining.map(|left| left.as_secs_f64()),
+            boot_wait: why.grant.boot_wait && why.grant.remaining.is_some(),
+            seal: why.grant.seal.0,
+        },
+        failover: why.failover,
+        order: why.order.map(|order| order.word().to_owned()),
+        proposal: why.proposal.map(|kind| kind.to_string()),
+        last_abort: why
+            .last_abort
+            .map(|(kind, abort)| format!("{kind}: {abort}")),
+        peer: claim.map(|claim| peer_report(settings.config(), settings.peer(), claim)),
+        force_loses: told.force_loses().0,
+        force_loses_bytes: told.force_loses().1,
+        placement: place_of(settings, board, placement_file, resource),
+        guest: {
+            let mut shown = reporter.status(Some(name)).resources;
+            shown.pop().and_then(|it| it.guest)
+        },
+        history: newest_history(history, resource.id(), HISTORY_SHOWN),
+        help: match steps_without_vote(settings, board, resource) {
+            Some(steps) => steps.to_vec(),
+            None => steps_without_copy(settings, board, resource, &why.order_blockers)
+                .unwrap_or_else(|| told.help()),
+        },
+    })))
+}
+
+pub(crate) fn told<'a>(
+    settings: &'a Settings,
+    resource: &'a ResourceConfig,
+    why: &'a Why,
+    engine: Option<&'a Snapshot>,
+) -> Told<'a> {
+    Told {
+        config: settings.config(),
+        node: settings.node(),
+        names: names_of(settings, resource),
+        why,
+        engine,
+    }
+}
+
+pub(crate) fn controller_silent(settings: &Settings) -> ErrorReport {
+    let what = format!("the controller of {} does not answer", settings.name());
+    ErrorReport::new(
+        ErrorId::TimedOut,
+        what,
+        "its thread is busy, or the daemon is stopping",
+    )
+    .next("see the daemon's log, then try again")
 }
 
 /// A view as reports show it.

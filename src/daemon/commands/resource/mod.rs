@@ -1,5 +1,6 @@
 //! Commands about a resource as a whole.
 
+pub(crate) mod connection;
 pub(crate) mod final_flush;
 pub(crate) mod idle_clients;
 pub(crate) mod provision;

@@ -15,11 +15,13 @@ use replicator::admin::{
 };
 use replicator::types::{NodeId, ResourceId};
 
+use crate::daemon::commands::checks::asker_words;
+use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::os::subprocess;
-use crate::daemon::quorum::handle::{Answer, Question};
+use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::status::in_sync_names;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::settings::Settings;
 
 /// The command of `twinadm` that does it. No help shows it.
 const WORD: &str = "make-half";
@@ -33,103 +35,101 @@ const OF_DEVICES: [&str; 18] = [
 /// Longest answer line that is read from `twinadm`: steps and paths.
 const LINE_LEN_MAX: u64 = 4 * REQUEST_LEN_MAX as u64;
 
-impl Node {
-    /// Has `twinadm` carry out the order, and passes its answers on.
-    ///
-    /// # Errors
-    /// If the client is gone. What was begun is finished all the same.
-    pub(crate) fn make_node_part(
-        &self,
-        order: &PartOrder,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> io::Result<()> {
-        let own = order.disks.iter().find(|disk| disk.node == self.name());
-        let Some(own) = own.filter(|_| self.node.is_data()) else {
-            let what = format!("{} has no part in {}", self.name(), order.resource);
-            let why = "the command names the disks of other nodes";
-            let report = ErrorReport::new(ErrorId::UnknownNode, what, why);
-            return answers.send(&Response::Error(report));
+/// Has `twinadm` carry out the order, and passes its answers on.
+///
+/// # Errors
+/// If the client is gone. What was begun is finished all the same.
+pub(crate) fn make_node_part(
+    settings: &Settings,
+    quorum: &QuorumHandle,
+    order: &PartOrder,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let own = order.disks.iter().find(|disk| disk.node == settings.name());
+    let Some(own) = own.filter(|_| settings.node().is_data()) else {
+        let what = format!("{} has no part in {}", settings.name(), order.resource);
+        let why = "the command names the disks of other nodes";
+        let report = ErrorReport::new(ErrorId::UnknownNode, what, why);
+        return answers.send(&Response::Error(report));
+    };
+    // Nodes on one machine have the same user, and nothing to protect from each other.
+    if let Some(from) = asker.relayed_by
+        && !settings.config().is_loopback()
+        && let Err(why) = may_come_from_elsewhere(from, order, own)
+    {
+        let what = format!("a command from another node may not use {}", own.path);
+        let next = match order.origin {
+            DiskOrigin::Data => format!("run the command on {}", settings.name()),
+            DiskOrigin::New | DiskOrigin::Named => {
+                "name a path like /dev/vg0/vm-web or /srv/images/vm-web.img".to_owned()
+            }
         };
-        // Nodes on one machine have the same user, and nothing to protect from each other.
-        if let Some(from) = asker.relayed_by
-            && !self.config.is_loopback()
-            && let Err(why) = may_come_from_elsewhere(from, order, own)
-        {
-            let what = format!("a command from another node may not use {}", own.path);
-            let next = match order.origin {
-                DiskOrigin::Data => format!("run the command on {}", self.name()),
-                DiskOrigin::New | DiskOrigin::Named => {
-                    "name a path like /dev/vg0/vm-web or /srv/images/vm-web.img".to_owned()
-                }
-            };
-            let report = ErrorReport::new(ErrorId::NotFromElsewhere, what, why).next(next);
-            return answers.send(&Response::Error(report));
-        }
-        let step = match order.step {
-            PartStep::Look => "checking whether the resource can be created",
-            PartStep::Claim => "writing the file of the new resource",
-            PartStep::Make => "creating the disks and metadata of the new resource",
-            PartStep::Finish => "finishing the creation of the resource",
-        };
-        tracing::info!(
-            resource = order.resource,
-            "{step}, requested by {}",
-            self.asker_words(asker)
-        );
-        let Some(Answer::Why(why)) = self.ask(Question::Why(ResourceId::of_name(&order.resource)))
-        else {
-            return answers.send(&Response::Error(self.controller_silent()));
-        };
-        let view = why.and_then(|why| why.view);
-        let order = PartOrder {
-            remembered: view.map(|view| RememberedView {
-                number: view.number.0,
-                in_sync: in_sync_names(&self.config, &view),
-            }),
-            ..order.clone()
-        };
-        let response = match self.start_twinadm(&[WORD], serde_json::to_vec(&order)) {
-            Ok(child) => hand_on(child, answers)?,
-            Err(error) => Some(failed(&format!("it cannot be run: {error}"))),
-        };
-        response.map_or(Ok(()), |response| answers.send(&response))
+        let report = ErrorReport::new(ErrorId::NotFromElsewhere, what, why).next(next);
+        return answers.send(&Response::Error(report));
     }
+    let step = match order.step {
+        PartStep::Look => "checking whether the resource can be created",
+        PartStep::Claim => "writing the file of the new resource",
+        PartStep::Make => "creating the disks and metadata of the new resource",
+        PartStep::Finish => "finishing the creation of the resource",
+    };
+    tracing::info!(
+        resource = order.resource,
+        "{step}, requested by {}",
+        asker_words(settings, asker)
+    );
+    let Some(Answer::Why(why)) = quorum.ask(Question::Why(ResourceId::of_name(&order.resource)))
+    else {
+        return answers.send(&Response::Error(controller_silent(settings)));
+    };
+    let view = why.and_then(|why| why.view);
+    let order = PartOrder {
+        remembered: view.map(|view| RememberedView {
+            number: view.number.0,
+            in_sync: in_sync_names(settings.config(), &view),
+        }),
+        ..order.clone()
+    };
+    let response = match start_twinadm(settings, &[WORD], serde_json::to_vec(&order)) {
+        Ok(child) => hand_on(child, answers)?,
+        Err(error) => Some(failed(&format!("it cannot be run: {error}"))),
+    };
+    response.map_or(Ok(()), |response| answers.send(&response))
+}
 
-    /// A command for the `twinadm` that belongs to this daemon, set up for this node.
-    pub(crate) fn own_twinadm(&self) -> Command {
-        let beside = self.program_path.with_file_name("twinadm");
-        let program = match beside.is_file() {
-            true => beside,
-            false => PathBuf::from("twinadm"),
-        };
-        let mut command = subprocess::command(program);
-        command.arg("--config").arg(&self.config_dir);
-        command.arg("--run-dir").arg(&self.run_dir);
-        command.args(["--node", self.name()]);
-        command
-    }
+/// A command for the `twinadm` that belongs to this daemon, set up for this node.
+pub(crate) fn own_twinadm(settings: &Settings) -> Command {
+    let beside = settings.program_path().with_file_name("twinadm");
+    let program = match beside.is_file() {
+        true => beside,
+        false => PathBuf::from("twinadm"),
+    };
+    let mut command = subprocess::command(program);
+    command.arg("--config").arg(settings.config_dir());
+    command.arg("--run-dir").arg(settings.run_dir());
+    command.args(["--node", settings.name()]);
+    command
+}
 
-    /// Starts `twinadm` with these words, and `order` on its standard input.
-    pub(crate) fn start_twinadm(
-        &self,
-        words: &[&str],
-        order: serde_json::Result<Vec<u8>>,
-    ) -> io::Result<Child> {
-        let mut child = self
-            .own_twinadm()
-            .args(words)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            // A signal that ends the daemon must not end it in the middle of a step.
-            .process_group(0)
-            .spawn()?;
-        if let Some(mut pipe) = child.stdin.take() {
-            // If it does not read its input, its answer says what is wrong.
-            pipe.write_all(&order?).ok();
-        }
-        Ok(child)
+/// Starts `twinadm` with these words, and `order` on its standard input.
+pub(crate) fn start_twinadm(
+    settings: &Settings,
+    words: &[&str],
+    order: serde_json::Result<Vec<u8>>,
+) -> io::Result<Child> {
+    let mut child = own_twinadm(settings)
+        .args(words)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        // A signal that ends the daemon must not end it in the middle of a step.
+        .process_group(0)
+        .spawn()?;
+    if let Some(mut pipe) = child.stdin.take() {
+        // If it does not read its input, its answer says what is wrong.
+        pipe.write_all(&order?).ok();
     }
+    Ok(child)
 }
 
 /// Passes the answers of `child` on until it ends. If none of them was final, returns the one that is missing.

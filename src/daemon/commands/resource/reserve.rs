@@ -11,10 +11,13 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::types::Role;
 
+use super::connection::set_connected;
 use crate::config::ResourceConfig;
+use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::shard::api::ShardCommand;
+use crate::daemon::shard::api::{ShardCommand, Shards};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 
 /// How long the event loop may take to answer.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
@@ -24,7 +27,9 @@ const CLIENT_LOOK: Duration = Duration::from_millis(100);
 
 /// A reservation. Dropping it undoes what was changed for it.
 struct Reserved<'a> {
-    node: &'a Node,
+    settings: &'a Settings,
+    board: &'a Board,
+    shards: &'a Shards,
     resource: &'a ResourceConfig,
     pid: i32,
     /// Whether the peer was disconnected for it.
@@ -34,7 +39,14 @@ struct Reserved<'a> {
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
         if self.alone
-            && let Err(report) = self.node.connection_order(self.resource, true, None)
+            && let Err(report) = set_connected(
+                self.settings,
+                self.board,
+                self.shards,
+                self.resource,
+                true,
+                None,
+            )
         {
             tracing::warn!(
                 resource = self.resource.name,
@@ -43,97 +55,101 @@ impl Drop for Reserved<'_> {
                 report.what
             );
         }
-        self.node.command(ShardCommand::Free {
+        self.shards.send(ShardCommand::Free {
             resource: self.resource.id(),
             pid: self.pid,
         });
     }
 }
 
-impl Node {
-    /// Reserves the resource until the client closes its connection.
-    ///
-    /// # Errors
-    /// When the client is gone.
-    pub(crate) fn reserve(
-        &self,
-        name: &str,
-        alone: bool,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> io::Result<()> {
-        let resource = match self.resource(name) {
-            Ok(resource) => resource,
-            Err(report) => return answers.send(&Response::Error(report)),
-        };
-        let reserved = match self.begin_reservation(&resource, alone, asker) {
-            Ok(reserved) => reserved,
-            Err(report) => return answers.send(&Response::Error(report)),
-        };
-        let message = format!("{name} is reserved for process {}", reserved.pid);
-        answers.send(&Response::Progress { message })?;
-        while !answers.is_gone() {
-            self.board.wait(CLIENT_LOOK, |_| None::<()>);
-        }
-        Ok(())
+/// Reserves the resource until the client closes its connection.
+///
+/// # Errors
+/// When the client is gone.
+pub(crate) fn reserve(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    name: &str,
+    alone: bool,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let resource = match find_resource(settings, name) {
+        Ok(resource) => resource,
+        Err(report) => return answers.send(&Response::Error(report)),
+    };
+    let reserved = match begin_reservation(settings, board, shards, &resource, alone, asker) {
+        Ok(reserved) => reserved,
+        Err(report) => return answers.send(&Response::Error(report)),
+    };
+    let message = format!("{name} is reserved for process {}", reserved.pid);
+    answers.send(&Response::Progress { message })?;
+    while !answers.is_gone() {
+        board.wait(CLIENT_LOOK, |_| None::<()>);
     }
+    Ok(())
+}
 
-    fn begin_reservation<'a>(
-        &'a self,
-        resource: &'a ResourceConfig,
-        alone: bool,
-        asker: Asker,
-    ) -> Result<Reserved<'a>, ErrorReport> {
-        self.check_running(resource)?;
-        let name = &resource.name;
-        let refused = |id, why: String| {
-            let what = format!("{name} cannot be reserved for one process");
-            ErrorReport::new(id, what, why)
-        };
-        let Some(pid) = asker.pid else {
-            let why = format!("that process must be on the machine of {}", self.name());
-            return Err(refused(ErrorId::BadRequest, why)
-                .next(format!("run the command on {}", self.name())));
-        };
-        if !self.engine(resource, |it| it.role == Role::Primary) {
-            let why = format!(
-                "{} is not Primary, so no process can write here",
-                self.name()
-            );
-            return Err(refused(ErrorId::NoPrimary, why).next(format!(
-                "run the command on the node that is Primary: twinadm status {name}"
-            )));
-        }
-        if let Some(guest) = &resource.guest {
-            let why = format!(
-                "the guest {} is bound to it, and may start at any time",
-                guest.domain
-            );
-            return Err(refused(ErrorId::ClientsAttached, why)
-                .next("measure a volume that no guest is bound to"));
-        }
-        let (answer, answered) = sync_channel(1);
-        // From here on the reservation is undone on drop, even if no answer comes in time.
-        let mut reserved = Reserved {
-            node: self,
-            resource,
-            pid,
-            alone: false,
-        };
-        self.command(ShardCommand::Reserve {
-            resource: resource.id(),
-            pid,
-            answer,
-        });
-        if answered.recv_timeout(ANSWER_PATIENCE) != Ok(true) {
-            let why = "NBD clients are attached, or another process has reserved it".to_owned();
-            return Err(refused(ErrorId::ClientsAttached, why)
-                .next(format!("stop them: twinadm status {name} counts them")));
-        }
-        if alone {
-            reserved.alone = true;
-            self.connection_order(resource, false, None)?;
-        }
-        Ok(reserved)
+fn begin_reservation<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    shards: &'a Shards,
+    resource: &'a ResourceConfig,
+    alone: bool,
+    asker: Asker,
+) -> Result<Reserved<'a>, ErrorReport> {
+    check_running(settings, board, resource)?;
+    let name = &resource.name;
+    let refused = |id, why: String| {
+        let what = format!("{name} cannot be reserved for one process");
+        ErrorReport::new(id, what, why)
+    };
+    let Some(pid) = asker.pid else {
+        let why = format!("that process must be on the machine of {}", settings.name());
+        return Err(refused(ErrorId::BadRequest, why)
+            .next(format!("run the command on {}", settings.name())));
+    };
+    if !board.engine(resource, |it| it.role == Role::Primary) {
+        let why = format!(
+            "{} is not Primary, so no process can write here",
+            settings.name()
+        );
+        return Err(refused(ErrorId::NoPrimary, why).next(format!(
+            "run the command on the node that is Primary: twinadm status {name}"
+        )));
     }
+    if let Some(guest) = &resource.guest {
+        let why = format!(
+            "the guest {} is bound to it, and may start at any time",
+            guest.domain
+        );
+        return Err(refused(ErrorId::ClientsAttached, why)
+            .next("measure a volume that no guest is bound to"));
+    }
+    let (answer, answered) = sync_channel(1);
+    // From here on the reservation is undone on drop, even if no answer comes in time.
+    let mut reserved = Reserved {
+        settings,
+        board,
+        shards,
+        resource,
+        pid,
+        alone: false,
+    };
+    shards.send(ShardCommand::Reserve {
+        resource: resource.id(),
+        pid,
+        answer,
+    });
+    if answered.recv_timeout(ANSWER_PATIENCE) != Ok(true) {
+        let why = "NBD clients are attached, or another process has reserved it".to_owned();
+        return Err(refused(ErrorId::ClientsAttached, why)
+            .next(format!("stop them: twinadm status {name} counts them")));
+    }
+    if alone {
+        reserved.alone = true;
+        set_connected(settings, board, shards, resource, false, None)?;
+    }
+    Ok(reserved)
 }

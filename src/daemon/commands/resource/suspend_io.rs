@@ -7,15 +7,19 @@ use replicator::engine::{AdminRequest, Snapshot, Suspension};
 use replicator::types::{DiskState, ResourceId, Role};
 
 use crate::config::ResourceConfig;
+use crate::daemon::commands::checks::{asker_words, check_running};
+use crate::daemon::commands::resync::verify::newest;
+use crate::daemon::commands::role::change_role::{has_lease, without_lease};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::passage::Way;
+use crate::daemon::state::settings::Settings;
 
 /// Keeps orders of the other kind from beginning. An order holds it until its end.
 pub(crate) struct Passing<'a> {
-    node: &'a Node,
+    board: &'a Board,
     resource: ResourceId,
     way: Way,
 }
@@ -23,193 +27,204 @@ pub(crate) struct Passing<'a> {
 impl Drop for Passing<'_> {
     fn drop(&mut self) {
         let change = |board: &mut BoardState| board.resource(self.resource).passage.end(self.way);
-        self.node.board.update(change);
+        self.board.update(change);
     }
 }
 
-impl Node {
-    /// Suspends guests' writes. Succeeds once nothing is under way and everything is durable; otherwise writes go
-    /// on.
-    pub(crate) fn suspend_order(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Option<Duration>,
-    ) -> Outcome {
-        self.check_running(resource)?;
-        self.check_serves(resource)?;
-        let name = &resource.name;
-        let mut passing = self.pass(resource, Way::Suspending, false).ok_or_else(|| {
-            let what = format!("writes to {name} are not suspended");
-            let why = "a command is running that ends an earlier suspension or the role as Primary";
-            ErrorReport::new(ErrorId::OrderUnderWay, what, why)
-        })?;
-        let is_settled = |it: &Snapshot| it.suspension == Some(Suspension::Settled);
-        if self.engine(resource, is_settled) {
-            return done(false, format!("writes to {name} are suspended already"));
-        }
-        self.admin(resource, AdminRequest::SuspendIo);
-        self.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_settled);
-        // Decided in one step: another order may just have been told that writes are suspended.
-        let given_up = self.board.update(|board| {
-            let known = board.resource(resource.id());
-            if known
-                .shard
-                .as_ref()
-                .is_some_and(|it| is_settled(&it.engine))
-            {
-                known.resumed_by = None;
-                return None;
-            }
-            Some(known.passage.give_up())
-        });
-        let Some(is_last) = given_up else {
-            return done(true, self.suspended_words(resource));
-        };
-        passing.way = Way::Leaving;
-        if is_last {
-            self.withdraw_suspension(resource);
-        }
-        let serves = |it: &Snapshot| it.role == Role::Primary;
-        if !self.engine(resource, serves) {
-            return Err(self.no_longer_primary(resource));
-        }
-        if !self.has_lease(resource, Duration::ZERO) {
-            let what = format!("writes to {name} are not suspended, but they wait already");
-            return Err(self.without_lease(what));
-        }
-        let then = match is_last {
-            true => "they continue",
-            false => "they wait, but only for another suspend-io",
-        };
-        let what = format!("writes to {name} are not suspended: {then}");
-        let why = "earlier writes are still not durable on every replica in sync";
-        Err(ErrorReport::new(ErrorId::TimedOut, what, why).next(format!("twinadm status {name}")))
+/// Suspends guests' writes. Succeeds once nothing is under way and everything is durable; otherwise writes go
+/// on.
+pub(crate) fn suspend_io(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    timeout: Option<Duration>,
+) -> Outcome {
+    check_running(settings, board, resource)?;
+    check_serves(settings, board, resource)?;
+    let name = &resource.name;
+    let mut passing = pass(board, resource, Way::Suspending, false).ok_or_else(|| {
+        let what = format!("writes to {name} are not suspended");
+        let why = "a command is running that ends an earlier suspension or the role as Primary";
+        ErrorReport::new(ErrorId::OrderUnderWay, what, why)
+    })?;
+    let is_settled = |it: &Snapshot| it.suspension == Some(Suspension::Settled);
+    if board.engine(resource, is_settled) {
+        return done(false, format!("writes to {name} are suspended already"));
     }
-
-    /// Lets writes go on, and waits for that: until then the engine may still report that they are suspended.
-    fn withdraw_suspension(&self, resource: &ResourceConfig) {
-        self.admin(resource, AdminRequest::ResumeIo);
-        self.board.wait(ORDER_TIMEOUT, |board| {
-            let shard = board.shard_state(resource.id());
-            shard
-                .is_none_or(|it| it.engine.suspension.is_none())
-                .then_some(())
-        });
-    }
-
-    fn suspended_words(&self, resource: &ResourceConfig) -> String {
-        let name = &resource.name;
-        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
-        let whole = |disk| disk == DiskState::UpToDate;
-        let here = self.engine(resource, |it| whole(it.disk));
-        let there = self.engine(resource, |it| whole(it.peer_disk));
-        let disks = match (here, there) {
-            (true, true) => "both disks durably hold the same data".to_owned(),
-            (false, true) => format!("only the disk of {peer} durably holds all data"),
-            (true | false, false) => format!("only the disk of {node} durably holds all data"),
-        };
-        format!("writes to {name} are suspended, and {disks}")
-    }
-
-    pub(crate) fn resume_order(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Option<Duration>,
-        asker: Asker,
-    ) -> Outcome {
-        self.check_running(resource)?;
-        let name = &resource.name;
-        let before = self.newest(resource).map_or(0, |it| it.resumes);
-        let goes_on = |it: &Snapshot| it.suspension.is_none();
-        if self.engine(resource, goes_on) {
-            self.check_serves(resource)?;
-            let known = |board: &BoardState| {
-                let known = board.resources.get(&resource.id())?;
-                known.resumed_by.clone()
-            };
-            return Err(not_suspended(resource, self.board.read(known)));
-        }
-        // Until this has ended, no `suspend-io` may find that writes are suspended already.
-        let _passing = self.pass(resource, Way::Leaving, true);
-        let by = self.asker_words(asker);
-        self.board
-            .update(|board| board.resource(resource.id()).resumed_by = Some(by));
-        self.admin(resource, AdminRequest::ResumeIo);
-        // Without a lease, the peer may have taken over and served guests, also while the snapshots were taken.
-        let is_proven = |it: &Snapshot| it.resumes > before;
-        let ends = |it: &Snapshot| is_proven(it) || it.role != Role::Primary;
-        let has_ended = self.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), ends);
-        if self.engine(resource, is_proven) {
-            return done(true, format!("writes to {name} continue"));
-        }
-        if has_ended {
-            return Err(not_suspended(resource, None));
-        }
-        if self.engine(resource, goes_on) {
-            let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
-            let what = format!("writes to {name} may have continued before this command");
-            let why = format!("{node} has lost its lease, and {peer} may have taken over");
-            let report = ErrorReport::new(ErrorId::NoQuorum, what, why);
-            return Err(report
-                .next("discard the snapshots taken since suspend-io")
-                .next(format!("twinadm status {name}")));
-        }
-        let what = format!("no answer about the writes to {name}");
-        let why = "the engine did not accept the command in time";
-        Err(ErrorReport::new(ErrorId::TimedOut, what, why))
-    }
-
-    /// Refuses unless this node is Primary: guests write only there, so only there can writes be held.
-    fn check_serves(&self, resource: &ResourceConfig) -> Result<(), ErrorReport> {
-        if self.engine(resource, |it| it.role == Role::Primary) {
-            return Ok(());
-        }
-        Err(self.no_longer_primary(resource))
-    }
-
-    fn no_longer_primary(&self, resource: &ResourceConfig) -> ErrorReport {
-        let (name, node) = (&resource.name, self.name());
-        let peer = self.config.node_name(self.node.peer());
-        let what = format!("no writes to {name} are held on {node}");
-        if self.engine(resource, |it| it.peer_role == Role::Primary) {
-            let why = format!("{peer} is Primary, so guests write there");
-            let report = ErrorReport::new(ErrorId::PeerIsPrimary, what, why);
-            return report.next(format!("run the command with --node {peer}"));
-        }
-        let why = format!("{node} is not Primary, so no guest writes here");
-        ErrorReport::new(ErrorId::NoPrimary, what, why)
-    }
-
-    fn pass(&self, resource: &ResourceConfig, way: Way, force: bool) -> Option<Passing<'_>> {
-        let id = resource.id();
-        let change = |board: &mut BoardState| board.resource(id).passage.begin(way, force);
-        // Made only if it was begun: dropping it ends it.
-        self.board.update(change).then(|| Passing {
-            node: self,
-            resource: id,
-            way,
-        })
-    }
-
-    /// Refuses if writes are suspended: the operator who did that relies on it. While the result is kept nobody can
-    /// suspend them, since a guest may take its time to stop before the role is given up.
-    pub(crate) fn check_not_suspended(
-        &self,
-        resource: &ResourceConfig,
-        force: bool,
-    ) -> Result<Passing<'_>, ErrorReport> {
-        let passing = self.pass(resource, Way::Leaving, force);
-        if let Some(passing) = passing
-            // Without an engine there is no suspension: the resource may be halfway up or down.
-            && (force || !self.engine(resource, |it| it.suspension.is_some()))
+    shards.admin(resource, AdminRequest::SuspendIo);
+    board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_settled);
+    // Decided in one step: another order may just have been told that writes are suspended.
+    let given_up = board.update(|board| {
+        let known = board.resource(resource.id());
+        if known
+            .shard
+            .as_ref()
+            .is_some_and(|it| is_settled(&it.engine))
         {
-            return Ok(passing);
+            known.resumed_by = None;
+            return None;
         }
-        let what = format!("{} stays Primary on {}", resource.name, self.name());
-        let why = "writes are suspended (suspend-io), but the next Primary would let them continue";
-        let next = format!("twinadm resume-io {}, then try again", resource.name);
-        Err(ErrorReport::new(ErrorId::IoSuspended, what, why).next(next))
+        Some(known.passage.give_up())
+    });
+    let Some(is_last) = given_up else {
+        return done(true, suspended_words(settings, board, resource));
+    };
+    passing.way = Way::Leaving;
+    if is_last {
+        withdraw_suspension(board, shards, resource);
     }
+    let serves = |it: &Snapshot| it.role == Role::Primary;
+    if !board.engine(resource, serves) {
+        return Err(no_longer_primary(settings, board, resource));
+    }
+    if !has_lease(board, resource, Duration::ZERO) {
+        let what = format!("writes to {name} are not suspended, but they wait already");
+        return Err(without_lease(settings, what));
+    }
+    let then = match is_last {
+        true => "they continue",
+        false => "they wait, but only for another suspend-io",
+    };
+    let what = format!("writes to {name} are not suspended: {then}");
+    let why = "earlier writes are still not durable on every replica in sync";
+    Err(ErrorReport::new(ErrorId::TimedOut, what, why).next(format!("twinadm status {name}")))
+}
+
+/// Lets writes go on, and waits for that: until then the engine may still report that they are suspended.
+fn withdraw_suspension(board: &Board, shards: &Shards, resource: &ResourceConfig) {
+    shards.admin(resource, AdminRequest::ResumeIo);
+    board.wait(ORDER_TIMEOUT, |board| {
+        let shard = board.shard_state(resource.id());
+        shard
+            .is_none_or(|it| it.engine.suspension.is_none())
+            .then_some(())
+    });
+}
+
+fn suspended_words(settings: &Settings, board: &Board, resource: &ResourceConfig) -> String {
+    let name = &resource.name;
+    let (node, peer) = (settings.name(), settings.peer_name());
+    let whole = |disk| disk == DiskState::UpToDate;
+    let here = board.engine(resource, |it| whole(it.disk));
+    let there = board.engine(resource, |it| whole(it.peer_disk));
+    let disks = match (here, there) {
+        (true, true) => "both disks durably hold the same data".to_owned(),
+        (false, true) => format!("only the disk of {peer} durably holds all data"),
+        (true | false, false) => format!("only the disk of {node} durably holds all data"),
+    };
+    format!("writes to {name} are suspended, and {disks}")
+}
+
+pub(crate) fn resume_io(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    timeout: Option<Duration>,
+    asker: Asker,
+) -> Outcome {
+    check_running(settings, board, resource)?;
+    let name = &resource.name;
+    let before = newest(board, resource).map_or(0, |it| it.resumes);
+    let goes_on = |it: &Snapshot| it.suspension.is_none();
+    if board.engine(resource, goes_on) {
+        check_serves(settings, board, resource)?;
+        let known = |board: &BoardState| {
+            let known = board.resources.get(&resource.id())?;
+            known.resumed_by.clone()
+        };
+        return Err(not_suspended(resource, board.read(known)));
+    }
+    // Until this has ended, no `suspend-io` may find that writes are suspended already.
+    let _passing = pass(board, resource, Way::Leaving, true);
+    let by = asker_words(settings, asker);
+    board.update(|board| board.resource(resource.id()).resumed_by = Some(by));
+    shards.admin(resource, AdminRequest::ResumeIo);
+    // Without a lease, the peer may have taken over and served guests, also while the snapshots were taken.
+    let is_proven = |it: &Snapshot| it.resumes > before;
+    let ends = |it: &Snapshot| is_proven(it) || it.role != Role::Primary;
+    let has_ended = board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), ends);
+    if board.engine(resource, is_proven) {
+        return done(true, format!("writes to {name} continue"));
+    }
+    if has_ended {
+        return Err(not_suspended(resource, None));
+    }
+    if board.engine(resource, goes_on) {
+        let (node, peer) = (settings.name(), settings.peer_name());
+        let what = format!("writes to {name} may have continued before this command");
+        let why = format!("{node} has lost its lease, and {peer} may have taken over");
+        let report = ErrorReport::new(ErrorId::NoQuorum, what, why);
+        return Err(report
+            .next("discard the snapshots taken since suspend-io")
+            .next(format!("twinadm status {name}")));
+    }
+    let what = format!("no answer about the writes to {name}");
+    let why = "the engine did not accept the command in time";
+    Err(ErrorReport::new(ErrorId::TimedOut, what, why))
+}
+
+/// Refuses unless this node is Primary: guests write only there, so only there can writes be held.
+fn check_serves(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Result<(), ErrorReport> {
+    if board.engine(resource, |it| it.role == Role::Primary) {
+        return Ok(());
+    }
+    Err(no_longer_primary(settings, board, resource))
+}
+
+fn no_longer_primary(settings: &Settings, board: &Board, resource: &ResourceConfig) -> ErrorReport {
+    let (name, node) = (&resource.name, settings.name());
+    let peer = settings.peer_name();
+    let what = format!("no writes to {name} are held on {node}");
+    if board.engine(resource, |it| it.peer_role == Role::Primary) {
+        let why = format!("{peer} is Primary, so guests write there");
+        let report = ErrorReport::new(ErrorId::PeerIsPrimary, what, why);
+        return report.next(format!("run the command with --node {peer}"));
+    }
+    let why = format!("{node} is not Primary, so no guest writes here");
+    ErrorReport::new(ErrorId::NoPrimary, what, why)
+}
+
+fn pass<'a>(
+    board: &'a Board,
+    resource: &ResourceConfig,
+    way: Way,
+    force: bool,
+) -> Option<Passing<'a>> {
+    let id = resource.id();
+    let change = |board: &mut BoardState| board.resource(id).passage.begin(way, force);
+    // Made only if it was begun: dropping it ends it.
+    board.update(change).then(|| Passing {
+        board,
+        resource: id,
+        way,
+    })
+}
+
+/// Refuses if writes are suspended: the operator who did that relies on it. While the result is kept nobody can
+/// suspend them, since a guest may take its time to stop before the role is given up.
+pub(crate) fn check_not_suspended<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    resource: &ResourceConfig,
+    force: bool,
+) -> Result<Passing<'a>, ErrorReport> {
+    let passing = pass(board, resource, Way::Leaving, force);
+    if let Some(passing) = passing
+        // Without an engine there is no suspension: the resource may be halfway up or down.
+        && (force || !board.engine(resource, |it| it.suspension.is_some()))
+    {
+        return Ok(passing);
+    }
+    let what = format!("{} stays Primary on {}", resource.name, settings.name());
+    let why = "writes are suspended (suspend-io), but the next Primary would let them continue";
+    let next = format!("twinadm resume-io {}, then try again", resource.name);
+    Err(ErrorReport::new(ErrorId::IoSuspended, what, why).next(next))
 }
 
 /// `resumed_by`: who has ended the newest suspension by an order.

@@ -8,131 +8,154 @@ use replicator::engine::{AdminRequest, ResyncOrder};
 use replicator::types::{DiskState, ReplicationState, ResyncRate, Role};
 
 use crate::config::{ResourceConfig, size_text};
+use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::Board;
 use crate::daemon::state::replicas::is_target;
+use crate::daemon::state::settings::Settings;
 
-impl Node {
-    pub(crate) fn hold_resync_order(
-        &self,
-        resource: &ResourceConfig,
-        hold: bool,
-        timeout: Option<Duration>,
-    ) -> Outcome {
-        self.check_running(resource)?;
-        let (name, node) = (&resource.name, self.name());
-        let word = if hold { "paused on" } else { "not paused on" };
-        let already = self.engine(resource, |it| it.sync_paused == hold);
-        if !already {
-            let order = if hold {
-                ResyncOrder::Pause
-            } else {
-                ResyncOrder::Resume
-            };
-            self.order_resync(resource, order, timeout, |it| it.sync_paused == hold)?;
-        }
-        let mut message = format!("resyncs of {name} are {word} {node}");
-        if already {
-            message += " already";
-        }
-        if !hold && self.engine(resource, |it| it.peer_sync_paused) {
-            let peer = self.config.node_name(self.node.peer());
-            message += &format!(", but still on {peer}: twinadm resume-sync {name} --node {peer}");
-        }
-        done(!already, message)
-    }
-
-    pub(crate) fn resync_rate_order(
-        &self,
-        resource: &ResourceConfig,
-        max_rate: MaxRate,
-        timeout: Option<Duration>,
-    ) -> Outcome {
-        self.check_running(resource)?;
-        let name = &resource.name;
-        let rate = match max_rate {
-            MaxRate::Auto => Some(ResyncRate::Auto),
-            MaxRate::Unlimited => Some(ResyncRate::Unlimited),
-            MaxRate::BytesPerSecond(rate) => NonZeroU64::new(rate).map(ResyncRate::BytesPerSecond),
+pub(crate) fn pause_resync(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    hold: bool,
+    timeout: Option<Duration>,
+) -> Outcome {
+    check_running(settings, board, resource)?;
+    let (name, node) = (&resource.name, settings.name());
+    let word = if hold { "paused on" } else { "not paused on" };
+    let already = board.engine(resource, |it| it.sync_paused == hold);
+    if !already {
+        let order = if hold {
+            ResyncOrder::Pause
+        } else {
+            ResyncOrder::Resume
         };
-        let rate = rate.ok_or_else(|| {
-            let what = format!("the speed of resyncs of {name} is not changed");
-            let why = "with a rate of 0, a resync would never end; to pause it, use pause-sync";
-            ErrorReport::new(ErrorId::BadRequest, what, why)
-                .next(format!("twinadm pause-sync {name}"))
+        order_resync(board, shards, resource, order, timeout, |it| {
+            it.sync_paused == hold
         })?;
-        let speed = match rate {
-            ResyncRate::Unlimited => "as fast as disks and link allow".to_owned(),
-            ResyncRate::Auto => "as fast as possible without slowing guests".to_owned(),
-            ResyncRate::BytesPerSecond(rate) => format!("at {}/s at most", size_text(rate.get())),
-        };
-        if self.engine(resource, |it| it.resync_rate == rate) {
-            return done(false, format!("resyncs of {name} already run {speed}"));
-        }
-        self.order_resync(resource, ResyncOrder::Rate(rate), timeout, |it| {
-            it.resync_rate == rate
-        })?;
-        done(true, format!("resyncs of {name} now run {speed}"))
     }
+    let mut message = format!("resyncs of {name} are {word} {node}");
+    if already {
+        message += " already";
+    }
+    if !hold && board.engine(resource, |it| it.peer_sync_paused) {
+        let peer = settings.peer_name();
+        message += &format!(", but still on {peer}: twinadm resume-sync {name} --node {peer}");
+    }
+    done(!already, message)
+}
 
-    /// Readdresses `ResyncFirst` to the peer if this node is the source: the target decides which resync goes
-    /// first.
-    pub(crate) fn target_elsewhere(
-        &self,
-        request: &Request,
-        asker: Asker,
-    ) -> Result<Option<Request>, ErrorReport> {
-        let Verb::ResyncFirst { resource } = &request.verb else {
-            return Ok(None);
-        };
-        let resource = self.resource(resource)?;
-        let is_source = self.engine(&resource, |it| {
-            use ReplicationState::{PausedSyncS, SyncSource, WFBitMapS};
-            // A Primary that copies from the disk here to its own.
-            let to_primary =
-                it.peer_role == Role::Primary && it.peer_disk == DiskState::Inconsistent;
-            to_primary || matches!(it.replication, PausedSyncS | SyncSource | WFBitMapS)
-        });
-        // It is passed on only once: the resync may have changed its direction.
-        if !is_source || asker.relayed_by.is_some() {
-            return Ok(None);
-        }
-        Ok(Some(Request {
-            node: Some(self.config.node_name(self.node.peer()).to_owned()),
-            ..request.clone()
-        }))
+pub(crate) fn set_resync_rate(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    max_rate: MaxRate,
+    timeout: Option<Duration>,
+) -> Outcome {
+    check_running(settings, board, resource)?;
+    let name = &resource.name;
+    let rate = match max_rate {
+        MaxRate::Auto => Some(ResyncRate::Auto),
+        MaxRate::Unlimited => Some(ResyncRate::Unlimited),
+        MaxRate::BytesPerSecond(rate) => NonZeroU64::new(rate).map(ResyncRate::BytesPerSecond),
+    };
+    let rate = rate.ok_or_else(|| {
+        let what = format!("the speed of resyncs of {name} is not changed");
+        let why = "with a rate of 0, a resync would never end; to pause it, use pause-sync";
+        ErrorReport::new(ErrorId::BadRequest, what, why).next(format!("twinadm pause-sync {name}"))
+    })?;
+    let speed = match rate {
+        ResyncRate::Unlimited => "as fast as disks and link allow".to_owned(),
+        ResyncRate::Auto => "as fast as possible without slowing guests".to_owned(),
+        ResyncRate::BytesPerSecond(rate) => format!("at {}/s at most", size_text(rate.get())),
+    };
+    if board.engine(resource, |it| it.resync_rate == rate) {
+        return done(false, format!("resyncs of {name} already run {speed}"));
     }
+    order_resync(
+        board,
+        shards,
+        resource,
+        ResyncOrder::Rate(rate),
+        timeout,
+        |it| it.resync_rate == rate,
+    )?;
+    done(true, format!("resyncs of {name} now run {speed}"))
+}
 
-    pub(crate) fn resync_first_order(&self, resource: &ResourceConfig) -> Outcome {
-        self.check_running(resource)?;
-        let name = &resource.name;
-        if !self.engine(resource, is_target) {
-            return done(false, format!("no resync of {name} is running"));
-        }
-        let changed = self.board.update(|board| {
-            let first = &mut board.resource(resource.id()).sync_first;
-            !core::mem::replace(first, true)
-        });
-        done(
-            changed,
-            format!("the resync of {name} now goes before others"),
-        )
+/// Readdresses `ResyncFirst` to the peer if this node is the source: the target decides which resync goes
+/// first.
+pub(crate) fn target_elsewhere(
+    settings: &Settings,
+    board: &Board,
+    request: &Request,
+    asker: Asker,
+) -> Result<Option<Request>, ErrorReport> {
+    let Verb::ResyncFirst { resource } = &request.verb else {
+        return Ok(None);
+    };
+    let resource = find_resource(settings, resource)?;
+    let is_source = board.engine(&resource, |it| {
+        use ReplicationState::{PausedSyncS, SyncSource, WFBitMapS};
+        // A Primary that copies from the disk here to its own.
+        let to_primary = it.peer_role == Role::Primary && it.peer_disk == DiskState::Inconsistent;
+        to_primary || matches!(it.replication, PausedSyncS | SyncSource | WFBitMapS)
+    });
+    // It is passed on only once: the resync may have changed its direction.
+    if !is_source || asker.relayed_by.is_some() {
+        return Ok(None);
     }
+    Ok(Some(Request {
+        node: Some(settings.peer_name().to_owned()),
+        ..request.clone()
+    }))
+}
 
-    fn order_resync(
-        &self,
-        resource: &ResourceConfig,
-        order: ResyncOrder,
-        timeout: Option<Duration>,
-        is_so: impl Fn(&replicator::engine::Snapshot) -> bool,
-    ) -> Result<(), ErrorReport> {
-        self.admin(resource, AdminRequest::Resync(order));
-        if self.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_so) {
-            return Ok(());
-        }
-        let what = format!("no answer about the resyncs of {}", resource.name);
-        let why = "the engine did not accept the command in time";
-        Err(ErrorReport::new(ErrorId::TimedOut, what, why))
+pub(crate) fn resync_first(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Outcome {
+    check_running(settings, board, resource)?;
+    let name = &resource.name;
+    if !board.engine(resource, is_target) {
+        return done(false, format!("no resync of {name} is running"));
     }
+    let changed = board.update(|board| {
+        let first = &mut board.resource(resource.id()).sync_first;
+        !core::mem::replace(first, true)
+    });
+    done(
+        changed,
+        format!("the resync of {name} now goes before others"),
+    )
+}
+
+fn order_resync(
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    order: ResyncOrder,
+    timeout: Option<Duration>,
+    is_so: impl Fn(&replicator::engine::Snapshot) -> bool,
+) -> Result<(), ErrorReport> {
+    shards.admin(resource, AdminRequest::Resync(order));
+    if board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_so) {
+        return Ok(());
+    }
+    let what = format!("no answer about the resyncs of {}", resource.name);
+    let why = "the engine did not accept the command in time";
+    Err(ErrorReport::new(ErrorId::TimedOut, what, why))
+}
+
+/// Whether a resync into this node may have to wait for others. Then each one asks for its turn before it begins,
+/// so that its replica stays whole until then.
+pub(crate) fn resyncs_take_turns(settings: &Settings) -> bool {
+    let parallel = usize::try_from(settings.resync().parallel).unwrap_or(usize::MAX);
+    settings.resources().all().len() > parallel
 }

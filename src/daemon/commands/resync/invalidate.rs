@@ -13,10 +13,12 @@ use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceI
 
 use crate::config::{ResourceConfig, size_text};
 use crate::controller::PeerClaim;
+use crate::daemon::commands::checks::{check_peer, check_running, find_resource};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
 
 /// How long to wait for a record that had begun when the order was taken back.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);
@@ -58,253 +60,260 @@ struct Known {
     peer: Option<PeerClaim>,
 }
 
-impl Node {
-    pub(crate) fn invalidate_order(
-        &self,
-        resource: &ResourceConfig,
-        from: &str,
-        yes_discard: Option<u64>,
-        timeout: Option<Duration>,
-    ) -> Outcome {
-        self.check_peer(Some(from))?;
-        self.check_running(resource)?;
-        let Some(known) = self.known(resource) else {
-            let what = format!("no answer about {}", resource.name);
-            return Err(ErrorReport::new(
-                ErrorId::TimedOut,
-                what,
-                "its engine has not reported anything yet",
-            ));
-        };
-        if is_copying_all(&known.engine) {
-            let message = format!("all of {} is being copied from {from}", resource.name);
-            return done(false, format!("{message} already"));
-        }
-        self.check_may_invalidate(resource, from, &known)?;
-        self.check_discard(resource, from, &known, yes_discard)?;
-        let Some(_sole) = Sole::of(&self.resources.invalidating, resource.id()) else {
-            let why = "another client is waiting for the same command".to_owned();
-            let what = self.refusing(&resource.name, from);
-            return Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why));
-        };
-        let before = known.engine.invalidations;
-        let given_up = |it: &Snapshot| it.invalidations > before;
-        self.admin(resource, AdminRequest::Invalidate);
-        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        if !self.wait_engine(resource, timeout, given_up) {
-            self.admin(resource, AdminRequest::KeepData);
-            self.check_kept(resource, from, given_up)?;
-        }
-        let message = format!(
-            "{} on {} is invalid now: all of it is copied from {from}",
-            resource.name,
-            self.name()
+pub(crate) fn invalidate(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    from: &str,
+    yes_discard: Option<u64>,
+    timeout: Option<Duration>,
+) -> Outcome {
+    check_peer(settings, Some(from))?;
+    check_running(settings, board, resource)?;
+    let Some(known) = known(settings, board, resource) else {
+        let what = format!("no answer about {}", resource.name);
+        return Err(ErrorReport::new(
+            ErrorId::TimedOut,
+            what,
+            "its engine has not reported anything yet",
+        ));
+    };
+    if is_copying_all(&known.engine) {
+        let message = format!("all of {} is being copied from {from}", resource.name);
+        return done(false, format!("{message} already"));
+    }
+    check_may_invalidate(settings, resource, from, &known)?;
+    check_discard(settings, resource, from, &known, yes_discard)?;
+    let Some(_sole) = Sole::of(&settings.resources().invalidating, resource.id()) else {
+        let why = "another client is waiting for the same command".to_owned();
+        let what = refusing(settings, &resource.name, from);
+        return Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why));
+    };
+    let before = known.engine.invalidations;
+    let given_up = |it: &Snapshot| it.invalidations > before;
+    shards.admin(resource, AdminRequest::Invalidate);
+    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    if !board.wait_engine(resource, timeout, given_up) {
+        shards.admin(resource, AdminRequest::KeepData);
+        check_kept(settings, board, resource, from, given_up)?;
+    }
+    let message = format!(
+        "{} on {} is invalid now: all of it is copied from {from}",
+        resource.name,
+        settings.name()
+    );
+    done(true, message)
+}
+
+/// Called after the order was taken back. The error says whether the data are kept; `Ok` means that a record had
+/// begun, so they were thrown away all the same.
+fn check_kept(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    from: &str,
+    given_up: impl Fn(&Snapshot) -> bool,
+) -> Result<(), ErrorReport> {
+    let (name, node) = (&resource.name, settings.name());
+    let over = board.wait_engine(resource, RECORD_PATIENCE, |it| !it.invalidate_pending);
+    if board.engine(resource, given_up) {
+        return Ok(());
+    }
+    let (what, why) = if over {
+        (
+            format!("{name} on {node} keeps its data"),
+            format!(
+                "{from} and the voters must agree to a view without this copy, and did not do so in time"
+            ),
+        )
+    } else {
+        (
+            format!("whether {name} on {node} keeps its data is not known yet"),
+            "its invalidation is being recorded, but its disk does not answer".into(),
+        )
+    };
+    let next = format!("twinadm status {name}");
+    Err(ErrorReport::new(ErrorId::TimedOut, what, why).next(next))
+}
+
+/// Collects what decides about the order. A peer that has just started gets time for its first word about the
+/// resource.
+fn known(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Known> {
+    let told = |known: &Known| known.peer.is_some() || !known.peer_seen;
+    let patient = board.wait(WORD_PATIENCE, |board| {
+        known_to(settings, board, resource).filter(told)
+    });
+    patient.or_else(|| board.read(|board| known_to(settings, board, resource)))
+}
+
+fn known_to(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> Option<Known> {
+    let peer = settings.peer().index();
+    let known = board.resources.get(&resource.id())?;
+    let voters = board.node.as_ref().map(|node| &node.voters);
+    Some(Known {
+        engine: known.shard.as_ref()?.engine.clone(),
+        view: known.controller.as_ref().and_then(|it| it.view),
+        peer: known.controller.as_ref().and_then(|it| it.peer),
+        peer_seen: voters.is_some_and(|voters| voters[peer].seen),
+    })
+}
+
+fn check_may_invalidate(
+    settings: &Settings,
+    resource: &ResourceConfig,
+    from: &str,
+    known: &Known,
+) -> Result<(), ErrorReport> {
+    let (name, node) = (&resource.name, settings.name());
+    let engine = &known.engine;
+    let refuse = |id, why: String| Err(ErrorReport::new(id, refusing(settings, name, from), why));
+    if engine.role == Role::Primary {
+        let why = format!("{node} is Primary: its guests read and write this data");
+        let report = ErrorReport::new(ErrorId::LastGoodCopy, refusing(settings, name, from), why);
+        return Err(report
+            .next(format!("twinadm secondary {name}"))
+            .next(format!("on {from}: twinadm primary {name}"))
+            .next(format!("then: twinadm invalidate {name} --from {from}")));
+    }
+    if matches!(
+        engine.disk,
+        DiskState::Diskless | DiskState::Attaching | DiskState::Detaching | DiskState::Failed
+    ) {
+        return refuse(
+            ErrorId::NotAttached,
+            format!("no disk is attached on {node}"),
         );
-        done(true, message)
     }
-
-    /// Called after the order was taken back. The error says whether the data are kept; `Ok` means that a record had
-    /// begun, so they were thrown away all the same.
-    fn check_kept(
-        &self,
-        resource: &ResourceConfig,
-        from: &str,
-        given_up: impl Fn(&Snapshot) -> bool,
-    ) -> Result<(), ErrorReport> {
-        let (name, node) = (&resource.name, self.name());
-        let over = self.wait_engine(resource, RECORD_PATIENCE, |it| !it.invalidate_pending);
-        if self.engine(resource, given_up) {
-            return Ok(());
-        }
-        let (what, why) = if over {
-            (
-                format!("{name} on {node} keeps its data"),
-                format!(
-                    "{from} and the voters must agree to a view without this copy, and did not do so in time"
-                ),
-            )
-        } else {
-            (
-                format!("whether {name} on {node} keeps its data is not known yet"),
-                "its invalidation is being recorded, but its disk does not answer".into(),
-            )
-        };
-        let next = format!("twinadm status {name}");
-        Err(ErrorReport::new(ErrorId::TimedOut, what, why).next(next))
-    }
-
-    /// Collects what decides about the order. A peer that has just started gets time for its first word about the
-    /// resource.
-    fn known(&self, resource: &ResourceConfig) -> Option<Known> {
-        let told = |known: &Known| known.peer.is_some() || !known.peer_seen;
-        let patient = self.board.wait(WORD_PATIENCE, |board| {
-            self.known_to(board, resource).filter(told)
-        });
-        patient.or_else(|| self.board.read(|board| self.known_to(board, resource)))
-    }
-
-    fn known_to(&self, board: &BoardState, resource: &ResourceConfig) -> Option<Known> {
-        let peer = self.node.peer().index();
-        let known = board.resources.get(&resource.id())?;
-        let voters = board.node.as_ref().map(|node| &node.voters);
-        Some(Known {
-            engine: known.shard.as_ref()?.engine.clone(),
-            view: known.controller.as_ref().and_then(|it| it.view),
-            peer: known.controller.as_ref().and_then(|it| it.peer),
-            peer_seen: voters.is_some_and(|voters| voters[peer].seen),
-        })
-    }
-
-    fn check_may_invalidate(
-        &self,
-        resource: &ResourceConfig,
-        from: &str,
-        known: &Known,
-    ) -> Result<(), ErrorReport> {
-        let (name, node) = (&resource.name, self.name());
-        let engine = &known.engine;
-        let refuse = |id, why: String| Err(ErrorReport::new(id, self.refusing(name, from), why));
-        if engine.role == Role::Primary {
-            let why = format!("{node} is Primary: its guests read and write this data");
-            let report = ErrorReport::new(ErrorId::LastGoodCopy, self.refusing(name, from), why);
-            return Err(report
-                .next(format!("twinadm secondary {name}"))
-                .next(format!("on {from}: twinadm primary {name}"))
-                .next(format!("then: twinadm invalidate {name} --from {from}")));
-        }
-        if matches!(
-            engine.disk,
-            DiskState::Diskless | DiskState::Attaching | DiskState::Detaching | DiskState::Failed
-        ) {
-            return refuse(
-                ErrorId::NotAttached,
-                format!("no disk is attached on {node}"),
-            );
-        }
-        let Some(view) = known.view else {
-            let why = format!("no node was ever Primary for {name}: there is nothing to copy");
-            return Err(
-                ErrorReport::new(ErrorId::NoPrimary, self.refusing(name, from), why)
-                    .next(format!("twinadm primary {name}")),
-            );
-        };
-        if view.in_sync == InSync::only(self.node) {
-            let why = format!(
-                "{node} has the only up-to-date copy, by view {}",
-                view.number.0
-            );
-            return refuse(ErrorId::LastGoodCopy, why);
-        }
-        check_not_new(engine, self.refusing(name, from), name, [node, from])?;
-        let connected = engine.connection == ConnectionState::Connected;
-        let named = view.in_sync.contains(self.node);
-        if !connected && (named || !known.peer_seen) {
-            let why = format!("{from} is not connected, but its copy should replace this one");
-            return Err(
-                ErrorReport::new(ErrorId::NodeUnreachable, self.refusing(name, from), why)
-                    .next(format!("twinadm wait-connect {name}")),
-            );
-        }
-        if named && engine.peer_role != Role::Primary {
-            let why = format!(
-                "view {} counts on this copy, and only a Primary can leave it out",
-                view.number.0
-            );
-            return Err(
-                ErrorReport::new(ErrorId::NoPrimary, self.refusing(name, from), why)
-                    .next(format!("on {from}: twinadm primary {name}"))
-                    .next(format!("then: twinadm invalidate {name} --from {from}")),
-            );
-        }
-        let Some(peer) = known.peer else {
-            let why = format!(
-                "{from} does not report anything about {name}, so it is not known whether its disk works"
-            );
-            let report = ErrorReport::new(ErrorId::NodeUnreachable, self.refusing(name, from), why);
-            return Err(report.next(format!("on {from}: twinadm status {name}")));
-        };
-        // If its record lets the peer serve, its disk works and holds everything.
-        if !(peer.attached && peer.eligible) {
-            // The view is not enough: it may still name a Primary whose disk has failed.
-            let why = format!("{from} has no working disk, so there may be no other copy");
-            let report = ErrorReport::new(ErrorId::LastGoodCopy, self.refusing(name, from), why);
-            return Err(report.next(format!("on {from}: twinadm status {name}")));
-        }
-        Ok(())
-    }
-
-    /// Refuses to throw away writes that only this replica may have, unless the operator accepts that. A replica that
-    /// the view left out and that was not overwritten since has them in its marked blocks.
-    fn check_discard(
-        &self,
-        resource: &ResourceConfig,
-        from: &str,
-        known: &Known,
-        yes_discard: Option<u64>,
-    ) -> Result<(), ErrorReport> {
-        let engine = &known.engine;
-        let own = matches!(engine.disk, DiskState::Outdated | DiskState::Consistent);
-        let blocks = if own { engine.out_of_sync_blocks } else { 0 };
-        let bytes = blocks.saturating_mul(BLOCK_LEN);
-        if bytes == 0 || yes_discard.is_some_and(|most| bytes <= most) {
-            return Ok(());
-        }
-        let (name, size) = (&resource.name, size_text(bytes));
+    let Some(view) = known.view else {
+        let why = format!("no node was ever Primary for {name}: there is nothing to copy");
+        return Err(
+            ErrorReport::new(ErrorId::NoPrimary, refusing(settings, name, from), why)
+                .next(format!("twinadm primary {name}")),
+        );
+    };
+    if view.in_sync == InSync::only(settings.node()) {
         let why = format!(
-            "{} has {size} ({blocks} blocks of 4 KiB) that {from} may never have had",
-            self.name()
+            "{node} has the only up-to-date copy, by view {}",
+            view.number.0
         );
-        let discard = format!("twinadm invalidate {name} --from {from} --yes-discard={size}");
-        Err(
-            ErrorReport::new(ErrorId::WouldDiscard, self.refusing(name, from), why)
-                .next(format!("look first: twinadm split-brain show {name}"))
-                .next(format!("to discard this data: {discard}")),
+        return refuse(ErrorId::LastGoodCopy, why);
+    }
+    check_not_new(engine, refusing(settings, name, from), name, [node, from])?;
+    let connected = engine.connection == ConnectionState::Connected;
+    let named = view.in_sync.contains(settings.node());
+    if !connected && (named || !known.peer_seen) {
+        let why = format!("{from} is not connected, but its copy should replace this one");
+        return Err(ErrorReport::new(
+            ErrorId::NodeUnreachable,
+            refusing(settings, name, from),
+            why,
         )
+        .next(format!("twinadm wait-connect {name}")));
     }
+    if named && engine.peer_role != Role::Primary {
+        let why = format!(
+            "view {} counts on this copy, and only a Primary can leave it out",
+            view.number.0
+        );
+        return Err(
+            ErrorReport::new(ErrorId::NoPrimary, refusing(settings, name, from), why)
+                .next(format!("on {from}: twinadm primary {name}"))
+                .next(format!("then: twinadm invalidate {name} --from {from}")),
+        );
+    }
+    let Some(peer) = known.peer else {
+        let why = format!(
+            "{from} does not report anything about {name}, so it is not known whether its disk works"
+        );
+        let report = ErrorReport::new(
+            ErrorId::NodeUnreachable,
+            refusing(settings, name, from),
+            why,
+        );
+        return Err(report.next(format!("on {from}: twinadm status {name}")));
+    };
+    // If its record lets the peer serve, its disk works and holds everything.
+    if !(peer.attached && peer.eligible) {
+        // The view is not enough: it may still name a Primary whose disk has failed.
+        let why = format!("{from} has no working disk, so there may be no other copy");
+        let report = ErrorReport::new(ErrorId::LastGoodCopy, refusing(settings, name, from), why);
+        return Err(report.next(format!("on {from}: twinadm status {name}")));
+    }
+    Ok(())
+}
 
-    fn refusing(&self, name: &str, from: &str) -> String {
-        format!(
-            "refusing `invalidate {name} --from {from}` on {}",
-            self.name()
-        )
+/// Refuses to throw away writes that only this replica may have, unless the operator accepts that. A replica that
+/// the view left out and that was not overwritten since has them in its marked blocks.
+fn check_discard(
+    settings: &Settings,
+    resource: &ResourceConfig,
+    from: &str,
+    known: &Known,
+    yes_discard: Option<u64>,
+) -> Result<(), ErrorReport> {
+    let engine = &known.engine;
+    let own = matches!(engine.disk, DiskState::Outdated | DiskState::Consistent);
+    let blocks = if own { engine.out_of_sync_blocks } else { 0 };
+    let bytes = blocks.saturating_mul(BLOCK_LEN);
+    if bytes == 0 || yes_discard.is_some_and(|most| bytes <= most) {
+        return Ok(());
     }
+    let (name, size) = (&resource.name, size_text(bytes));
+    let why = format!(
+        "{} has {size} ({blocks} blocks of 4 KiB) that {from} may never have had",
+        settings.name()
+    );
+    let discard = format!("twinadm invalidate {name} --from {from} --yes-discard={size}");
+    Err(
+        ErrorReport::new(ErrorId::WouldDiscard, refusing(settings, name, from), why)
+            .next(format!("look first: twinadm split-brain show {name}"))
+            .next(format!("to discard this data: {discard}")),
+    )
+}
 
-    /// Turns `invalidate-remote` into the `invalidate` that is passed on to the peer; `None` for any other request.
-    pub(crate) fn invalidate_remote(
-        &self,
-        request: &Request,
-        asker: Asker,
-    ) -> Result<Option<Request>, ErrorReport> {
-        let Verb::InvalidateRemote {
-            resource,
-            peer,
-            yes_discard,
-        } = &request.verb
-        else {
-            return Ok(None);
-        };
-        let resource = self.resource(resource)?;
-        self.check_peer(Some(peer))?;
-        if asker.relayed_by.is_some() {
-            let what = format!("{} does not forward a request twice", self.name());
-            let why = format!("{peer} has to run the command itself");
-            let next = format!(
-                "twinadm invalidate {} --from {} --node {peer}",
-                resource.name,
-                self.name()
-            );
-            return Err(ErrorReport::new(ErrorId::BadRequest, what, why).next(next));
-        }
-        Ok(Some(Request {
-            verb: Verb::Invalidate {
-                resource: resource.name.clone(),
-                from: self.name().to_owned(),
-                yes_discard: *yes_discard,
-            },
-            node: Some(peer.clone()),
-            timeout_ms: request.timeout_ms,
-        }))
+fn refusing(settings: &Settings, name: &str, from: &str) -> String {
+    format!(
+        "refusing `invalidate {name} --from {from}` on {}",
+        settings.name()
+    )
+}
+
+/// Turns `invalidate-remote` into the `invalidate` that is passed on to the peer; `None` for any other request.
+pub(crate) fn invalidate_remote(
+    settings: &Settings,
+    request: &Request,
+    asker: Asker,
+) -> Result<Option<Request>, ErrorReport> {
+    let Verb::InvalidateRemote {
+        resource,
+        peer,
+        yes_discard,
+    } = &request.verb
+    else {
+        return Ok(None);
+    };
+    let resource = find_resource(settings, resource)?;
+    check_peer(settings, Some(peer))?;
+    if asker.relayed_by.is_some() {
+        let what = format!("{} does not forward a request twice", settings.name());
+        let why = format!("{peer} has to run the command itself");
+        let next = format!(
+            "twinadm invalidate {} --from {} --node {peer}",
+            resource.name,
+            settings.name()
+        );
+        return Err(ErrorReport::new(ErrorId::BadRequest, what, why).next(next));
     }
+    Ok(Some(Request {
+        verb: Verb::Invalidate {
+            resource: resource.name.clone(),
+            from: settings.name().to_owned(),
+            yes_discard: *yes_discard,
+        },
+        node: Some(peer.clone()),
+        timeout_ms: request.timeout_ms,
+    }))
 }
 
 /// Refuses to discard the data of a new replica, which has none. Once it was recorded as discarded, it would no longer

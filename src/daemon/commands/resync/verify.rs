@@ -7,10 +7,15 @@ use replicator::engine::{AdminRequest, Snapshot, VerifyOrder};
 use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
 
 use crate::config::ResourceConfig;
+use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::commands::role::move_resource::no_such_node;
+use crate::daemon::commands::volume::delete::has_left;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 
 /// What a `verify` order asks for.
 pub(crate) enum Compare {
@@ -23,234 +28,244 @@ pub(crate) enum Compare {
     Stop,
 }
 
-impl Node {
-    pub(crate) fn verify_order(
-        &self,
-        resource: &ResourceConfig,
-        work: Compare,
-        timeout: Option<Duration>,
-    ) -> Outcome {
-        self.check_running(resource)?;
-        if let Compare::Repair(Some(keep)) = &work
-            && self.config.node_id(keep).is_none()
-        {
-            return Err(no_such_node(self, keep));
-        }
-        match work {
-            Compare::Stop => self.stop_verify(resource, timeout),
-            Compare::Only | Compare::Repair(_) => self.start_verify(resource, &work, timeout),
+pub(crate) fn verify(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+    work: Compare,
+    timeout: Option<Duration>,
+) -> Outcome {
+    check_running(settings, board, resource)?;
+    if let Compare::Repair(Some(keep)) = &work
+        && settings.config().node_id(keep).is_none()
+    {
+        return Err(no_such_node(settings, keep));
+    }
+    match work {
+        Compare::Stop => stop_verify(board, shards, resource, timeout),
+        Compare::Only | Compare::Repair(_) => {
+            start_verify(settings, board, shards, peers, resource, &work, timeout)
         }
     }
+}
 
-    /// Refuses a repair that may keep the wrong copy. It keeps the Primary's, but the operator may have found out
-    /// which copy is good while the other node was Primary.
-    fn check_good_copy(
-        &self,
-        resource: &ResourceConfig,
-        keep: Option<&str>,
-    ) -> Result<(), ErrorReport> {
-        let (name, own) = (&resource.name, self.name());
-        let peer = self.config.node_name(self.node.peer());
-        let refuse = |why: String| {
-            let what = format!("{name} is not repaired");
-            ErrorReport::new(ErrorId::WouldDiscard, what, why)
-        };
-        let other_way = format!(
-            "if {peer}'s copy is the good one: twinadm move {name} {peer}, then run this command there"
-        );
-        match keep {
-            Some(keep) if keep == own => Ok(()),
-            Some(keep) => {
-                let why = format!(
-                    "{own} is Primary, so its blocks would be written over those of {keep}"
-                );
-                Err(refuse(why).next(other_way))
-            }
-            None if self.found_by_peer(resource) => {
-                let why = format!(
-                    "{peer} may know of differences from when it was Primary, and {own}'s blocks would now be \
-                     written over {peer}'s"
-                );
-                let this_way = format!(
-                    "if {own}'s copy is the good one: twinadm verify {name} --repair --keep {own}"
-                );
-                Err(refuse(why).next(this_way).next(other_way))
-            }
-            None => Ok(()),
-        }
-    }
-
-    /// Whether the other node knows of differences that nobody has repaired. `true` if it does not answer.
-    pub(crate) fn found_by_peer(&self, resource: &ResourceConfig) -> bool {
-        let Some(status) = self.ask_peer(Some(&resource.name)) else {
-            return true;
-        };
-        let unmended = |it: &LastVerify| it.unrepaired_bytes() > 0;
-        let peers = status.resources.iter().flat_map(|it| &it.peers);
-        let mut volumes = peers.flat_map(|it| &it.volumes);
-        volumes.any(|it| it.last_verify.as_ref().is_some_and(unmended))
-    }
-
-    fn stop_verify(&self, resource: &ResourceConfig, timeout: Option<Duration>) -> Outcome {
-        let name = &resource.name;
-        if !self.engine(resource, is_verifying) {
-            return done(false, format!("no verify of {name} is running here"));
-        }
-        let order = AdminRequest::Verify(VerifyOrder::Stop);
-        self.admin(resource, order);
-        self.await_verify(resource, timeout, |it| !is_verifying(it))?;
-        done(true, format!("the verify of {name} is stopped"))
-    }
-
-    fn start_verify(
-        &self,
-        resource: &ResourceConfig,
-        work: &Compare,
-        timeout: Option<Duration>,
-    ) -> Outcome {
-        let repair = matches!(work, Compare::Repair(_));
-        let name = &resource.name;
-        let Some(engine) = self.newest(resource) else {
-            return Err(no_answer(resource));
-        };
-        let runs = engine.verify.as_ref().filter(|_| is_verifying(&engine));
-        let word = if repair { " and repaired" } else { "" };
-        if let Some(report) = runs {
-            let own = self.name();
-            let keeps_other =
-                matches!(work, Compare::Repair(Some(keep)) if report.repair && keep != own);
-            if report.repair == repair && !keeps_other {
-                return done(false, format!("{name} is already being compared{word}"));
-            }
-            let why = match keeps_other {
-                true => format!("a repair that keeps the copy of {own} is running"),
-                false => "a verify with another purpose is running".to_owned(),
-            };
-            let report = ErrorReport::new(ErrorId::OrderUnderWay, refusing(name), why);
-            return Err(report
-                .next(format!("twinadm verify {name} --stop"))
-                .next("then run the command again"));
-        }
-        self.check_may_verify(resource, &engine)?;
-        if let Compare::Repair(keep) = work {
-            self.check_good_copy(resource, keep.as_deref())?;
-        }
-        let before = engine.verifies_begun;
-        self.admin(
-            resource,
-            AdminRequest::Verify(VerifyOrder::Start { repair }),
-        );
-        // The engine drops the order if the replicas have stopped mirroring since the check.
-        let has_begun = |it: &Snapshot| it.verifies_begun > before;
-        self.await_verify(resource, timeout, |it| {
-            has_begun(it) || it.replication != ReplicationState::Established
-        })?;
-        let engine = self.newest(resource).ok_or_else(|| no_answer(resource))?;
-        if !has_begun(&engine) {
-            self.check_may_verify(resource, &engine)?;
-            return Err(no_answer(resource));
-        }
-        done(true, format!("{name} is being compared{word}"))
-    }
-
-    fn check_may_verify(
-        &self,
-        resource: &ResourceConfig,
-        engine: &Snapshot,
-    ) -> Result<(), ErrorReport> {
-        let name = &resource.name;
-        let peer = self.config.node_name(self.node.peer());
-        if engine.role != Role::Primary {
+/// Refuses a repair that may keep the wrong copy. It keeps the Primary's, but the operator may have found out
+/// which copy is good while the other node was Primary.
+fn check_good_copy(
+    settings: &Settings,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+    keep: Option<&str>,
+) -> Result<(), ErrorReport> {
+    let (name, own) = (&resource.name, settings.name());
+    let peer = settings.peer_name();
+    let refuse = |why: String| {
+        let what = format!("{name} is not repaired");
+        ErrorReport::new(ErrorId::WouldDiscard, what, why)
+    };
+    let other_way = format!(
+        "if {peer}'s copy is the good one: twinadm move {name} {peer}, then run this command there"
+    );
+    match keep {
+        Some(keep) if keep == own => Ok(()),
+        Some(keep) => {
             let why =
-                "only the Primary can compare, and as far as is known here no node is Primary";
-            return Err(ErrorReport::new(ErrorId::NoPrimary, refusing(name), why));
+                format!("{own} is Primary, so its blocks would be written over those of {keep}");
+            Err(refuse(why).next(other_way))
         }
-        if engine.connection != ConnectionState::Connected {
-            let why = format!("{peer} is not connected");
-            let report = ErrorReport::new(ErrorId::NodeUnreachable, refusing(name), why);
-            return Err(report
-                .next(format!("twinadm connect {name}"))
-                .next(format!("then: twinadm wait-connect {name}")));
-        }
-        let whole = engine.disk == DiskState::UpToDate && engine.peer_disk == DiskState::UpToDate;
-        if !whole || engine.replication != ReplicationState::Established {
+        None if found_by_peer(peers, resource) => {
             let why = format!(
-                "both replicas must be up to date: here {}, on {peer} {}",
-                engine.disk, engine.peer_disk
+                "{peer} may know of differences from when it was Primary, and {own}'s blocks would now be \
+                 written over {peer}'s"
             );
-            let report = ErrorReport::new(ErrorId::NotUpToDate, refusing(name), why);
-            return Err(self.until_in_sync(report, resource, engine));
+            let this_way = format!(
+                "if {own}'s copy is the good one: twinadm verify {name} --repair --keep {own}"
+            );
+            Err(refuse(why).next(this_way).next(other_way))
         }
-        Ok(())
+        None => Ok(()),
     }
+}
 
-    /// Adds to a refusal of the Primary how both replicas become up to date. One without a disk never does by itself.
-    pub(crate) fn until_in_sync(
-        &self,
-        report: ErrorReport,
-        resource: &ResourceConfig,
-        engine: &Snapshot,
-    ) -> ErrorReport {
-        let name = &resource.name;
-        let peer = self.config.node_name(self.node.peer());
-        let is_away = |disk| matches!(disk, DiskState::Diskless | DiskState::Failed);
-        let report = match (is_away(engine.disk), is_away(engine.peer_disk)) {
-            (true, _) => report.next(format!("twinadm attach {name}")),
-            (false, true) => report.next(format!("on {peer}: twinadm attach {name}")),
-            (false, false) => report,
+/// Whether the other node knows of differences that nobody has repaired. `true` if it does not answer.
+pub(crate) fn found_by_peer(peers: &PeerClient, resource: &ResourceConfig) -> bool {
+    let Some(status) = peers.peer_status(Some(&resource.name)) else {
+        return true;
+    };
+    let unmended = |it: &LastVerify| it.unrepaired_bytes() > 0;
+    let peers = status.resources.iter().flat_map(|it| &it.peers);
+    let mut volumes = peers.flat_map(|it| &it.volumes);
+    volumes.any(|it| it.last_verify.as_ref().is_some_and(unmended))
+}
+
+fn stop_verify(
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    timeout: Option<Duration>,
+) -> Outcome {
+    let name = &resource.name;
+    if !board.engine(resource, is_verifying) {
+        return done(false, format!("no verify of {name} is running here"));
+    }
+    let order = AdminRequest::Verify(VerifyOrder::Stop);
+    shards.admin(resource, order);
+    await_verify(board, resource, timeout, |it| !is_verifying(it))?;
+    done(true, format!("the verify of {name} is stopped"))
+}
+
+fn start_verify(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+    work: &Compare,
+    timeout: Option<Duration>,
+) -> Outcome {
+    let repair = matches!(work, Compare::Repair(_));
+    let name = &resource.name;
+    let Some(engine) = newest(board, resource) else {
+        return Err(no_answer(resource));
+    };
+    let runs = engine.verify.as_ref().filter(|_| is_verifying(&engine));
+    let word = if repair { " and repaired" } else { "" };
+    if let Some(report) = runs {
+        let own = settings.name();
+        let keeps_other =
+            matches!(work, Compare::Repair(Some(keep)) if report.repair && keep != own);
+        if report.repair == repair && !keeps_other {
+            return done(false, format!("{name} is already being compared{word}"));
+        }
+        let why = match keeps_other {
+            true => format!("a repair that keeps the copy of {own} is running"),
+            false => "a verify with another purpose is running".to_owned(),
         };
-        report.next(format!("twinadm wait-sync {name}"))
+        let report = ErrorReport::new(ErrorId::OrderUnderWay, refusing(name), why);
+        return Err(report
+            .next(format!("twinadm verify {name} --stop"))
+            .next("then run the command again"));
     }
+    check_may_verify(settings, resource, &engine)?;
+    if let Compare::Repair(keep) = work {
+        check_good_copy(settings, peers, resource, keep.as_deref())?;
+    }
+    let before = engine.verifies_begun;
+    shards.admin(
+        resource,
+        AdminRequest::Verify(VerifyOrder::Start { repair }),
+    );
+    // The engine drops the order if the replicas have stopped mirroring since the check.
+    let has_begun = |it: &Snapshot| it.verifies_begun > before;
+    await_verify(board, resource, timeout, |it| {
+        has_begun(it) || it.replication != ReplicationState::Established
+    })?;
+    let engine = newest(board, resource).ok_or_else(|| no_answer(resource))?;
+    if !has_begun(&engine) {
+        check_may_verify(settings, resource, &engine)?;
+        return Err(no_answer(resource));
+    }
+    done(true, format!("{name} is being compared{word}"))
+}
 
-    fn await_verify(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Option<Duration>,
-        is_so: impl Fn(&Snapshot) -> bool,
-    ) -> Result<(), ErrorReport> {
-        if self.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_so) {
-            return Ok(());
-        }
-        Err(no_answer(resource))
+fn check_may_verify(
+    settings: &Settings,
+    resource: &ResourceConfig,
+    engine: &Snapshot,
+) -> Result<(), ErrorReport> {
+    let name = &resource.name;
+    let peer = settings.peer_name();
+    if engine.role != Role::Primary {
+        let why = "only the Primary can compare, and as far as is known here no node is Primary";
+        return Err(ErrorReport::new(ErrorId::NoPrimary, refusing(name), why));
     }
+    if engine.connection != ConnectionState::Connected {
+        let why = format!("{peer} is not connected");
+        let report = ErrorReport::new(ErrorId::NodeUnreachable, refusing(name), why);
+        return Err(report
+            .next(format!("twinadm connect {name}"))
+            .next(format!("then: twinadm wait-connect {name}")));
+    }
+    let whole = engine.disk == DiskState::UpToDate && engine.peer_disk == DiskState::UpToDate;
+    if !whole || engine.replication != ReplicationState::Established {
+        let why = format!(
+            "both replicas must be up to date: here {}, on {peer} {}",
+            engine.disk, engine.peer_disk
+        );
+        let report = ErrorReport::new(ErrorId::NotUpToDate, refusing(name), why);
+        return Err(until_in_sync(settings, report, resource, engine));
+    }
+    Ok(())
+}
 
-    /// The newest snapshot of the engine.
-    pub(crate) fn newest(&self, resource: &ResourceConfig) -> Option<Snapshot> {
-        let id = resource.id();
-        self.board
-            .read(|board| Some(board.shard_state(id)?.engine.clone()))
-    }
+/// Adds to a refusal of the Primary how both replicas become up to date. One without a disk never does by itself.
+pub(crate) fn until_in_sync(
+    settings: &Settings,
+    report: ErrorReport,
+    resource: &ResourceConfig,
+    engine: &Snapshot,
+) -> ErrorReport {
+    let name = &resource.name;
+    let peer = settings.peer_name();
+    let is_away = |disk| matches!(disk, DiskState::Diskless | DiskState::Failed);
+    let report = match (is_away(engine.disk), is_away(engine.peer_disk)) {
+        (true, _) => report.next(format!("twinadm attach {name}")),
+        (false, true) => report.next(format!("on {peer}: twinadm attach {name}")),
+        (false, false) => report,
+    };
+    report.next(format!("twinadm wait-sync {name}"))
+}
 
-    /// The request readdressed to the peer, if that is Primary.
-    pub(crate) fn primary_elsewhere(
-        &self,
-        request: &Request,
-        asker: Asker,
-    ) -> Result<Option<Request>, ErrorReport> {
-        let (Verb::Verify { resource, .. }
-        | Verb::Resize { resource, .. }
-        | Verb::VolumeAdd { resource, .. }
-        | Verb::VolumeDel { resource, .. }) = &request.verb
-        else {
-            return Ok(None);
-        };
-        let resource = self.resource(resource)?;
-        if matches!(request.verb, Verb::VolumeDel { volume, .. } if self.has_left(&resource, volume))
-        {
-            return Ok(None);
-        }
-        let elsewhere = self.engine(&resource, |it| {
-            it.role != Role::Primary && it.peer_role == Role::Primary
-        });
-        // It is passed on only once: the nodes may disagree about who is Primary.
-        if !elsewhere || asker.relayed_by.is_some() {
-            return Ok(None);
-        }
-        Ok(Some(Request {
-            node: Some(self.config.node_name(self.node.peer()).to_owned()),
-            ..request.clone()
-        }))
+fn await_verify(
+    board: &Board,
+    resource: &ResourceConfig,
+    timeout: Option<Duration>,
+    is_so: impl Fn(&Snapshot) -> bool,
+) -> Result<(), ErrorReport> {
+    if board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_so) {
+        return Ok(());
     }
+    Err(no_answer(resource))
+}
+
+/// The newest snapshot of the engine.
+pub(crate) fn newest(board: &Board, resource: &ResourceConfig) -> Option<Snapshot> {
+    let id = resource.id();
+    board.read(|board| Some(board.shard_state(id)?.engine.clone()))
+}
+
+/// The request readdressed to the peer, if that is Primary.
+pub(crate) fn primary_elsewhere(
+    settings: &Settings,
+    board: &Board,
+    request: &Request,
+    asker: Asker,
+) -> Result<Option<Request>, ErrorReport> {
+    let (Verb::Verify { resource, .. }
+    | Verb::Resize { resource, .. }
+    | Verb::VolumeAdd { resource, .. }
+    | Verb::VolumeDel { resource, .. }) = &request.verb
+    else {
+        return Ok(None);
+    };
+    let resource = find_resource(settings, resource)?;
+    if matches!(request.verb, Verb::VolumeDel { volume, .. } if has_left(settings, board, &resource, volume))
+    {
+        return Ok(None);
+    }
+    let elsewhere = board.engine(&resource, |it| {
+        it.role != Role::Primary && it.peer_role == Role::Primary
+    });
+    // It is passed on only once: the nodes may disagree about who is Primary.
+    if !elsewhere || asker.relayed_by.is_some() {
+        return Ok(None);
+    }
+    Ok(Some(Request {
+        node: Some(settings.peer_name().to_owned()),
+        ..request.clone()
+    }))
 }
 
 fn is_verifying(engine: &Snapshot) -> bool {

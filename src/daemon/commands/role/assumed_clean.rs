@@ -9,8 +9,8 @@ use replicator::engine::Equality;
 use replicator::types::ConnectionState;
 
 use crate::config::ResourceConfig;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
 
 /// How long a new resource waits for the peer's replica to connect, if the resource is up there.
 const MEETING_PATIENCE: Duration = Duration::from_secs(5);
@@ -29,110 +29,111 @@ enum Meeting {
     Unlikely,
 }
 
-impl Node {
-    /// Refuses the first Primary of a resource if only one replica was declared equal, or if both were and they are
-    /// not.
-    pub(crate) fn check_said_equal(&self, resource: &ResourceConfig) -> Result<(), ErrorReport> {
-        let Some(equality) = self.meet(resource) else {
-            return Ok(());
-        };
-        let (name, node) = (&resource.name, self.name());
-        let peer = self.config.node_name(self.node.peer());
-        let create = format!("twinadm create-md {name} --force");
-        let anew = |on: &str, order: &str| {
-            format!("on {on}: twinadm down {name}; {order}; twinadm up {name}")
-        };
-        let (why, next) = match equality {
-            Equality::Known | Equality::Assumed => return Ok(()),
-            Equality::SaidOfOne(said) => {
-                let said = self.config.node_name(said);
-                let other = if said == node { peer } else { node };
-                let why = format!(
-                    "{said} was set up as if both disks were equal (--assume-clean), but {other} was not, or a guest \
-                     has written to its disk since"
-                );
-                let equal = anew(other, &format!("{create} --assume-clean"));
-                let copy = anew(said, &create);
-                (
-                    why,
-                    vec![
-                        format!(
-                            "if they are equal, and no guest has written to either since, {equal}"
-                        ),
-                        format!("otherwise, {copy}"),
-                    ],
-                )
-            }
-            Equality::Different => {
-                let why = format!(
-                    "{node} and {peer} were both set up as if their disks were equal, but they are not: one was \
-                     written to since, or has another size"
-                );
-                let next = vec![
-                    format!("to copy one disk over the other, {}", anew(node, &create)),
-                    format!("and {}", anew(peer, &create)),
-                ];
-                (why, next)
-            }
-        };
-        // Only the operator knows which disk has the good data. It need not be that of the node that got the order.
-        let overwrites = format!(
-            "then, only on the node whose disk has the good data, since it is copied over the disk of the other \
-             node: twinadm primary {name}"
-        );
-        let what = format!("{node} may not become Primary for {name}");
-        let report = ErrorReport::new(ErrorId::EqualityDoubtful, what, why);
-        let next = next.into_iter().chain([overwrites]);
-        Err(next.fold(report, ErrorReport::next))
-    }
-
-    /// Refuses to make a copy Primary that was only declared equal and never compared. If it is not equal, guests
-    /// would continue on other data, and the next comparison would copy these over the good ones.
-    pub(crate) fn check_compared(&self, resource: &ResourceConfig) -> Result<(), ErrorReport> {
-        if !self.engine(resource, |it| it.equality == Equality::Assumed) {
-            return Ok(());
+/// Refuses the first Primary of a resource if only one replica was declared equal, or if both were and they are
+/// not.
+pub(crate) fn check_said_equal(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Result<(), ErrorReport> {
+    let Some(equality) = meet(settings, board, resource) else {
+        return Ok(());
+    };
+    let (name, node) = (&resource.name, settings.name());
+    let peer = settings.peer_name();
+    let create = format!("twinadm create-md {name} --force");
+    let anew =
+        |on: &str, order: &str| format!("on {on}: twinadm down {name}; {order}; twinadm up {name}");
+    let (why, next) = match equality {
+        Equality::Known | Equality::Assumed => return Ok(()),
+        Equality::SaidOfOne(said) => {
+            let said = settings.node_name(said);
+            let other = if said == node { peer } else { node };
+            let why = format!(
+                "{said} was set up as if both disks were equal (--assume-clean), but {other} was not, or a guest \
+                 has written to its disk since"
+            );
+            let equal = anew(other, &format!("{create} --assume-clean"));
+            let copy = anew(said, &create);
+            (
+                why,
+                vec![
+                    format!("if they are equal, and no guest has written to either since, {equal}"),
+                    format!("otherwise, {copy}"),
+                ],
+            )
         }
-        let (name, node) = (&resource.name, self.name());
-        let peer = self.config.node_name(self.node.peer());
-        let what = format!("{name} stays on {node} until both copies are compared");
-        let why = format!(
-            "{peer}'s copy was only declared equal (create-md --assume-clean), and was not compared yet"
-        );
-        Err(ErrorReport::new(ErrorId::NotCompared, what, why)
-            .next(format!("twinadm verify {name} --wait"))
-            .next("then run this command again"))
-    }
-
-    fn meet(&self, resource: &ResourceConfig) -> Option<Equality> {
-        let over = |board: &mut BoardState| match self.meeting(board, resource) {
-            Meeting::Over(equality) => Some(equality),
-            Meeting::Awaited | Meeting::Unlikely => None,
-        };
-        let soon = self.board.wait(WORD_PATIENCE, over);
-        let patient = || match self.board.read(|board| self.meeting(board, resource)) {
-            // Only a replica that was declared equal waits for a peer that seems not to have the resource up.
-            Meeting::Unlikely if !self.engine(resource, |it| it.equality == Equality::Assumed) => {
-                None
-            }
-            _ => self.board.wait(MEETING_PATIENCE, over),
-        };
-        soon.or_else(patient)
-    }
-
-    fn meeting(&self, board: &BoardState, resource: &ResourceConfig) -> Meeting {
-        let id = resource.id();
-        let (Some(controller), Some(shard)) = (board.controller_state(id), board.shard_state(id))
-        else {
-            return Meeting::Awaited;
-        };
-        let voters = board.node.as_ref().map(|node| &node.voters);
-        let is_heard = voters.is_some_and(|it| it[self.node.peer().index()].seen);
-        let greets = shard.engine.connection == ConnectionState::Connecting;
-        match controller.peer {
-            _ if controller.view.is_some() => Meeting::Over(Equality::Known),
-            _ if !greets || !is_heard => Meeting::Over(shard.engine.equality),
-            Some(peer) if peer.up => Meeting::Awaited,
-            _ => Meeting::Unlikely,
+        Equality::Different => {
+            let why = format!(
+                "{node} and {peer} were both set up as if their disks were equal, but they are not: one was \
+                 written to since, or has another size"
+            );
+            let next = vec![
+                format!("to copy one disk over the other, {}", anew(node, &create)),
+                format!("and {}", anew(peer, &create)),
+            ];
+            (why, next)
         }
+    };
+    // Only the operator knows which disk has the good data. It need not be that of the node that got the order.
+    let overwrites = format!(
+        "then, only on the node whose disk has the good data, since it is copied over the disk of the other \
+         node: twinadm primary {name}"
+    );
+    let what = format!("{node} may not become Primary for {name}");
+    let report = ErrorReport::new(ErrorId::EqualityDoubtful, what, why);
+    let next = next.into_iter().chain([overwrites]);
+    Err(next.fold(report, ErrorReport::next))
+}
+
+/// Refuses to make a copy Primary that was only declared equal and never compared. If it is not equal, guests
+/// would continue on other data, and the next comparison would copy these over the good ones.
+pub(crate) fn check_compared(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Result<(), ErrorReport> {
+    if !board.engine(resource, |it| it.equality == Equality::Assumed) {
+        return Ok(());
+    }
+    let (name, node) = (&resource.name, settings.name());
+    let peer = settings.peer_name();
+    let what = format!("{name} stays on {node} until both copies are compared");
+    let why = format!(
+        "{peer}'s copy was only declared equal (create-md --assume-clean), and was not compared yet"
+    );
+    Err(ErrorReport::new(ErrorId::NotCompared, what, why)
+        .next(format!("twinadm verify {name} --wait"))
+        .next("then run this command again"))
+}
+
+fn meet(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Equality> {
+    let over = |board: &mut BoardState| match meeting(settings, board, resource) {
+        Meeting::Over(equality) => Some(equality),
+        Meeting::Awaited | Meeting::Unlikely => None,
+    };
+    let soon = board.wait(WORD_PATIENCE, over);
+    let patient = || match board.read(|board| meeting(settings, board, resource)) {
+        // Only a replica that was declared equal waits for a peer that seems not to have the resource up.
+        Meeting::Unlikely if !board.engine(resource, |it| it.equality == Equality::Assumed) => None,
+        _ => board.wait(MEETING_PATIENCE, over),
+    };
+    soon.or_else(patient)
+}
+
+fn meeting(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> Meeting {
+    let id = resource.id();
+    let (Some(controller), Some(shard)) = (board.controller_state(id), board.shard_state(id))
+    else {
+        return Meeting::Awaited;
+    };
+    let voters = board.node.as_ref().map(|node| &node.voters);
+    let is_heard = voters.is_some_and(|it| it[settings.peer().index()].seen);
+    let greets = shard.engine.connection == ConnectionState::Connecting;
+    match controller.peer {
+        _ if controller.view.is_some() => Meeting::Over(Equality::Known),
+        _ if !greets || !is_heard => Meeting::Over(shard.engine.equality),
+        Some(peer) if peer.up => Meeting::Awaited,
+        _ => Meeting::Unlikely,
     }
 }

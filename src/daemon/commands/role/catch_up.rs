@@ -8,7 +8,9 @@ use replicator::engine::{AdminRequest, Snapshot};
 use replicator::io::clock;
 
 use crate::config::ResourceConfig;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 
 /// Guests are held for the move once the peer is less than this far behind.
 const LAG_MAX: Duration = Duration::from_secs(1);
@@ -18,13 +20,13 @@ const MOVE_TAKES: Duration = Duration::from_secs(10);
 
 /// Guests are slowed down until this is dropped.
 pub(crate) struct Hurried<'a> {
-    node: &'a Node,
+    shards: &'a Shards,
     resource: &'a ResourceConfig,
 }
 
 impl Drop for Hurried<'_> {
     fn drop(&mut self) {
-        self.node.admin(self.resource, AdminRequest::Hurry(false));
+        self.shards.admin(self.resource, AdminRequest::Hurry(false));
     }
 }
 
@@ -35,49 +37,47 @@ fn is_close(engine: &Snapshot) -> bool {
         .is_none_or(|at| clock::now().since(at) <= LAG_MAX)
 }
 
-impl Node {
-    /// Slows guests down until the returned value is dropped, if the peer is more than [`LAG_MAX`] behind.
-    pub(crate) fn hurry_if_behind<'a>(
-        &'a self,
-        resource: &'a ResourceConfig,
-    ) -> Option<Hurried<'a>> {
-        if self.engine(resource, is_close) {
-            return None;
-        }
-        self.admin(resource, AdminRequest::Hurry(true));
-        Some(Hurried {
-            node: self,
-            resource,
-        })
+/// Slows guests down until the returned value is dropped, if the peer is more than [`LAG_MAX`] behind.
+pub(crate) fn hurry_if_behind<'a>(
+    board: &'a Board,
+    shards: &'a Shards,
+    resource: &'a ResourceConfig,
+) -> Option<Hurried<'a>> {
+    if board.engine(resource, is_close) {
+        return None;
     }
+    shards.admin(resource, AdminRequest::Hurry(true));
+    Some(Hurried { shards, resource })
+}
 
-    /// Waits until the peer is at most [`LAG_MAX`] behind. If it is further behind, guests are slowed down until the
-    /// returned value is dropped. `command` has the peer serve, and is named if it cannot.
-    pub(crate) fn let_peer_catch_up<'a>(
-        &'a self,
-        resource: &'a ResourceConfig,
-        command: &str,
-        timeout: Duration,
-    ) -> Result<Option<Hurried<'a>>, ErrorReport> {
-        let Some(hurried) = self.hurry_if_behind(resource) else {
-            return Ok(None);
-        };
-        let patience = timeout.saturating_sub(MOVE_TAKES).max(timeout / 2);
-        if self.wait_engine(resource, patience, is_close) {
-            return Ok(Some(hurried));
-        }
-        let (name, peer) = (&resource.name, self.config.node_name(self.node.peer()));
-        let what = format!("{peer} cannot serve {name} yet");
-        let why = format!(
-            "{peer} is more than {} s behind the guests' writes, and did not catch up within {} s although the guests \
-             were slowed down",
-            LAG_MAX.as_secs(),
-            patience.as_secs()
-        );
-        Err(ErrorReport::new(ErrorId::TimedOut, what, why)
-            .next(format!("give it more time: {command} --timeout 5m"))
-            .next(format!(
-                "to see how far behind it is: lag_seconds in twinadm status {name} --json"
-            )))
+/// Waits until the peer is at most [`LAG_MAX`] behind. If it is further behind, guests are slowed down until the
+/// returned value is dropped. `command` has the peer serve, and is named if it cannot.
+pub(crate) fn let_peer_catch_up<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    shards: &'a Shards,
+    resource: &'a ResourceConfig,
+    command: &str,
+    timeout: Duration,
+) -> Result<Option<Hurried<'a>>, ErrorReport> {
+    let Some(hurried) = hurry_if_behind(board, shards, resource) else {
+        return Ok(None);
+    };
+    let patience = timeout.saturating_sub(MOVE_TAKES).max(timeout / 2);
+    if board.wait_engine(resource, patience, is_close) {
+        return Ok(Some(hurried));
     }
+    let (name, peer) = (&resource.name, settings.peer_name());
+    let what = format!("{peer} cannot serve {name} yet");
+    let why = format!(
+        "{peer} is more than {} s behind the guests' writes, and did not catch up within {} s although the guests \
+         were slowed down",
+        LAG_MAX.as_secs(),
+        patience.as_secs()
+    );
+    Err(ErrorReport::new(ErrorId::TimedOut, what, why)
+        .next(format!("give it more time: {command} --timeout 5m"))
+        .next(format!(
+            "to see how far behind it is: lag_seconds in twinadm status {name} --json"
+        )))
 }

@@ -7,14 +7,24 @@ use replicator::engine::HeldReason;
 use replicator::io::clock;
 use replicator::types::Role;
 
+use super::assumed_clean::check_said_equal;
+use super::majority::check_majority;
+use super::pre_promote::waive_hook;
 use crate::config::ResourceConfig;
 use crate::controller::Order;
+use crate::daemon::commands::checks::{check_running, order_result};
+use crate::daemon::commands::guest::stop::{has_guest, stop_guest};
 use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::resource::idle_clients::{
+    forget_idle_clients, idle_clients, idle_passed_on,
+};
+use crate::daemon::commands::resource::suspend_io::check_not_suspended;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, PRIMARY_TIMEOUT, done};
 use crate::daemon::net::request::Answers;
-use crate::daemon::report::errors;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::settings::timing;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::report::errors::{self, names_of};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::guests::Stop;
 
@@ -28,9 +38,16 @@ const CLIENTS_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check whether a process without a connection has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-impl Node {
+/// The command `primary`.
+pub(crate) struct Promote<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) quorum: &'a QuorumHandle,
+}
+
+impl Promote<'_> {
     /// Carries out `primary`. With `skips_hook` the hook `pre-promote` is not asked.
-    pub(crate) fn primary(
+    pub(crate) fn run(
         &self,
         resource: &ResourceConfig,
         order: Order,
@@ -38,16 +55,16 @@ impl Node {
         timeout: Option<Duration>,
         answers: &mut dyn Answers,
     ) -> Outcome {
-        self.check_running(resource)?;
-        self.check_said_equal(resource)?;
+        check_running(self.settings, self.board, resource)?;
+        check_said_equal(self.settings, self.board, resource)?;
         let timeout = timeout.unwrap_or(PRIMARY_TIMEOUT);
         let deadline = clock::now().plus(timeout);
         let mut told = String::new();
         if skips_hook {
-            self.waive_hook(resource);
+            waive_hook(self.board, self.quorum, resource);
         }
-        let outcome = self.order(resource, order, timeout, || {
-            let waiting = self.waiting_for(resource);
+        let outcome = self.quorum.order(resource, order, timeout, || {
+            let waiting = waiting_for(self.settings, self.board, resource);
             if !waiting.is_empty() && waiting != told {
                 answers
                     .send(&Response::Progress {
@@ -59,19 +76,21 @@ impl Node {
             // If the client has left, only its connection slot is freed: the controller goes on with the order.
             !answers.is_gone()
         });
-        let ended = self.order_result(resource, order, timeout, outcome)?;
+        let ended = order_result(self.settings, self.board, resource, order, timeout, outcome)?;
         // The view is committed. The engine is informed, and serves within a few turns of its loop.
         let patience = deadline
             .since(clock::now())
             .clamp(FIRST_LEASE_GRACE, ORDER_TIMEOUT);
-        let serves = self.wait_engine(resource, patience, |engine| engine.role == Role::Primary);
-        let (name, node) = (&resource.name, self.name());
+        let serves = self
+            .board
+            .wait_engine(resource, patience, |engine| engine.role == Role::Primary);
+        let (name, node) = (&resource.name, self.settings.name());
         if !ended.already {
-            self.wait_first_lease(resource, timeout);
-        } else if !self.has_lease(resource, timeout) {
+            wait_first_lease(self.settings, self.board, resource, timeout);
+        } else if !has_lease(self.board, resource, timeout) {
             // A guest that is started now would hang.
             let what = format!("{name} is Primary on {node}, but its requests are held now");
-            return Err(self.without_lease(what));
+            return Err(without_lease(self.settings, what));
         }
         if !serves {
             let what = format!("{name} does not serve on {node}");
@@ -93,160 +112,175 @@ impl Node {
             }
         }
     }
+}
 
-    /// Waits until a new Primary answers guests, for which its peer must have connected again and granted a lease.
-    /// If the peer is gone, the view leaves it out by then.
-    fn wait_first_lease(&self, resource: &ResourceConfig, timeout: Duration) {
-        let suspicion = timing(self.config.quorum.timing).suspicion;
-        let patience = (suspicion + FIRST_LEASE_GRACE).min(timeout);
-        let waits = |held| matches!(held, Some(HeldReason::Lease | HeldReason::Peer));
-        self.wait_engine(resource, patience, |engine| !waits(engine.held));
+/// Waits until a new Primary answers guests, for which its peer must have connected again and granted a lease.
+/// If the peer is gone, the view leaves it out by then.
+fn wait_first_lease(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    timeout: Duration,
+) {
+    let suspicion = timing(settings.config().quorum.timing).suspicion;
+    let patience = (suspicion + FIRST_LEASE_GRACE).min(timeout);
+    let waits = |held| matches!(held, Some(HeldReason::Lease | HeldReason::Peer));
+    board.wait_engine(resource, patience, |engine| !waits(engine.held));
+}
+
+/// Whether this Primary has a lease, or needs none, within `patience`. An engine whose peer is gone does not notice
+/// the end of its lease; the controller does.
+pub(crate) fn has_lease(board: &Board, resource: &ResourceConfig, patience: Duration) -> bool {
+    let id = resource.id();
+    let has_one = board.wait(patience, |board| {
+        let lapsed = board.controller_state(id)?.lease_lapsed;
+        let held = board.shard_state(id)?.engine.held;
+        (!lapsed && held != Some(HeldReason::Lease)).then_some(())
+    });
+    has_one.is_some()
+}
+
+/// The refusal of a command that is of no use without a lease.
+pub(crate) fn without_lease(settings: &Settings, what: String) -> ErrorReport {
+    let why = format!("{} has no lease: too few voters answer", settings.name());
+    ErrorReport::new(ErrorId::NoQuorum, what, why)
+}
+
+/// What stands in the way of `primary`, for the progress line; empty if nothing is known.
+fn waiting_for(settings: &Settings, board: &Board, resource: &ResourceConfig) -> String {
+    let names = names_of(settings, resource);
+    board.read(|board| {
+        let controller = board.controller_state(resource.id());
+        controller.map_or_else(String::new, |it| errors::waiting_for(&it.blockers, names))
+    })
+}
+
+pub(crate) fn secondary(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    resource: &ResourceConfig,
+    force: bool,
+    timeout: Option<Duration>,
+    answers: &mut dyn Answers,
+) -> Outcome {
+    let mut voice = Voice::new(answers);
+    check_running(settings, board, resource)?;
+    let _passing = check_not_suspended(settings, board, resource, force)?;
+    check_majority(settings, board, resource, Order::Secondary)?;
+    // Dropped at the end of this function: if the order failed, the guest then starts again.
+    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    tools_leave(settings, board, resource, Order::Secondary, force, timeout)?;
+    let _stopped = stop_guest(settings, board, resource, Stop::ordered(force), &mut voice)?;
+    clients_leave(settings, board, resource, Order::Secondary, force, timeout)?;
+    let outcome = quorum.order(resource, Order::Secondary, timeout, || {
+        voice.remind(|| errors::waits_for_demotion(resource));
+        !voice.is_unheard()
+    });
+    let ended = order_result(
+        settings,
+        board,
+        resource,
+        Order::Secondary,
+        timeout,
+        outcome,
+    )?;
+    board.wait_engine(resource, ORDER_TIMEOUT, |engine| {
+        engine.role != Role::Primary
+    });
+    let (name, node) = (&resource.name, settings.name());
+    match ended.already {
+        true => done(false, format!("{name} is Secondary on {node} already")),
+        false => done(
+            true,
+            format!("{name} is Secondary on {node}, and an operator holds it there"),
+        ),
     }
+}
 
-    /// Whether this Primary has a lease, or needs none, within `patience`. An engine whose peer is gone does not notice
-    /// the end of its lease; the controller does.
-    pub(crate) fn has_lease(&self, resource: &ResourceConfig, patience: Duration) -> bool {
-        let id = resource.id();
-        let has_one = self.board.wait(patience, |board| {
-            let lapsed = board.controller_state(id)?.lease_lapsed;
-            let held = board.shard_state(id)?.engine.held;
-            (!lapsed && held != Some(HeldReason::Lease)).then_some(())
+/// Waits for clients other than the guest to leave, before the guest is stopped. If they stay, the order is
+/// refused while the guest still runs, and not after it was stopped for nothing.
+pub(crate) fn tools_leave(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    order: Order,
+    force: bool,
+    timeout: Duration,
+) -> Result<(), ErrorReport> {
+    let id = resource.id();
+    match board.read(|board| has_guest(board, id)) {
+        true => clients_leave(settings, board, resource, order, force, timeout),
+        false => Ok(()),
+    }
+}
+
+/// Waits a while for NBD clients to leave that the order would cut off: those of a Primary, and for `down` also
+/// those that a Secondary forwards. Refuses, naming them, if they stay. The same applies to processes that will
+/// connect again. A running guest does not count, since the order stops it.
+pub(crate) fn clients_leave(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    order: Order,
+    force: bool,
+    timeout: Duration,
+) -> Result<(), ErrorReport> {
+    if force {
+        return Ok(());
+    }
+    let until = clock::now().plus(CLIENTS_LEAVE_TIMEOUT.min(timeout));
+    let (mut clients, mut role) = (Vec::new(), Role::Primary);
+    let (mut counts, mut guest) = (false, None);
+    let idle = loop {
+        let left = board.wait(until.since(clock::now()), |board| {
+            let known = board.resources.get(&resource.id());
+            let shard = board.shard_state(resource.id());
+            let shard = shard.filter(|it| order == Order::Down || it.engine.role == Role::Primary);
+            counts = shard.is_some();
+            role = shard.map_or(role, |it| it.engine.role);
+            clients = shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec());
+            // A guest that counts as stopped but runs was migrated here: no order stops it, so it counts as a
+            // client.
+            let shown = known.and_then(|it| it.guest.shown.as_ref());
+            guest = shown
+                .filter(|it| it.stopped.is_none())
+                .and_then(|it| it.pid);
+            clients.retain(|it| guest.is_none() || it.pid != guest);
+            // A backup does not hold up a change of roles.
+            clients.retain(|it| order == Order::Down || !it.only_reads);
+            clients.is_empty().then_some(())
         });
-        has_one.is_some()
-    }
-
-    /// The refusal of a command that is of no use without a lease.
-    pub(crate) fn without_lease(&self, what: String) -> ErrorReport {
-        let why = format!("{} has no lease: too few voters answer", self.name());
-        ErrorReport::new(ErrorId::NoQuorum, what, why)
-    }
-
-    /// What stands in the way of `primary`, for the progress line; empty if nothing is known.
-    fn waiting_for(&self, resource: &ResourceConfig) -> String {
-        let names = self.names(resource);
-        self.board.read(|board| {
-            let controller = board.controller_state(resource.id());
-            controller.map_or_else(String::new, |it| errors::waiting_for(&it.blockers, names))
-        })
-    }
-
-    pub(crate) fn secondary(
-        &self,
-        resource: &ResourceConfig,
-        force: bool,
-        timeout: Option<Duration>,
-        answers: &mut dyn Answers,
-    ) -> Outcome {
-        let mut voice = Voice::new(answers);
-        self.check_running(resource)?;
-        let _passing = self.check_not_suspended(resource, force)?;
-        self.check_majority(resource, Order::Secondary)?;
-        // Dropped at the end of this function: if the order failed, the guest then starts again.
-        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        self.tools_leave(resource, Order::Secondary, force, timeout)?;
-        let _stopped = self.stop_guest(resource, Stop::ordered(force), &mut voice)?;
-        self.clients_leave(resource, Order::Secondary, force, timeout)?;
-        let outcome = self.order(resource, Order::Secondary, timeout, || {
-            voice.remind(|| errors::waits_for_demotion(resource));
-            !voice.is_unheard()
-        });
-        let ended = self.order_result(resource, Order::Secondary, timeout, outcome)?;
-        self.wait_engine(resource, ORDER_TIMEOUT, |engine| {
-            engine.role != Role::Primary
-        });
-        let (name, node) = (&resource.name, self.name());
-        match ended.already {
-            true => done(false, format!("{name} is Secondary on {node} already")),
-            false => done(
-                true,
-                format!("{name} is Secondary on {node}, and an operator holds it there"),
-            ),
+        if left.is_none() {
+            break Vec::new();
         }
-    }
-
-    /// Waits for clients other than the guest to leave, before the guest is stopped. If they stay, the order is
-    /// refused while the guest still runs, and not after it was stopped for nothing.
-    pub(crate) fn tools_leave(
-        &self,
-        resource: &ResourceConfig,
-        order: Order,
-        force: bool,
-        timeout: Duration,
-    ) -> Result<(), ErrorReport> {
-        let id = resource.id();
-        match self.board.read(|board| Self::has_guest(board, id)) {
-            true => self.clients_leave(resource, order, force, timeout),
-            false => Ok(()),
-        }
-    }
-
-    /// Waits a while for NBD clients to leave that the order would cut off: those of a Primary, and for `down` also
-    /// those that a Secondary forwards. Refuses, naming them, if they stay. The same applies to processes that will
-    /// connect again. A running guest does not count, since the order stops it.
-    pub(crate) fn clients_leave(
-        &self,
-        resource: &ResourceConfig,
-        order: Order,
-        force: bool,
-        timeout: Duration,
-    ) -> Result<(), ErrorReport> {
-        if force {
+        let mut idle = match role {
+            _ if !counts => Vec::new(),
+            Role::Primary => idle_clients(settings, board, resource),
+            Role::Secondary | Role::Unknown => idle_passed_on(settings, board, resource),
+        };
+        idle.retain(|it| guest.is_none() || it.pid != guest);
+        if idle.is_empty() {
             return Ok(());
         }
-        let until = clock::now().plus(CLIENTS_LEAVE_TIMEOUT.min(timeout));
-        let (mut clients, mut role) = (Vec::new(), Role::Primary);
-        let (mut counts, mut guest) = (false, None);
-        let idle = loop {
-            let left = self.board.wait(until.since(clock::now()), |board| {
-                let known = board.resources.get(&resource.id());
-                let shard = board.shard_state(resource.id());
-                let shard =
-                    shard.filter(|it| order == Order::Down || it.engine.role == Role::Primary);
-                counts = shard.is_some();
-                role = shard.map_or(role, |it| it.engine.role);
-                clients = shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec());
-                // A guest that counts as stopped but runs was migrated here: no order stops it, so it counts as a
-                // client.
-                let shown = known.and_then(|it| it.guest.shown.as_ref());
-                guest = shown
-                    .filter(|it| it.stopped.is_none())
-                    .and_then(|it| it.pid);
-                clients.retain(|it| guest.is_none() || it.pid != guest);
-                // A backup does not hold up a change of roles.
-                clients.retain(|it| order == Order::Down || !it.only_reads);
-                clients.is_empty().then_some(())
-            });
-            if left.is_none() {
-                break Vec::new();
-            }
-            let mut idle = match role {
-                _ if !counts => Vec::new(),
-                Role::Primary => self.idle_clients(resource),
-                Role::Secondary | Role::Unknown => self.idle_passed_on(resource),
-            };
-            idle.retain(|it| guest.is_none() || it.pid != guest);
-            if idle.is_empty() {
-                return Ok(());
-            }
-            if clock::now() >= until {
-                break idle;
-            }
-            self.board.wait(LOOK_EVERY, |_| None::<()>);
-        };
-        let stays = match role {
-            Role::Primary => "stays Primary",
-            Role::Secondary | Role::Unknown => "stays up",
-        };
-        let what = format!("{} {stays} on {}", resource.name, self.name());
-        if !idle.is_empty() {
-            let why = format!("{} has it, and will connect again", client_names(&idle));
-            return Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
-                .next("stop that process, or use --force")
-                .next(self.forget_idle_clients(resource)));
+        if clock::now() >= until {
+            break idle;
         }
-        let why = format!("NBD clients are attached: {}", client_names(&clients));
-        Err(ErrorReport::new(ErrorId::ClientsAttached, what, why))
+        board.wait(LOOK_EVERY, |_| None::<()>);
+    };
+    let stays = match role {
+        Role::Primary => "stays Primary",
+        Role::Secondary | Role::Unknown => "stays up",
+    };
+    let what = format!("{} {stays} on {}", resource.name, settings.name());
+    if !idle.is_empty() {
+        let why = format!("{} has it, and will connect again", client_names(&idle));
+        return Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
+            .next("stop that process, or use --force")
+            .next(forget_idle_clients(settings, resource)));
     }
+    let why = format!("NBD clients are attached: {}", client_names(&clients));
+    Err(ErrorReport::new(ErrorId::ClientsAttached, what, why))
 }
 
 pub(crate) fn client_names(clients: &[NbdClient]) -> String {

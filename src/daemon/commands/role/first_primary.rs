@@ -17,14 +17,15 @@ use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ByteLen, NodeId};
 
 use super::assumed_clean::WORD_PATIENCE;
-use crate::config::MetaPlace;
-use crate::config::{ResourceConfig, size_text};
+use crate::config::{MetaPlace, ResourceConfig, size_text};
+use crate::daemon::commands::checks::check_running;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::shard::api::Shards;
 use crate::daemon::shard::offline_metadata::change_superblock;
-use crate::daemon::state::board::{BoardState, Presence};
-use crate::daemon::state::settings::timing;
+use crate::daemon::state::board::{Board, BoardState, Presence};
+use crate::daemon::state::settings::{Settings, timing};
 use crate::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
 
 /// How long the disks of this node are examined. A hard disk that is busy with a resync needs some seconds for a few
@@ -145,209 +146,217 @@ fn are_alike(here: &[NewDisk], there: &[NewDisk]) -> bool {
     pairs.all(|(here, there)| here.likeness.is_some() && here.likeness == there.likeness)
 }
 
-impl Node {
-    /// Refuses the first Primary of a resource if that could lose data that the operator did not mention.
-    pub(crate) fn check_first_primary(
-        &self,
-        resource: &ResourceConfig,
-        force: bool,
-        asker: Asker,
-    ) -> Result<(), ErrorReport> {
-        let (id, peer) = (resource.id(), self.node.peer());
-        let is_founded = self.board.read(|board| {
-            let controller = board.controller_state(id);
-            controller.is_some_and(|it| it.view.is_some())
-        });
-        if is_founded || self.check_running(resource).is_err() {
-            return Ok(());
+/// Refuses the first Primary of a resource if that could lose data that the operator did not mention.
+pub(crate) fn check_first_primary(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+    force: bool,
+    asker: Asker,
+) -> Result<(), ErrorReport> {
+    let (id, peer) = (resource.id(), settings.peer());
+    let is_founded = board.read(|board| {
+        let controller = board.controller_state(id);
+        controller.is_some_and(|it| it.view.is_some())
+    });
+    if is_founded || check_running(settings, board, resource).is_err() {
+        return Ok(());
+    }
+    let heard = board.wait(WORD_PATIENCE, |board| {
+        hears_peer(settings, board).then_some(())
+    });
+    let ask = |gives_way| {
+        let verb = Verb::Room {
+            resource: resource.name.clone(),
+            size: None,
+            gives_way,
+        };
+        peers.ask_for(asker, peer, verb, PEER_PATIENCE)
+    };
+    let said = match heard {
+        Some(()) => Said::by(ask(false), || still_hears_peer(settings, board)),
+        None => Said::Nothing,
+    };
+    let there = match said {
+        Said::Disks(disks) => Some(disks),
+        Said::DisksSilent if !force => {
+            return Err(disks_silent(settings, &resource.name, peer));
         }
-        let heard = self
-            .board
-            .wait(WORD_PATIENCE, |board| self.hears_peer(board).then_some(()));
-        let ask = |gives_way| {
-            let verb = Verb::Room {
-                resource: resource.name.clone(),
-                size: None,
-                gives_way,
+        Said::Unclear(reason) if !force => {
+            return Err(peer_unclear(settings, &resource.name, &reason));
+        }
+        Said::Nothing | Said::DisksSilent | Said::Unclear(_) => None,
+    };
+    let here = match new_disks(settings, resource) {
+        None if !force => return Err(disks_silent(settings, &resource.name, settings.node())),
+        here => here.unwrap_or_default(),
+    };
+    if let Some(objection) = objection(&here, there.as_deref(), force) {
+        return Err(refused_first(settings, &resource.name, objection));
+    }
+    let has_data = |it: &NewDisk| it.content.is_some();
+    if !here.is_empty() && there.is_some_and(|there| there.iter().any(has_data)) {
+        // Without an answer the peer refuses to have its data overwritten, and `status` says what to do.
+        ask(true);
+    }
+    Ok(())
+}
+
+fn hears_peer(settings: &Settings, board: &BoardState) -> bool {
+    let peer = settings.peer().index();
+    board.node.as_ref().is_some_and(|it| it.voters[peer].seen)
+}
+
+/// Whether the peer, which did not answer, is alive all the same. One that has just died still counts as seen, so
+/// this waits until it would be lost.
+fn still_hears_peer(settings: &Settings, board: &Board) -> bool {
+    let patience = timing(settings.config().quorum.timing).suspicion + LOSS_GRACE;
+    let lost = board.wait(patience, |board| {
+        (!hears_peer(settings, board)).then_some(())
+    });
+    lost.is_none()
+}
+
+/// Lets the data of the peer, which becomes the first Primary, be copied over those on this node's new disks.
+pub(crate) fn give_way(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+) -> Outcome {
+    let (name, node) = (&resource.name, settings.name());
+    match board.presence(resource) {
+        Presence::Away => {
+            let names = resource.replica_ids();
+            let change = |it: &mut Superblock| {
+                if it.node == settings.node() && names.contains(&it.resource) {
+                    it.give_way();
+                }
             };
-            self.ask_node_for(asker, peer, verb, PEER_PATIENCE)
-        };
-        let said = match heard {
-            Some(()) => Said::by(ask(false), || self.still_hears_peer()),
-            None => Said::Nothing,
-        };
-        let there = match said {
-            Said::Disks(disks) => Some(disks),
-            Said::DisksSilent if !force => {
-                return Err(self.disks_silent(&resource.name, peer));
-            }
-            Said::Unclear(reason) if !force => {
-                return Err(self.peer_unclear(&resource.name, &reason));
-            }
-            Said::Nothing | Said::DisksSilent | Said::Unclear(_) => None,
-        };
-        let here = match self.new_disks(resource) {
-            None if !force => return Err(self.disks_silent(&resource.name, self.node)),
-            here => here.unwrap_or_default(),
-        };
-        if let Some(objection) = objection(&here, there.as_deref(), force) {
-            return Err(self.refused_first(&resource.name, objection));
+            change_superblock(&resource.meta(settings.node()), change).map_err(|error| {
+                let what = format!("the metadata of {name} on {node} cannot be changed");
+                crate::system_error::report(what, &error)
+            })?;
         }
-        let has_data = |it: &NewDisk| it.content.is_some();
-        if !here.is_empty() && there.is_some_and(|there| there.iter().any(has_data)) {
-            // Without an answer the peer refuses to have its data overwritten, and `status` says what to do.
-            ask(true);
+        _ => shards.admin(resource, AdminRequest::GiveWay),
+    }
+    done(true, format!("{name} on {node} may be overwritten"))
+}
+
+fn disks_silent(settings: &Settings, name: &str, node: NodeId) -> ErrorReport {
+    let node = settings.node_name(node);
+    let why = format!(
+        "a disk of {node} does not answer in time, so it is not known whether it holds data"
+    );
+    not_yet_first(settings, name, ErrorId::TimedOut, why)
+}
+
+fn peer_unclear(settings: &Settings, name: &str, reason: &str) -> ErrorReport {
+    let peer = settings.peer_name();
+    let why = format!(
+        "{peer} is alive, but does not say whether its disk holds data, which could be overwritten: {reason}"
+    );
+    not_yet_first(settings, name, ErrorId::DataElsewhere, why)
+}
+
+fn not_yet_first(settings: &Settings, name: &str, id: ErrorId, why: String) -> ErrorReport {
+    let here = settings.name();
+    let what = format!("{here} does not become the first Primary of {name} yet");
+    ErrorReport::new(id, what, why)
+        .next(format!("try again: twinadm primary {name}"))
+        .next(format!(
+            "if the data of {here} is good, and that of the other node may be lost: twinadm primary {name} --force"
+        ))
+}
+
+/// What is on this node's disks of a new resource. Empty if the replica is not new or was declared equal; `None`
+/// if a disk does not answer in time.
+pub(crate) fn new_disks(settings: &Settings, resource: &ResourceConfig) -> Option<Vec<NewDisk>> {
+    let replicas = resource
+        .volumes
+        .iter()
+        .map(|it| it.replica(settings.node()));
+    let meta = resource.meta(settings.node());
+    let disks: Vec<_> = replicas.map(|it| it.disk.clone()).collect();
+    let (found, told) = mpsc::channel();
+    // Fails if the caller has given up waiting for a disk that hung.
+    let look = move || found.send(look_at(&meta, &disks)).unwrap_or_default();
+    let thread = std::thread::Builder::new().name("look".to_owned());
+    thread.spawn(look).ok()?;
+    told.recv_timeout(LOOK_PATIENCE).ok()
+}
+
+fn refused_first(settings: &Settings, name: &str, objection: Objection<'_>) -> ErrorReport {
+    let (node, peer) = (settings.name(), settings.peer_name());
+    let what = format!("{node} does not become the first Primary of {name}");
+    let said = |it: &NewDisk, on: &str| {
+        let content = it.content.as_deref().unwrap_or("something");
+        format!("{content} is on {} of {on}", it.disk)
+    };
+    let primary = format!("twinadm primary {name}");
+    match objection {
+        Objection::Written { here, disk } => {
+            let on = if here { node } else { peer };
+            let why = format!(
+                "{disk} of {on} was all zeroes when it was attached, but was written to since: this data would \
+                 not be copied"
+            );
+            ErrorReport::new(ErrorId::DataElsewhere, what, why)
+                .next(format!(
+                    "on {on}, so that the disk is checked again: twinadm down {name}; twinadm up {name}"
+                ))
+                .next(format!("then, on the node that has the data: {primary}"))
         }
-        Ok(())
-    }
-
-    fn hears_peer(&self, board: &BoardState) -> bool {
-        let peer = self.node.peer().index();
-        board.node.as_ref().is_some_and(|it| it.voters[peer].seen)
-    }
-
-    /// Whether the peer, which did not answer, is alive all the same. One that has just died still counts as seen, so
-    /// this waits until it would be lost.
-    fn still_hears_peer(&self) -> bool {
-        let patience = timing(self.config.quorum.timing).suspicion + LOSS_GRACE;
-        let lost = self
-            .board
-            .wait(patience, |board| (!self.hears_peer(board)).then_some(()));
-        lost.is_none()
-    }
-
-    /// Lets the data of the peer, which becomes the first Primary, be copied over those on this node's new disks.
-    pub(crate) fn give_way(&self, resource: &ResourceConfig) -> Outcome {
-        let (name, node) = (&resource.name, self.name());
-        match self.presence(resource) {
-            Presence::Away => {
-                let names = resource.replica_ids();
-                let change = |it: &mut Superblock| {
-                    if it.node == self.node && names.contains(&it.resource) {
-                        it.give_way();
-                    }
-                };
-                change_superblock(&resource.meta(self.node), change).map_err(|error| {
-                    let what = format!("the metadata of {name} on {node} cannot be changed");
-                    crate::system_error::report(what, &error)
-                })?;
-            }
-            _ => self.admin(resource, AdminRequest::GiveWay),
+        Objection::There(there) => {
+            let why = format!(
+                "{}, but no data is recognised on the disk here, which would be copied over it",
+                said(there, peer)
+            );
+            ErrorReport::new(ErrorId::DataElsewhere, what, why)
+                .next(format!("on {peer}: {primary}"))
+                .next(format!(
+                    "if you need nothing on {} of {peer}: {primary} --force",
+                    there.disk
+                ))
         }
-        done(true, format!("{name} on {node} may be overwritten"))
-    }
-
-    fn disks_silent(&self, name: &str, node: NodeId) -> ErrorReport {
-        let node = self.config.node_name(node);
-        let why = format!(
-            "a disk of {node} does not answer in time, so it is not known whether it holds data"
-        );
-        self.not_yet_first(name, ErrorId::TimedOut, why)
-    }
-
-    fn peer_unclear(&self, name: &str, reason: &str) -> ErrorReport {
-        let peer = self.config.node_name(self.node.peer());
-        let why = format!(
-            "{peer} is alive, but does not say whether its disk holds data, which could be overwritten: {reason}"
-        );
-        self.not_yet_first(name, ErrorId::DataElsewhere, why)
-    }
-
-    fn not_yet_first(&self, name: &str, id: ErrorId, why: String) -> ErrorReport {
-        let here = self.name();
-        let what = format!("{here} does not become the first Primary of {name} yet");
-        ErrorReport::new(id, what, why)
-            .next(format!("try again: twinadm primary {name}"))
-            .next(format!(
-                "if the data of {here} is good, and that of the other node may be lost: twinadm primary {name} --force"
-            ))
-    }
-
-    /// What is on this node's disks of a new resource. Empty if the replica is not new or was declared equal; `None`
-    /// if a disk does not answer in time.
-    pub(crate) fn new_disks(&self, resource: &ResourceConfig) -> Option<Vec<NewDisk>> {
-        let replicas = resource.volumes.iter().map(|it| it.replica(self.node));
-        let meta = resource.meta(self.node);
-        let disks: Vec<_> = replicas.map(|it| it.disk.clone()).collect();
-        let (found, told) = mpsc::channel();
-        // Fails if the caller has given up waiting for a disk that hung.
-        let look = move || found.send(look_at(&meta, &disks)).unwrap_or_default();
-        let thread = std::thread::Builder::new().name("look".to_owned());
-        thread.spawn(look).ok()?;
-        told.recv_timeout(LOOK_PATIENCE).ok()
-    }
-
-    fn refused_first(&self, name: &str, objection: Objection<'_>) -> ErrorReport {
-        let (node, peer) = (self.name(), self.config.node_name(self.node.peer()));
-        let what = format!("{node} does not become the first Primary of {name}");
-        let said = |it: &NewDisk, on: &str| {
-            let content = it.content.as_deref().unwrap_or("something");
-            format!("{content} is on {} of {on}", it.disk)
-        };
-        let primary = format!("twinadm primary {name}");
-        match objection {
-            Objection::Written { here, disk } => {
-                let on = if here { node } else { peer };
-                let why = format!(
-                    "{disk} of {on} was all zeroes when it was attached, but was written to since: this data would \
-                     not be copied"
-                );
-                ErrorReport::new(ErrorId::DataElsewhere, what, why)
-                    .next(format!(
-                        "on {on}, so that the disk is checked again: twinadm down {name}; twinadm up {name}"
-                    ))
-                    .next(format!("then, on the node that has the data: {primary}"))
-            }
-            Objection::There(there) => {
-                let why = format!(
-                    "{}, but no data is recognised on the disk here, which would be copied over it",
-                    said(there, peer)
-                );
-                ErrorReport::new(ErrorId::DataElsewhere, what, why)
-                    .next(format!("on {peer}: {primary}"))
-                    .next(format!(
-                        "if you need nothing on {} of {peer}: {primary} --force",
-                        there.disk
-                    ))
-            }
-            Objection::Both { here, there } => {
-                let why = format!(
-                    "{}, and {}: one would be copied over the other",
-                    said(here, node),
-                    said(there, peer)
-                );
-                ErrorReport::new(ErrorId::DataElsewhere, what, why)
-                    .next(format!(
-                        "if the data of {node} is good, and that of {peer} may be lost: {primary} --force"
-                    ))
-                    .next(format!(
-                        "if the data of {peer} is good, and that of {node} may be lost, on {peer}: {primary} --force"
-                    ))
-            }
-            Objection::Shorter { here, there } => {
-                let why = format!(
-                    "{}, which has {}, and {} of {peer} has only {}: the end of the data would be cut off",
-                    said(here, node),
-                    size_text(here.volume_bytes),
-                    there.disk,
-                    size_text(there.volume_bytes)
-                );
-                let (bytes, disk) = (here.volume_bytes, quoted(&there.disk));
-                ErrorReport::new(ErrorId::DataElsewhere, what, why)
-                    .next(format!(
-                        "on {peer}: lvextend -L {bytes}b {disk} (a file: truncate -s {bytes} {disk})"
-                    ))
-                    .next(format!(
-                        "then, on {peer}: twinadm down {name}; twinadm create-md {name} --force; twinadm up {name}"
-                    ))
-                    .next(format!("then, on {node}: {primary}"))
-                    .next(format!(
-                        "if that disk cannot be enlarged: shrink the data on {node}, write size = \"{}B\" in the file \
-                         on both nodes, then, on {node}: twinadm down {name}; twinadm wipe-md {name} --yes; twinadm \
-                         create-md {name} --yes-overwrite={}; twinadm up {name}; {primary}",
-                        there.volume_bytes, quoted(&here.disk)
-                    ))
-            }
+        Objection::Both { here, there } => {
+            let why = format!(
+                "{}, and {}: one would be copied over the other",
+                said(here, node),
+                said(there, peer)
+            );
+            ErrorReport::new(ErrorId::DataElsewhere, what, why)
+                .next(format!(
+                    "if the data of {node} is good, and that of {peer} may be lost: {primary} --force"
+                ))
+                .next(format!(
+                    "if the data of {peer} is good, and that of {node} may be lost, on {peer}: {primary} --force"
+                ))
+        }
+        Objection::Shorter { here, there } => {
+            let why = format!(
+                "{}, which has {}, and {} of {peer} has only {}: the end of the data would be cut off",
+                said(here, node),
+                size_text(here.volume_bytes),
+                there.disk,
+                size_text(there.volume_bytes)
+            );
+            let (bytes, disk) = (here.volume_bytes, quoted(&there.disk));
+            ErrorReport::new(ErrorId::DataElsewhere, what, why)
+                .next(format!(
+                    "on {peer}: lvextend -L {bytes}b {disk} (a file: truncate -s {bytes} {disk})"
+                ))
+                .next(format!(
+                    "then, on {peer}: twinadm down {name}; twinadm create-md {name} --force; twinadm up {name}"
+                ))
+                .next(format!("then, on {node}: {primary}"))
+                .next(format!(
+                    "if that disk cannot be enlarged: shrink the data on {node}, write size = \"{}B\" in the file \
+                     on both nodes, then, on {node}: twinadm down {name}; twinadm wipe-md {name} --yes; twinadm \
+                     create-md {name} --yes-overwrite={}; twinadm up {name}; {primary}",
+                    there.volume_bytes, quoted(&here.disk)
+                ))
         }
     }
 }

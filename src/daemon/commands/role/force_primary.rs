@@ -7,13 +7,18 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
 
+use super::change_role::Promote;
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, ForceLoss, Keeper, Order, Why};
 use crate::daemon::commands::Outcome;
+use crate::daemon::commands::checks::{check_running, steps_without_vote};
+use crate::daemon::commands::query::history::newest_history;
+use crate::daemon::commands::query::why::{self, controller_silent};
 use crate::daemon::net::request::Answers;
-use crate::daemon::quorum::handle::{Answer, Question};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::settings::timing;
+use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::history::History;
+use crate::daemon::state::settings::{Settings, timing};
 
 /// Waited in addition to the longest lease: by then a silent voter counts as absent, and a replica that may have more
 /// data had time to appear.
@@ -55,60 +60,43 @@ fn word_for(resource: &ResourceConfig, why: &Why) -> String {
     format!("{}@{number}", resource.name)
 }
 
-impl Node {
-    /// The controller's order for `primary --force`. It is [`Order::Force`] only if the loss was confirmed.
-    pub(crate) fn forced_order(
-        &self,
-        resource: &ResourceConfig,
-        yes_lose: Option<&str>,
-    ) -> Result<Order, ErrorReport> {
-        self.check_running(resource)?;
-        let is_left_over = self.board.read(|board| {
-            let controller = board.controller_state(resource.id());
-            controller.is_some_and(|it| it.removed)
-        });
-        if is_left_over {
-            let (name, node) = (&resource.name, self.name());
-            let what = format!("{name} cannot be served from {node}, not even by force");
-            let why = format!("{node} only has data of a removed resource that had the same name");
-            return Err(
-                ErrorReport::new(ErrorId::Unrelated, what, why).next(format!(
-                    "to see what to do with it: twinadm status {name} --node {node}"
-                )),
-            );
-        }
-        let Some(Answer::Why(Some(why))) = self.ask(Question::Why(resource.id())) else {
-            return Err(self.controller_silent());
-        };
-        // The name alone could confirm the loss of another view than the one that was reported. Whether the order can
-        // do without force is decided by the controller.
-        if why.view.is_some() && yes_lose == Some(word_for(resource, &why).as_str()) {
-            return Ok(Order::Force);
-        }
-        if !is_needed(&why) || is_hopeless(&why) {
-            // A peer that serves makes the order fail without force, too. Force is never used without the
-            // confirmation.
-            return Ok(Order::Primary);
-        }
-        Err(self.would_lose(resource, &why))
-    }
+/// The command `primary --force`.
+pub(crate) struct ForcePrimary<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) quorum: &'a QuorumHandle,
+    pub(crate) history: &'a History,
+}
 
+impl ForcePrimary<'_> {
     /// Carries out `primary --force`.
-    pub(crate) fn forced_primary(
+    pub(crate) fn run(
         &self,
         resource: &ResourceConfig,
         yes_lose: Option<&str>,
         timeout: Option<Duration>,
         answers: &mut dyn Answers,
     ) -> Outcome {
-        let order = self.forced_order(resource, yes_lose)?;
+        let order = forced_order(
+            self.settings,
+            self.board,
+            self.quorum,
+            self.history,
+            resource,
+            yes_lose,
+        )?;
         if order == Order::Force {
-            return self.primary(resource, order, true, timeout, answers);
+            return Promote {
+                settings: self.settings,
+                board: self.board,
+                quorum: self.quorum,
+            }
+            .run(resource, order, true, timeout, answers);
         }
         // A node that has just died still seems alive, and then there may be no majority. The order would wait in
         // vain, so it waits only until that is clear, and then says what force would lose.
-        let grant = timing(self.config.quorum.timing).grant;
-        let patience = match self.ask(Question::Why(resource.id())) {
+        let grant = timing(self.settings.config().quorum.timing).grant;
+        let patience = match self.quorum.ask(Question::Why(resource.id())) {
             Some(Answer::Why(Some(why))) if why.view.is_some() => patience(
                 &why.order_blockers,
                 grant.max(why.grant.remaining.unwrap_or_default()),
@@ -119,148 +107,202 @@ impl Node {
             (Some(wanted), Some(patience)) => Some(wanted.min(patience)),
             (wanted, patience) => wanted.or(patience),
         };
-        self.primary(resource, order, true, timeout, answers)
-            .map_err(|refusal| match self.ask(Question::Why(resource.id())) {
+        Promote {
+            settings: self.settings,
+            board: self.board,
+            quorum: self.quorum,
+        }
+        .run(resource, order, true, timeout, answers)
+        .map_err(
+            |refusal| match self.quorum.ask(Question::Why(resource.id())) {
                 Some(Answer::Why(Some(why))) if is_needed(&why) && !is_hopeless(&why) => {
-                    self.would_lose(resource, &why)
+                    would_lose(self.settings, self.board, self.history, resource, &why)
                 }
                 // The operator has used `--force`, so the refusal must not suggest it.
                 _ => refusal.without_step("--force"),
-            })
+            },
+        )
     }
+}
 
-    fn would_lose(&self, resource: &ResourceConfig, why: &Why) -> ErrorReport {
-        let (name, node) = (&resource.name, self.name());
-        let peer = self.config.node_name(self.node.peer());
-        let (engine, kept) = self.board.read(|board| {
-            let known = board.resources.get(&resource.id());
-            let engine = known.and_then(|it| it.shard.as_ref());
-            let kept = known.and_then(|it| it.snapshot.clone());
-            (engine.map(|it| it.engine.clone()), kept)
-        });
-        let told = self.told(resource, why, engine.as_ref());
-        let mut reasons = vec![format!("this would lose {}", told.force_loses().0)];
-        reasons.push(self.peer_words(why));
-        if let Some(view) = &why.view {
-            let counts = view.in_sync.contains(self.node);
-            let since = if counts {
-                "the view that counts on"
-            } else {
-                "the view that left out"
-            };
-            reasons.push(format!(
-                "{since} {node} is {}{}",
-                view.number,
-                self.noted_at(resource, view.number.0)
-            ));
-        }
-        if why
-            .order_blockers
-            .iter()
-            .any(|it| matches!(it, Blocker::NoQuorum { .. }))
-            || is_stuck(why)
-        {
-            reasons.push(format!(
-                "too few voters with a vote answer: after waiting, {node} would decide alone, and overrule anything \
-                 that the other voters have agreed on since"
-            ));
-        }
-        if why.force_loss(self.node) == ForceLoss::Nothing {
-            reasons.push(format!(
-                "but it begins another history: the disk of {peer} may be refused until its data are given up"
-            ));
-        }
-        if why.active.is_some() && !why.lease.lapsed {
-            reasons
-                .push("its guests lose their disk for a moment, and must be restarted".to_owned());
-        }
-        let what = format!("refusing `primary {name} --force` on {node}");
-        let mut report = ErrorReport::new(ErrorId::WouldLose, what, reasons.join("; "));
-        let see_peer =
-            format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}");
-        let instead = match why.force_loss(self.node) {
-            ForceLoss::Replica(
-                Blocker::PeerKeptMore { ahead: true, .. }
-                | Blocker::PeerKeptMore {
-                    keeper: Keeper::Newer,
-                    ..
-                }
-                | Blocker::OutsideWrites,
-            ) => {
-                format!("to continue with the data of {peer}, on {peer}: twinadm primary {name}")
-            }
-            // A peer that answers and does not serve has a reason of its own.
-            ForceLoss::LeftOut | ForceLoss::Replica(_) if self.peer_answers() => see_peer,
-            ForceLoss::LeftOut | ForceLoss::Replica(_) => {
-                format!("to lose nothing: bring {peer} back; it then serves automatically")
-            }
-            ForceLoss::MayBeOverruled => see_peer,
-            _ => "to lose nothing: bring another voter back".to_owned(),
-        };
-        report = match self.steps_without_vote(resource) {
-            Some(steps) => steps.into_iter().fold(report, ErrorReport::next),
-            None => report.next(instead),
-        };
-        if told.is_left_unwhole() && kept.is_some_and(|it| it.is_way_back()) {
-            report = report.next(format!(
-                "if {peer} is lost permanently, first go back to the complete copy from before the resync, on {node}: \
-                 twinadm undo-resync {name}"
-            ));
-        }
-        report
-            .next(format!("to see all details: twinadm why {name} {node}"))
-            .next(format!(
-                "if that may be lost: twinadm primary {name} --force --yes-lose={}",
-                word_for(resource, why)
-            ))
+/// The controller's order for `primary --force`. It is [`Order::Force`] only if the loss was confirmed.
+pub(crate) fn forced_order(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    history: &History,
+    resource: &ResourceConfig,
+    yes_lose: Option<&str>,
+) -> Result<Order, ErrorReport> {
+    check_running(settings, board, resource)?;
+    let is_left_over = board.read(|board| {
+        let controller = board.controller_state(resource.id());
+        controller.is_some_and(|it| it.removed)
+    });
+    if is_left_over {
+        let (name, node) = (&resource.name, settings.name());
+        let what = format!("{name} cannot be served from {node}, not even by force");
+        let why = format!("{node} only has data of a removed resource that had the same name");
+        return Err(
+            ErrorReport::new(ErrorId::Unrelated, what, why).next(format!(
+                "to see what to do with it: twinadm status {name} --node {node}"
+            )),
+        );
     }
-
-    fn peer_answers(&self) -> bool {
-        self.board.read(|board| {
-            let node = board.node.as_ref();
-            node.is_some_and(|node| node.voters[self.node.peer().index()].seen)
-        })
+    let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(resource.id())) else {
+        return Err(controller_silent(settings));
+    };
+    // The name alone could confirm the loss of another view than the one that was reported. Whether the order can
+    // do without force is decided by the controller.
+    if why.view.is_some() && yes_lose == Some(word_for(resource, &why).as_str()) {
+        return Ok(Order::Force);
     }
+    if !is_needed(&why) || is_hopeless(&why) {
+        // A peer that serves makes the order fail without force, too. Force is never used without the
+        // confirmation.
+        return Ok(Order::Primary);
+    }
+    Err(would_lose(settings, board, history, resource, &why))
+}
 
-    /// Whether the peer may be serving, as far as this node can tell.
-    fn peer_words(&self, why: &Why) -> String {
-        let peer = self.node.peer();
-        let name = self.config.node_name(peer);
-        let seen = self.board.read(|board| {
-            let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
-            voter.map(|voter| (voter.seen, voter.last_seen))
-        });
-        let alone = why.view.is_some_and(|view| {
-            view.primary == peer && !view.in_sync.contains(self.node) && peer != NodeId::ARBITRATOR
-        });
-        let serves = if alone {
-            "it can serve alone, and may be doing so"
+fn would_lose(
+    settings: &Settings,
+    board: &Board,
+    history: &History,
+    resource: &ResourceConfig,
+    why: &Why,
+) -> ErrorReport {
+    let (name, node) = (&resource.name, settings.name());
+    let peer = settings.peer_name();
+    let (engine, kept) = board.read(|board| {
+        let known = board.resources.get(&resource.id());
+        let engine = known.and_then(|it| it.shard.as_ref());
+        let kept = known.and_then(|it| it.snapshot.clone());
+        (engine.map(|it| it.engine.clone()), kept)
+    });
+    let told = why::told(settings, resource, why, engine.as_ref());
+    let mut reasons = vec![format!("this would lose {}", told.force_loses().0)];
+    reasons.push(peer_words(settings, board, why));
+    if let Some(view) = &why.view {
+        let counts = view.in_sync.contains(settings.node());
+        let since = if counts {
+            "the view that counts on"
         } else {
-            "it may be serving"
+            "the view that left out"
         };
-        match seen {
-            Some((true, _)) => format!("{name} answers, and reports that it does not serve"),
-            Some((false, Some(ago))) => {
-                format!("{name} was last seen {} ago: {serves}", seconds(ago))
+        reasons.push(format!(
+            "{since} {node} is {}{}",
+            view.number,
+            noted_at(history, resource, view.number.0)
+        ));
+    }
+    if why
+        .order_blockers
+        .iter()
+        .any(|it| matches!(it, Blocker::NoQuorum { .. }))
+        || is_stuck(why)
+    {
+        reasons.push(format!(
+            "too few voters with a vote answer: after waiting, {node} would decide alone, and overrule anything \
+             that the other voters have agreed on since"
+        ));
+    }
+    if why.force_loss(settings.node()) == ForceLoss::Nothing {
+        reasons.push(format!(
+            "but it begins another history: the disk of {peer} may be refused until its data are given up"
+        ));
+    }
+    if why.active.is_some() && !why.lease.lapsed {
+        reasons.push("its guests lose their disk for a moment, and must be restarted".to_owned());
+    }
+    let what = format!("refusing `primary {name} --force` on {node}");
+    let mut report = ErrorReport::new(ErrorId::WouldLose, what, reasons.join("; "));
+    let see_peer =
+        format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}");
+    let instead = match why.force_loss(settings.node()) {
+        ForceLoss::Replica(
+            Blocker::PeerKeptMore { ahead: true, .. }
+            | Blocker::PeerKeptMore {
+                keeper: Keeper::Newer,
+                ..
             }
-            _ => format!("{name} has not been seen since the daemon here started: {serves}"),
+            | Blocker::OutsideWrites,
+        ) => {
+            format!("to continue with the data of {peer}, on {peer}: twinadm primary {name}")
         }
+        // A peer that answers and does not serve has a reason of its own.
+        ForceLoss::LeftOut | ForceLoss::Replica(_) if peer_answers(settings, board) => see_peer,
+        ForceLoss::LeftOut | ForceLoss::Replica(_) => {
+            format!("to lose nothing: bring {peer} back; it then serves automatically")
+        }
+        ForceLoss::MayBeOverruled => see_peer,
+        _ => "to lose nothing: bring another voter back".to_owned(),
+    };
+    report = match steps_without_vote(settings, board, resource) {
+        Some(steps) => steps.into_iter().fold(report, ErrorReport::next),
+        None => report.next(instead),
+    };
+    if told.is_left_unwhole() && kept.is_some_and(|it| it.is_way_back()) {
+        report = report.next(format!(
+            "if {peer} is lost permanently, first go back to the complete copy from before the resync, on {node}: \
+             twinadm undo-resync {name}"
+        ));
     }
+    report
+        .next(format!("to see all details: twinadm why {name} {node}"))
+        .next(format!(
+            "if that may be lost: twinadm primary {name} --force --yes-lose={}",
+            word_for(resource, why)
+        ))
+}
 
-    /// When this node noted the view, if it still knows.
-    fn noted_at(&self, resource: &ResourceConfig, view: u64) -> String {
-        let noted = self.newest_history(resource.id(), usize::MAX);
-        let entry = noted
-            .into_iter()
-            .rev()
-            .find(|entry| entry.view == Some(view));
-        entry.map_or_else(String::new, |entry| {
-            format!(
-                ", known here since {}",
-                replicator::admin::rfc3339_seconds(entry.unix_millis)
-            )
-        })
+fn peer_answers(settings: &Settings, board: &Board) -> bool {
+    board.read(|board| {
+        let node = board.node.as_ref();
+        node.is_some_and(|node| node.voters[settings.peer().index()].seen)
+    })
+}
+
+/// Whether the peer may be serving, as far as this node can tell.
+fn peer_words(settings: &Settings, board: &Board, why: &Why) -> String {
+    let peer = settings.peer();
+    let name = settings.node_name(peer);
+    let seen = board.read(|board| {
+        let voter = board.node.as_ref().map(|node| node.voters[peer.index()]);
+        voter.map(|voter| (voter.seen, voter.last_seen))
+    });
+    let alone = why.view.is_some_and(|view| {
+        view.primary == peer
+            && !view.in_sync.contains(settings.node())
+            && peer != NodeId::ARBITRATOR
+    });
+    let serves = if alone {
+        "it can serve alone, and may be doing so"
+    } else {
+        "it may be serving"
+    };
+    match seen {
+        Some((true, _)) => format!("{name} answers, and reports that it does not serve"),
+        Some((false, Some(ago))) => {
+            format!("{name} was last seen {} ago: {serves}", seconds(ago))
+        }
+        _ => format!("{name} has not been seen since the daemon here started: {serves}"),
     }
+}
+
+/// When this node noted the view, if it still knows.
+fn noted_at(history: &History, resource: &ResourceConfig, view: u64) -> String {
+    let noted = newest_history(history, resource.id(), usize::MAX);
+    let entry = noted
+        .into_iter()
+        .rev()
+        .find(|entry| entry.view == Some(view));
+    entry.map_or_else(String::new, |entry| {
+        format!(
+            ", known here since {}",
+            replicator::admin::rfc3339_seconds(entry.unix_millis)
+        )
+    })
 }
 
 fn seconds(span: Duration) -> String {

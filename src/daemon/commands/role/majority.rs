@@ -7,9 +7,9 @@ use replicator::types::VoterSet;
 
 use crate::config::ResourceConfig;
 use crate::controller::{Blocker, Order, OrderRefusal};
-use crate::daemon::report::errors;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::report::errors::{self, names_of};
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
 
 /// How long to wait for a majority to be reachable again before an order that needs one is refused.
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(4);
@@ -20,38 +20,37 @@ pub(crate) fn votes_seen(board: &BoardState, resource: &ResourceConfig) -> usize
     controller.map_or(1, |it| it.votes_seen)
 }
 
-impl Node {
-    /// Refuses an order that would be refused anyway after its guest was stopped: without a majority nobody can
-    /// record that this node no longer serves. Waits a little, since a lost arbitrator is asked only once a second.
-    pub(crate) fn check_majority(
-        &self,
-        resource: &ResourceConfig,
-        order: Order,
-    ) -> Result<(), ErrorReport> {
-        if resource.guest.is_none() {
-            return Ok(());
-        }
-        let may_begin = self.board.wait(MAJORITY_PATIENCE, |board| {
-            let controller = board.controller_state(resource.id());
-            let serves = controller.is_some_and(|it| it.activated);
-            let seen = votes_seen(board, resource);
-            // A view that was forced without the other voters needs no vote but this node's.
-            let view = controller.and_then(|it| it.view.as_ref());
-            let needed = view.map_or(VoterSet::MAJORITY, |it| it.voters.needed());
-            (seen >= needed || !serves).then_some(())
-        });
-        if may_begin.is_some() {
-            return Ok(());
-        }
-        let seen = self.board.read(|board| votes_seen(board, resource));
-        let refusal = OrderRefusal::Blocked {
-            blockers: vec![Blocker::NoQuorum { seen }],
-            waited: MAJORITY_PATIENCE,
-        };
-        Err(errors::refusal_report(
-            &refusal,
-            order,
-            self.names(resource),
-        ))
+/// Refuses an order that would be refused anyway after its guest was stopped: without a majority nobody can
+/// record that this node no longer serves. Waits a little, since a lost arbitrator is asked only once a second.
+pub(crate) fn check_majority(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    order: Order,
+) -> Result<(), ErrorReport> {
+    if resource.guest.is_none() {
+        return Ok(());
     }
+    let may_begin = board.wait(MAJORITY_PATIENCE, |board| {
+        let controller = board.controller_state(resource.id());
+        let serves = controller.is_some_and(|it| it.activated);
+        let seen = votes_seen(board, resource);
+        // A view that was forced without the other voters needs no vote but this node's.
+        let view = controller.and_then(|it| it.view.as_ref());
+        let needed = view.map_or(VoterSet::MAJORITY, |it| it.voters.needed());
+        (seen >= needed || !serves).then_some(())
+    });
+    if may_begin.is_some() {
+        return Ok(());
+    }
+    let seen = board.read(|board| votes_seen(board, resource));
+    let refusal = OrderRefusal::Blocked {
+        blockers: vec![Blocker::NoQuorum { seen }],
+        waited: MAJORITY_PATIENCE,
+    };
+    Err(errors::refusal_report(
+        &refusal,
+        order,
+        names_of(settings, resource),
+    ))
 }

@@ -4,6 +4,7 @@
 //! order on to it, once.
 
 use std::slice;
+use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
@@ -13,17 +14,33 @@ use replicator::admin::{
 use replicator::io::clock;
 use replicator::types::{NodeId, Role};
 
+use super::assumed_clean::check_compared;
+use super::catch_up::let_peer_catch_up;
 use super::change_role::client_names;
+use super::manual_placement::note_left;
+use super::pre_promote::check_peer_agrees;
 use crate::config::{GuestConfig, QemuConfig, ResourceConfig};
 use crate::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
+use crate::daemon::commands::checks::{check_running, find_resource, order_result};
+use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
+use crate::daemon::commands::guest::migrate::Migrate;
+use crate::daemon::commands::guest::stop::{had_guest, has_guest, stop_guest};
+use crate::daemon::commands::node::drain::peer_is_drained;
 use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::query::why::controller_silent;
+use crate::daemon::commands::resource::idle_clients::idle_clients;
+use crate::daemon::commands::resource::suspend_io::check_not_suspended;
+use crate::daemon::commands::resource::up_down::held_by;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::quorum::handle::{Answer, Question};
-use crate::daemon::report::errors;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::daemon::report::errors::{self, names_of};
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas;
-use crate::daemon::state::settings::timing;
+use crate::daemon::state::settings::{Settings, timing};
 use crate::guests::Stop;
 
 /// How long to wait for the successor's engine to report that it serves, after its view is committed. That takes a
@@ -61,261 +78,37 @@ pub(crate) fn as_passed_on(mut request: Request, mover: &str) -> Request {
     request
 }
 
-impl Node {
-    /// Turns a move of a held resource into `primary` on the node it goes to: an operator demoted the Primary, so
-    /// there is none to move from.
-    pub(crate) fn as_promotion(&self, request: Request, asker: Asker) -> Request {
-        let Verb::Move { resource, to, .. } = &request.verb else {
-            return request;
-        };
-        let here = request.node.as_deref().is_none_or(|it| it == self.name());
-        let known = self.resources.named(resource);
-        let held = known.is_some_and(|it| self.held_by(&it).is_some());
-        let possible = self.config.node_id(to).is_some_and(NodeId::is_data);
-        // A request is passed on only once.
-        let reachable = asker.relayed_by.is_none() || to == self.name();
-        if !(here && held && possible && reachable) {
-            return request;
-        }
-        Request {
-            node: Some(to.clone()),
-            verb: Verb::Primary {
-                resource: resource.clone(),
-                force: false,
-                yes_lose: None,
-            },
-            ..request
-        }
-    }
+/// Hands resources to the peer, for `move`, `node drain` and automatic placement.
+pub(crate) struct Mover {
+    settings: Arc<Settings>,
+    board: Board,
+    quorum: Arc<QuorumHandle>,
+    shards: Arc<Shards>,
+    peers: Arc<PeerClient>,
+    placement_file: Arc<PlacementFile>,
+}
 
-    /// The node that has to carry out this move, if it is the other one. `None` if this node answers, and for any
-    /// verb but `move`.
-    pub(crate) fn mover(&self, verb: &Verb) -> Result<Option<NodeId>, ErrorReport> {
-        let Verb::Move {
-            resource,
-            to,
-            passed_on,
-            ..
-        } = verb
-        else {
-            return Ok(None);
-        };
-        let successor = self.successor(to)?;
-        let mover = successor.peer();
-        if mover == self.node {
-            return Ok(None);
-        }
-        if !self.node.is_data() {
-            return Ok(Some(mover));
-        }
-        let resource = &*self.resource(resource)?;
-        if *passed_on {
-            return Ok(None);
-        }
-        match self.who_serves(resource) {
-            Some(serves) => Ok((serves == mover).then_some(mover)),
-            None => Err(self.nobody_serves(resource, to)),
-        }
-    }
-
-    /// The node that serves, as far as this one knows. Waits a moment, since the news of a beacon may not be on the
-    /// board yet.
-    fn who_serves(&self, resource: &ResourceConfig) -> Option<NodeId> {
-        self.board.wait(NEWS_PATIENCE, |board| {
-            let shard = board.shard_state(resource.id());
-            if shard.is_some_and(|it| it.engine.role == Role::Primary) {
-                return Some(self.node);
-            }
-            let controller = board.controller_state(resource.id());
-            let claim = controller.and_then(|it| it.peer);
-            claim.is_some_and(|it| it.active).then(|| self.node.peer())
-        })
-    }
-
-    /// Finds the data node named `to`.
-    fn successor(&self, to: &str) -> Result<NodeId, ErrorReport> {
-        match self.config.node_id(to) {
-            Some(node) if node.is_data() => Ok(node),
-            Some(_) => {
-                let what = format!("{to} cannot be Primary");
-                let why = "it is the arbitrator: it votes and holds no data";
-                let report = ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why);
-                Err(report.next("name a data node"))
-            }
-            None => Err(no_such_node(self, to)),
-        }
-    }
-
-    pub(crate) fn peer_claim(&self, resource: &ResourceConfig) -> Option<PeerClaim> {
-        let id = resource.id();
-        self.board.read(|board| board.controller_state(id)?.peer)
-    }
-
-    fn nobody_serves(&self, resource: &ResourceConfig, to: &str) -> ErrorReport {
-        let name = &resource.name;
-        let what = format!("{name} was not moved to {to}");
-        let (one, other) = (NodeId::A, NodeId::B);
-        let why = format!(
-            "neither {} nor {} is Primary now, as far as {} knows",
-            self.config.node_name(one),
-            self.config.node_name(other),
-            self.name()
-        );
-        let report = ErrorReport::new(ErrorId::NobodyServes, what, why);
-        report
-            .next(format!("twinadm why {name} {to}"))
-            .next(format!(
-                "on the node that should serve it: twinadm primary {name}"
-            ))
-    }
-
-    /// Refuses a move that cannot succeed, before the guest is stopped for it.
-    fn check_movable(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Duration,
-    ) -> Result<(), ErrorReport> {
-        if resource.guest.is_none() {
-            return Ok(());
-        }
-        // A peer that the view leaves out only for a moment is waited for while the guest still runs.
-        self.tell_controller(Input::PeerNeeded(resource.id()));
-        let patience = RETURN_PATIENCE.min(timeout / LEAVE_SHARE);
-        self.board.wait(patience, |board| {
-            let controller = board.controller_state(resource.id());
-            let blocker = controller.and_then(|it| it.move_blocker);
-            let returns = matches!(blocker, Some(Blocker::PeerNotInSync { returns: true, .. }));
-            (!returns).then_some(())
-        });
-        let Some(Answer::Why(Some(why))) = self.ask(Question::Why(resource.id())) else {
-            return Err(self.controller_silent());
-        };
-        let hopeless = |blocker: &Blocker| !blocker.may_pass();
-        if why.active.is_none() {
-            return Ok(());
-        }
-        if !why.move_blockers.iter().any(hopeless) {
-            return self.check_guest_follows(resource);
-        }
-        let refusal = OrderRefusal::Blocked {
-            blockers: why.move_blockers,
-            waited: Duration::ZERO,
-        };
-        Err(errors::refusal_report(
-            &refusal,
-            Order::Move,
-            self.names(resource),
-        ))
-    }
-
-    /// Refuses to move a guest if the other host lacks data that it wrote last, and to stop a running one if the other
-    /// host could not start it. If that host does not answer now, the move goes on: it may answer when it matters.
-    fn check_guest_follows(&self, resource: &ResourceConfig) -> Result<(), ErrorReport> {
-        let (runs, left_out) = self.board.read(|board| {
-            let known = board.resources.get(&resource.id());
-            let left_out = known.and_then(|it| it.guest.left_out());
-            (
-                Self::had_guest(board, resource.id()),
-                left_out.map(str::to_owned),
-            )
-        });
-        let Some(guest) = resource.guest.as_ref() else {
-            return Ok(());
-        };
-        let (name, domain) = (&resource.name, &guest.domain);
-        let (here, there) = (self.name(), self.config.node_name(self.node.peer()));
-        if let Some(why) = left_out {
-            let what = format!(
-                "{name} stays on {here}: {there} does not have everything that {domain} wrote"
-            );
-            let domain = quoted(domain);
-            let merge = match runs {
-                true => format!("virsh blockcommit {domain} DISK --active --pivot"),
-                false => format!(
-                    "start {domain} by `virsh start`, then: virsh blockcommit {domain} DISK --active --pivot"
-                ),
-            };
-            return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
-                .next(format!("bring its data back into the volume: {merge}"))
-                .next(format!(
-                    "or give that data up: shut {domain} down, then: twinadm guest bind {domain} DISK --into {name}; \
-                     and start it again"
-                )));
-        }
-        if !runs {
-            return Ok(());
-        }
-        let Some(said) = self.guest_that_cannot_follow(name) else {
-            return Ok(());
-        };
-        let what =
-            format!("{name} stays on {here}: its guest {domain} could not be started on {there}");
-        if let Some(qemu) = &guest.qemu {
-            return Err(cannot_start_qemu(qemu, what, [here, there])
-                .next(format!("or shut {domain} down first, then move {name}")));
-        }
-        let silent = || "libvirt there does not know it, or does not answer".to_owned();
-        let to_room = said.step_to_room(there);
-        let why = said.why.unwrap_or_else(silent);
-        if let Some(step) = to_room {
-            return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
-                .next(step)
-                .next(format!("or shut {domain} down first, then move {name}")));
-        }
-        if why.contains(NEWEST_ELSEWHERE) {
-            // That was so a moment ago, and is over.
-            return Err(ErrorReport::new(ErrorId::GuestStays, what, why).next(format!(
-                "{domain} writes to the volume again: {there} knows that within a few seconds, so run the command again"
-            )));
-        }
-        let domain = quoted(domain);
-        Err(ErrorReport::new(ErrorId::GuestStays, what, why)
-            .next(format!("on {there}: virsh domstate {domain}"))
-            .next(format!(
-                "virsh dumpxml --inactive --security-info {domain} | ssh {there} virsh define /dev/stdin"
-            ))
-            .next(format!("or shut {domain} down first, then move {name}")))
-    }
-
-    /// The peer's status of the guest, if it could not start it. Its last check may be older than a `virsh define`; the
-    /// question makes it check again, which is waited for.
-    fn guest_that_cannot_follow(&self, name: &str) -> Option<GuestStatus> {
-        let ask = || {
-            let mut resources = self.ask_peer(Some(name))?.resources.into_iter();
-            resources.find(|it| it.name == name)?.guest
-        };
-        let deadline = clock::now().plus(RECHECK_TIMEOUT);
-        let mut guest = ask()?;
-        while guest.can_start == Some(false) {
-            if guest.lacks_memory_bytes.is_some() || clock::now() >= deadline {
-                return Some(guest);
-            }
-            self.board.wait(RECHECK_INTERVAL, |_| None::<()>);
-            guest = ask().unwrap_or(guest);
-        }
-        None
-    }
-
-    /// Has a guest that could not be started here checked again, because the other node asks about its resource.
-    pub(crate) fn recheck_guest(&self, name: &str) {
-        let Some(id) = self.resources.named(name).map(|it| it.id()) else {
-            return;
-        };
-        let cannot_start = self.board.read(|board| {
-            let shown = board
-                .resources
-                .get(&id)
-                .and_then(|it| it.guest.shown.as_ref());
-            shown.is_some_and(|it| !it.can_start && !it.here && it.shortage.is_none())
-        });
-        if cannot_start {
-            self.board
-                .update(|board| board.resource(id).guest.recheck = true);
+impl Mover {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        quorum: &Arc<QuorumHandle>,
+        shards: &Arc<Shards>,
+        peers: &Arc<PeerClient>,
+        placement_file: &Arc<PlacementFile>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            quorum: Arc::clone(quorum),
+            shards: Arc::clone(shards),
+            peers: Arc::clone(peers),
+            placement_file: Arc::clone(placement_file),
         }
     }
 
     /// Moves the resource, and waits until its guest runs on the other node. `stop`: what happens to the guest here.
-    pub(crate) fn move_order(
+    pub(crate) fn move_resource(
         &self,
         stop: Stop,
         resource: &ResourceConfig,
@@ -323,13 +116,21 @@ impl Node {
         timeout: Option<Duration>,
         voice: &mut Voice<'_>,
     ) -> Outcome {
-        let awaited = self.await_guest(stop, resource);
+        let awaited = await_guest(&self.settings, &self.board, stop, resource);
         let mut outcome = self.move_volume(stop, resource, to, timeout, voice, || Ok(()));
         if let (Ok(Response::Done { changed, message }), Some(awaited)) = (&mut outcome, awaited)
             && *changed
         {
             let domain = awaited.domain().to_owned();
-            if let Some(astray) = self.see_guests_start(vec![awaited], voice).pop() {
+            if let Some(astray) = see_guests_start(
+                &self.settings,
+                &self.board,
+                &self.peers,
+                vec![awaited],
+                voice,
+            )
+            .pop()
+            {
                 return Err(astray.report);
             }
             *message += &format!("; {domain} runs there");
@@ -337,7 +138,7 @@ impl Node {
         outcome
     }
 
-    /// Like [`Self::move_order`], but does not check that the guest runs on the other node. `still` may refuse once the
+    /// Like [`Self::move_resource`], but does not check that the guest runs on the other node. `still` may refuse once the
     /// guest has stopped.
     pub(crate) fn move_volume(
         &self,
@@ -348,15 +149,15 @@ impl Node {
         voice: &mut Voice<'_>,
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
-        let clients = self.clients_left_behind(resource);
-        let guest = self.guest_left_off(stop, resource);
+        let clients = clients_left_behind(&self.settings, &self.board, resource);
+        let guest = guest_left_off(&self.board, stop, resource);
         // Stopping the guest may take a minute, and the target may be drained meanwhile. If it was drained before,
         // the operator knew that.
-        let was_ready = resource.guest.is_some() && self.peer_is_drained() == Some(false);
+        let was_ready = resource.guest.is_some() && peer_is_drained(&self.peers) == Some(false);
         let mut outcome = self.move_stopping(stop, resource, to, timeout, voice, || {
             still()?;
-            match was_ready && self.peer_is_drained() == Some(true) {
-                true => Err(self.drained_meanwhile(resource, to)),
+            match was_ready && peer_is_drained(&self.peers) == Some(true) {
+                true => Err(drained_meanwhile(&self.settings, resource, to)),
                 false => Ok(()),
             }
         });
@@ -373,55 +174,18 @@ impl Node {
             }
         }
         if let (Err(report), Some(guest)) = (&mut outcome, &guest)
-            && !self
-                .board
-                .read(|board| Self::has_guest(board, resource.id()))
+            && !self.board.read(|board| has_guest(board, resource.id()))
         {
             // It was shut down for the move, and is not started here again either.
-            let node = match self.who_serves(resource) == Some(self.node) {
-                true => self.name(),
+            let node = match who_serves(&self.settings, &self.board, resource)
+                == Some(self.settings.node())
+            {
+                true => self.settings.name(),
                 false => to,
             };
             report.why += &starts_by_hand(slice::from_ref(guest), node);
         }
         outcome
-    }
-
-    /// The guest that runs here and is stopped for a move, if nothing starts it on the other node (`on-failover =
-    /// "leave"`).
-    pub(crate) fn guest_left_off(
-        &self,
-        stop: Stop,
-        resource: &ResourceConfig,
-    ) -> Option<GuestConfig> {
-        let guest = resource.guest.as_ref();
-        let guest = guest.filter(|it| !it.start_on_failover && stop != Stop::Migrates)?;
-        let runs = self
-            .board
-            .read(|board| Self::has_guest(board, resource.id()));
-        runs.then(|| guest.clone())
-    }
-
-    /// Names the NBD clients that lose the volume by a move, connected or not. Not among them are clients that the
-    /// peer forwards, and the guest of `[guest]`, which is started on the other node.
-    pub(crate) fn clients_left_behind(&self, resource: &ResourceConfig) -> Option<String> {
-        let (mut clients, guest) = self.board.read(|board| {
-            let known = board.resources.get(&resource.id())?;
-            let guest = known.guest.shown.as_ref().and_then(|it| it.pid);
-            Some((known.shard.as_ref()?.nbd_clients.to_vec(), guest))
-        })?;
-        clients.extend(self.idle_clients(resource));
-        clients.retain(|it| !it.forwarded && (guest.is_none() || it.pid != guest));
-        (!clients.is_empty()).then(|| client_names(&clients))
-    }
-
-    fn drained_meanwhile(&self, resource: &ResourceConfig, to: &str) -> ErrorReport {
-        let name = &resource.name;
-        let what = format!("{name} stays on {}", self.name());
-        let why = format!("{to} was drained while this command was waiting");
-        ErrorReport::new(ErrorId::NotDrained, what, why)
-            .next(format!("twinadm node resume {to}"))
-            .next(format!("or move it there anyway: twinadm move {name} {to}"))
     }
 
     /// Moves the volume unless `still` refuses. That is called last, when the guest has stopped as `stop` says and only
@@ -436,95 +200,436 @@ impl Node {
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
         let name = &resource.name;
-        if self.successor(to)? == self.node {
+        if successor(&self.settings, to)? == self.settings.node() {
             // This node is the target: either it serves by now, or no node does.
-            return match self.who_serves(resource) == Some(self.node) {
+            return match who_serves(&self.settings, &self.board, resource)
+                == Some(self.settings.node())
+            {
                 true => done(false, format!("{name} is Primary on {to} already")),
-                false => Err(self.nobody_serves(resource, to)),
+                false => Err(nobody_serves(&self.settings, resource, to)),
             };
         }
-        self.check_running(resource)?;
-        let _passing = self.check_not_suspended(resource, false)?;
+        check_running(&self.settings, &self.board, resource)?;
+        let _passing = check_not_suspended(&self.settings, &self.board, resource, false)?;
         let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        self.check_movable(resource, timeout)?;
-        self.check_compared(resource)?;
+        check_movable(
+            &self.settings,
+            &self.board,
+            &self.quorum,
+            &self.peers,
+            resource,
+            timeout,
+        )?;
+        check_compared(&self.settings, &self.board, resource)?;
         let begun = clock::now();
         let command = format!("twinadm move {name} {to}");
-        let _hurried = self.let_peer_catch_up(resource, &command, timeout)?;
+        let _hurried = let_peer_catch_up(
+            &self.settings,
+            &self.board,
+            &self.shards,
+            resource,
+            &command,
+            timeout,
+        )?;
         let timeout = timeout.saturating_sub(clock::now().since(begun));
-        self.check_peer_agrees(resource, voice)?;
+        check_peer_agrees(&self.settings, &self.board, &self.peers, resource, voice)?;
         if stop == Stop::Migrates {
-            return self.move_live(resource, timeout, voice, still);
+            return Migrate {
+                settings: &self.settings,
+                board: &self.board,
+                quorum: &self.quorum,
+                shards: &self.shards,
+                peers: &self.peers,
+                placement_file: &self.placement_file,
+            }
+            .run(resource, timeout, voice, still);
         }
         // Dropped at the end of this function: if the order failed, the guest then starts again.
-        let _stopped = self.stop_guest(resource, stop, voice)?;
+        let _stopped = stop_guest(&self.settings, &self.board, resource, stop, voice)?;
         still()?;
-        let handed = self.hand_over(resource, timeout, voice)?;
-        self.see_successor_serve(resource, &handed)
+        let handed = hand_over(
+            &self.settings,
+            &self.board,
+            &self.quorum,
+            &self.placement_file,
+            resource,
+            timeout,
+            voice,
+        )?;
+        see_successor_serve(&self.settings, &self.board, resource, &handed)
     }
+}
 
-    /// Has the other node take the resource, whose guest does not run here.
-    pub(crate) fn hand_over(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Duration,
-        voice: &mut Voice<'_>,
-    ) -> Result<HandedOver, ErrorReport> {
-        let (name, to) = (&resource.name, self.config.node_name(self.node.peer()));
-        let (differs, ran) = self.board.read(|board| {
-            let known = board.resources.get(&resource.id());
-            known.map_or((false, false), |it| (replicas::differs(it), it.guest.ran))
-        });
-        // Once the Primary has stepped down, it waits for its successor or for its own return. That time is added
-        // to the order's.
-        let after = timing(self.config.quorum.timing).grant * 3;
-        let before = timeout.saturating_sub(after).max(timeout / LEAVE_SHARE);
-        let mut order = self.begin_order(resource, Order::Move, before);
-        order.prolong(after);
-        // The wait is bounded, and goes on even if the client is gone: the order is still being carried out, and
-        // until it ends the guest must stay stopped.
-        let outcome = self.end_order(order, || {
-            voice.remind(|| format!("{name}: waiting until {to} serves it"));
-            true
-        });
-        let ended = self.order_result(resource, Order::Move, timeout, outcome)?;
-        self.note_left(resource, ran);
-        Ok(HandedOver { ended, differs })
+/// Turns a move of a held resource into `primary` on the node it goes to: an operator demoted the Primary, so
+/// there is none to move from.
+pub(crate) fn as_promotion(
+    settings: &Settings,
+    board: &Board,
+    request: Request,
+    asker: Asker,
+) -> Request {
+    let Verb::Move { resource, to, .. } = &request.verb else {
+        return request;
+    };
+    let here = request
+        .node
+        .as_deref()
+        .is_none_or(|it| it == settings.name());
+    let known = settings.resources().named(resource);
+    let held = known.is_some_and(|it| held_by(board, &it).is_some());
+    let possible = settings.config().node_id(to).is_some_and(NodeId::is_data);
+    // A request is passed on only once.
+    let reachable = asker.relayed_by.is_none() || to == settings.name();
+    if !(here && held && possible && reachable) {
+        return request;
     }
+    Request {
+        node: Some(to.clone()),
+        verb: Verb::Primary {
+            resource: resource.clone(),
+            force: false,
+            yes_lose: None,
+        },
+        ..request
+    }
+}
 
-    /// Waits until the other node serves what it was handed.
-    pub(crate) fn see_successor_serve(
-        &self,
-        resource: &ResourceConfig,
-        handed: &HandedOver,
-    ) -> Outcome {
-        let (name, to) = (&resource.name, self.config.node_name(self.node.peer()));
-        let HandedOver { ended, differs } = handed;
-        let (from, view) = (self.name(), ended.view);
-        if ended.already {
-            return done(false, format!("{name} is Primary on {to} already"));
+/// The node that has to carry out this move, if it is the other one. `None` if this node answers, and for any
+/// verb but `move`.
+pub(crate) fn node_that_moves(
+    settings: &Settings,
+    board: &Board,
+    verb: &Verb,
+) -> Result<Option<NodeId>, ErrorReport> {
+    let Verb::Move {
+        resource,
+        to,
+        passed_on,
+        ..
+    } = verb
+    else {
+        return Ok(None);
+    };
+    let successor = successor(settings, to)?;
+    let mover = successor.peer();
+    if mover == settings.node() {
+        return Ok(None);
+    }
+    if !settings.node().is_data() {
+        return Ok(Some(mover));
+    }
+    let resource = &*find_resource(settings, resource)?;
+    if *passed_on {
+        return Ok(None);
+    }
+    match who_serves(settings, board, resource) {
+        Some(serves) => Ok((serves == mover).then_some(mover)),
+        None => Err(nobody_serves(settings, resource, to)),
+    }
+}
+
+/// The node that serves, as far as this one knows. Waits a moment, since the news of a beacon may not be on the
+/// board yet.
+fn who_serves(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<NodeId> {
+    board.wait(NEWS_PATIENCE, |board| {
+        let shard = board.shard_state(resource.id());
+        if shard.is_some_and(|it| it.engine.role == Role::Primary) {
+            return Some(settings.node());
         }
-        let serves = self.wait_engine(resource, SERVES_PATIENCE, |it| {
-            it.peer_role == Role::Primary
-        }) || self.peer_claim(resource).is_some_and(|claim| claim.active);
-        // Operators move a resource to choose the other copy. One who did not intend that should know.
-        let other = match differs {
-            true => format!("; the two copies differ, and guests now use that of {to}"),
-            false => String::new(),
-        };
-        match serves {
-            true => done(
-                true,
-                format!("{name} moved from {from} to {to} in view {view}{other}"),
+        let controller = board.controller_state(resource.id());
+        let claim = controller.and_then(|it| it.peer);
+        claim.is_some_and(|it| it.active).then(|| settings.peer())
+    })
+}
+
+/// Finds the data node named `to`.
+fn successor(settings: &Settings, to: &str) -> Result<NodeId, ErrorReport> {
+    match settings.config().node_id(to) {
+        Some(node) if node.is_data() => Ok(node),
+        Some(_) => {
+            let what = format!("{to} cannot be Primary");
+            let why = "it is the arbitrator: it votes and holds no data";
+            let report = ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why);
+            Err(report.next("name a data node"))
+        }
+        None => Err(no_such_node(settings, to)),
+    }
+}
+
+pub(crate) fn peer_claim(board: &Board, resource: &ResourceConfig) -> Option<PeerClaim> {
+    let id = resource.id();
+    board.read(|board| board.controller_state(id)?.peer)
+}
+
+fn nobody_serves(settings: &Settings, resource: &ResourceConfig, to: &str) -> ErrorReport {
+    let name = &resource.name;
+    let what = format!("{name} was not moved to {to}");
+    let (one, other) = (NodeId::A, NodeId::B);
+    let why = format!(
+        "neither {} nor {} is Primary now, as far as {} knows",
+        settings.node_name(one),
+        settings.node_name(other),
+        settings.name()
+    );
+    let report = ErrorReport::new(ErrorId::NobodyServes, what, why);
+    report
+        .next(format!("twinadm why {name} {to}"))
+        .next(format!(
+            "on the node that should serve it: twinadm primary {name}"
+        ))
+}
+
+/// Refuses a move that cannot succeed, before the guest is stopped for it.
+fn check_movable(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+    timeout: Duration,
+) -> Result<(), ErrorReport> {
+    if resource.guest.is_none() {
+        return Ok(());
+    }
+    // A peer that the view leaves out only for a moment is waited for while the guest still runs.
+    quorum.tell(Input::PeerNeeded(resource.id()));
+    let patience = RETURN_PATIENCE.min(timeout / LEAVE_SHARE);
+    board.wait(patience, |board| {
+        let controller = board.controller_state(resource.id());
+        let blocker = controller.and_then(|it| it.move_blocker);
+        let returns = matches!(blocker, Some(Blocker::PeerNotInSync { returns: true, .. }));
+        (!returns).then_some(())
+    });
+    let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(resource.id())) else {
+        return Err(controller_silent(settings));
+    };
+    let hopeless = |blocker: &Blocker| !blocker.may_pass();
+    if why.active.is_none() {
+        return Ok(());
+    }
+    if !why.move_blockers.iter().any(hopeless) {
+        return check_guest_follows(settings, board, peers, resource);
+    }
+    let refusal = OrderRefusal::Blocked {
+        blockers: why.move_blockers,
+        waited: Duration::ZERO,
+    };
+    Err(errors::refusal_report(
+        &refusal,
+        Order::Move,
+        names_of(settings, resource),
+    ))
+}
+
+/// Refuses to move a guest if the other host lacks data that it wrote last, and to stop a running one if the other
+/// host could not start it. If that host does not answer now, the move goes on: it may answer when it matters.
+fn check_guest_follows(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+) -> Result<(), ErrorReport> {
+    let (runs, left_out) = board.read(|board| {
+        let known = board.resources.get(&resource.id());
+        let left_out = known.and_then(|it| it.guest.left_out());
+        (had_guest(board, resource.id()), left_out.map(str::to_owned))
+    });
+    let Some(guest) = resource.guest.as_ref() else {
+        return Ok(());
+    };
+    let (name, domain) = (&resource.name, &guest.domain);
+    let (here, there) = (settings.name(), settings.peer_name());
+    if let Some(why) = left_out {
+        let what =
+            format!("{name} stays on {here}: {there} does not have everything that {domain} wrote");
+        let domain = quoted(domain);
+        let merge = match runs {
+            true => format!("virsh blockcommit {domain} DISK --active --pivot"),
+            false => format!(
+                "start {domain} by `virsh start`, then: virsh blockcommit {domain} DISK --active --pivot"
             ),
-            false => {
-                let what = format!("{name} left {from}, but {to} does not serve it yet");
-                let why = format!(
-                    "view {view} names {to} Primary, but {to} has not reported that it serves"
-                );
-                let report = ErrorReport::new(ErrorId::TimedOut, what, why);
-                Err(report.next(format!("twinadm status {name} --node {to}")))
-            }
+        };
+        return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
+            .next(format!("bring its data back into the volume: {merge}"))
+            .next(format!(
+                "or give that data up: shut {domain} down, then: twinadm guest bind {domain} DISK --into {name}; \
+                 and start it again"
+            )));
+    }
+    if !runs {
+        return Ok(());
+    }
+    let Some(said) = guest_that_cannot_follow(board, peers, name) else {
+        return Ok(());
+    };
+    let what =
+        format!("{name} stays on {here}: its guest {domain} could not be started on {there}");
+    if let Some(qemu) = &guest.qemu {
+        return Err(cannot_start_qemu(qemu, what, [here, there])
+            .next(format!("or shut {domain} down first, then move {name}")));
+    }
+    let silent = || "libvirt there does not know it, or does not answer".to_owned();
+    let to_room = said.step_to_room(there);
+    let why = said.why.unwrap_or_else(silent);
+    if let Some(step) = to_room {
+        return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
+            .next(step)
+            .next(format!("or shut {domain} down first, then move {name}")));
+    }
+    if why.contains(NEWEST_ELSEWHERE) {
+        // That was so a moment ago, and is over.
+        return Err(ErrorReport::new(ErrorId::GuestStays, what, why).next(format!(
+            "{domain} writes to the volume again: {there} knows that within a few seconds, so run the command again"
+        )));
+    }
+    let domain = quoted(domain);
+    Err(ErrorReport::new(ErrorId::GuestStays, what, why)
+        .next(format!("on {there}: virsh domstate {domain}"))
+        .next(format!(
+            "virsh dumpxml --inactive --security-info {domain} | ssh {there} virsh define /dev/stdin"
+        ))
+        .next(format!("or shut {domain} down first, then move {name}")))
+}
+
+/// The peer's status of the guest, if it could not start it. Its last check may be older than a `virsh define`; the
+/// question makes it check again, which is waited for.
+fn guest_that_cannot_follow(board: &Board, peers: &PeerClient, name: &str) -> Option<GuestStatus> {
+    let ask = || {
+        let mut resources = peers.peer_status(Some(name))?.resources.into_iter();
+        resources.find(|it| it.name == name)?.guest
+    };
+    let deadline = clock::now().plus(RECHECK_TIMEOUT);
+    let mut guest = ask()?;
+    while guest.can_start == Some(false) {
+        if guest.lacks_memory_bytes.is_some() || clock::now() >= deadline {
+            return Some(guest);
+        }
+        board.wait(RECHECK_INTERVAL, |_| None::<()>);
+        guest = ask().unwrap_or(guest);
+    }
+    None
+}
+
+/// Has a guest that could not be started here checked again, because the other node asks about its resource.
+pub(crate) fn recheck_guest(settings: &Settings, board: &Board, name: &str) {
+    let Some(id) = settings.resources().named(name).map(|it| it.id()) else {
+        return;
+    };
+    let cannot_start = board.read(|board| {
+        let shown = board
+            .resources
+            .get(&id)
+            .and_then(|it| it.guest.shown.as_ref());
+        shown.is_some_and(|it| !it.can_start && !it.here && it.shortage.is_none())
+    });
+    if cannot_start {
+        board.update(|board| board.resource(id).guest.recheck = true);
+    }
+}
+
+/// The guest that runs here and is stopped for a move, if nothing starts it on the other node (`on-failover =
+/// "leave"`).
+pub(crate) fn guest_left_off(
+    board: &Board,
+    stop: Stop,
+    resource: &ResourceConfig,
+) -> Option<GuestConfig> {
+    let guest = resource.guest.as_ref();
+    let guest = guest.filter(|it| !it.start_on_failover && stop != Stop::Migrates)?;
+    let runs = board.read(|board| has_guest(board, resource.id()));
+    runs.then(|| guest.clone())
+}
+
+/// Names the NBD clients that lose the volume by a move, connected or not. Not among them are clients that the
+/// peer forwards, and the guest of `[guest]`, which is started on the other node.
+pub(crate) fn clients_left_behind(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Option<String> {
+    let (mut clients, guest) = board.read(|board| {
+        let known = board.resources.get(&resource.id())?;
+        let guest = known.guest.shown.as_ref().and_then(|it| it.pid);
+        Some((known.shard.as_ref()?.nbd_clients.to_vec(), guest))
+    })?;
+    clients.extend(idle_clients(settings, board, resource));
+    clients.retain(|it| !it.forwarded && (guest.is_none() || it.pid != guest));
+    (!clients.is_empty()).then(|| client_names(&clients))
+}
+
+fn drained_meanwhile(settings: &Settings, resource: &ResourceConfig, to: &str) -> ErrorReport {
+    let name = &resource.name;
+    let what = format!("{name} stays on {}", settings.name());
+    let why = format!("{to} was drained while this command was waiting");
+    ErrorReport::new(ErrorId::NotDrained, what, why)
+        .next(format!("twinadm node resume {to}"))
+        .next(format!("or move it there anyway: twinadm move {name} {to}"))
+}
+
+/// Has the other node take the resource, whose guest does not run here.
+pub(crate) fn hand_over(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    timeout: Duration,
+    voice: &mut Voice<'_>,
+) -> Result<HandedOver, ErrorReport> {
+    let (name, to) = (&resource.name, settings.peer_name());
+    let (differs, ran) = board.read(|board| {
+        let known = board.resources.get(&resource.id());
+        known.map_or((false, false), |it| (replicas::differs(it), it.guest.ran))
+    });
+    // Once the Primary has stepped down, it waits for its successor or for its own return. That time is added
+    // to the order's.
+    let after = timing(settings.config().quorum.timing).grant * 3;
+    let before = timeout.saturating_sub(after).max(timeout / LEAVE_SHARE);
+    let mut order = quorum.begin_order(resource, Order::Move, before);
+    order.prolong(after);
+    // The wait is bounded, and goes on even if the client is gone: the order is still being carried out, and
+    // until it ends the guest must stay stopped.
+    let outcome = quorum.end_order(order, || {
+        voice.remind(|| format!("{name}: waiting until {to} serves it"));
+        true
+    });
+    let ended = order_result(settings, board, resource, Order::Move, timeout, outcome)?;
+    note_left(board, placement_file, resource, ran);
+    Ok(HandedOver { ended, differs })
+}
+
+/// Waits until the other node serves what it was handed.
+pub(crate) fn see_successor_serve(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    handed: &HandedOver,
+) -> Outcome {
+    let (name, to) = (&resource.name, settings.peer_name());
+    let HandedOver { ended, differs } = handed;
+    let (from, view) = (settings.name(), ended.view);
+    if ended.already {
+        return done(false, format!("{name} is Primary on {to} already"));
+    }
+    let serves = board.wait_engine(resource, SERVES_PATIENCE, |it| {
+        it.peer_role == Role::Primary
+    }) || peer_claim(board, resource).is_some_and(|claim| claim.active);
+    // Operators move a resource to choose the other copy. One who did not intend that should know.
+    let other = match differs {
+        true => format!("; the two copies differ, and guests now use that of {to}"),
+        false => String::new(),
+    };
+    match serves {
+        true => done(
+            true,
+            format!("{name} moved from {from} to {to} in view {view}{other}"),
+        ),
+        false => {
+            let what = format!("{name} left {from}, but {to} does not serve it yet");
+            let why =
+                format!("view {view} names {to} Primary, but {to} has not reported that it serves");
+            let report = ErrorReport::new(ErrorId::TimedOut, what, why);
+            Err(report.next(format!("twinadm status {name} --node {to}")))
         }
     }
 }
@@ -550,10 +655,10 @@ pub(crate) fn starts_by_hand(guests: &[GuestConfig], node: &str) -> String {
 }
 
 /// The error for a node name that is not configured.
-pub(crate) fn no_such_node(node: &Node, name: &str) -> ErrorReport {
+pub(crate) fn no_such_node(settings: &Settings, name: &str) -> ErrorReport {
     let what = format!("there is no node {name}");
-    let names: Vec<_> = node
-        .config
+    let names: Vec<_> = settings
+        .config()
         .nodes
         .iter()
         .map(|it| it.name.as_str())

@@ -8,19 +8,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb};
-use replicator::types::{NodeId, ResourceId, Role};
+use replicator::types::{ResourceId, Role};
 
 use crate::config::ResourceConfig;
 use crate::controller::consent::{Occasion, Question, Reply};
 use crate::controller::{Blocker, Input};
 use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::hooks::ask::{Said, Subject};
+use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
 use crate::daemon::net::request::Asker;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::report::decisions::note_hook;
+use crate::daemon::report::errors::names_of;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::PRE_PROMOTE;
+use crate::daemon::state::settings::Settings;
 
 /// Name of its file.
 const NAME: &str = PRE_PROMOTE;
@@ -59,7 +65,29 @@ impl BoardState {
     }
 }
 
-impl Node {
+/// Runs the hook for the controller's questions, each on a thread of its own.
+pub(crate) struct PrePromoteRunner {
+    settings: Arc<Settings>,
+    board: Board,
+    quorum: Arc<QuorumHandle>,
+    history: Arc<History>,
+}
+
+impl PrePromoteRunner {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        quorum: &Arc<QuorumHandle>,
+        history: &Arc<History>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            quorum: Arc::clone(quorum),
+            history: Arc::clone(history),
+        }
+    }
+
     /// Starts the hook for the controller's open questions.
     pub(crate) fn ask_pre_promote(self: &Arc<Self>, status: &Arc<Status>) {
         for (id, question) in self.board.read(BoardState::due_questions) {
@@ -67,150 +95,176 @@ impl Node {
                 .update(|board| board.begin_question(id, question));
             let answer = move |node: &Self, agrees| {
                 let question = question.number;
-                node.reply(id, Reply::Answer { question, agrees });
+                reply(&node.quorum, id, Reply::Answer { question, agrees });
                 node.board.update(|board| board.hooks.asked.remove(&id));
             };
             let (node, status) = (Arc::clone(self), Arc::clone(status));
             let run = move || {
                 answer(
                     &node,
-                    node.refusal(id, question.occasion, &status).is_none(),
+                    refusal(
+                        &node.settings,
+                        &node.board,
+                        &node.history,
+                        id,
+                        question.occasion,
+                        &status,
+                    )
+                    .is_none(),
                 )
             };
             if let Err(error) = spawn_named("hooks-ask", STACK_LEN, run) {
-                self.note_no_answer(id, &format!("no thread can be started for it: {error}"));
+                note_no_answer(
+                    &self.settings,
+                    &self.history,
+                    id,
+                    &format!("no thread can be started for it: {error}"),
+                );
                 answer(self, true);
             }
         }
     }
+}
 
-    /// Answers a Primary that is about to move the resource here.
-    pub(crate) fn pre_promote_order(&self, resource: &ResourceConfig) -> Outcome {
-        let (id, name, node) = (resource.id(), &resource.name, self.name());
-        if !self.board.read(|board| board.hooks.installed.pre_promote) {
-            return done(false, format!("{node} has no hook {NAME}"));
+/// Answers a Primary that is about to move the resource here.
+pub(crate) fn pre_promote(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    reporter: &Reporter,
+    history: &History,
+    resource: &ResourceConfig,
+) -> Outcome {
+    let (id, name, node) = (resource.id(), &resource.name, settings.name());
+    if !board.read(|board| board.hooks.installed.pre_promote) {
+        return done(false, format!("{node} has no hook {NAME}"));
+    }
+    let refusal = refusal(
+        settings,
+        board,
+        history,
+        id,
+        Occasion::Move,
+        &reporter.status(Some(name)),
+    );
+    let agrees = refusal.is_none();
+    reply(quorum, id, Reply::BeforeMove { agrees });
+    let Some(words) = refusal else {
+        return done(false, format!("{name} may come to {node}"));
+    };
+    let what = format!("{name} was not moved to {node}");
+    let why = format!(
+        "{}: {words}",
+        Blocker::HookRefused.why(&names_of(settings, resource))
+    );
+    let peer = settings.peer_name();
+    Err(ErrorReport::new(ErrorId::HookRefused, what, why)
+        .next(format!("fix what it names, then: twinadm move {name} {node}"))
+        .next(format!(
+            "or go on without asking it: twinadm secondary {name} --node {peer} && twinadm primary {name} --force \
+             --node {node}"
+        )))
+}
+
+/// Refuses a move if the hook of the other node does. If that node is not asked or does not answer, its controller
+/// asks at the handover, and after a refusal this node serves again.
+pub(crate) fn check_peer_agrees(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+    voice: &mut Voice<'_>,
+) -> Result<(), ErrorReport> {
+    // Sites without the hook send no message for this.
+    let may_ask = |board: &BoardState| board.hooks.may_ask();
+    if !board.read(may_ask) || !board.engine(resource, |it| it.role == Role::Primary) {
+        return Ok(());
+    }
+    let (name, peer) = (&resource.name, settings.peer());
+    let to = settings.node_name(peer);
+    voice.tell(format!("{name}: asking the hook {NAME} on {to}"));
+    let resource = name.clone();
+    let verb = Verb::PrePromote { resource };
+    match peers.ask_for(Asker::DAEMON, peer, verb, PATIENCE + WAY_PATIENCE) {
+        Some(Response::Error(report)) if report.id == ErrorId::HookRefused.code() => Err(report),
+        _ => {
+            // The client counts the time for the next step from the newest line.
+            voice.tell(format!("{name}: {to} does not refuse"));
+            Ok(())
         }
-        let refusal = self.refusal(id, Occasion::Move, &self.status(Some(name)));
-        let agrees = refusal.is_none();
-        self.reply(id, Reply::BeforeMove { agrees });
-        let Some(words) = refusal else {
-            return done(false, format!("{name} may come to {node}"));
-        };
-        let what = format!("{name} was not moved to {node}");
-        let why = format!(
-            "{}: {words}",
-            Blocker::HookRefused.why(&self.names(resource))
-        );
-        let peer = self.config.node_name(self.node.peer());
-        Err(ErrorReport::new(ErrorId::HookRefused, what, why)
-            .next(format!("fix what it names, then: twinadm move {name} {node}"))
-            .next(format!(
-                "or go on without asking it: twinadm secondary {name} --node {peer} && twinadm primary {name} --force \
-                 --node {node}"
-            )))
     }
+}
 
-    /// Refuses a move if the hook of the other node does. If that node is not asked or does not answer, its controller
-    /// asks at the handover, and after a refusal this node serves again.
-    pub(crate) fn check_peer_agrees(
-        &self,
-        resource: &ResourceConfig,
-        voice: &mut Voice<'_>,
-    ) -> Result<(), ErrorReport> {
-        // Sites without the hook send no message for this.
-        let may_ask = |board: &BoardState| board.hooks.may_ask();
-        if !self.board.read(may_ask) || !self.engine(resource, |it| it.role == Role::Primary) {
-            return Ok(());
+/// Has the controller carry out the next order for the resource without asking.
+pub(crate) fn waive_hook(board: &Board, quorum: &QuorumHandle, resource: &ResourceConfig) {
+    if board.read(|board| board.hooks.installed.pre_promote) {
+        reply(quorum, resource.id(), Reply::Waived);
+    }
+}
+
+/// Adds the hook's own words to a text which says that it refuses: the controller does not know them.
+pub(crate) fn quote_hook(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    text: &str,
+) -> String {
+    let plain = Blocker::HookRefused.why(&names_of(settings, resource));
+    let said = board.read(|board| {
+        let known = board.resources.get(&resource.id());
+        known.map(|it| it.hook_said.clone()).unwrap_or_default()
+    });
+    text.replacen(&plain, &format!("{plain}: {said}"), 1)
+}
+
+fn reply(quorum: &QuorumHandle, resource: ResourceId, reply: Reply) {
+    quorum.tell(Input::Consent { resource, reply });
+}
+
+/// Runs the hook. Returns its words if it refuses.
+fn refusal(
+    settings: &Settings,
+    board: &Board,
+    history: &History,
+    id: ResourceId,
+    occasion: Occasion,
+    status: &Status,
+) -> Option<String> {
+    let (resource, reason) = (settings.resource_name(id), occasion.word());
+    let subject = Subject {
+        hook: NAME,
+        resource: Some(&resource),
+        reason,
+    };
+    let words = match ask_hook(settings, subject, status, PATIENCE) {
+        Said::No(words) => words,
+        Said::Yes => {
+            tracing::info!(resource, "the hook {NAME} agrees ({reason})");
+            return None;
         }
-        let (name, peer) = (&resource.name, self.node.peer());
-        let to = self.config.node_name(peer);
-        voice.tell(format!("{name}: asking the hook {NAME} on {to}"));
-        let resource = name.clone();
-        let verb = Verb::PrePromote { resource };
-        match self.ask_node_for(Asker::DAEMON, peer, verb, PATIENCE + WAY_PATIENCE) {
-            Some(Response::Error(report)) if report.id == ErrorId::HookRefused.code() => {
-                Err(report)
-            }
-            _ => {
-                // The client counts the time for the next step from the newest line.
-                voice.tell(format!("{name}: {to} does not refuse"));
-                Ok(())
-            }
+        Said::Nothing(why) => {
+            note_no_answer(settings, history, id, &why);
+            return None;
         }
+    };
+    let is_news = board.update(|board| {
+        let known = board.resource(id);
+        let is_news = known.hook_refusal() != Some(words.as_str());
+        known.hook_said.clone_from(&words);
+        is_news
+    });
+    if is_news {
+        let text = format!("the hook {NAME} refuses ({reason}): {words}");
+        tracing::warn!(resource, "{text}");
+        note_hook(settings, history, id, text);
     }
+    Some(words)
+}
 
-    /// Notes whether the peer has the hook, if `other`, which has sent this status, is the peer.
-    pub(crate) fn note_hooks_of(&self, other: NodeId, status: &Status) {
-        let asks = status.cluster.veto_hooks.iter().any(|it| it == NAME);
-        if other.is_data() && self.board.read(|board| board.hooks.peer_asks) != asks {
-            self.board.update(|board| board.hooks.peer_asks = asks);
-        }
-    }
-
-    /// Has the controller carry out the next order for the resource without asking.
-    pub(crate) fn waive_hook(&self, resource: &ResourceConfig) {
-        if self.board.read(|board| board.hooks.installed.pre_promote) {
-            self.reply(resource.id(), Reply::Waived);
-        }
-    }
-
-    /// Adds the hook's own words to a text which says that it refuses: the controller does not know them.
-    pub(crate) fn quote_hook(&self, resource: &ResourceConfig, text: &str) -> String {
-        let plain = Blocker::HookRefused.why(&self.names(resource));
-        let said = self.board.read(|board| {
-            let known = board.resources.get(&resource.id());
-            known.map(|it| it.hook_said.clone()).unwrap_or_default()
-        });
-        text.replacen(&plain, &format!("{plain}: {said}"), 1)
-    }
-
-    /// Adds what a hook did to the history of a resource.
-    pub(crate) fn note_hook(&self, id: ResourceId, text: String) {
-        self.note_history(id, "hook", None, Some(self.name().to_owned()), text);
-    }
-
-    fn reply(&self, resource: ResourceId, reply: Reply) {
-        self.tell_controller(Input::Consent { resource, reply });
-    }
-
-    /// Runs the hook. Returns its words if it refuses.
-    fn refusal(&self, id: ResourceId, occasion: Occasion, status: &Status) -> Option<String> {
-        let (resource, reason) = (self.resource_name(id), occasion.word());
-        let subject = Subject {
-            hook: NAME,
-            resource: Some(&resource),
-            reason,
-        };
-        let words = match self.ask_hook(subject, status, PATIENCE) {
-            Said::No(words) => words,
-            Said::Yes => {
-                tracing::info!(resource, "the hook {NAME} agrees ({reason})");
-                return None;
-            }
-            Said::Nothing(why) => {
-                self.note_no_answer(id, &why);
-                return None;
-            }
-        };
-        let is_news = self.board.update(|board| {
-            let known = board.resource(id);
-            let is_news = known.hook_refusal() != Some(words.as_str());
-            known.hook_said.clone_from(&words);
-            is_news
-        });
-        if is_news {
-            let text = format!("the hook {NAME} refuses ({reason}): {words}");
-            tracing::warn!(resource, "{text}");
-            self.note_hook(id, text);
-        }
-        Some(words)
-    }
-
-    fn note_no_answer(&self, id: ResourceId, why: &str) {
-        let text = format!("the hook {NAME} gave no answer, which counts as yes: {why}");
-        tracing::warn!(resource = self.resource_name(id), "{text}");
-        self.note_hook(id, text);
-    }
+fn note_no_answer(settings: &Settings, history: &History, id: ResourceId, why: &str) {
+    let text = format!("the hook {NAME} gave no answer, which counts as yes: {why}");
+    tracing::warn!(resource = settings.resource_name(id), "{text}");
+    note_hook(settings, history, id, text);
 }
 
 #[cfg(test)]

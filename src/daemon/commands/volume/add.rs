@@ -16,18 +16,24 @@ use replicator::engine::AdminRequest;
 use replicator::io::{Disk, OpenError, clock};
 use replicator::types::{BlockCount, NodeId, VolumeId};
 
-use super::resize::{Growing, growing};
+use super::resize::{
+    Growing, Resize, await_growth, check_may_resize, growing, grown_outcome, room_here, room_there,
+    snapshot_of,
+};
 use crate::config::{ResourceConfig, VolumeConfig, size_text};
+use crate::daemon::commands::checks::{check_running, find_resource};
+use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::peer::relay::Kept;
+use crate::daemon::peer::relay::{Kept, PeerClient};
+use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::shard::api::ShardCommand;
+use crate::daemon::shard::api::{ShardCommand, Shards};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::AttachFailure;
-use crate::disk_identity;
 use crate::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
-use crate::disk_users;
+use crate::{disk_identity, disk_users};
 
 /// How long opening a busy device is retried: the process that held it may still be exiting (R14).
 const BUSY_PATIENCE: Duration = Duration::from_secs(5);
@@ -35,141 +41,19 @@ const BUSY_PAUSE: Duration = Duration::from_millis(100);
 /// How long to wait for the event loop, which answers in its next turn.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
-impl Node {
-    // --- Each node knows the volume ------------------------------------------------------------
+/// The command `volume add`.
+pub(crate) struct AddVolume<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) quorum: &'a QuorumHandle,
+    pub(crate) shards: &'a Shards,
+    pub(crate) peers: &'a PeerClient,
+}
 
-    /// Opens the disks of the volumes that `new` has beyond `old`. Refuses if they would not begin where the
-    /// resource ends.
-    pub(crate) fn open_further(
-        &self,
-        old: &ResourceConfig,
-        new: &ResourceConfig,
-    ) -> Result<Vec<Disk>, ErrorReport> {
-        self.check_ends(old, new)?;
-        let further = new.volumes.iter().skip(old.volumes.len());
-        further
-            .map(|volume| self.open_volume(new, volume))
-            .collect()
-    }
-
-    /// `old` without the volumes that `new` lacks, if all of them wait behind the end of the view.
-    pub(crate) fn without_waiting_volumes(
-        &self,
-        old: &ResourceConfig,
-        new: &ResourceConfig,
-    ) -> Option<ResourceConfig> {
-        let fewer = old.without_last_volumes_of(new)?;
-        let total = self.size_in_force(old)?;
-        (old.row().up_to(total) == fewer.row().up_to(total)).then_some(fewer)
-    }
-
-    /// What `adjust` does about the volumes that only one of the two configurations has. `None` if they differ in
-    /// more than volumes that wait.
-    pub(crate) fn effect_on_volumes(
-        &self,
-        old: &ResourceConfig,
-        new: &ResourceConfig,
-    ) -> Option<ChangeEffect> {
-        let further = old.with_further_volumes_of(new);
-        let further = further.map(|_| ChangeEffect::Waits);
-        further.or_else(|| {
-            let fewer = self.without_waiting_volumes(old, new);
-            fewer.map(|_| ChangeEffect::WaitsNoMore)
-        })
-    }
-
-    /// Size of the view, if one is known.
-    pub(crate) fn size_in_force(&self, resource: &ResourceConfig) -> Option<BlockCount> {
-        let total = self.board.read(|board| {
-            let shard = board.shard_state(resource.id())?;
-            shard.engine.size_blocks.map(BlockCount)
-        });
-        total.filter(|total| total.0 > 0)
-    }
-
-    /// Refuses a further volume that would not begin where the last one ends, which only the view knows.
-    fn check_ends(&self, old: &ResourceConfig, new: &ResourceConfig) -> Result<(), ErrorReport> {
-        let Some(total) = self.size_in_force(old) else {
-            return Ok(());
-        };
-        let (row, wanted) = (old.row(), new.row());
-        let is_less = row.up_to(total) != wanted.up_to(total);
-        if !is_less && wanted.goes_on_at(total) {
-            return Ok(());
-        }
-        let place = row.up_to(total).last_place();
-        let (name, size) = (&old.name, size_text(row.blocks(place, total).len().0));
-        let last = old.volumes.get(place).map_or(0, |it| it.id.0);
-        let what = format!("{name} cannot get another volume");
-        let than = if is_less { "less" } else { "more" };
-        let why = format!("volume {last} is {size}, but its file says {than}");
-        let next = format!("write size = \"{size}\" for volume {last}, on both nodes");
-        Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(next))
-    }
-
-    fn open_volume(
-        &self,
-        resource: &ResourceConfig,
-        volume: &VolumeConfig,
-    ) -> Result<Disk, ErrorReport> {
-        let path = &volume.replica(self.node).disk;
-        self.check_nobodys(resource, path)?;
-        let busy_until = clock::now().plus(BUSY_PATIENCE);
-        let opened = loop {
-            match Disk::open(path) {
-                Err(error) if error.is_transient() && clock::now() < busy_until => {
-                    self.board.wait(BUSY_PAUSE, |_| None::<()>);
-                }
-                opened => break opened,
-            }
-        };
-        let checked = opened.and_then(|disk| match volume.size {
-            Some(needed) if disk.len() < needed => Err(OpenError::TooShort {
-                path: path.clone(),
-                len: disk.len(),
-                needed,
-            }),
-            _ => Ok(disk),
-        });
-        checked.map_err(|error| {
-            let failure = AttachFailure::Open(error);
-            errors::attach_report(&failure, resource, self.node, self.name())
-        })
-    }
-
-    /// Informs the event loop of the volumes, and gives it the disks of further ones.
-    pub(crate) fn take_volumes(
-        &self,
-        new: &ResourceConfig,
-        disks: Vec<Disk>,
-    ) -> Result<(), ErrorReport> {
-        let (answer, answered) = sync_channel(1);
-        let begun = Arc::new(AtomicBool::new(false));
-        self.command(ShardCommand::Volumes {
-            resource: new.id(),
-            row: new.row(),
-            disks,
-            begun: Arc::clone(&begun),
-            answer,
-        });
-        let taken = match answered.recv_timeout(ANSWER_PATIENCE) {
-            // Too late to give up: the event loop has begun, and the configuration in force must match its volumes.
-            Err(RecvTimeoutError::Timeout) if begun.swap(true, Ordering::AcqRel) => {
-                answered.recv().unwrap_or(false)
-            }
-            answer => answer.unwrap_or(false),
-        };
-        if taken {
-            return Ok(());
-        }
-        let what = format!("the volumes of {} cannot be changed now", new.name);
-        let why = "its disks are being attached or detached, or a volume is being enlarged";
-        Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
-    }
-
+impl AddVolume<'_> {
     // --- The Primary lets it join --------------------------------------------------------------
 
-    pub(crate) fn volume_add_order(
+    pub(crate) fn run(
         &self,
         name: &str,
         (volume, force): (u16, bool),
@@ -181,16 +65,23 @@ impl Node {
         let has = |it: &ResourceConfig| it.volumes.iter().any(|it| it.id == VolumeId(volume));
         // The files may have other disks or fewer volumes than are in force. Other differences that cannot be applied
         // do not matter.
-        let adjusted = self.adjust(Some(name), false);
-        if !has(&*self.resource(name)?) {
+        let adjusted = adjust(
+            self.settings,
+            self.board,
+            self.quorum,
+            self.shards,
+            Some(name),
+            false,
+        );
+        if !has(&*find_resource(self.settings, name)?) {
             adjusted?;
         }
-        let resource = &*self.resource(name)?;
+        let resource = &*find_resource(self.settings, name)?;
         if !has(resource) {
-            return Err(self.not_known(resource, volume));
+            return Err(not_known(self.settings, resource, volume));
         }
-        self.check_running(resource)?;
-        let engine = self.snapshot_of(resource)?;
+        check_running(self.settings, self.board, resource)?;
+        let engine = snapshot_of(self.board, resource)?;
         let size = engine.size_blocks.unwrap_or(0);
         let place = resource.volumes.iter().position(|it| it.id.0 == volume);
         let own = resource.row().blocks(place.unwrap_or(0), BlockCount(size));
@@ -199,8 +90,13 @@ impl Node {
         }
         // If the daemon was started since, its volumes are those of the files, and were never compared with the
         // view.
-        self.check_ends(resource, resource)?;
-        self.check_may_resize(resource, &engine, &format!("{label} cannot be added"))?;
+        check_ends(self.board, resource, resource)?;
+        check_may_resize(
+            self.settings,
+            resource,
+            &engine,
+            &format!("{label} cannot be added"),
+        )?;
         // All waiting volumes join together, since there are no gaps between volumes.
         let growing = growing(resource, resource.volumes.last().map(|it| it.id.0))?;
         let before = engine.grow.map_or(0, |report| report.number);
@@ -209,22 +105,38 @@ impl Node {
             // by joining.
             before - 1
         } else {
-            self.check_both_know(&growing, force.then_some(volume), asker)?;
+            check_both_know(
+                self.settings,
+                self.board,
+                self.shards,
+                self.peers,
+                &growing,
+                force.then_some(volume),
+                asker,
+            )?;
             let listed = growing.volume.size.map(|it| it.0);
-            let Ok(wanted) = self.size_to_be(&growing, listed, 0, asker)? else {
+            let Ok(wanted) = Resize {
+                settings: self.settings,
+                board: self.board,
+                shards: self.shards,
+                peers: self.peers,
+            }
+            .size_to_be(&growing, listed, 0, asker)?
+            else {
                 return done(false, format!("{label} already belongs to {name}"));
             };
             let to = growing.total(wanted);
             let joins = resource.row().check(resource.id());
-            self.admin(resource, AdminRequest::Grow { to, joins });
+            self.shards
+                .admin(resource, AdminRequest::Grow { to, joins });
             before
         };
-        let report = self.await_growth(&growing, since, timeout, answers)?;
+        let report = await_growth(self.board, &growing, since, timeout, answers)?;
         if report
             .end
             .is_some_and(|end| end != replicator::engine::GrowEnd::Done)
         {
-            return self.grown_outcome(&growing, &report, 0);
+            return grown_outcome(self.settings, &growing, &report, 0);
         }
         let waited = resource.volumes.iter().enumerate();
         let joined = waited.filter(|(nr, _)| resource.row().start(*nr).0 >= size);
@@ -237,204 +149,360 @@ impl Node {
             format!("{joined} was added: empty, in sync, and exported under this name"),
         )
     }
+}
 
-    fn not_known(&self, resource: &ResourceConfig, volume: u16) -> ErrorReport {
-        let name = &resource.name;
-        let what = format!("{name} has no volume {volume}");
-        let last = resource.volumes.last().map_or(0, |it| it.id.0);
-        let why = format!(
-            "the files of {} define no volume after volume {last}",
-            self.name()
-        );
-        ErrorReport::new(ErrorId::NoSuchPart, what, why)
-            .next(format!(
-                "write [[resource.{name}.volume]] with id = {volume}, size and disk, on both nodes"
-            ))
-            .next(format!(
-                "a number below {last} cannot be added: volumes lie in the order of their numbers"
-            ))
+// --- Each node knows the volume ------------------------------------------------------------
+
+/// Opens the disks of the volumes that `new` has beyond `old`. Refuses if they would not begin where the
+/// resource ends.
+pub(crate) fn open_further(
+    settings: &Settings,
+    board: &Board,
+    old: &ResourceConfig,
+    new: &ResourceConfig,
+) -> Result<Vec<Disk>, ErrorReport> {
+    check_ends(board, old, new)?;
+    let further = new.volumes.iter().skip(old.volumes.len());
+    further
+        .map(|volume| open_volume(settings, board, new, volume))
+        .collect()
+}
+
+/// `old` without the volumes that `new` lacks, if all of them wait behind the end of the view.
+pub(crate) fn without_waiting_volumes(
+    board: &Board,
+    old: &ResourceConfig,
+    new: &ResourceConfig,
+) -> Option<ResourceConfig> {
+    let fewer = old.without_last_volumes_of(new)?;
+    let total = size_in_force(board, old)?;
+    (old.row().up_to(total) == fewer.row().up_to(total)).then_some(fewer)
+}
+
+/// What `adjust` does about the volumes that only one of the two configurations has. `None` if they differ in
+/// more than volumes that wait.
+pub(crate) fn effect_on_volumes(
+    board: &Board,
+    old: &ResourceConfig,
+    new: &ResourceConfig,
+) -> Option<ChangeEffect> {
+    let further = old.with_further_volumes_of(new);
+    let further = further.map(|_| ChangeEffect::Waits);
+    further.or_else(|| {
+        let fewer = without_waiting_volumes(board, old, new);
+        fewer.map(|_| ChangeEffect::WaitsNoMore)
+    })
+}
+
+/// Size of the view, if one is known.
+pub(crate) fn size_in_force(board: &Board, resource: &ResourceConfig) -> Option<BlockCount> {
+    let total = board.read(|board| {
+        let shard = board.shard_state(resource.id())?;
+        shard.engine.size_blocks.map(BlockCount)
+    });
+    total.filter(|total| total.0 > 0)
+}
+
+/// Refuses a further volume that would not begin where the last one ends, which only the view knows.
+fn check_ends(
+    board: &Board,
+    old: &ResourceConfig,
+    new: &ResourceConfig,
+) -> Result<(), ErrorReport> {
+    let Some(total) = size_in_force(board, old) else {
+        return Ok(());
+    };
+    let (row, wanted) = (old.row(), new.row());
+    let is_less = row.up_to(total) != wanted.up_to(total);
+    if !is_less && wanted.goes_on_at(total) {
+        return Ok(());
     }
+    let place = row.up_to(total).last_place();
+    let (name, size) = (&old.name, size_text(row.blocks(place, total).len().0));
+    let last = old.volumes.get(place).map_or(0, |it| it.id.0);
+    let what = format!("{name} cannot get another volume");
+    let than = if is_less { "less" } else { "more" };
+    let why = format!("volume {last} is {size}, but its file says {than}");
+    let next = format!("write size = \"{size}\" for volume {last}, on both nodes");
+    Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(next))
+}
 
-    /// Refuses unless both nodes have the same volumes, and the disks of the waiting ones are empty. Only those of
-    /// the volume `forced` need not be empty: the others join with it, but the operator has not named them.
-    fn check_both_know(
-        &self,
-        growing: &Growing<'_>,
-        forced: Option<u16>,
-        asker: Asker,
-    ) -> Result<(), ErrorReport> {
-        let target = self.node.peer();
-        self.adjust_there(&growing.resource.name, asker)?;
-        let (here, there) = (
-            self.room_here(growing.resource, None)?,
-            self.room_there(growing.resource, None, asker)?,
-        );
-        self.check_same_volumes(growing, &here, &there)?;
-        let mut volumes = growing.resource.volumes.iter();
-        let forced = volumes.find(|it| forced == Some(it.id.0));
-        let in_the_way = |node, mut disks: Vec<String>| {
-            let given = forced.map(|it| it.replica(node).disk.display().to_string());
-            disks.retain(|disk| Some(disk) != given.as_ref());
-            (node, disks)
-        };
-        let mut occupied = vec![
-            in_the_way(self.node, here.occupied),
-            in_the_way(target, there.occupied),
-        ];
-        occupied.retain(|(_, disks)| !disks.is_empty());
-        match occupied.is_empty() {
-            true => Ok(()),
-            false => Err(self.not_empty(growing, forced, &occupied)),
-        }
-    }
-
-    fn check_same_volumes(
-        &self,
-        growing: &Growing<'_>,
-        here: &RoomReport,
-        there: &RoomReport,
-    ) -> Result<(), ErrorReport> {
-        let peer = self.config.node_name(self.node.peer());
-        let what = format!("{} cannot be added", growing.name);
-        if there.volumes == 0 {
-            let why = format!("the daemon of {peer} does not support this");
-            return Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why)
-                .next(format!("install this version of twinblk on {peer}, too")));
-        }
-        if here.volumes != there.volumes {
-            let why = format!("{peer} does not have the same volumes in its files");
-            return Err(
-                ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(format!(
-                    "compare the files of {}: twinadm dump on both nodes",
-                    growing.resource.name
-                )),
-            );
-        }
-        Ok(())
-    }
-
-    /// Names all disks that are not empty, since the operator has to check each. `forced`: the volume whose disks were
-    /// given up already.
-    fn not_empty(
-        &self,
-        growing: &Growing<'_>,
-        forced: Option<&VolumeConfig>,
-        occupied: &[(NodeId, Vec<String>)],
-    ) -> ErrorReport {
-        let name = &growing.resource.name;
-        let node_name = |node: &NodeId| self.config.node_name(*node);
-        let named = occupied
-            .iter()
-            .map(|(node, disks)| format!("{} on {}", disks.join(", "), node_name(node)));
-        let named: Vec<_> = named.collect();
-        let what = format!("{} cannot be added", growing.name);
-        let why = format!(
-            "these disks are not empty, but would be zeroed: {}",
-            named.join(", ")
-        );
-        let mut report = ErrorReport::new(ErrorId::DiskNotEmpty, what, why);
-        for (node, disks) in occupied {
-            let disks: Vec<_> = disks.iter().map(|disk| quoted(disk)).collect();
-            let (node, disks) = (node_name(node), disks.join(" "));
-            report = report.next(format!("to see what is on it, on {node}: blkid -p {disks}"));
-        }
-        let is_full = |it: &&VolumeConfig| {
-            let disk = |node: &NodeId| it.replica(*node).disk.display().to_string();
-            let mut all = occupied.iter();
-            all.any(|(node, disks)| disks.contains(&disk(node)))
-        };
-        let mut volumes = growing.resource.volumes.iter();
-        let full = volumes.find(is_full).unwrap_or(growing.volume).id;
-        let full_name = format!("{name}/{}", full.0);
-        let add = format!("twinadm volume add {full_name} --force");
-        let Some(forced) = forced else {
-            return report.next(format!("if you need none of it: {add}"));
-        };
-        // `adjust` drops waiting volumes only from the end.
-        let [leave, join] = match full < forced.id {
-            true => [
-                format!(
-                    "to leave {full_name} out: delete it and all volumes behind it from the files of both nodes; then, \
-                     on each node: twinadm adjust {name}; then write the others back, and run the command again"
-                ),
-                format!("to add {full_name} as well, if you need none of it, add it first: {add}"),
-            ],
-            false => [
-                format!(
-                    "to leave {full_name} out: delete it from the files of both nodes, then run the command again"
-                ),
-                format!("to add {full_name} as well, write it back into the files afterwards"),
-            ],
-        };
-        report.next(leave).next(join)
-    }
-
-    /// Runs `adjust` for the resource on the other node. Differences that this cannot apply do not matter here.
-    ///
-    /// # Errors
-    /// If the other node cannot take or release a volume.
-    pub(crate) fn adjust_there(&self, name: &str, asker: Asker) -> Result<(), ErrorReport> {
-        let target = self.node.peer();
-        let request = Request {
-            verb: Verb::Adjust {
-                resource: Some(name.to_owned()),
-                dry_run: false,
-            },
-            node: Some(self.config.node_name(target).to_owned()),
-            timeout_ms: None,
-        };
-        let mut kept = Kept::default();
-        match (self.pass_on(target, &request, asker, &mut kept), kept.0) {
-            (Ok(()), Some(Response::Error(report))) => Err(report),
-            _ => Ok(()),
-        }
-    }
-
-    /// The disks of waiting volumes that are not empty.
-    ///
-    /// # Errors
-    /// If one of them belongs to something else: `--force` only overwrites what nobody needs.
-    pub(crate) fn occupied(&self, resource: &ResourceConfig) -> Result<Vec<String>, ErrorReport> {
-        let size = self
-            .snapshot_of(resource)
-            .ok()
-            .and_then(|it| it.size_blocks);
-        let row = resource.row();
-        let volumes = resource.volumes.iter().enumerate();
-        let waiting = volumes.filter(|(nr, _)| size.is_some_and(|size| row.start(*nr).0 >= size));
-        let disks = waiting.map(|(_, volume)| &volume.replica(self.node).disk);
-        let mut occupied = Vec::new();
-        for disk in disks {
-            self.check_nobodys(resource, disk)?;
-            // A disk that cannot be read may not be empty.
-            if !matches!(content_of(disk), Ok(Content::Nothing)) {
-                occupied.push(disk.display().to_string());
+fn open_volume(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    volume: &VolumeConfig,
+) -> Result<Disk, ErrorReport> {
+    let path = &volume.replica(settings.node()).disk;
+    check_nobodys(settings, resource, path)?;
+    let busy_until = clock::now().plus(BUSY_PATIENCE);
+    let opened = loop {
+        match Disk::open(path) {
+            Err(error) if error.is_transient() && clock::now() < busy_until => {
+                board.wait(BUSY_PAUSE, |_| None::<()>);
             }
+            opened => break opened,
         }
-        Ok(occupied)
-    }
+    };
+    let checked = opened.and_then(|disk| match volume.size {
+        Some(needed) if disk.len() < needed => Err(OpenError::TooShort {
+            path: path.clone(),
+            len: disk.len(),
+            needed,
+        }),
+        _ => Ok(disk),
+    });
+    checked.map_err(|error| {
+        let failure = AttachFailure::Open(error);
+        errors::attach_report(&failure, resource, settings.node(), settings.name())
+    })
+}
 
-    /// Refuses the disk of a running guest, of a loop device, or of another resource.
-    fn check_nobodys(&self, resource: &ResourceConfig, disk: &Path) -> Result<(), ErrorReport> {
-        let others = self.resources.all();
-        let others = neighbours(others.iter().map(|it| &**it), self.node, &resource.name);
-        let facts = Facts {
-            writer: disk_users::guest_or_loop(&[disk.to_owned()]).map(|(_, user)| user),
-            resource: owner_among(&others, disk, &disk_identity::at(disk)).map(str::to_owned),
-            ..Facts::default()
-        };
-        let Ownership::Owned(owner) = facts.ownership() else {
-            return Ok(());
-        };
-        let (name, disk) = (&resource.name, disk.display());
-        let what = format!(
-            "{disk} cannot be used as a disk of {name} on {}",
-            self.name()
-        );
-        Err(
-            ErrorReport::new(ErrorId::DiskOfOthers, what, owner.to_string()).next(format!(
-                "write the right disk into the file of {name}, on both nodes"
-            )),
-        )
+/// Informs the event loop of the volumes, and gives it the disks of further ones.
+pub(crate) fn take_volumes(
+    shards: &Shards,
+    new: &ResourceConfig,
+    disks: Vec<Disk>,
+) -> Result<(), ErrorReport> {
+    let (answer, answered) = sync_channel(1);
+    let begun = Arc::new(AtomicBool::new(false));
+    shards.send(ShardCommand::Volumes {
+        resource: new.id(),
+        row: new.row(),
+        disks,
+        begun: Arc::clone(&begun),
+        answer,
+    });
+    let taken = match answered.recv_timeout(ANSWER_PATIENCE) {
+        // Too late to give up: the event loop has begun, and the configuration in force must match its volumes.
+        Err(RecvTimeoutError::Timeout) if begun.swap(true, Ordering::AcqRel) => {
+            answered.recv().unwrap_or(false)
+        }
+        answer => answer.unwrap_or(false),
+    };
+    if taken {
+        return Ok(());
     }
+    let what = format!("the volumes of {} cannot be changed now", new.name);
+    let why = "its disks are being attached or detached, or a volume is being enlarged";
+    Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
+}
+
+fn not_known(settings: &Settings, resource: &ResourceConfig, volume: u16) -> ErrorReport {
+    let name = &resource.name;
+    let what = format!("{name} has no volume {volume}");
+    let last = resource.volumes.last().map_or(0, |it| it.id.0);
+    let why = format!(
+        "the files of {} define no volume after volume {last}",
+        settings.name()
+    );
+    ErrorReport::new(ErrorId::NoSuchPart, what, why)
+        .next(format!(
+            "write [[resource.{name}.volume]] with id = {volume}, size and disk, on both nodes"
+        ))
+        .next(format!(
+            "a number below {last} cannot be added: volumes lie in the order of their numbers"
+        ))
+}
+
+/// Refuses unless both nodes have the same volumes, and the disks of the waiting ones are empty. Only those of
+/// the volume `forced` need not be empty: the others join with it, but the operator has not named them.
+fn check_both_know(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    peers: &PeerClient,
+    growing: &Growing<'_>,
+    forced: Option<u16>,
+    asker: Asker,
+) -> Result<(), ErrorReport> {
+    let target = settings.peer();
+    adjust_there(settings, peers, &growing.resource.name, asker)?;
+    let (here, there) = (
+        room_here(settings, board, shards, growing.resource, None)?,
+        room_there(settings, peers, growing.resource, None, asker)?,
+    );
+    check_same_volumes(settings, growing, &here, &there)?;
+    let mut volumes = growing.resource.volumes.iter();
+    let forced = volumes.find(|it| forced == Some(it.id.0));
+    let in_the_way = |node, mut disks: Vec<String>| {
+        let given = forced.map(|it| it.replica(node).disk.display().to_string());
+        disks.retain(|disk| Some(disk) != given.as_ref());
+        (node, disks)
+    };
+    let mut occupied = vec![
+        in_the_way(settings.node(), here.occupied),
+        in_the_way(target, there.occupied),
+    ];
+    occupied.retain(|(_, disks)| !disks.is_empty());
+    match occupied.is_empty() {
+        true => Ok(()),
+        false => Err(not_empty(settings, growing, forced, &occupied)),
+    }
+}
+
+fn check_same_volumes(
+    settings: &Settings,
+    growing: &Growing<'_>,
+    here: &RoomReport,
+    there: &RoomReport,
+) -> Result<(), ErrorReport> {
+    let peer = settings.peer_name();
+    let what = format!("{} cannot be added", growing.name);
+    if there.volumes == 0 {
+        let why = format!("the daemon of {peer} does not support this");
+        return Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why)
+            .next(format!("install this version of twinblk on {peer}, too")));
+    }
+    if here.volumes != there.volumes {
+        let why = format!("{peer} does not have the same volumes in its files");
+        return Err(
+            ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(format!(
+                "compare the files of {}: twinadm dump on both nodes",
+                growing.resource.name
+            )),
+        );
+    }
+    Ok(())
+}
+
+/// Names all disks that are not empty, since the operator has to check each. `forced`: the volume whose disks were
+/// given up already.
+fn not_empty(
+    settings: &Settings,
+    growing: &Growing<'_>,
+    forced: Option<&VolumeConfig>,
+    occupied: &[(NodeId, Vec<String>)],
+) -> ErrorReport {
+    let name = &growing.resource.name;
+    let node_name = |node: &NodeId| settings.node_name(*node);
+    let named = occupied
+        .iter()
+        .map(|(node, disks)| format!("{} on {}", disks.join(", "), node_name(node)));
+    let named: Vec<_> = named.collect();
+    let what = format!("{} cannot be added", growing.name);
+    let why = format!(
+        "these disks are not empty, but would be zeroed: {}",
+        named.join(", ")
+    );
+    let mut report = ErrorReport::new(ErrorId::DiskNotEmpty, what, why);
+    for (node, disks) in occupied {
+        let disks: Vec<_> = disks.iter().map(|disk| quoted(disk)).collect();
+        let (node, disks) = (node_name(node), disks.join(" "));
+        report = report.next(format!("to see what is on it, on {node}: blkid -p {disks}"));
+    }
+    let is_full = |it: &&VolumeConfig| {
+        let disk = |node: &NodeId| it.replica(*node).disk.display().to_string();
+        let mut all = occupied.iter();
+        all.any(|(node, disks)| disks.contains(&disk(node)))
+    };
+    let mut volumes = growing.resource.volumes.iter();
+    let full = volumes.find(is_full).unwrap_or(growing.volume).id;
+    let full_name = format!("{name}/{}", full.0);
+    let add = format!("twinadm volume add {full_name} --force");
+    let Some(forced) = forced else {
+        return report.next(format!("if you need none of it: {add}"));
+    };
+    // `adjust` drops waiting volumes only from the end.
+    let [leave, join] = match full < forced.id {
+        true => [
+            format!(
+                "to leave {full_name} out: delete it and all volumes behind it from the files of both nodes; then, \
+                 on each node: twinadm adjust {name}; then write the others back, and run the command again"
+            ),
+            format!("to add {full_name} as well, if you need none of it, add it first: {add}"),
+        ],
+        false => [
+            format!(
+                "to leave {full_name} out: delete it from the files of both nodes, then run the command again"
+            ),
+            format!("to add {full_name} as well, write it back into the files afterwards"),
+        ],
+    };
+    report.next(leave).next(join)
+}
+
+/// Runs `adjust` for the resource on the other node. Differences that this cannot apply do not matter here.
+///
+/// # Errors
+/// If the other node cannot take or release a volume.
+pub(crate) fn adjust_there(
+    settings: &Settings,
+    peers: &PeerClient,
+    name: &str,
+    asker: Asker,
+) -> Result<(), ErrorReport> {
+    let target = settings.peer();
+    let request = Request {
+        verb: Verb::Adjust {
+            resource: Some(name.to_owned()),
+            dry_run: false,
+        },
+        node: Some(settings.node_name(target).to_owned()),
+        timeout_ms: None,
+    };
+    let mut kept = Kept::default();
+    match (peers.pass_on(target, &request, asker, &mut kept), kept.0) {
+        (Ok(()), Some(Response::Error(report))) => Err(report),
+        _ => Ok(()),
+    }
+}
+
+/// The disks of waiting volumes that are not empty.
+///
+/// # Errors
+/// If one of them belongs to something else: `--force` only overwrites what nobody needs.
+pub(crate) fn occupied(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Result<Vec<String>, ErrorReport> {
+    let size = snapshot_of(board, resource)
+        .ok()
+        .and_then(|it| it.size_blocks);
+    let row = resource.row();
+    let volumes = resource.volumes.iter().enumerate();
+    let waiting = volumes.filter(|(nr, _)| size.is_some_and(|size| row.start(*nr).0 >= size));
+    let disks = waiting.map(|(_, volume)| &volume.replica(settings.node()).disk);
+    let mut occupied = Vec::new();
+    for disk in disks {
+        check_nobodys(settings, resource, disk)?;
+        // A disk that cannot be read may not be empty.
+        if !matches!(content_of(disk), Ok(Content::Nothing)) {
+            occupied.push(disk.display().to_string());
+        }
+    }
+    Ok(occupied)
+}
+
+/// Refuses the disk of a running guest, of a loop device, or of another resource.
+fn check_nobodys(
+    settings: &Settings,
+    resource: &ResourceConfig,
+    disk: &Path,
+) -> Result<(), ErrorReport> {
+    let others = settings.resources().all();
+    let others = neighbours(
+        others.iter().map(|it| &**it),
+        settings.node(),
+        &resource.name,
+    );
+    let facts = Facts {
+        writer: disk_users::guest_or_loop(&[disk.to_owned()]).map(|(_, user)| user),
+        resource: owner_among(&others, disk, &disk_identity::at(disk)).map(str::to_owned),
+        ..Facts::default()
+    };
+    let Ownership::Owned(owner) = facts.ownership() else {
+        return Ok(());
+    };
+    let (name, disk) = (&resource.name, disk.display());
+    let what = format!(
+        "{disk} cannot be used as a disk of {name} on {}",
+        settings.name()
+    );
+    Err(
+        ErrorReport::new(ErrorId::DiskOfOthers, what, owner.to_string()).next(format!(
+            "write the right disk into the file of {name}, on both nodes"
+        )),
+    )
 }

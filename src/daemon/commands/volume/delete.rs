@@ -15,14 +15,22 @@ use replicator::engine::{AdminRequest, Snapshot};
 use replicator::io::clock;
 use replicator::types::{BlockCount, ConnectionState, DiskState, NodeId, Role, View, VolumeId};
 
+use super::add::adjust_there;
+use super::resize::snapshot_of;
 use crate::config::ResourceConfig;
 use crate::controller::Order;
+use crate::daemon::commands::checks::{check_running, find_resource};
+use crate::daemon::commands::node::adjust::{adjust, read_files};
 use crate::daemon::commands::resource::up_down::Claim;
+use crate::daemon::commands::resync::verify::until_in_sync;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::peer::relay::Kept;
-use crate::daemon::report::errors;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::peer::relay::{Kept, PeerClient};
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::report::errors::{self, names_of};
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 use crate::daemon::{hypervisor, shard};
 
 /// How long to wait until both nodes have recorded the view, which every beacon repeats.
@@ -57,8 +65,17 @@ impl Leaving<'_> {
     }
 }
 
-impl Node {
-    pub(crate) fn volume_del_order(
+/// The command `volume del`.
+pub(crate) struct DeleteVolume<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) quorum: &'a QuorumHandle,
+    pub(crate) shards: &'a Shards,
+    pub(crate) peers: &'a PeerClient,
+}
+
+impl DeleteVolume<'_> {
+    pub(crate) fn run(
         &self,
         name: &str,
         volume: u16,
@@ -66,29 +83,59 @@ impl Node {
         asker: Asker,
         answers: &dyn Answers,
     ) -> Outcome {
-        let resource = &*self.resource(name)?;
-        let leaving = self.leaving(resource, volume)?;
+        let resource = &*find_resource(self.settings, name)?;
+        let leaving = leaving(self.settings, resource, volume)?;
         let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        let claim = Claim::take(self, resource, timeout)?;
-        self.check_attached(resource)?;
+        let claim = Claim::take(self.settings, self.board, resource, timeout)?;
+        check_attached(self.settings, self.board, resource)?;
         // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
         // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
-        let view = self.view_known(resource)?;
+        let view = view_known(self.board, resource)?;
         let is_in = leaving.is_in(Some(view.size_blocks));
         if is_in {
-            self.check_may_leave(&leaving, &view, asker)?;
+            check_may_leave(
+                self.settings,
+                self.board,
+                self.peers,
+                &leaving,
+                &view,
+                asker,
+            )?;
             match view.held {
-                true => self.shorten(&leaving, &view, timeout, answers)?,
-                false => self.shorten_served(&leaving, &view, timeout)?,
+                true => shorten(
+                    self.settings,
+                    self.quorum,
+                    &leaving,
+                    &view,
+                    timeout,
+                    answers,
+                )?,
+                false => shorten_served(self.board, self.shards, &leaving, &view, timeout)?,
             }
         }
-        let was_named = self.await_records(&leaving, asker)?;
+        let was_named = await_records(self.settings, self.board, self.peers, &leaving, asker)?;
         // `adjust` takes it again.
         drop(claim);
-        let adjusted = self
-            .adjust(Some(name), false)
-            .and_then(|_| self.adjust_there(name, asker));
-        let named = self.naming(&self.uses(&leaving, false, asker)?);
+        let adjusted = adjust(
+            self.settings,
+            self.board,
+            self.quorum,
+            self.shards,
+            Some(name),
+            false,
+        )
+        .and_then(|_| adjust_there(self.settings, self.peers, name, asker));
+        let named = naming(
+            self.settings,
+            &uses(
+                self.settings,
+                self.board,
+                self.peers,
+                &leaving,
+                false,
+                asker,
+            )?,
+        );
         let label = &leaving.label;
         if named.is_empty() {
             let message = format!("{label} is gone: both nodes have released its disks");
@@ -107,388 +154,425 @@ impl Node {
             ),
         )
     }
+}
 
-    /// Whether the volume is in the files here, but in no view any more. What remains to be done needs no Primary, whose
-    /// files may have forgotten the volume already.
-    pub(crate) fn has_left(&self, resource: &ResourceConfig, volume: u16) -> bool {
-        let leaving = self.leaving(resource, volume);
-        leaving.is_ok_and(|leaving| self.engine(resource, |it| !leaving.is_in(it.size_blocks)))
-    }
+/// Whether the volume is in the files here, but in no view any more. What remains to be done needs no Primary, whose
+/// files may have forgotten the volume already.
+pub(crate) fn has_left(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    volume: u16,
+) -> bool {
+    let leaving = leaving(settings, resource, volume);
+    leaving.is_ok_and(|leaving| board.engine(resource, |it| !leaving.is_in(it.size_blocks)))
+}
 
-    /// The volume, if it is one that can leave.
-    fn leaving<'a>(
-        &self,
-        resource: &'a ResourceConfig,
-        volume: u16,
-    ) -> Result<Leaving<'a>, ErrorReport> {
-        let name = &resource.name;
-        let volumes = &resource.volumes;
-        let Some(place) = volumes.iter().position(|it| it.id == VolumeId(volume)) else {
-            let what = format!("{name} has no volume {volume}");
-            let why = format!("it is not configured on {}", self.name());
-            let peer = self.config.node_name(self.node.peer());
-            return Err(
-                ErrorReport::new(ErrorId::NoSuchPart, what, why).next(format!(
-                    "if {peer} still has it: twinadm adjust {name} --node {peer}"
-                )),
-            );
-        };
-        let leaving = Leaving {
-            resource,
-            volume,
-            label: format!("{name}/{volume}"),
-            before: BlockCount(resource.row().start(place).0),
-        };
-        let refused = |why: String, next: String| {
-            Err(ErrorReport::new(ErrorId::NotTheLast, leaving.stays(), why).next(next))
-        };
-        let last = volumes.last().map_or(volume, |it| it.id.0);
-        if place == 0 {
-            let why = "a resource cannot exist without its first volume".to_owned();
-            return refused(
-                why,
-                format!("to remove the whole resource: twinadm remove {name}"),
-            );
-        }
-        if last != volume {
-            let why = format!("{name}/{last} lies behind it");
-            return refused(why, format!("first: twinadm volume del {name}/{last}"));
-        }
-        Ok(leaving)
-    }
-
-    /// The engine's state, if the replica here is attached. Only then do the sizes in the files, which say where each
-    /// volume begins, agree with the metadata.
-    fn check_attached(&self, resource: &ResourceConfig) -> Result<Snapshot, ErrorReport> {
-        self.check_running(resource)?;
-        let engine = self.snapshot_of(resource)?;
-        if !matches!(
-            engine.disk,
-            DiskState::Diskless | DiskState::Attaching | DiskState::Detaching | DiskState::Failed
-        ) {
-            return Ok(engine);
-        }
-        let (name, node) = (&resource.name, self.name());
-        let what = format!("no volume of {name} can be removed now");
-        let why = format!("no disk is attached on {node}");
-        let report = ErrorReport::new(ErrorId::NotAttached, what, why);
-        Err(report
-            .next(format!("twinadm attach {name} --node {node}"))
-            .next(format!(
-                "if only the disk of a removed volume is missing: delete that volume from the files, then on {node}: \
-                 twinadm down {name}, twinadm adjust {name}, twinadm up {name}"
-            )))
-    }
-
-    /// The newest view that this node knows to be committed.
-    fn view_known(&self, resource: &ResourceConfig) -> Result<View, ErrorReport> {
-        let id = resource.id();
-        let view = self.board.read(|board| board.controller_state(id)?.view);
-        view.ok_or_else(|| {
-            let what = format!("no volume of {} can be removed", resource.name);
-            ErrorReport::new(ErrorId::NoPrimary, what, "it has never had a Primary")
-        })
-    }
-
-    // --- Before it leaves --------------------------------------------------------------------
-
-    /// Refuses unless this node serves the resource or none may, both replicas are up to date, and no known guest has the volume.
-    fn check_may_leave(
-        &self,
-        leaving: &Leaving<'_>,
-        view: &View,
-        asker: Asker,
-    ) -> Result<(), ErrorReport> {
-        let (resource, name) = (leaving.resource, &leaving.resource.name);
-        let node = self.config.node_name(view.primary);
-        let peer = self.config.node_name(self.node.peer());
-        if !view.held && self.snapshot_of(resource)?.role != Role::Primary {
-            let why = format!("{node} may serve {name}, and does not answer for it now");
-            let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), why);
-            return Err(report
-                .next(format!("twinadm status {name}"))
-                .next(leaving.again()));
-        }
-        let is_connected = |it: &Snapshot| {
-            it.connection == ConnectionState::Connected && it.peer_disk != DiskState::DUnknown
-        };
-        if !self.wait_engine(resource, CONNECT_PATIENCE, is_connected) {
-            let why = format!("{peer} is not connected, and both nodes must agree");
-            let report = ErrorReport::new(ErrorId::NodeUnreachable, leaving.stays(), why);
-            return Err(report
-                .next(format!("twinadm wait-connect {name}"))
-                .next(leaving.again()));
-        }
-        let engine = self.snapshot_of(resource)?;
-        if [engine.disk, engine.peer_disk] != [DiskState::UpToDate; 2] {
-            let why = format!(
-                "both replicas must be up to date: here {}, on {peer} {}",
-                engine.disk, engine.peer_disk
-            );
-            let report = ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why);
-            if !view.held {
-                return Err(self.until_in_sync(report, resource, &engine));
-            }
-            let node = self.config.node_name(source_of(view));
-            return Err(report
-                .next(format!(
-                    "twinadm primary {name} --node {node}, twinadm wait-sync {name}, twinadm secondary {name} --node {node}"
-                ))
-                .next(leaving.again()));
-        }
-        let [here, there] = self.uses(leaving, true, asker)?;
-        if here.volumes != there.volumes {
-            let why = format!("{peer} does not have the same volumes in its files");
-            let report = ErrorReport::new(ErrorId::VolumesDiffer, leaving.stays(), why);
-            return Err(report.next(format!(
-                "compare the files of {name}: twinadm dump on both nodes"
-            )));
-        }
-        let of = |node: &str, users: &[String]| -> Vec<String> {
-            users.iter().map(|it| format!("{node}: {it}")).collect()
-        };
-        let users = [of(self.name(), &here.users), of(peer, &there.users)].concat();
-        if users.is_empty() {
-            return Ok(());
-        }
-        let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), users.join("; "));
-        Err(report
-            .next("if a guest runs with it: virsh detach-disk GUEST TARGET --persistent, or shut it down")
-            .next(format!(
-                "if a process is named that no longer uses it: remove .{name}.guests beside the NBD socket there"
-            ))
-            .next("if a guest is defined with it: virsh detach-disk GUEST TARGET --config")
-            .next(
-                "if a guest was saved with it, discard its memory: virsh managedsave-remove GUEST",
-            )
-            .next(leaving.again()))
-    }
-
-    /// What this node and its peer know about the volume.
-    fn uses(
-        &self,
-        leaving: &Leaving<'_>,
-        may_leave: bool,
-        asker: Asker,
-    ) -> Result<[VolumeUse; 2], ErrorReport> {
-        let (name, volume) = (&leaving.resource.name, leaving.volume);
-        let target = self.node.peer();
-        let peer = self.config.node_name(target);
-        let request = Request {
-            verb: Verb::VolumeUse {
-                resource: name.clone(),
-                volume,
-                may_leave,
-            },
-            node: Some(peer.to_owned()),
-            timeout_ms: None,
-        };
-        let mut kept = Kept::default();
-        let passed = self.pass_on(target, &request, asker, &mut kept);
-        let what = || format!("{peer} does not say which guests have {}", leaving.label);
-        let there = match (passed, kept.0) {
-            (Ok(()), Some(Response::VolumeUse(there))) => there,
-            (Ok(()), Some(Response::Error(report))) if report.id == ErrorId::BadRequest.code() => {
-                let why = format!("its daemon does not support this: {}", report.why);
-                let report = ErrorReport::new(ErrorId::BadRequest, what(), why);
-                return Err(report.next(format!("install this version of twinblk on {peer}, too")));
-            }
-            (Ok(()), Some(Response::Error(report))) => return Err(report),
-            _ => {
-                let why = "its answer did not arrive";
-                return Err(ErrorReport::new(ErrorId::NodeUnreachable, what(), why));
-            }
-        };
-        Ok([self.volume_use(name, volume, may_leave)?, there])
-    }
-
-    pub(crate) fn volume_use_order(&self, name: &str, volume: u16, may_leave: bool) -> Outcome {
-        let known = self.volume_use(name, volume, may_leave);
-        known.map(Response::VolumeUse)
-    }
-
-    /// What this node knows about the volume; `may_leave`: also which guests have it, which takes longer.
-    ///
-    /// # Errors
-    /// If its replica is not attached, or with `may_leave` if its files lack the volume.
-    fn volume_use(
-        &self,
-        name: &str,
-        volume: u16,
-        may_leave: bool,
-    ) -> Result<VolumeUse, ErrorReport> {
-        let resource = &*self.resource(name)?;
-        let engine = self.check_attached(resource)?;
-        if may_leave {
-            self.check_in_files(name, volume)?;
-        }
-        let place = resource.volumes.iter().position(|it| it.id.0 == volume);
-        // The engine hears of a view later than the voter store. Until then the peer must not forget the volume either:
-        // the two nodes would refuse each other.
-        let in_force = engine.size_blocks.unwrap_or(0);
-        let recorded_blocks = self.marks(resource.id()).known.blocks;
-        let recorded_blocks = recorded_blocks.map(|blocks| blocks.max(in_force));
-        let asked = place.filter(|_| may_leave);
-        Ok(VolumeUse {
-            recorded_blocks,
-            volumes: resource.row().check(resource.id()),
-            is_named: place.is_some(),
-            users: asked.map_or_else(Vec::new, |place| self.users_of(resource, place)),
-        })
-    }
-
-    /// Refuses if the files of this node already lack the volume, which is still part of the resource. If the daemon
-    /// restarted before this node had recorded the shorter view, its replica would not be attached.
-    fn check_in_files(&self, name: &str, volume: u16) -> Result<(), ErrorReport> {
-        let files = self.read_files()?;
-        let resource = files.resource(name);
-        if resource.is_some_and(|it| it.volumes.iter().any(|it| it.id.0 == volume)) {
-            return Ok(());
-        }
-        let (label, node) = (format!("{name}/{volume}"), self.name());
-        let what = format!("{label} is not removed");
-        let why = format!(
-            "it is still part of {name}, but the files of {node} do not define it any more"
+/// The volume, if it is one that can leave.
+fn leaving<'a>(
+    settings: &Settings,
+    resource: &'a ResourceConfig,
+    volume: u16,
+) -> Result<Leaving<'a>, ErrorReport> {
+    let name = &resource.name;
+    let volumes = &resource.volumes;
+    let Some(place) = volumes.iter().position(|it| it.id == VolumeId(volume)) else {
+        let what = format!("{name} has no volume {volume}");
+        let why = format!("it is not configured on {}", settings.name());
+        let peer = settings.peer_name();
+        return Err(
+            ErrorReport::new(ErrorId::NoSuchPart, what, why).next(format!(
+                "if {peer} still has it: twinadm adjust {name} --node {peer}"
+            )),
         );
-        Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why)
-            .next("write it back into the files of both nodes")
+    };
+    let leaving = Leaving {
+        resource,
+        volume,
+        label: format!("{name}/{volume}"),
+        before: BlockCount(resource.row().start(place).0),
+    };
+    let refused = |why: String, next: String| {
+        Err(ErrorReport::new(ErrorId::NotTheLast, leaving.stays(), why).next(next))
+    };
+    let last = volumes.last().map_or(volume, |it| it.id.0);
+    if place == 0 {
+        let why = "a resource cannot exist without its first volume".to_owned();
+        return refused(
+            why,
+            format!("to remove the whole resource: twinadm remove {name}"),
+        );
+    }
+    if last != volume {
+        let why = format!("{name}/{last} lies behind it");
+        return refused(why, format!("first: twinadm volume del {name}/{last}"));
+    }
+    Ok(leaving)
+}
+
+/// The engine's state, if the replica here is attached. Only then do the sizes in the files, which say where each
+/// volume begins, agree with the metadata.
+fn check_attached(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Result<Snapshot, ErrorReport> {
+    check_running(settings, board, resource)?;
+    let engine = snapshot_of(board, resource)?;
+    if !matches!(
+        engine.disk,
+        DiskState::Diskless | DiskState::Attaching | DiskState::Detaching | DiskState::Failed
+    ) {
+        return Ok(engine);
+    }
+    let (name, node) = (&resource.name, settings.name());
+    let what = format!("no volume of {name} can be removed now");
+    let why = format!("no disk is attached on {node}");
+    let report = ErrorReport::new(ErrorId::NotAttached, what, why);
+    Err(report
+        .next(format!("twinadm attach {name} --node {node}"))
+        .next(format!(
+            "if only the disk of a removed volume is missing: delete that volume from the files, then on {node}: \
+             twinadm down {name}, twinadm adjust {name}, twinadm up {name}"
+        )))
+}
+
+/// The newest view that this node knows to be committed.
+fn view_known(board: &Board, resource: &ResourceConfig) -> Result<View, ErrorReport> {
+    let id = resource.id();
+    let view = board.read(|board| board.controller_state(id)?.view);
+    view.ok_or_else(|| {
+        let what = format!("no volume of {} can be removed", resource.name);
+        ErrorReport::new(ErrorId::NoPrimary, what, "it has never had a Primary")
+    })
+}
+
+// --- Before it leaves --------------------------------------------------------------------
+
+/// Refuses unless this node serves the resource or none may, both replicas are up to date, and no known guest has the volume.
+fn check_may_leave(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    leaving: &Leaving<'_>,
+    view: &View,
+    asker: Asker,
+) -> Result<(), ErrorReport> {
+    let (resource, name) = (leaving.resource, &leaving.resource.name);
+    let node = settings.node_name(view.primary);
+    let peer = settings.peer_name();
+    if !view.held && snapshot_of(board, resource)?.role != Role::Primary {
+        let why = format!("{node} may serve {name}, and does not answer for it now");
+        let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), why);
+        return Err(report
+            .next(format!("twinadm status {name}"))
+            .next(leaving.again()));
+    }
+    let is_connected = |it: &Snapshot| {
+        it.connection == ConnectionState::Connected && it.peer_disk != DiskState::DUnknown
+    };
+    if !board.wait_engine(resource, CONNECT_PATIENCE, is_connected) {
+        let why = format!("{peer} is not connected, and both nodes must agree");
+        let report = ErrorReport::new(ErrorId::NodeUnreachable, leaving.stays(), why);
+        return Err(report
+            .next(format!("twinadm wait-connect {name}"))
+            .next(leaving.again()));
+    }
+    let engine = snapshot_of(board, resource)?;
+    if [engine.disk, engine.peer_disk] != [DiskState::UpToDate; 2] {
+        let why = format!(
+            "both replicas must be up to date: here {}, on {peer} {}",
+            engine.disk, engine.peer_disk
+        );
+        let report = ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why);
+        if !view.held {
+            return Err(until_in_sync(settings, report, resource, &engine));
+        }
+        let node = settings.node_name(source_of(view));
+        return Err(report
             .next(format!(
-                "then: twinadm volume del {label}, which says when to delete it from the files"
-            )))
+                "twinadm primary {name} --node {node}, twinadm wait-sync {name}, twinadm secondary {name} --node {node}"
+            ))
+            .next(leaving.again()));
     }
-
-    /// Guests of this host that have the last volume, at `place`, or get it when they are started. Connections alone
-    /// would not show them: a guest reconnects only with its next request.
-    fn users_of(&self, resource: &ResourceConfig, place: usize) -> Vec<String> {
-        let name = &resource.name;
-        let socket = self.config.nbd_socket(self.node, &self.run_dir, name);
-        let processes = shard::guests_on_record(&socket, place).into_iter();
-        let processes = processes.map(|it| format!("{it} has it"));
-        let export = format!("{name}/{}", resource.volumes[place].id.0);
-        let libvirt = self.config.node(self.node).map(|it| it.libvirt.as_str());
-        let (known, fault) = libvirt.map_or_else(Default::default, |uri| {
-            hypervisor::guests_with(uri, &export)
-        });
-        // Unless libvirt has its guest, the resource may be on a host without libvirt.
-        let guest = resource.guest.as_ref();
-        let fault = fault.filter(|_| guest.is_some_and(|it| it.qemu.is_none()));
-        let fault = fault.map(|it| {
-            let why = errors::guest_fault(&it);
-            format!("libvirt does not say which guests have it ({why})")
-        });
-        let clients = self.board.read(|board| {
-            let clients = board
-                .shard_state(resource.id())
-                .map(|it| &it.nbd_clients[..]);
-            clients
-                .unwrap_or_default()
-                .iter()
-                .filter(|it| it.place == place)
-                .count()
-        });
-        let clients = (clients > 0).then(|| format!("it has connections of clients ({clients})"));
-        processes.chain(known).chain(fault).chain(clients).collect()
+    let [here, there] = uses(settings, board, peers, leaving, true, asker)?;
+    if here.volumes != there.volumes {
+        let why = format!("{peer} does not have the same volumes in its files");
+        let report = ErrorReport::new(ErrorId::VolumesDiffer, leaving.stays(), why);
+        return Err(report.next(format!(
+            "compare the files of {name}: twinadm dump on both nodes"
+        )));
     }
-
-    // --- It leaves ---------------------------------------------------------------------------
-
-    fn shorten(
-        &self,
-        leaving: &Leaving<'_>,
-        view: &View,
-        timeout: Duration,
-        answers: &dyn Answers,
-    ) -> Result<(), ErrorReport> {
-        let resource = leaving.resource;
-        let order = Order::Shorten {
-            blocks: leaving.before.0,
-            about: view.number,
-        };
-        let report = match self.order(resource, order, timeout, || !answers.is_gone()) {
-            Some(Ok(_)) => return Ok(()),
-            Some(Err(refusal)) => errors::refusal_report(&refusal, order, self.names(resource)),
-            None => {
-                let why = format!("no answer within {}", crate::config::duration_text(timeout));
-                ErrorReport::new(ErrorId::TimedOut, String::new(), why)
-            }
-        };
-        // If voters accepted the view, but their answers were lost, it may still be decided.
-        let open = [ErrorId::NoQuorum, ErrorId::TimedOut].map(ErrorId::code);
-        let what = match open.contains(&report.id.as_str()) {
-            true => format!("{} may still be removed", leaving.label),
-            false => leaving.stays(),
-        };
-        let next = vec![format!("twinadm status {}", resource.name), leaving.again()];
-        Err(ErrorReport {
-            what,
-            next,
-            ..report
-        })
+    let of = |node: &str, users: &[String]| -> Vec<String> {
+        users.iter().map(|it| format!("{node}: {it}")).collect()
+    };
+    let users = [of(settings.name(), &here.users), of(peer, &there.users)].concat();
+    if users.is_empty() {
+        return Ok(());
     }
+    let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), users.join("; "));
+    Err(report
+        .next("if a guest runs with it: virsh detach-disk GUEST TARGET --persistent, or shut it down")
+        .next(format!(
+            "if a process is named that no longer uses it: remove .{name}.guests beside the NBD socket there"
+        ))
+        .next("if a guest is defined with it: virsh detach-disk GUEST TARGET --config")
+        .next(
+            "if a guest was saved with it, discard its memory: virsh managedsave-remove GUEST",
+        )
+        .next(leaving.again()))
+}
 
-    /// Has the engine close the volume, and propose the view without it.
-    fn shorten_served(
-        &self,
-        leaving: &Leaving<'_>,
-        view: &View,
-        timeout: Duration,
-    ) -> Result<(), ErrorReport> {
-        let resource = leaving.resource;
-        let before = self.snapshot_of(resource)?.shortenings;
-        let (to, view) = (leaving.before, view.number);
-        self.admin(resource, AdminRequest::Shorten { to, view });
-        let has_ended = self.wait_engine(resource, timeout, |it| it.shortenings > before);
-        let engine = self.snapshot_of(resource)?;
-        if !leaving.is_in(engine.size_blocks) {
-            return Ok(());
+/// What this node and its peer know about the volume.
+fn uses(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    leaving: &Leaving<'_>,
+    may_leave: bool,
+    asker: Asker,
+) -> Result<[VolumeUse; 2], ErrorReport> {
+    let (name, volume) = (&leaving.resource.name, leaving.volume);
+    let target = settings.peer();
+    let peer = settings.node_name(target);
+    let request = Request {
+        verb: Verb::VolumeUse {
+            resource: name.clone(),
+            volume,
+            may_leave,
+        },
+        node: Some(peer.to_owned()),
+        timeout_ms: None,
+    };
+    let mut kept = Kept::default();
+    let passed = peers.pass_on(target, &request, asker, &mut kept);
+    let what = || format!("{peer} does not say which guests have {}", leaving.label);
+    let there = match (passed, kept.0) {
+        (Ok(()), Some(Response::VolumeUse(there))) => there,
+        (Ok(()), Some(Response::Error(report))) if report.id == ErrorId::BadRequest.code() => {
+            let why = format!("its daemon does not support this: {}", report.why);
+            let report = ErrorReport::new(ErrorId::BadRequest, what(), why);
+            return Err(report.next(format!("install this version of twinblk on {peer}, too")));
         }
-        let report = match has_ended && engine.role == Role::Primary {
-            true => {
-                let why =
-                    "meanwhile a client has opened it, the view has changed, or the peer was lost";
-                ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why)
-            }
-            false => {
-                let what = format!("{} may still be removed", leaving.label);
-                let why = "its last requests have not ended, or the voters have not decided yet";
-                ErrorReport::new(ErrorId::TimedOut, what, why)
-            }
-        };
-        Err(report
-            .next(format!("twinadm status {}", resource.name))
-            .next(leaving.again()))
-    }
-
-    /// Waits until both nodes have recorded a view without the volume. Returns the names of the nodes whose
-    /// configuration in force still defines it.
-    fn await_records(&self, leaving: &Leaving<'_>, asker: Asker) -> Result<Vec<&str>, ErrorReport> {
-        let until = clock::now().plus(RECORD_PATIENCE);
-        loop {
-            let has_it = |it: &VolumeUse| leaving.is_in(it.recorded_blocks);
-            let why = match self.uses(leaving, false, asker) {
-                Ok(uses) if !uses.iter().any(has_it) => return Ok(self.naming(&uses)),
-                Ok(_) => "one of the nodes has not recorded the removal".to_owned(),
-                Err(report) => report.why,
-            };
-            if clock::now() >= until {
-                let what = format!(
-                    "{} was removed, but its disks are not free yet",
-                    leaving.label
-                );
-                return Err(ErrorReport::new(ErrorId::TimedOut, what, why)
-                    .next("do not change the files until both nodes are up and connected")
-                    .next(leaving.again()));
-            }
-            self.board.wait(LOOK_EVERY, |_| None::<()>);
+        (Ok(()), Some(Response::Error(report))) => return Err(report),
+        _ => {
+            let why = "its answer did not arrive";
+            return Err(ErrorReport::new(ErrorId::NodeUnreachable, what(), why));
         }
-    }
+    };
+    Ok([volume_use(settings, board, name, volume, may_leave)?, there])
+}
 
-    fn naming(&self, [here, there]: &[VolumeUse; 2]) -> Vec<&str> {
-        let peer = self.config.node_name(self.node.peer());
-        let nodes = [(here, self.name()), (there, peer)];
-        let naming = nodes.into_iter().filter(|(it, _)| it.is_named);
-        naming.map(|(_, node)| node).collect()
+pub(crate) fn report_volume_use(
+    settings: &Settings,
+    board: &Board,
+    name: &str,
+    volume: u16,
+    may_leave: bool,
+) -> Outcome {
+    let known = volume_use(settings, board, name, volume, may_leave);
+    known.map(Response::VolumeUse)
+}
+
+/// What this node knows about the volume; `may_leave`: also which guests have it, which takes longer.
+///
+/// # Errors
+/// If its replica is not attached, or with `may_leave` if its files lack the volume.
+fn volume_use(
+    settings: &Settings,
+    board: &Board,
+    name: &str,
+    volume: u16,
+    may_leave: bool,
+) -> Result<VolumeUse, ErrorReport> {
+    let resource = &*find_resource(settings, name)?;
+    let engine = check_attached(settings, board, resource)?;
+    if may_leave {
+        check_in_files(settings, name, volume)?;
     }
+    let place = resource.volumes.iter().position(|it| it.id.0 == volume);
+    // The engine hears of a view later than the voter store. Until then the peer must not forget the volume either:
+    // the two nodes would refuse each other.
+    let in_force = engine.size_blocks.unwrap_or(0);
+    let recorded_blocks = board.marks(resource.id()).known.blocks;
+    let recorded_blocks = recorded_blocks.map(|blocks| blocks.max(in_force));
+    let asked = place.filter(|_| may_leave);
+    Ok(VolumeUse {
+        recorded_blocks,
+        volumes: resource.row().check(resource.id()),
+        is_named: place.is_some(),
+        users: asked.map_or_else(Vec::new, |place| users_of(settings, board, resource, place)),
+    })
+}
+
+/// Refuses if the files of this node already lack the volume, which is still part of the resource. If the daemon
+/// restarted before this node had recorded the shorter view, its replica would not be attached.
+fn check_in_files(settings: &Settings, name: &str, volume: u16) -> Result<(), ErrorReport> {
+    let files = read_files(settings)?;
+    let resource = files.resource(name);
+    if resource.is_some_and(|it| it.volumes.iter().any(|it| it.id.0 == volume)) {
+        return Ok(());
+    }
+    let (label, node) = (format!("{name}/{volume}"), settings.name());
+    let what = format!("{label} is not removed");
+    let why =
+        format!("it is still part of {name}, but the files of {node} do not define it any more");
+    Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why)
+        .next("write it back into the files of both nodes")
+        .next(format!(
+            "then: twinadm volume del {label}, which says when to delete it from the files"
+        )))
+}
+
+/// Guests of this host that have the last volume, at `place`, or get it when they are started. Connections alone
+/// would not show them: a guest reconnects only with its next request.
+fn users_of(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    place: usize,
+) -> Vec<String> {
+    let name = &resource.name;
+    let socket = settings
+        .config()
+        .nbd_socket(settings.node(), settings.run_dir(), name);
+    let processes = shard::guests_on_record(&socket, place).into_iter();
+    let processes = processes.map(|it| format!("{it} has it"));
+    let export = format!("{name}/{}", resource.volumes[place].id.0);
+    let libvirt = settings
+        .config()
+        .node(settings.node())
+        .map(|it| it.libvirt.as_str());
+    let (known, fault) = libvirt.map_or_else(Default::default, |uri| {
+        hypervisor::guests_with(uri, &export)
+    });
+    // Unless libvirt has its guest, the resource may be on a host without libvirt.
+    let guest = resource.guest.as_ref();
+    let fault = fault.filter(|_| guest.is_some_and(|it| it.qemu.is_none()));
+    let fault = fault.map(|it| {
+        let why = errors::guest_fault(&it);
+        format!("libvirt does not say which guests have it ({why})")
+    });
+    let clients = board.read(|board| {
+        let clients = board
+            .shard_state(resource.id())
+            .map(|it| &it.nbd_clients[..]);
+        clients
+            .unwrap_or_default()
+            .iter()
+            .filter(|it| it.place == place)
+            .count()
+    });
+    let clients = (clients > 0).then(|| format!("it has connections of clients ({clients})"));
+    processes.chain(known).chain(fault).chain(clients).collect()
+}
+
+// --- It leaves ---------------------------------------------------------------------------
+
+fn shorten(
+    settings: &Settings,
+    quorum: &QuorumHandle,
+    leaving: &Leaving<'_>,
+    view: &View,
+    timeout: Duration,
+    answers: &dyn Answers,
+) -> Result<(), ErrorReport> {
+    let resource = leaving.resource;
+    let order = Order::Shorten {
+        blocks: leaving.before.0,
+        about: view.number,
+    };
+    let report = match quorum.order(resource, order, timeout, || !answers.is_gone()) {
+        Some(Ok(_)) => return Ok(()),
+        Some(Err(refusal)) => errors::refusal_report(&refusal, order, names_of(settings, resource)),
+        None => {
+            let why = format!("no answer within {}", crate::config::duration_text(timeout));
+            ErrorReport::new(ErrorId::TimedOut, String::new(), why)
+        }
+    };
+    // If voters accepted the view, but their answers were lost, it may still be decided.
+    let open = [ErrorId::NoQuorum, ErrorId::TimedOut].map(ErrorId::code);
+    let what = match open.contains(&report.id.as_str()) {
+        true => format!("{} may still be removed", leaving.label),
+        false => leaving.stays(),
+    };
+    let next = vec![format!("twinadm status {}", resource.name), leaving.again()];
+    Err(ErrorReport {
+        what,
+        next,
+        ..report
+    })
+}
+
+/// Has the engine close the volume, and propose the view without it.
+fn shorten_served(
+    board: &Board,
+    shards: &Shards,
+    leaving: &Leaving<'_>,
+    view: &View,
+    timeout: Duration,
+) -> Result<(), ErrorReport> {
+    let resource = leaving.resource;
+    let before = snapshot_of(board, resource)?.shortenings;
+    let (to, view) = (leaving.before, view.number);
+    shards.admin(resource, AdminRequest::Shorten { to, view });
+    let has_ended = board.wait_engine(resource, timeout, |it| it.shortenings > before);
+    let engine = snapshot_of(board, resource)?;
+    if !leaving.is_in(engine.size_blocks) {
+        return Ok(());
+    }
+    let report = match has_ended && engine.role == Role::Primary {
+        true => {
+            let why =
+                "meanwhile a client has opened it, the view has changed, or the peer was lost";
+            ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why)
+        }
+        false => {
+            let what = format!("{} may still be removed", leaving.label);
+            let why = "its last requests have not ended, or the voters have not decided yet";
+            ErrorReport::new(ErrorId::TimedOut, what, why)
+        }
+    };
+    Err(report
+        .next(format!("twinadm status {}", resource.name))
+        .next(leaving.again()))
+}
+
+/// Waits until both nodes have recorded a view without the volume. Returns the names of the nodes whose
+/// configuration in force still defines it.
+fn await_records<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    peers: &'a PeerClient,
+    leaving: &Leaving<'_>,
+    asker: Asker,
+) -> Result<Vec<&'a str>, ErrorReport> {
+    let until = clock::now().plus(RECORD_PATIENCE);
+    loop {
+        let has_it = |it: &VolumeUse| leaving.is_in(it.recorded_blocks);
+        let why = match uses(settings, board, peers, leaving, false, asker) {
+            Ok(uses) if !uses.iter().any(has_it) => return Ok(naming(settings, &uses)),
+            Ok(_) => "one of the nodes has not recorded the removal".to_owned(),
+            Err(report) => report.why,
+        };
+        if clock::now() >= until {
+            let what = format!(
+                "{} was removed, but its disks are not free yet",
+                leaving.label
+            );
+            return Err(ErrorReport::new(ErrorId::TimedOut, what, why)
+                .next("do not change the files until both nodes are up and connected")
+                .next(leaving.again()));
+        }
+        board.wait(LOOK_EVERY, |_| None::<()>);
+    }
+}
+
+fn naming<'a>(settings: &'a Settings, [here, there]: &[VolumeUse; 2]) -> Vec<&'a str> {
+    let peer = settings.peer_name();
+    let nodes = [(here, settings.name()), (there, peer)];
+    let naming = nodes.into_iter().filter(|(it, _)| it.is_named);
+    naming.map(|(_, node)| node).collect()
 }
 
 /// The node that can serve the resource after `view`, so that the other one gets what it lacks. It is not the last

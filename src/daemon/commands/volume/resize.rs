@@ -13,13 +13,17 @@ use replicator::types::{
     BLOCK_LEN, BlockCount, ByteLen, ConnectionState, DiskState, ReplicationState, Role,
 };
 
+use super::add;
 use crate::config::{ResourceConfig, VolumeConfig, size_text};
+use crate::daemon::commands::checks::{check_running, find_resource};
+use crate::daemon::commands::resync::verify::until_in_sync;
+use crate::daemon::commands::role::first_primary::{self, give_way};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::peer::relay::Kept;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::shard::api::ShardCommand;
-use crate::daemon::state::board::Presence;
+use crate::daemon::peer::relay::{Kept, PeerClient};
+use crate::daemon::shard::api::{ShardCommand, Shards};
+use crate::daemon::state::board::{Board, Presence};
+use crate::daemon::state::settings::Settings;
 
 /// How often the client gets a progress line.
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -110,8 +114,16 @@ pub(crate) fn growing(
     })
 }
 
-impl Node {
-    pub(crate) fn resize_order(
+/// The command `resize`.
+pub(crate) struct Resize<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) shards: &'a Shards,
+    pub(crate) peers: &'a PeerClient,
+}
+
+impl Resize<'_> {
+    pub(crate) fn run(
         &self,
         name: &str,
         order: &ResizeOrder,
@@ -119,12 +131,13 @@ impl Node {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> Outcome {
-        let resource = &*self.resource(name)?;
+        let resource = &*find_resource(self.settings, name)?;
         let growing = growing(resource, order.volume)?;
         let (name, size) = (growing.name.as_str(), order.size);
-        self.check_running(resource)?;
-        let engine = self.snapshot_of(resource)?;
-        self.check_may_resize(
+        check_running(self.settings, self.board, resource)?;
+        let engine = snapshot_of(self.board, resource)?;
+        check_may_resize(
+            self.settings,
             resource,
             &engine,
             &format!("{} is not resized", resource.name),
@@ -154,10 +167,11 @@ impl Node {
             before - 1
         } else {
             let to = growing.total(wanted);
-            self.admin(resource, AdminRequest::Grow { to, joins: 0 });
+            self.shards
+                .admin(resource, AdminRequest::Grow { to, joins: 0 });
             before
         };
-        let report = self.await_growth(&growing, since, timeout, answers)?;
+        let report = await_growth(self.board, &growing, since, timeout, answers)?;
         let to = growing.own(report.to_blocks);
         if to != wanted {
             // Of two orders at the same time the engine takes one.
@@ -169,7 +183,7 @@ impl Node {
             let report = ErrorReport::new(ErrorId::OrderUnderWay, what, why);
             return Err(report.next("run the command again if it should be larger still"));
         }
-        self.grown_outcome(&growing, &report, now)
+        grown_outcome(self.settings, &growing, &report, now)
     }
 
     /// The size in bytes that the volume will get, after a check that both nodes have room for it. If it has that size
@@ -182,9 +196,9 @@ impl Node {
         asker: Asker,
     ) -> Result<Result<u64, String>, ErrorReport> {
         let Growing { resource, name, .. } = growing;
-        let peer = self.config.node_name(self.node.peer());
-        let here = self.room_here(resource, None)?;
-        let there = self.room_there(resource, None, asker)?;
+        let peer = self.settings.peer_name();
+        let here = room_here(self.settings, self.board, self.shards, resource, None)?;
+        let there = room_there(self.settings, self.peers, resource, None, asker)?;
         let both = here.disk_bytes.min(there.disk_bytes);
         let listed = growing.volume.size;
         if let Some(listed) = listed.filter(|listed| size.is_none() && both > listed.0) {
@@ -204,7 +218,7 @@ impl Node {
             return Err(report.next("round it up"));
         }
         if wanted == now {
-            let disks = [(self.name(), &here), (peer, &there)];
+            let disks = [(self.settings.name(), &here), (peer, &there)];
             let disks = disks.map(|(node, room)| (node, room.disk.as_str(), room.disk_bytes));
             let hint = smaller_disk(disks, now).filter(|_| size.is_none());
             let hint = hint.unwrap_or_default();
@@ -224,15 +238,21 @@ impl Node {
                 why,
             ));
         }
-        for (node, room) in [(self.name(), &here), (peer, &there)] {
+        for (node, room) in [(self.settings.name(), &here), (peer, &there)] {
             if room.disk_bytes < wanted {
                 let device = (room.disk.as_str(), room.disk_bytes);
                 return Err(no_room(stays(name, now), node, device, wanted, false));
             }
         }
-        let here = self.room_here(resource, Some(wanted))?;
-        let there = self.room_there(resource, Some(wanted), asker)?;
-        for (node, room) in [(self.name(), &here), (peer, &there)] {
+        let here = room_here(
+            self.settings,
+            self.board,
+            self.shards,
+            resource,
+            Some(wanted),
+        )?;
+        let there = room_there(self.settings, self.peers, resource, Some(wanted), asker)?;
+        for (node, room) in [(self.settings.name(), &here), (peer, &there)] {
             let needed = room.meta_needed_bytes.unwrap_or(u64::MAX);
             if room.meta_bytes < needed {
                 let device = (room.meta.as_str(), room.meta_bytes);
@@ -241,263 +261,282 @@ impl Node {
         }
         Ok(Ok(wanted))
     }
+}
 
-    pub(crate) fn check_may_resize(
-        &self,
-        resource: &ResourceConfig,
-        engine: &Snapshot,
-        what: &str,
-    ) -> Result<(), ErrorReport> {
-        let name = &resource.name;
-        let peer = self.config.node_name(self.node.peer());
-        if engine.role != Role::Primary {
-            let why = "only the Primary can resize, and as far as is known here no node is Primary";
-            return Err(ErrorReport::new(ErrorId::NoPrimary, what, why));
-        }
-        if engine.connection != ConnectionState::Connected {
-            let why = format!("{peer} is not connected, and both nodes must have the space");
-            let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
-            return Err(report
-                .next(format!("twinadm connect {name}"))
-                .next(format!("then: twinadm wait-connect {name}")));
-        }
-        let whole = engine.disk == DiskState::UpToDate && engine.peer_disk == DiskState::UpToDate;
-        let mirrors = matches!(
-            engine.replication,
-            ReplicationState::Established | ReplicationState::VerifyS
+pub(crate) fn check_may_resize(
+    settings: &Settings,
+    resource: &ResourceConfig,
+    engine: &Snapshot,
+    what: &str,
+) -> Result<(), ErrorReport> {
+    let name = &resource.name;
+    let peer = settings.peer_name();
+    if engine.role != Role::Primary {
+        let why = "only the Primary can resize, and as far as is known here no node is Primary";
+        return Err(ErrorReport::new(ErrorId::NoPrimary, what, why));
+    }
+    if engine.connection != ConnectionState::Connected {
+        let why = format!("{peer} is not connected, and both nodes must have the space");
+        let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
+        return Err(report
+            .next(format!("twinadm connect {name}"))
+            .next(format!("then: twinadm wait-connect {name}")));
+    }
+    let whole = engine.disk == DiskState::UpToDate && engine.peer_disk == DiskState::UpToDate;
+    let mirrors = matches!(
+        engine.replication,
+        ReplicationState::Established | ReplicationState::VerifyS
+    );
+    if !whole || !mirrors {
+        let why = format!(
+            "both replicas must be up to date: here {}, on {peer} {}",
+            engine.disk, engine.peer_disk
         );
-        if !whole || !mirrors {
-            let why = format!(
-                "both replicas must be up to date: here {}, on {peer} {}",
-                engine.disk, engine.peer_disk
+        let report = ErrorReport::new(ErrorId::NotUpToDate, what, why);
+        return Err(until_in_sync(settings, report, resource, engine));
+    }
+    Ok(())
+}
+
+pub(crate) fn snapshot_of(
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Result<Snapshot, ErrorReport> {
+    let found = board.read(|board| Some(board.shard_state(resource.id())?.engine.clone()));
+    found.ok_or_else(|| {
+        let what = format!("no answer about {}", resource.name);
+        ErrorReport::new(
+            ErrorId::TimedOut,
+            what,
+            "its engine has not reported anything yet",
+        )
+    })
+}
+
+// --- Room --------------------------------------------------------------------------------
+
+/// Reports how much room the disks here have. With `gives_way` they may be overwritten instead: the asking node
+/// becomes the first Primary, and an operator has agreed.
+pub(crate) fn report_room(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    size: Option<u64>,
+    gives_way: bool,
+) -> Outcome {
+    if gives_way {
+        return give_way(settings, board, shards, resource);
+    }
+    if size.is_none() && board.presence(resource) == Presence::Away {
+        return Ok(Response::Room(room_away(settings, board, resource)?));
+    }
+    room_here(settings, board, shards, resource, size).map(Response::Room)
+}
+
+/// The report for a resource that is not up: it has no room. The other node asks for it before it becomes the
+/// first Primary, to learn what is on the new disks here.
+fn room_away(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Result<RoomReport, ErrorReport> {
+    let new_disks = first_primary::new_disks(settings, resource);
+    Ok(RoomReport {
+        disk: String::new(),
+        disk_bytes: 0,
+        meta: String::new(),
+        meta_bytes: 0,
+        meta_needed_bytes: None,
+        volumes: resource.row().check(resource.id()),
+        occupied: add::occupied(settings, board, resource)?,
+        disks_silent: new_disks.is_none(),
+        new_disks: new_disks.unwrap_or_default(),
+    })
+}
+
+/// Measures the devices here. With a `size`, a metadata file is first made long enough for it.
+pub(crate) fn room_here(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    size: Option<u64>,
+) -> Result<RoomReport, ErrorReport> {
+    check_running(settings, board, resource)?;
+    let mut room = measure(settings, board, shards, resource, None)?;
+    let row = resource.row();
+    let before = row.offset(row.last_place()).0;
+    let needed = size.map(|size| {
+        let blocks = BlockCount::whole_blocks_in(ByteLen(before.saturating_add(size)));
+        Layout::for_volume(blocks, room.options).map_or(u64::MAX, |it| it.total().0)
+    });
+    // A sparse file may be long enough and still have no space allocated.
+    if let Some(needed) = needed.filter(|needed| *needed < u64::MAX) {
+        room = measure(settings, board, shards, resource, Some(needed))?;
+    }
+    let path = |path: &Path| path.display().to_string();
+    let paths = resource
+        .volumes
+        .last()
+        .map(|it| it.replica(settings.node()));
+    let new_disks = first_primary::new_disks(settings, resource);
+    Ok(RoomReport {
+        disk: paths.map_or_else(String::new, |it| path(&it.disk)),
+        disk_bytes: room.device.0.saturating_sub(before),
+        meta: resource.meta(settings.node()).to_string(),
+        meta_bytes: room.meta.0,
+        meta_needed_bytes: needed,
+        volumes: row.check(resource.id()),
+        occupied: add::occupied(settings, board, resource)?,
+        disks_silent: new_disks.is_none(),
+        new_disks: new_disks.unwrap_or_default(),
+    })
+}
+
+fn measure(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    meta: Option<u64>,
+) -> Result<Room, ErrorReport> {
+    let id = resource.id();
+    let before = snapshot_of(board, resource)?.room.map_or(0, |it| it.number);
+    shards.send(ShardCommand::Measure {
+        resource: id,
+        meta: meta.map(ByteLen),
+    });
+    let measured = board.wait(ORDER_TIMEOUT, |board| {
+        let engine = board.shard_state(id).map(|it| &it.engine);
+        let room = engine.and_then(|it| it.room.filter(|it| it.number > before));
+        let is_attached = engine.is_some_and(|it| it.disk != DiskState::Diskless);
+        (room.is_some() || !is_attached).then_some(room)
+    });
+    measured.flatten().ok_or_else(|| {
+        let what = format!("the devices of {} could not be measured", resource.name);
+        let why = format!("no backing device is attached on {}", settings.name());
+        ErrorReport::new(ErrorId::NotAttached, what, why)
+    })
+}
+
+pub(crate) fn room_there(
+    settings: &Settings,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+    size: Option<u64>,
+    asker: Asker,
+) -> Result<RoomReport, ErrorReport> {
+    let target = settings.peer();
+    let peer = settings.node_name(target);
+    let request = Request {
+        verb: Verb::Room {
+            resource: resource.name.clone(),
+            size,
+            gives_way: false,
+        },
+        node: Some(peer.to_owned()),
+        timeout_ms: None,
+    };
+    let mut kept = Kept::default();
+    let passed = peers.pass_on(target, &request, asker, &mut kept);
+    let what = || format!("{} is not resized", resource.name);
+    match (passed, kept.0) {
+        (Ok(()), Some(Response::Room(room))) => Ok(room),
+        (Ok(()), Some(Response::Error(report))) if report.id == ErrorId::BadRequest.code() => {
+            let why = format!("the daemon of {peer} does not support this: {}", report.why);
+            let report = ErrorReport::new(ErrorId::BadRequest, what(), why);
+            Err(report.next(format!("install this version of twinblk on {peer}, too")))
+        }
+        (Ok(()), Some(Response::Error(report))) => Err(report),
+        _ => {
+            let why = format!("{peer} did not say how much space it has");
+            Err(ErrorReport::new(ErrorId::NodeUnreachable, what(), why))
+        }
+    }
+}
+
+// --- The end -----------------------------------------------------------------------------
+
+/// Waits for the end of the first growth whose number is above `since`.
+pub(crate) fn await_growth(
+    board: &Board,
+    growing: &Growing<'_>,
+    since: u64,
+    timeout: Option<Duration>,
+    answers: &mut dyn Answers,
+) -> Result<GrowReport, ErrorReport> {
+    let (id, name) = (growing.resource.id(), &growing.name);
+    let deadline = clock::now().plus(timeout.unwrap_or(ORDER_TIMEOUT));
+    let mut told = None;
+    loop {
+        let left = deadline.since(clock::now());
+        let mut newest = None;
+        let ended = board.wait(left.min(TELL_EVERY), |board| {
+            let shard = board.shard_state(id)?;
+            newest = shard.engine.grow.filter(|it| it.number > since);
+            newest.filter(|it| it.end.is_some())
+        });
+        if let Some(report) = ended {
+            return Ok(report);
+        }
+        let percent = newest.map(|it| it.zeroed_blocks * 100 / it.new_blocks.max(1));
+        if percent.is_some() && percent != told {
+            told = percent;
+            let percent = percent.unwrap_or(0);
+            let message = format!("{name}: {percent} % of the new space is zeroed on this node");
+            answers.send(&Response::Progress { message }).ok();
+        }
+        // If the client has left, only its connection slot is freed: the engines go on.
+        if left.is_zero() || answers.is_gone() {
+            let what = format!("{name} is still being enlarged");
+            let why =
+                "this continues automatically; NBD clients see the new size when it has finished";
+            let report = ErrorReport::new(ErrorId::TimedOut, what, why);
+            return Err(report.next("to wait for it, run the command again with --timeout"));
+        }
+    }
+}
+
+pub(crate) fn grown_outcome(
+    settings: &Settings,
+    growing: &Growing<'_>,
+    report: &GrowReport,
+    now: u64,
+) -> Outcome {
+    let name = &growing.name;
+    let peer = settings.peer_name();
+    let size = size_text(growing.own(report.to_blocks));
+    let why = match report.end {
+        Some(GrowEnd::Undecided) => {
+            let what = format!("it is not known yet whether {name} is {size}");
+            let why = "its new size was being decided when this node lost its role or its disk";
+            let report = ErrorReport::new(ErrorId::NotResized, what, why);
+            return Err(report.next(format!("twinadm status {}", growing.resource.name)));
+        }
+        Some(GrowEnd::Done) | None => {
+            let message = format!(
+                "{name} is {size} now; NBD clients see this when they connect again; write size = \"{size}\" \
+                 into the files of both nodes"
             );
-            let report = ErrorReport::new(ErrorId::NotUpToDate, what, why);
-            return Err(self.until_in_sync(report, resource, engine));
+            return done(true, message);
         }
-        Ok(())
-    }
-
-    pub(crate) fn snapshot_of(&self, resource: &ResourceConfig) -> Result<Snapshot, ErrorReport> {
-        let found = self
-            .board
-            .read(|board| Some(board.shard_state(resource.id())?.engine.clone()));
-        found.ok_or_else(|| {
-            let what = format!("no answer about {}", resource.name);
-            ErrorReport::new(
-                ErrorId::TimedOut,
-                what,
-                "its engine has not reported anything yet",
-            )
-        })
-    }
-
-    // --- Room --------------------------------------------------------------------------------
-
-    /// Reports how much room the disks here have. With `gives_way` they may be overwritten instead: the asking node
-    /// becomes the first Primary, and an operator has agreed.
-    pub(crate) fn room_order(
-        &self,
-        resource: &ResourceConfig,
-        size: Option<u64>,
-        gives_way: bool,
-    ) -> Outcome {
-        if gives_way {
-            return self.give_way(resource);
+        Some(GrowEnd::NotMirrored) => "both replicas must be in sync and connected".to_owned(),
+        Some(GrowEnd::NoRoom) => {
+            format!("a device of {} no longer has enough space", settings.name())
         }
-        if size.is_none() && self.presence(resource) == Presence::Away {
-            return Ok(Response::Room(self.room_away(resource)?));
+        Some(GrowEnd::OtherVolumes) => {
+            "the volumes that wait to join have changed since this command began".to_owned()
         }
-        self.room_here(resource, size).map(Response::Room)
-    }
-
-    /// The report for a resource that is not up: it has no room. The other node asks for it before it becomes the
-    /// first Primary, to learn what is on the new disks here.
-    fn room_away(&self, resource: &ResourceConfig) -> Result<RoomReport, ErrorReport> {
-        let new_disks = self.new_disks(resource);
-        Ok(RoomReport {
-            disk: String::new(),
-            disk_bytes: 0,
-            meta: String::new(),
-            meta_bytes: 0,
-            meta_needed_bytes: None,
-            volumes: resource.row().check(resource.id()),
-            occupied: self.occupied(resource)?,
-            disks_silent: new_disks.is_none(),
-            new_disks: new_disks.unwrap_or_default(),
-        })
-    }
-
-    /// Measures the devices here. With a `size`, a metadata file is first made long enough for it.
-    pub(crate) fn room_here(
-        &self,
-        resource: &ResourceConfig,
-        size: Option<u64>,
-    ) -> Result<RoomReport, ErrorReport> {
-        self.check_running(resource)?;
-        let mut room = self.measure(resource, None)?;
-        let row = resource.row();
-        let before = row.offset(row.last_place()).0;
-        let needed = size.map(|size| {
-            let blocks = BlockCount::whole_blocks_in(ByteLen(before.saturating_add(size)));
-            Layout::for_volume(blocks, room.options).map_or(u64::MAX, |it| it.total().0)
-        });
-        // A sparse file may be long enough and still have no space allocated.
-        if let Some(needed) = needed.filter(|needed| *needed < u64::MAX) {
-            room = self.measure(resource, Some(needed))?;
+        Some(GrowEnd::PeerFailed(error)) => format!("{peer} could not do its part: {error}"),
+        Some(GrowEnd::DiskFailed(error)) => {
+            format!("the disk of {} failed: {error}", settings.name())
         }
-        let path = |path: &Path| path.display().to_string();
-        let paths = resource.volumes.last().map(|it| it.replica(self.node));
-        let new_disks = self.new_disks(resource);
-        Ok(RoomReport {
-            disk: paths.map_or_else(String::new, |it| path(&it.disk)),
-            disk_bytes: room.device.0.saturating_sub(before),
-            meta: resource.meta(self.node).to_string(),
-            meta_bytes: room.meta.0,
-            meta_needed_bytes: needed,
-            volumes: row.check(resource.id()),
-            occupied: self.occupied(resource)?,
-            disks_silent: new_disks.is_none(),
-            new_disks: new_disks.unwrap_or_default(),
-        })
-    }
-
-    fn measure(&self, resource: &ResourceConfig, meta: Option<u64>) -> Result<Room, ErrorReport> {
-        let id = resource.id();
-        let before = self.snapshot_of(resource)?.room.map_or(0, |it| it.number);
-        self.command(ShardCommand::Measure {
-            resource: id,
-            meta: meta.map(ByteLen),
-        });
-        let measured = self.board.wait(ORDER_TIMEOUT, |board| {
-            let engine = board.shard_state(id).map(|it| &it.engine);
-            let room = engine.and_then(|it| it.room.filter(|it| it.number > before));
-            let is_attached = engine.is_some_and(|it| it.disk != DiskState::Diskless);
-            (room.is_some() || !is_attached).then_some(room)
-        });
-        measured.flatten().ok_or_else(|| {
-            let what = format!("the devices of {} could not be measured", resource.name);
-            let why = format!("no backing device is attached on {}", self.name());
-            ErrorReport::new(ErrorId::NotAttached, what, why)
-        })
-    }
-
-    pub(crate) fn room_there(
-        &self,
-        resource: &ResourceConfig,
-        size: Option<u64>,
-        asker: Asker,
-    ) -> Result<RoomReport, ErrorReport> {
-        let target = self.node.peer();
-        let peer = self.config.node_name(target);
-        let request = Request {
-            verb: Verb::Room {
-                resource: resource.name.clone(),
-                size,
-                gives_way: false,
-            },
-            node: Some(peer.to_owned()),
-            timeout_ms: None,
-        };
-        let mut kept = Kept::default();
-        let passed = self.pass_on(target, &request, asker, &mut kept);
-        let what = || format!("{} is not resized", resource.name);
-        match (passed, kept.0) {
-            (Ok(()), Some(Response::Room(room))) => Ok(room),
-            (Ok(()), Some(Response::Error(report))) if report.id == ErrorId::BadRequest.code() => {
-                let why = format!("the daemon of {peer} does not support this: {}", report.why);
-                let report = ErrorReport::new(ErrorId::BadRequest, what(), why);
-                Err(report.next(format!("install this version of twinblk on {peer}, too")))
-            }
-            (Ok(()), Some(Response::Error(report))) => Err(report),
-            _ => {
-                let why = format!("{peer} did not say how much space it has");
-                Err(ErrorReport::new(ErrorId::NodeUnreachable, what(), why))
-            }
-        }
-    }
-
-    // --- The end -----------------------------------------------------------------------------
-
-    /// Waits for the end of the first growth whose number is above `since`.
-    pub(crate) fn await_growth(
-        &self,
-        growing: &Growing<'_>,
-        since: u64,
-        timeout: Option<Duration>,
-        answers: &mut dyn Answers,
-    ) -> Result<GrowReport, ErrorReport> {
-        let (id, name) = (growing.resource.id(), &growing.name);
-        let deadline = clock::now().plus(timeout.unwrap_or(ORDER_TIMEOUT));
-        let mut told = None;
-        loop {
-            let left = deadline.since(clock::now());
-            let mut newest = None;
-            let ended = self.board.wait(left.min(TELL_EVERY), |board| {
-                let shard = board.shard_state(id)?;
-                newest = shard.engine.grow.filter(|it| it.number > since);
-                newest.filter(|it| it.end.is_some())
-            });
-            if let Some(report) = ended {
-                return Ok(report);
-            }
-            let percent = newest.map(|it| it.zeroed_blocks * 100 / it.new_blocks.max(1));
-            if percent.is_some() && percent != told {
-                told = percent;
-                let percent = percent.unwrap_or(0);
-                let message =
-                    format!("{name}: {percent} % of the new space is zeroed on this node");
-                answers.send(&Response::Progress { message }).ok();
-            }
-            // If the client has left, only its connection slot is freed: the engines go on.
-            if left.is_zero() || answers.is_gone() {
-                let what = format!("{name} is still being enlarged");
-                let why = "this continues automatically; NBD clients see the new size when it has finished";
-                let report = ErrorReport::new(ErrorId::TimedOut, what, why);
-                return Err(report.next("to wait for it, run the command again with --timeout"));
-            }
-        }
-    }
-
-    pub(crate) fn grown_outcome(
-        &self,
-        growing: &Growing<'_>,
-        report: &GrowReport,
-        now: u64,
-    ) -> Outcome {
-        let name = &growing.name;
-        let peer = self.config.node_name(self.node.peer());
-        let size = size_text(growing.own(report.to_blocks));
-        let why = match report.end {
-            Some(GrowEnd::Undecided) => {
-                let what = format!("it is not known yet whether {name} is {size}");
-                let why = "its new size was being decided when this node lost its role or its disk";
-                let report = ErrorReport::new(ErrorId::NotResized, what, why);
-                return Err(report.next(format!("twinadm status {}", growing.resource.name)));
-            }
-            Some(GrowEnd::Done) | None => {
-                let message = format!(
-                    "{name} is {size} now; NBD clients see this when they connect again; write size = \"{size}\" \
-                     into the files of both nodes"
-                );
-                return done(true, message);
-            }
-            Some(GrowEnd::NotMirrored) => "both replicas must be in sync and connected".to_owned(),
-            Some(GrowEnd::NoRoom) => {
-                format!("a device of {} no longer has enough space", self.name())
-            }
-            Some(GrowEnd::OtherVolumes) => {
-                "the volumes that wait to join have changed since this command began".to_owned()
-            }
-            Some(GrowEnd::PeerFailed(error)) => format!("{peer} could not do its part: {error}"),
-            Some(GrowEnd::DiskFailed(error)) => {
-                format!("the disk of {} failed: {error}", self.name())
-            }
-            Some(GrowEnd::SessionLost) => format!("the connection to {peer} was lost"),
-            Some(GrowEnd::ViewChanged) => "something else was decided in the meantime".to_owned(),
-            Some(GrowEnd::RoleChanged) => format!("{} is no longer Primary", self.name()),
-        };
-        Err(ErrorReport::new(ErrorId::NotResized, stays(name, now), why))
-    }
+        Some(GrowEnd::SessionLost) => format!("the connection to {peer} was lost"),
+        Some(GrowEnd::ViewChanged) => "something else was decided in the meantime".to_owned(),
+        Some(GrowEnd::RoleChanged) => format!("{} is no longer Primary", settings.name()),
+    };
+    Err(ErrorReport::new(ErrorId::NotResized, stays(name, now), why))
 }
 
 fn stays(name: &str, now: u64) -> String {

@@ -5,18 +5,19 @@
 
 use std::sync::Arc;
 use std::time::Duration;
-use std::{io, thread};
 
 use replicator::admin::{ErrorId, Problem, Response, Status, Verb};
 use replicator::io::clock;
 use replicator::types::{Failover, Instant, NodeId, Role};
 
 use super::PATIENCE;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::Probed;
+use crate::daemon::commands::query::status::Reporter;
+use crate::daemon::monitors::scheduler::Monitor;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::board::{Board, Probed};
+use crate::daemon::state::settings::Settings;
 
-/// How often the thread wakes, and the time between probes that confirm a finding.
+/// Time between passes, and the time between probes that confirm a finding.
 const TICK: Duration = Duration::from_secs(1);
 
 /// How many probes in a row must find the same. Nodes that start or stop, and commands that reach one node before the
@@ -58,33 +59,72 @@ impl Series {
     }
 }
 
-pub(super) fn start(node: &Arc<Node>) -> io::Result<()> {
-    let node = Arc::clone(node);
-    let run = move || {
-        let is_other = |id: &NodeId| *id != node.node && node.config.node(*id).is_some();
-        let others = NodeId::ALL.into_iter().filter(is_other);
-        let mut all: Vec<_> = others.map(|id| (id, Series::default())).collect();
-        loop {
-            // Waiting on the board would wake this thread at each of its changes.
-            thread::park_timeout(TICK);
-            if node.board.read(|board| board.stopping) {
-                return;
-            }
-            for (other, series) in &mut all {
-                probe_if_due(&node, *other, series);
-            }
-        }
-    };
-    spawn_named("probe", STACK_LEN, run).map(drop)
+/// Probes each other node when that is due.
+pub(crate) struct ProbeMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    peers: Arc<PeerClient>,
+    reporter: Arc<Reporter>,
+    others: Vec<(NodeId, Series)>,
 }
 
-fn probe_if_due(node: &Node, other: NodeId, series: &mut Series) {
-    let seen = is_seen(node, other);
+impl ProbeMonitor {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        peers: &Arc<PeerClient>,
+        reporter: &Arc<Reporter>,
+    ) -> Self {
+        let is_other =
+            |id: &NodeId| *id != settings.node() && settings.config().node(*id).is_some();
+        let others = NodeId::ALL.into_iter().filter(is_other);
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            peers: Arc::clone(peers),
+            reporter: Arc::clone(reporter),
+            others: others.map(|id| (id, Series::default())).collect(),
+        }
+    }
+}
+
+impl Monitor for ProbeMonitor {
+    fn name(&self) -> &'static str {
+        "probe"
+    }
+
+    fn interval(&self) -> Duration {
+        TICK
+    }
+
+    fn run(&mut self) {
+        for (other, series) in &mut self.others {
+            probe_if_due(
+                &self.settings,
+                &self.board,
+                &self.peers,
+                &self.reporter,
+                *other,
+                series,
+            );
+        }
+    }
+}
+
+fn probe_if_due(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    reporter: &Reporter,
+    other: NodeId,
+    series: &mut Series,
+) {
+    let seen = is_seen(board, other);
     let has_changed = std::mem::replace(&mut series.was_seen, seen) != seen;
     if !has_changed && clock::now() < series.next_at {
         return;
     }
-    let is_confirmed = series.confirms(probe(node, other));
+    let is_confirmed = series.confirms(probe(settings, board, peers, reporter, other));
     let pause = match other.is_data() {
         _ if !is_confirmed => Duration::ZERO,
         _ if !seen || !series.is_clean() => SUSPECT_INTERVAL,
@@ -93,26 +133,31 @@ fn probe_if_due(node: &Node, other: NodeId, series: &mut Series) {
     };
     series.next_at = clock::now().plus(pause);
     let (at, newest) = (other.index(), &series.newest);
-    if is_confirmed && node.board.read(|board| board.probed[at] != *newest) {
-        node.board
-            .update(|board| board.probed[at].clone_from(newest));
+    if is_confirmed && board.read(|board| board.probed[at] != *newest) {
+        board.update(|board| board.probed[at].clone_from(newest));
     }
 }
 
-fn is_seen(node: &Node, other: NodeId) -> bool {
-    node.board.read(|board| {
+fn is_seen(board: &Board, other: NodeId) -> bool {
+    board.read(|board| {
         let known = board.node.as_ref();
         known.is_some_and(|it| it.voters[other.index()].seen)
     })
 }
 
-fn probe(node: &Node, other: NodeId) -> Probed {
-    let ask = |resource| node.ask_node(other, Verb::Status { resource }, PATIENCE);
+fn probe(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    reporter: &Reporter,
+    other: NodeId,
+) -> Probed {
+    let ask = |resource| peers.ask(other, Verb::Status { resource }, PATIENCE);
     // The status of hundreds of resources is costly, and that of one counts the problems of all.
-    let first = node.resources.all().first().map(|it| it.name.clone());
+    let first = settings.resources().all().first().map(|it| it.name.clone());
     let brief = first.filter(|_| other.is_data());
     let is_unreachable = |id: &str| id == ErrorId::NodeUnreachable.code();
-    let lacks_files = node.board.read(|board| !board.without_file.is_empty());
+    let lacks_files = board.read(|board| !board.without_file.is_empty());
     let answer = match (ask(brief.clone()), brief) {
         (Some(Response::Error(it)), Some(_)) if !is_unreachable(&it.id) => ask(None),
         (Some(Response::Status(it)), Some(_)) if it.cluster.problems > 0 || lacks_files => {
@@ -120,12 +165,12 @@ fn probe(node: &Node, other: NodeId) -> Probed {
         }
         (answer, _) => answer,
     };
-    let seen = is_seen(node, other);
+    let seen = is_seen(board, other);
     match answer {
         Some(Response::Status(theirs)) if seen && theirs.cluster.problems == 0 && !lacks_files => {
             Probed::default()
         }
-        Some(Response::Status(theirs)) => compare(&node.status(None), &theirs, seen),
+        Some(Response::Status(theirs)) => compare(&reporter.status(None), &theirs, seen),
         Some(Response::Error(report)) if seen && is_unreachable(&report.id) => Probed {
             tcp_error: Some(report.why),
             ..Probed::default()

@@ -1,7 +1,7 @@
 //! The hook `fence`: guests of a silent host wait until it has made sure that this host is off
 //! (docs/design.md#fence-agents).
 //!
-//! Which guests wait is decided in `known.rs`. Here their wait is ended: by the hook while the peer is silent, and by a
+//! Which guests wait is decided in `state/hook_state.rs`. Here their wait is ended: by the hook while the peer is silent, and by a
 //! question to the peer while it answers.
 //!
 //! Invariant: the hook runs once at a time, only for a guest whose volume is served here, and is never started while
@@ -15,12 +15,14 @@ use replicator::io::clock;
 use replicator::types::{Instant, NodeId, ResourceId};
 
 use crate::controller::NodeSnapshot;
-use crate::daemon::hooks::ask::{Said, Subject};
-use crate::daemon::os::log::message_ids;
+use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::decisions::note_hook;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::{FENCE, HookBoard, Tries, Witness};
+use crate::daemon::state::settings::Settings;
 use crate::guests::Fence;
 
 /// Name of its file.
@@ -136,13 +138,35 @@ impl BoardState {
     }
 }
 
-impl Node {
+/// Ends the wait of guests that owe a fence.
+pub(super) struct Fencer {
+    settings: Arc<Settings>,
+    board: Board,
+    peers: Arc<PeerClient>,
+    history: Arc<History>,
+}
+
+impl Fencer {
+    pub(super) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        peers: &Arc<PeerClient>,
+        history: &Arc<History>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            peers: Arc::clone(peers),
+            history: Arc::clone(history),
+        }
+    }
+
     /// Starts a try if guests wait for one.
     pub(super) fn look_at_fence(self: &Arc<Self>, status: &Arc<Status>) {
         if self.board.read(BoardState::has_void_debts) {
             self.board.update(BoardState::end_void_debts);
         }
-        let (peer, now) = (self.node.peer(), clock::now());
+        let (peer, now) = (self.settings.peer(), clock::now());
         let Some((way, waiting)) = self.board.read(|board| board.next_way(peer, now)) else {
             return;
         };
@@ -173,34 +197,9 @@ impl Node {
         }
     }
 
-    /// Raises the alarm that the peer lives, although `witness` has called it dead.
-    pub(crate) fn note_alive(&self, witness: Witness) {
-        let peer = self.config.node_name(self.node.peer());
-        let text = match witness {
-            Witness::Operator => format!(
-                "{peer} was confirmed as dead, but has run all the time: guests may have run on both hosts, and \
-                 read old data there"
-            ),
-            Witness::Hook => format!(
-                "the hook {NAME} reported success, but {peer} has run all the time: check that it acts on the \
-                 right host"
-            ),
-        };
-        tracing::error!(message_id = message_ids::ALARM, peer, "{text}");
-        for id in self.resources.ids() {
-            self.note_history(
-                id,
-                "alarm",
-                None,
-                Some(self.name().to_owned()),
-                text.clone(),
-            );
-        }
-    }
-
     /// Runs the hook for a peer that was silent at `begun`. Returns whether it succeeded.
     fn call_fence(&self, waiting: &[Waiting], status: &Status, begun: Instant) -> bool {
-        let peer = self.config.node_name(self.node.peer());
+        let peer = self.settings.peer_name();
         let subject = Subject {
             hook: NAME,
             resource: None,
@@ -215,19 +214,19 @@ impl Node {
                 }
             }
         });
-        let why = match self.ask_hook(subject, status, PATIENCE) {
+        let why = match ask_hook(&self.settings, subject, status, PATIENCE) {
             Said::No(why) | Said::Nothing(why) => format!("the hook {NAME} failed: {why}"),
             Said::Yes => {
                 self.board.update(|board| {
                     // A peer that was back meanwhile may have started guests again.
-                    if !board.has_heard_since(self.node.peer(), begun) {
+                    if !board.has_heard_since(self.settings.peer(), begun) {
                         board.note_dead(Witness::Hook, clock::now());
                     }
                 });
                 let text = format!("the hook {NAME} reports that {peer} is fenced");
                 tracing::info!(peer, "{text}");
                 for (id, _) in waiting {
-                    self.note_hook(*id, text.clone());
+                    note_hook(&self.settings, &self.history, *id, text.clone());
                 }
                 return true;
             }
@@ -242,26 +241,31 @@ impl Node {
 
     /// Releases the guests of which the peer says that they are not there.
     fn ask_peer_about(&self, waiting: &[Waiting]) {
-        let said = self.ask_peer(None);
-        let peer = self.config.node_name(self.node.peer());
+        let said = self.peers.peer_status(None);
+        let peer = self.settings.peer_name();
         for one in waiting {
-            let name = self.resource_name(one.0);
+            let name = self.settings.resource_name(one.0);
             if !said
                 .as_ref()
-                .is_some_and(|it| lacks_guest(it, &name, self.name()))
+                .is_some_and(|it| lacks_guest(it, &name, self.settings.name()))
             {
                 let why =
                     format!("{peer} answers, but has not reported that the guest has ended there");
                 self.note_unfenced(*one, why);
             } else if self.board.update(|board| board.settle(*one, Fence::Proved)) {
-                self.note_hook(one.0, format!("{peer} answers, and does not run the guest"));
+                note_hook(
+                    &self.settings,
+                    &self.history,
+                    one.0,
+                    format!("{peer} answers, and does not run the guest"),
+                );
             }
         }
     }
 
     /// Says why the hook is not run for these guests, unless they have that reason already.
     fn note_spared(&self, waiting: &[Waiting]) {
-        let peer = self.config.node_name(self.node.peer());
+        let peer = self.settings.peer_name();
         let why = format!("{peer} is not fenced while the arbitrator may still hear it");
         let said = Fence::Owed {
             failure: Some(why.clone()),
@@ -286,7 +290,7 @@ impl Node {
             .board
             .update(|board| board.settle(one, Fence::Owed { failure }))
         {
-            self.note_hook(one.0, why);
+            note_hook(&self.settings, &self.history, one.0, why);
         }
     }
 }

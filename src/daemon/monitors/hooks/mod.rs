@@ -6,7 +6,7 @@
 //! hooks except its orderly stop, and that not for long.
 //!
 //! Only two hooks are asked, and may say no: `pre_promote` and `fence`. The thread that watches starts a thread for each
-//! of their calls (`ask`); what they need to know is on the board (`known`). No hook can delay a write.
+//! of their calls (`hooks::ask`); what they need to know is on the board (`state::hook_state`). No hook can delay a write.
 
 mod fence;
 mod triggers;
@@ -18,19 +18,24 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Status};
+use replicator::admin::{ResourceStatus, Status};
 use replicator::io::clock;
 use serde::Serialize;
 
-use self::triggers::{Call, Hook, Observer};
+use self::fence::Fencer;
+use self::triggers::{Call, Observer};
 use crate::controller::Input;
-use crate::daemon::hooks::{DIRECTORY, SCHEMA, defect, run};
+use crate::daemon::commands::query::status::Reporter;
+use crate::daemon::commands::role::pre_promote::PrePromoteRunner;
+use crate::daemon::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
 use crate::daemon::os::subprocess;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::report::metrics::Source;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::hook_state::{FENCE, Installed, PRE_PROMOTE};
-use crate::daemon::state::settings::timing;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::history::History;
+use crate::daemon::state::hook_state::Installed;
+use crate::daemon::state::settings::{Settings, timing};
 
 /// How long a hook may run. Those behind it in the queue wait meanwhile.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -81,7 +86,7 @@ impl Barrier {
 
 /// Controls the threads that run hooks.
 pub(crate) struct HooksThread {
-    node: Arc<Node>,
+    board: Board,
     progress: Arc<Progress>,
     ending: Arc<AtomicBool>,
     barrier: Arc<Barrier>,
@@ -139,15 +144,26 @@ impl Queues {
 }
 
 /// Starts the threads. To be called before this node can be activated: that may need the consent of a hook.
-pub(crate) fn start(node: &Arc<Node>) -> io::Result<HooksThread> {
-    node.note_installed(Installed::within(&node.config_dir.join(DIRECTORY)));
+pub(crate) fn start(
+    settings: &Arc<Settings>,
+    board: &Board,
+    quorum: &Arc<QuorumHandle>,
+    peers: &Arc<PeerClient>,
+    reporter: &Arc<Reporter>,
+    history: &Arc<History>,
+) -> io::Result<HooksThread> {
+    note_installed(
+        board,
+        quorum,
+        Installed::within(&settings.config_dir().join(DIRECTORY)),
+    );
     let (ending_sender, ended) = mpsc::channel();
     let (ending, barrier) = (Arc::<AtomicBool>::default(), Arc::<Barrier>::default());
     let progress = Arc::<Progress>::default();
     let queue = || {
         let (errands, queue) = mpsc::sync_channel(CALLS_MAX);
         let runner = Runner {
-            directory: node.config_dir.join(DIRECTORY),
+            directory: settings.config_dir().join(DIRECTORY),
             barrier: Arc::clone(&barrier),
         };
         // Dropped when the thread ends, which is what an orderly stop waits for.
@@ -169,12 +185,20 @@ pub(crate) fn start(node: &Arc<Node>) -> io::Result<HooksThread> {
         roles: queue()?,
         others: queue()?,
     };
-    let (looker, ends) = (Arc::clone(node), Arc::clone(&ending));
+    let watcher = HookWatcher {
+        settings: Arc::clone(settings),
+        board: board.clone(),
+        quorum: Arc::clone(quorum),
+        reporter: Arc::clone(reporter),
+        pre_promote: Arc::new(PrePromoteRunner::new(settings, board, quorum, history)),
+        fencer: Arc::new(Fencer::new(settings, board, peers, history)),
+    };
+    let ends = Arc::clone(&ending);
     spawn_named("hooks-look", STACK_LEN, move || {
-        looker.look_for_hooks(&ends, &queues);
+        watcher.look_for_hooks(&ends, &queues);
     })?;
     Ok(HooksThread {
-        node: Arc::clone(node),
+        board: board.clone(),
         progress,
         ending,
         barrier,
@@ -192,7 +216,7 @@ impl HooksThread {
     /// Waits until the hooks for the present roles have run, at most [`STOP_PATIENCE`]. There is time for that: this
     /// node still answers its peer, and no guest depends on a lease that runs out meanwhile.
     pub(crate) fn settle(&self) {
-        let newest = self.node.board.read(|board| board.generation);
+        let newest = self.board.read(|board| board.generation);
         let end = clock::now().plus(STOP_PATIENCE);
         let progress = &self.progress;
         let is_told = || {
@@ -201,7 +225,7 @@ impl HooksThread {
         };
         while !is_told() && clock::now() < end {
             // Changes of the board are no reason to look earlier.
-            self.node.board.wait(SETTLES_EVERY, |_| None::<()>);
+            self.board.wait(SETTLES_EVERY, |_| None::<()>);
         }
     }
 
@@ -209,7 +233,7 @@ impl HooksThread {
     pub(crate) fn stop(self, with_guests: bool) {
         self.barrier.set(false);
         self.ending.store(true, Ordering::Release);
-        self.node.board.update(|_| ());
+        self.board.update(|_| ());
         let patience = match with_guests {
             true => STOP_PATIENCE_WITH_GUESTS,
             false => STOP_PATIENCE,
@@ -220,64 +244,40 @@ impl HooksThread {
     }
 }
 
-impl Node {
-    /// The hooks of this node that cannot be run, for `doctor`: otherwise that shows only when they are needed.
-    pub(crate) fn hook_findings(&self) -> Vec<ErrorReport> {
-        let names = Hook::ALL.map(Hook::name).into_iter();
-        let names = names.chain([PRE_PROMOTE]);
-        names.filter_map(|name| self.hook_finding(name)).collect()
-    }
+/// Follows the status, and starts or queues the hooks that are due.
+struct HookWatcher {
+    settings: Arc<Settings>,
+    board: Board,
+    quorum: Arc<QuorumHandle>,
+    reporter: Arc<Reporter>,
+    pre_promote: Arc<PrePromoteRunner>,
+    fencer: Arc<Fencer>,
+}
 
-    /// Why the hook `fence` cannot be run. That is a problem in `status`, which `doctor` includes.
-    pub(super) fn fence_hook_finding(&self) -> Option<ErrorReport> {
-        self.hook_finding(FENCE)
-    }
-
-    fn hook_finding(&self, name: &str) -> Option<ErrorReport> {
-        let path = self.config_dir.join(DIRECTORY).join(name);
-        let why = match run::is_there(&path) {
-            Ok(false) => return None,
-            Ok(true) => defect::find(&path)?.to_string(),
-            Err(why) => why,
-        };
-        let what = format!("{} on {} cannot be run", path.display(), self.name());
-        Some(ErrorReport::new(ErrorId::HookUnusable, what, why))
-    }
-
-    /// Tells the controller and the board which of the hooks that may say no are there, if that has changed.
-    fn note_installed(&self, installed: Installed) {
-        if self.board.read(|board| board.hooks.installed) != installed {
-            self.tell_controller(Input::Asks(installed.pre_promote));
-            self.board.update(|board| {
-                board.hooks.installed = installed;
-                board.end_void_debts();
-            });
-        }
-    }
-
-    fn look_for_hooks(self: &Arc<Self>, ending: &AtomicBool, queues: &Queues) {
-        let directory = self.config_dir.join(DIRECTORY);
+impl HookWatcher {
+    fn look_for_hooks(&self, ending: &AtomicBool, queues: &Queues) {
+        let directory = self.settings.config_dir().join(DIRECTORY);
         let mut observer = None;
         let mut seen = 0;
         // A peer that lives has answered by then.
-        let fences_from = clock::now().plus(timing(self.config.quorum.timing).suspicion);
+        let fences_from = clock::now().plus(timing(self.settings.config().quorum.timing).suspicion);
         loop {
             let last = ending.load(Ordering::Acquire);
             // One that cannot be looked at may hold a hook `fence`.
             let found = std::fs::metadata(&directory).map_err(|error| error.kind());
             if found.map_or_else(|kind| kind == io::ErrorKind::NotFound, |it| !it.is_dir()) {
                 observer = None;
-                self.note_installed(Installed::default());
+                note_installed(&self.board, &self.quorum, Installed::default());
                 // Without hooks no call is ever due.
                 queues.progress.seen.store(u64::MAX, Ordering::Release);
             } else {
-                self.note_installed(Installed::within(&directory));
+                note_installed(&self.board, &self.quorum, Installed::within(&directory));
                 // Read before the status: a change in between is only seen twice.
                 seen = self.board.read(|board| board.generation);
-                let status = Arc::new(Source::status(self.as_ref()));
-                self.ask_pre_promote(&status);
+                let status = Arc::new(self.reporter.status(None));
+                self.pre_promote.ask_pre_promote(&status);
                 if clock::now() >= fences_from {
-                    self.look_at_fence(&status);
+                    self.fencer.look_at_fence(&status);
                 }
                 let observer = observer.get_or_insert_with(Observer::default);
                 for call in observer.look(clock::now(), &status) {
@@ -305,6 +305,17 @@ impl Node {
                 (changed || ending.load(Ordering::Acquire)).then_some(())
             });
         }
+    }
+}
+
+/// Tells the controller and the board which of the hooks that may say no are there, if that has changed.
+fn note_installed(board: &Board, quorum: &QuorumHandle, installed: Installed) {
+    if board.read(|board| board.hooks.installed) != installed {
+        quorum.tell(Input::Asks(installed.pre_promote));
+        board.update(|board| {
+            board.hooks.installed = installed;
+            board.end_void_debts();
+        });
     }
 }
 

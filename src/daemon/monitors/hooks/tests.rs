@@ -3,8 +3,9 @@ use std::time::Duration;
 
 use replicator::types::{Instant, ReplicationState, Role};
 
-use super::triggers::{Call, Hook, Observer};
+use super::triggers::{Call, Observer};
 use super::*;
+use crate::daemon::hooks::Hook;
 use crate::daemon::report::status::tests::of_a_serving_primary;
 use crate::test_dir::TestDir;
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 use replicator::admin::{ResourceStatus, Status};
 use replicator::types::{Instant, ReplicationState, Role};
 
-use super::super::problems::{Problems, Settling};
+use crate::daemon::hooks::Hook;
+use crate::daemon::monitors::problems::{Problems, Settling};
 
 /// A resync has to last this long before a hook is called: every change of roles has one of milliseconds.
 const RESYNC_LASTS: Duration = Duration::from_secs(1);
@@ -21,47 +22,6 @@ const ROLE_SETTLES: Duration = Duration::from_secs(10);
 /// How long the lease of a Primary must be over before `post-demote` is called. After a short pause of the host it is
 /// back at once, and a service would be stopped for nothing. With the default timing the peer takes over later.
 const LEASE_RETURNS_WITHIN: Duration = Duration::from_millis(250);
-
-/// The events that have a hook. The hook's file has the name of the event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Hook {
-    /// This node serves the resource.
-    PostPromote,
-    /// This node does not serve the resource any more.
-    PostDemote,
-    /// A resync began, this node being source or target.
-    ResyncStart,
-    /// The resync ended, complete or not.
-    ResyncDone,
-    /// A problem that `status` shows has lasted for a while, has become another one, or is over.
-    Problem,
-}
-
-impl Hook {
-    pub(super) const ALL: [Self; 5] = [
-        Self::PostPromote,
-        Self::PostDemote,
-        Self::ResyncStart,
-        Self::ResyncDone,
-        Self::Problem,
-    ];
-
-    /// Whether scripts use it to follow the resource's role, for instance with an IP address.
-    pub(super) fn is_of_roles(self) -> bool {
-        matches!(self, Self::PostPromote | Self::PostDemote)
-    }
-
-    /// Name of its file.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::PostPromote => "post-promote",
-            Self::PostDemote => "post-demote",
-            Self::ResyncStart => "resync-start",
-            Self::ResyncDone => "resync-done",
-            Self::Problem => "problem",
-        }
-    }
-}
 
 /// One call.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,4 +1,4 @@
-//! The thread that pings the addresses of `[quorum] ping`. It puts the results on the board; the placement draws
+//! The monitor that pings the addresses of `[quorum] ping`. It puts the results on the board; the placement draws
 //! conclusions from them.
 
 mod echo;
@@ -15,44 +15,62 @@ use replicator::io::clock;
 use replicator::types::Instant;
 use ring::rand::{SecureRandom, SystemRandom};
 
+use super::scheduler::Monitor;
 use crate::controller::reach::{ROUND, Seen, Target};
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 use echo::{Echo, Token};
 
-/// Starts the thread, if there is anything to ping. It ends when the node stops, which does not wait for it.
-pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
-    let addresses = &node.config.quorum.ping;
-    if addresses.is_empty() {
-        return Ok(());
-    }
-    let mut watch = match Watch::new(addresses) {
-        Ok(watch) => watch,
-        Err(error) => {
-            tracing::warn!(
-                %error,
-                "the addresses of `ping` cannot be pinged, so they are ignored: the daemon needs CAP_NET_RAW, or a \
-                 group within net.ipv4.ping_group_range"
-            );
-            return Ok(());
+/// Pings all addresses once in each round.
+pub(crate) struct PingMonitor {
+    board: Board,
+    watch: Watch,
+    /// What is left of the last round.
+    rest: Duration,
+}
+
+impl PingMonitor {
+    /// `None` if there is nothing to ping, or this process may not.
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Option<Self> {
+        let addresses = &settings.config().quorum.ping;
+        if addresses.is_empty() {
+            return None;
         }
-    };
-    let node = Arc::clone(node);
-    let run = move || {
-        let mut rest = Duration::ZERO;
-        while node
-            .board
-            .wait(rest, |board| board.stopping.then_some(()))
-            .is_none()
-        {
-            let begin = clock::now();
-            if watch.round(begin) {
-                watch.tell(&node);
+        let watch = match Watch::new(addresses) {
+            Ok(watch) => watch,
+            Err(error) => {
+                tracing::warn!(
+                    %error,
+                    "the addresses of `ping` cannot be pinged, so they are ignored: the daemon needs CAP_NET_RAW, or a \
+                         group within net.ipv4.ping_group_range"
+                );
+                return None;
             }
-            rest = ROUND.saturating_sub(clock::now().since(begin));
+        };
+        Some(Self {
+            board: board.clone(),
+            watch,
+            rest: Duration::ZERO,
+        })
+    }
+}
+
+impl Monitor for PingMonitor {
+    fn name(&self) -> &'static str {
+        "ping"
+    }
+
+    fn interval(&self) -> Duration {
+        self.rest
+    }
+
+    fn run(&mut self) {
+        let begin = clock::now();
+        if self.watch.round(begin) {
+            self.watch.tell(&self.board);
         }
-    };
-    spawn_named("ping", STACK_LEN, run).map(drop)
+        self.rest = ROUND.saturating_sub(clock::now().since(begin));
+    }
 }
 
 struct Watch {
@@ -136,7 +154,7 @@ impl Watch {
         }
     }
 
-    fn tell(&self, node: &Node) {
+    fn tell(&self, board: &Board) {
         let now = clock::now();
         for seen in self.targets.iter().filter_map(|it| it.seen(now)) {
             let address = seen.address;
@@ -145,8 +163,7 @@ impl Watch {
                 false => tracing::warn!("{address} of `ping` does not answer"),
             }
         }
-        node.board
-            .update(|board| board.reach.clone_from(&self.targets));
+        board.update(|board| board.reach.clone_from(&self.targets));
     }
 }
 

@@ -11,14 +11,19 @@ use replicator::io::clock;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, ResourceId};
 
-use super::facts;
+use super::{Placer, facts};
 use crate::config::{GuestConfig, ResourceConfig};
 use crate::controller::placement::{Facts, Placement, Wish};
+use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::os::log::message_ids;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::decisions::note_history;
+use crate::daemon::report::errors::names_of;
 use crate::daemon::report::refusals::Names;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::{BoardState, WayBackShown};
+use crate::daemon::state::board::{Board, BoardState, WayBackShown};
+use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas::serves;
+use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::ShardSnapshot;
 use crate::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
 
@@ -51,21 +56,33 @@ struct Seen {
     said: Option<(Instant, PeerSays)>,
 }
 
-impl Node {
+impl Placer<'_> {
     /// Remembers which guests run here and which could not be started, and moves a resource back if it is time.
     pub(super) fn look_at_guests(&self, placement: &mut Placement, trials: &mut Trials) {
-        for resource in self.resources.all() {
+        for resource in self.settings.resources().all() {
             let starts = |it: &GuestConfig| it.start_on_failover;
             if !resource.guest.as_ref().is_some_and(starts) {
                 continue;
             }
             let seen = trials.0.entry(resource.id()).or_default();
-            let Some(why) = self.note_attempt(&resource, seen) else {
-                self.show_way_back(&resource, None);
+            let Some(why) = note_attempt(self.board, self.placement_file, &resource, seen) else {
+                show_way_back(self.board, &resource, None);
                 continue;
             };
-            let obstacle = self.obstacle(&resource, placement, seen);
-            self.show_way_back(&resource, tell(obstacle.as_ref(), &self.names(&resource)));
+            let obstacle = obstacle(
+                self.settings,
+                self.board,
+                self.peers,
+                self.placement_file,
+                &resource,
+                placement,
+                seen,
+            );
+            show_way_back(
+                self.board,
+                &resource,
+                tell(obstacle.as_ref(), &names_of(self.settings, &resource)),
+            );
             if obstacle.is_none() {
                 seen.said = None;
                 self.give_back(&resource, placement, &why);
@@ -73,111 +90,9 @@ impl Node {
         }
     }
 
-    /// Records how far the guest is. Returns why it was given up here, if it was.
-    fn note_attempt(&self, resource: &ResourceConfig, seen: &mut Seen) -> Option<String> {
-        let id = resource.id();
-        let old = self.placement.trial(&resource.name);
-        let now = clock::now();
-        let (look, past_mirror, is_used) = self.board.read(|board| {
-            let known = board.resources.get(&id);
-            let shown = known.and_then(|it| it.guest.shown.as_ref());
-            (
-                attempt(board, resource, seen, now),
-                shown.is_some_and(|it| it.past_mirror),
-                is_used(board, resource),
-            )
-        });
-        let is_given_up = matches!(look, Some((_, Attempt::GivenUp(_))));
-        seen.used = match is_given_up && is_used {
-            true => seen.used.saturating_add(1),
-            false => 0,
-        };
-        let mut trial = match &look {
-            Some((taken, attempt)) => {
-                let arrived = *taken > core::mem::replace(&mut seen.taken, *taken);
-                remember(&old, arrived, attempt, past_mirror)
-            }
-            None => old.clone(),
-        };
-        // Somebody restores or repairs the guest. What follows is for that operator to decide, also between two
-        // steps of the work.
-        trial.came &= seen.used < LOOKS_IN_HAND;
-        if trial != old {
-            self.placement.note_trial(&resource.name, &trial);
-        }
-        let shown = |board: &BoardState| {
-            let known = board.resources.get(&id);
-            known.is_some_and(|it| it.guest.trial.as_ref() == Some(&trial))
-        };
-        if !self.board.read(shown) {
-            let trial = trial.clone();
-            self.board
-                .update(|board| board.resource(id).guest.trial = Some(trial));
-        }
-        match look {
-            Some((_, Attempt::GivenUp(why))) => Some(why),
-            _ => {
-                seen.said = None;
-                None
-            }
-        }
-    }
-
-    /// What keeps the resource here. The other node is asked only if nothing else does.
-    fn obstacle(
-        &self,
-        resource: &ResourceConfig,
-        placement: &Placement,
-        seen: &mut Seen,
-    ) -> Option<Obstacle> {
-        let said = |seen: &Seen| seen.said.as_ref().map(|(_, said)| said.clone());
-        let way = self.way_back(resource, placement, false);
-        let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
-        let alone = WayBack {
-            peer: PeerSays::Takes,
-            ..way.clone()
-        };
-        if alone.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
-            let status = self.ask_peer(Some(&resource.name));
-            let peer = self.config.node_name(self.node.peer());
-            let says = status.map_or(PeerSays::Nothing, |it| says(&it, peer));
-            seen.said = Some((clock::now(), says));
-        }
-        let peer = said(seen).unwrap_or(PeerSays::Nothing);
-        WayBack { peer, ..way }.obstacle()
-    }
-
-    /// What this node knows about a way back. `own`: the move under way asks this, and its own effects do not
-    /// count.
-    fn way_back(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> WayBack {
-        let wish = self.wish(resource);
-        let (facts, is_used) = self
-            .board
-            .read(|board| (facts(board, resource, false, own), is_used(board, resource)));
-        let now = clock::now();
-        let moves = Facts {
-            guest_idle: false,
-            ..facts.clone()
-        };
-        // Whether only an operator may decide is a separate fact (`manual`).
-        let always = Wish {
-            manual: false,
-            ..wish
-        };
-        WayBack {
-            came: self.placement.trial(&resource.name).came,
-            manual: wish.manual,
-            still: facts.maintenance,
-            lossy: facts.lossy,
-            peer_ready: facts.peer_well_since.is_some() && facts.blocker.is_none(),
-            paused: is_used || !placement.may_return(resource.id(), &always, &moves, now),
-            peer: PeerSays::Nothing,
-        }
-    }
-
     fn give_back(&self, resource: &ResourceConfig, placement: &mut Placement, why: &str) {
         let name = &resource.name;
-        let (here, peer) = (self.name(), self.config.node_name(self.node.peer()));
+        let (here, peer) = (self.settings.name(), self.settings.peer_name());
         let domain = resource.guest.as_ref().map_or("", |it| it.domain.as_str());
         let message_id = message_ids::PLACEMENT;
         tracing::warn!(
@@ -187,7 +102,13 @@ impl Node {
         );
         // Somebody may have fixed the cause, and be starting the guest right now.
         let outcome = self.move_over(Stop::KeptOff, resource, placement, |placement| {
-            self.check_still_off(resource, placement)
+            check_still_off(
+                self.settings,
+                self.board,
+                self.placement_file,
+                resource,
+                placement,
+            )
         });
         let text = match &outcome {
             Ok(Response::Done { message, .. }) => {
@@ -197,56 +118,166 @@ impl Node {
             Err(report) => format!("did not go back to {peer}, {}: {}", report.id, report.why),
         };
         tracing::warn!(message_id, resource = name, "{text}");
-        self.note_history(resource.id(), "guest", None, Some(here.to_owned()), text);
+        note_history(
+            self.settings,
+            self.history,
+            resource.id(),
+            "guest",
+            None,
+            Some(here.to_owned()),
+            text,
+        );
     }
+}
 
-    /// Records that the resource left by order. `ran`: its guest ran here until then.
-    pub(crate) fn note_left(&self, resource: &ResourceConfig, ran: bool) {
-        if resource.guest.is_none() {
-            return;
+/// Records how far the guest is. Returns why it was given up here, if it was.
+fn note_attempt(
+    board: &Board,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    seen: &mut Seen,
+) -> Option<String> {
+    let id = resource.id();
+    let old = placement_file.trial(&resource.name);
+    let now = clock::now();
+    let (look, past_mirror, is_used) = board.read(|board| {
+        let known = board.resources.get(&id);
+        let shown = known.and_then(|it| it.guest.shown.as_ref());
+        (
+            attempt(board, resource, seen, now),
+            shown.is_some_and(|it| it.past_mirror),
+            is_used(board, resource),
+        )
+    });
+    let is_given_up = matches!(look, Some((_, Attempt::GivenUp(_))));
+    seen.used = match is_given_up && is_used {
+        true => seen.used.saturating_add(1),
+        false => 0,
+    };
+    let mut trial = match &look {
+        Some((taken, attempt)) => {
+            let arrived = *taken > core::mem::replace(&mut seen.taken, *taken);
+            remember(&old, arrived, attempt, past_mirror)
         }
-        let trial = Trial {
-            ran,
-            ..self.placement.trial(&resource.name)
-        };
-        self.placement.note_trial(&resource.name, &trial);
-        self.board
-            .update(|board| board.resource(resource.id()).guest.trial = Some(trial));
+        None => old.clone(),
+    };
+    // Somebody restores or repairs the guest. What follows is for that operator to decide, also between two
+    // steps of the work.
+    trial.came &= seen.used < LOOKS_IN_HAND;
+    if trial != old {
+        placement_file.note_trial(&resource.name, &trial);
     }
-
-    /// Checks again right before the step that cannot be undone: somebody may be working on the guest.
-    fn check_still_off(
-        &self,
-        resource: &ResourceConfig,
-        placement: &Placement,
-    ) -> Result<(), ErrorReport> {
-        let given_up = self.board.read(|board| {
-            let look = attempt(board, resource, &mut Seen::default(), clock::now());
-            matches!(look, Some((_, Attempt::GivenUp(_)))) && !board.stopping
-        });
-        let way = WayBack {
-            peer: PeerSays::Takes,
-            ..self.way_back(resource, placement, true)
-        };
-        if given_up && way.obstacle().is_none() {
-            return Ok(());
-        }
-        let what = format!("{} stays on {}", resource.name, self.name());
-        let why = "the situation changed while the move was being prepared";
-        Err(ErrorReport::new(ErrorId::Busy, what, why))
+    let shown = |board: &BoardState| {
+        let known = board.resources.get(&id);
+        known.is_some_and(|it| it.guest.trial.as_ref() == Some(&trial))
+    };
+    if !board.read(shown) {
+        let trial = trial.clone();
+        board.update(|board| board.resource(id).guest.trial = Some(trial));
     }
-
-    /// Puts the way back on the board, if it is news.
-    fn show_way_back(&self, resource: &ResourceConfig, fresh: Option<WayBackShown>) {
-        let id = resource.id();
-        let is_news = self.board.read(|board| {
-            let known = board.resources.get(&id);
-            known.and_then(|it| it.guest.way_back.as_ref()) != fresh.as_ref()
-        });
-        if is_news {
-            self.board
-                .update(|board| board.resource(id).guest.way_back = fresh);
+    match look {
+        Some((_, Attempt::GivenUp(why))) => Some(why),
+        _ => {
+            seen.said = None;
+            None
         }
+    }
+}
+
+/// What keeps the resource here. The other node is asked only if nothing else does.
+fn obstacle(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    placement: &Placement,
+    seen: &mut Seen,
+) -> Option<Obstacle> {
+    let said = |seen: &Seen| seen.said.as_ref().map(|(_, said)| said.clone());
+    let way = way_back(settings, board, placement_file, resource, placement, false);
+    let is_due = |(at, _): &(Instant, PeerSays)| clock::now().since(*at) >= ASK_EVERY;
+    let alone = WayBack {
+        peer: PeerSays::Takes,
+        ..way.clone()
+    };
+    if alone.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
+        let status = peers.peer_status(Some(&resource.name));
+        let peer = settings.peer_name();
+        let says = status.map_or(PeerSays::Nothing, |it| says(&it, peer));
+        seen.said = Some((clock::now(), says));
+    }
+    let peer = said(seen).unwrap_or(PeerSays::Nothing);
+    WayBack { peer, ..way }.obstacle()
+}
+
+/// What this node knows about a way back. `own`: the move under way asks this, and its own effects do not
+/// count.
+fn way_back(
+    settings: &Settings,
+    board: &Board,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    placement: &Placement,
+    own: bool,
+) -> WayBack {
+    let wish = wish_of(settings, resource);
+    let (facts, is_used) =
+        board.read(|board| (facts(board, resource, false, own), is_used(board, resource)));
+    let now = clock::now();
+    let moves = Facts {
+        guest_idle: false,
+        ..facts.clone()
+    };
+    // Whether only an operator may decide is a separate fact (`manual`).
+    let always = Wish {
+        manual: false,
+        ..wish
+    };
+    WayBack {
+        came: placement_file.trial(&resource.name).came,
+        manual: wish.manual,
+        still: facts.maintenance,
+        lossy: facts.lossy,
+        peer_ready: facts.peer_well_since.is_some() && facts.blocker.is_none(),
+        paused: is_used || !placement.may_return(resource.id(), &always, &moves, now),
+        peer: PeerSays::Nothing,
+    }
+}
+
+/// Checks again right before the step that cannot be undone: somebody may be working on the guest.
+fn check_still_off(
+    settings: &Settings,
+    board: &Board,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    placement: &Placement,
+) -> Result<(), ErrorReport> {
+    let given_up = board.read(|board| {
+        let look = attempt(board, resource, &mut Seen::default(), clock::now());
+        matches!(look, Some((_, Attempt::GivenUp(_)))) && !board.stopping
+    });
+    let way = WayBack {
+        peer: PeerSays::Takes,
+        ..way_back(settings, board, placement_file, resource, placement, true)
+    };
+    if given_up && way.obstacle().is_none() {
+        return Ok(());
+    }
+    let what = format!("{} stays on {}", resource.name, settings.name());
+    let why = "the situation changed while the move was being prepared";
+    Err(ErrorReport::new(ErrorId::Busy, what, why))
+}
+
+/// Puts the way back on the board, if it is news.
+fn show_way_back(board: &Board, resource: &ResourceConfig, fresh: Option<WayBackShown>) {
+    let id = resource.id();
+    let is_news = board.read(|board| {
+        let known = board.resources.get(&id);
+        known.and_then(|it| it.guest.way_back.as_ref()) != fresh.as_ref()
+    });
+    if is_news {
+        board.update(|board| board.resource(id).guest.way_back = fresh);
     }
 }
 

@@ -1,42 +1,42 @@
-//! The thread that moves resources back to their preferred nodes, and the orders by hand that override a
-//! preference.
+//! The monitor that moves resources back to their preferred nodes.
 //!
 //! It decides nothing: [`Placement`] judges facts from the board, and what it wishes is ordered as an operator
-//! would order `move`. If this thread ends or hangs, nothing goes back.
+//! would order `move`. While a pass hangs, nothing goes back.
 
 mod failback;
 mod failed_start;
 mod network_loss;
-mod newer_there;
+pub(crate) mod newer_there;
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, PlacementStatus, Response, Status, Verb};
+use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::engine::{Equality, Snapshot};
 use replicator::io::clock;
-use replicator::types::{Failback, Failover};
 
 use super::ping;
+use super::scheduler::Monitor;
 use crate::config::ResourceConfig;
-use crate::controller::placement::{
-    Away, Busy, Clocks, Ended, Facts, Placement, PlacementState, Wish,
-};
+use crate::controller::placement::{Away, Busy, Clocks, Ended, Facts, Placement, PlacementState};
 use crate::controller::reach::may_go_back;
+use crate::daemon::commands::Outcome;
+use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::progress::{Nobody, Voice};
-use crate::daemon::commands::{LONGEST_ORDER, Outcome};
-use crate::daemon::net::request::Asker;
+use crate::daemon::commands::resource::idle_clients::idle_clients;
+use crate::daemon::commands::role::manual_placement::{reached, wish_of};
+use crate::daemon::commands::role::move_resource::Mover;
 use crate::daemon::os::log::message_ids;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::report::errors::directory_refusal;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::placement;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::{BoardState, GuestShown, PlacementShown, ResourceBoard};
-use crate::daemon::state::placement::{Chosen, Mark};
+use crate::daemon::state::board::{Board, BoardState, GuestShown, PlacementShown, ResourceBoard};
+use crate::daemon::state::history::History;
+use crate::daemon::state::placement::{Chosen, PlacementFile};
 use crate::daemon::state::replicas::{self, serves};
+use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
-use crate::guests::{Stop, Trial};
+use crate::guests::Stop;
 use failed_start::Trials;
 use network_loss::Loss;
 
@@ -46,45 +46,84 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// `status` corrects the remaining time only when it is off by more than this.
 const SHOWN_SLACK: Duration = Duration::from_secs(2);
 
-/// How long to wait for an answer of the preferred node. No other question is asked meanwhile.
-const ASK_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// How long an order by hand may take to appear on the board after it was answered.
-const SETTLE: Duration = Duration::from_secs(5);
-
 /// A wall clock before this date, 2023-11-14, was never set, so nothing is corrected by it.
 const CLOCK_MIN: u64 = 1_700_000_000;
 
-/// Starts the thread. It ends when the node stops, which does not wait for it: it may be waiting for a guest or for
-/// another host.
-pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
-    let node = Arc::clone(node);
-    let run = move || {
+/// Fails resources back, and moves them away from a host on which their guests cannot run or be reached.
+pub(crate) struct PlacementMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    peers: Arc<PeerClient>,
+    mover: Arc<Mover>,
+    history: Arc<History>,
+    placement_file: Arc<PlacementFile>,
+    placement: Placement,
+    loss: Loss,
+    trials: Trials,
+}
+
+impl PlacementMonitor {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        peers: &Arc<PeerClient>,
+        mover: &Arc<Mover>,
+        history: &Arc<History>,
+        placement_file: &Arc<PlacementFile>,
+    ) -> Self {
         let mut placement = Placement::default();
-        let mut loss = Loss::default();
-        let mut trials = Trials::default();
-        for resource in node.resources.all() {
-            node.mend_clock(&resource, &mut placement, clocks());
-            for unix_seconds in node.placement.went(&resource.name) {
+        for resource in settings.resources().all() {
+            mend_clock(placement_file, &resource, &mut placement, clocks());
+            for unix_seconds in placement_file.went(&resource.name) {
                 placement.remember(resource.id(), unix_seconds);
             }
         }
-        while node
-            .board
-            .wait(LOOK_EVERY, |board| board.stopping.then_some(()))
-            .is_none()
-        {
-            node.look_at_guests(&mut placement, &mut trials);
-            node.look_at_network(&mut placement, &mut loss);
-            let next = node.look_at_places(&mut placement);
-            // A failback waits for its guest to shut down, which may take minutes. Guests that are off already, and
-            // only have to start on the other node, must not wait for that.
-            if let Some(resource) = next.filter(|_| !loss.is_leaving()) {
-                node.go_back(&resource, &mut placement);
-            }
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            peers: Arc::clone(peers),
+            mover: Arc::clone(mover),
+            history: Arc::clone(history),
+            placement_file: Arc::clone(placement_file),
+            placement,
+            loss: Loss::default(),
+            trials: Trials::default(),
         }
-    };
-    spawn_named("placement", STACK_LEN, run).map(drop)
+    }
+}
+
+impl Monitor for PlacementMonitor {
+    fn name(&self) -> &'static str {
+        "placement"
+    }
+
+    fn interval(&self) -> Duration {
+        LOOK_EVERY
+    }
+
+    fn run(&mut self) {
+        let placer = Placer {
+            settings: &self.settings,
+            board: &self.board,
+            peers: &self.peers,
+            mover: &self.mover,
+            history: &self.history,
+            placement_file: &self.placement_file,
+        };
+        placer.look_at_guests(&mut self.placement, &mut self.trials);
+        placer.look_at_network(&mut self.placement, &mut self.loss);
+        let next = look_at_places(
+            &self.settings,
+            &self.board,
+            &self.placement_file,
+            &mut self.placement,
+        );
+        // A failback waits for its guest to shut down, which may take minutes. Guests that are off already, and
+        // only have to start on the other node, must not wait for that.
+        if let Some(resource) = next.filter(|_| !self.loss.is_leaving()) {
+            placer.go_back(&resource, &mut self.placement);
+        }
+    }
 }
 
 fn clocks() -> Clocks {
@@ -94,83 +133,22 @@ fn clocks() -> Clocks {
     }
 }
 
-impl Node {
-    /// Notes how each resource stands to its preferred node. Returns the one that should go back now.
-    fn look_at_places(&self, placement: &mut Placement) -> Option<Arc<ResourceConfig>> {
-        let resources = self.resources.all();
-        let mut due = Vec::new();
-        self.placement.forget_ended(clock::now());
-        // A failure is already in the log, and in the answer of the command that it concerns.
-        self.placement.write_again().ok();
-        for resource in &resources {
-            self.end_mark(resource);
-            let clocks = clocks();
-            self.mend_clock(resource, placement, clocks);
-            let (serves, went_late) = self
-                .board
-                .read(|board| (serves(board, resource), went_late(board, resource)));
-            if !serves {
-                placement.note_gone(resource.id());
-            }
-            placement.note_late(resource.id(), went_late, clocks.now);
-            let state = self.state_of(resource, placement, clocks, false);
-            if state == PlacementState::Due {
-                due.push((resource.id(), resource.priority));
-            }
-            self.show_place(resource, state, clocks);
-        }
-        let next = placement.next(due.into_iter(), clock::now());
-        resources.into_iter().find(|it| Some(it.id()) == next)
-    }
+/// Moves resources without a command.
+struct Placer<'a> {
+    settings: &'a Settings,
+    board: &'a Board,
+    peers: &'a PeerClient,
+    mover: &'a Mover,
+    history: &'a History,
+    placement_file: &'a PlacementFile,
+}
 
-    /// How the resource stands to its preferred node. `own`: a failback under way asks this, and its own effects do
-    /// not count.
-    fn state_of(
-        &self,
-        resource: &ResourceConfig,
-        placement: &mut Placement,
-        clocks: Clocks,
-        own: bool,
-    ) -> PlacementState {
-        let id = resource.id();
-        let wish = self.wish(resource);
-        placement.note_wish(id, &wish, clocks.now);
-        let mut facts = self.facts_of(resource, own);
-        // This runs every second, and other resources stay here in any case.
-        if resource.prefer == Some(self.node.peer()) {
-            self.count_idle_clients(resource, &mut facts);
-        }
-        placement.state(self.node, id, &wish, &facts, clocks)
-    }
-
-    /// The facts on the board: clients without a connection are not among them.
-    fn facts_of(&self, resource: &ResourceConfig, own: bool) -> Facts {
-        let by_hand = self.held_here(resource);
-        self.board
-            .read(|board| facts(board, resource, by_hand, own))
-    }
-
-    /// Adds clients without a connection: an idle guest would lose its disk.
-    fn count_idle_clients(&self, resource: &ResourceConfig, facts: &mut Facts) {
-        let is_free = facts.serves && facts.busy.is_none_or(Busy::may_be_interrupted);
-        if is_free && resource.guest.is_none() && !self.idle_clients(resource).is_empty() {
-            facts.busy = Some(Busy::Clients);
-        }
-    }
-
-    fn mend_clock(&self, resource: &ResourceConfig, placement: &mut Placement, clocks: Clocks) {
-        if clocks.unix_seconds >= CLOCK_MIN {
-            placement.note_clock(clocks.unix_seconds);
-            self.placement
-                .note_clock(&resource.name, clocks.unix_seconds);
-        }
-    }
-
+impl Placer<'_> {
     /// Asks the preferred node, then carries out the same order that an operator would give.
     fn go_back(&self, resource: &ResourceConfig, placement: &mut Placement) {
         let (id, name) = (resource.id(), &resource.name);
-        let peer = self.config.node_name(self.node.peer());
-        let away = self.ask_whether_away(resource);
+        let peer = self.settings.peer_name();
+        let away = ask_whether_away(self.settings, self.board, self.peers, resource);
         placement.note_peer(id, away, clock::now());
         if away.is_some() {
             return;
@@ -182,9 +160,16 @@ impl Node {
             "going back to {peer}, the preferred node"
         );
         // No operator ordered this, so a guest that cannot migrate is asked to shut down, and never killed.
-        let stop = self.migrate_or(Stop::Wished, resource);
+        let stop = migrate_or(self.board, Stop::Wished, resource);
         let outcome = self.move_over(stop, resource, placement, |placement| {
-            self.check_still_due(name, placement)
+            check_still_due(
+                self.settings,
+                self.board,
+                self.peers,
+                self.placement_file,
+                name,
+                placement,
+            )
         });
         let text = match &outcome {
             Ok(Response::Done { message, .. }) => {
@@ -197,8 +182,8 @@ impl Node {
             Ok(_) => tracing::info!(message_id, resource = name, "{text}"),
             Err(_) => tracing::warn!(message_id, resource = name, "{text}"),
         }
-        let by = Some(self.name().to_owned());
-        self.note_history(id, "failback", None, by, text);
+        let by = Some(self.settings.name().to_owned());
+        note_history(self.settings, self.history, id, "failback", None, by, text);
     }
 
     /// Moves the resource to the other node, as an operator would; `stop` says how its guest is stopped. `still` is
@@ -211,21 +196,23 @@ impl Node {
         still: impl FnOnce(&mut Placement) -> Result<(), ErrorReport>,
     ) -> Outcome {
         let (id, name) = (resource.id(), &resource.name);
-        let peer = self.config.node_name(self.node.peer());
+        let peer = self.settings.peer_name();
         let mut counted = false;
         let mut nobody = Nobody;
         let mut voice = Voice::new(&mut nobody);
         // Guests that shut down late wait for their turn.
         self.board.update(|board| board.moves = Some(id));
-        let outcome = self.move_stopping(stop, resource, peer, None, &mut voice, || {
-            still(placement)?;
-            let clocks = clocks();
-            counted = placement.begin(id, clocks);
-            if counted {
-                self.placement.note_went(name, clocks.unix_seconds);
-            }
-            Ok(())
-        });
+        let outcome = self
+            .mover
+            .move_stopping(stop, resource, peer, None, &mut voice, || {
+                still(placement)?;
+                let clocks = clocks();
+                counted = placement.begin(id, clocks);
+                if counted {
+                    self.placement_file.note_went(name, clocks.unix_seconds);
+                }
+                Ok(())
+            });
         self.board.update(|board| board.moves = None);
         let ended = match &outcome {
             Ok(Response::Done { changed: true, .. }) => Ended::Home,
@@ -240,289 +227,239 @@ impl Node {
         let clocks = clocks();
         placement.end(id, ended, clocks);
         if ended == (Ended::Asked { counts: true }) {
-            self.placement.note_went(name, clocks.unix_seconds);
+            self.placement_file.note_went(name, clocks.unix_seconds);
         }
         if counted && ended == Ended::Idle {
-            self.placement.forget_newest(name);
+            self.placement_file.forget_newest(name);
         }
         outcome
     }
+}
 
-    /// Checks again right before the step that cannot be undone. A guest may have taken a minute to stop, and
-    /// operators may have given orders meanwhile, here or there.
-    fn check_still_due(&self, name: &str, placement: &mut Placement) -> Result<(), ErrorReport> {
-        let stays = |why: String| {
-            let what = format!("{name} stays on {}", self.name());
-            Err(ErrorReport::new(ErrorId::Busy, what, why))
-        };
-        let Some(resource) = self.resources.named(name) else {
-            return stays("it is no longer configured".to_owned());
-        };
-        let away = self.ask_whether_away(&resource);
-        placement.note_peer(resource.id(), away, clock::now());
-        let state = self.state_of(&resource, placement, clocks(), true);
-        if self.board.read(|board| board.stopping) {
-            return stays("the daemon is stopping".to_owned());
+/// Notes how each resource stands to its preferred node. Returns the one that should go back now.
+fn look_at_places(
+    settings: &Settings,
+    board: &Board,
+    placement_file: &PlacementFile,
+    placement: &mut Placement,
+) -> Option<Arc<ResourceConfig>> {
+    let resources = settings.resources().all();
+    let mut due = Vec::new();
+    placement_file.forget_ended(clock::now());
+    // A failure is already in the log, and in the answer of the command that it concerns.
+    placement_file.write_again().ok();
+    for resource in &resources {
+        end_mark(settings, board, placement_file, resource);
+        let clocks = clocks();
+        mend_clock(placement_file, resource, placement, clocks);
+        let (serves, went_late) =
+            board.read(|board| (serves(board, resource), went_late(board, resource)));
+        if !serves {
+            placement.note_gone(resource.id());
         }
-        match (away, state) {
-            (None, PlacementState::Due) => Ok(()),
-            (_, state) => stays(format!(
-                "the situation changed while the move was being prepared: {}",
-                state.word()
-            )),
+        placement.note_late(resource.id(), went_late, clocks.now);
+        let state = state_of(
+            settings,
+            board,
+            placement_file,
+            resource,
+            placement,
+            clocks,
+            false,
+        );
+        if state == PlacementState::Due {
+            due.push((resource.id(), resource.priority));
         }
+        show_place(board, resource, state, clocks);
     }
+    let next = placement.next(due.into_iter(), clock::now());
+    resources.into_iter().find(|it| Some(it.id()) == next)
+}
 
-    /// Asks the peer, which is preferred, why it does not want the resource; `None` if it does. Only the peer knows
-    /// its operators' orders and its own file.
-    fn ask_whether_away(&self, resource: &ResourceConfig) -> Option<Away> {
-        let target = self.config.node_name(self.node.peer());
-        let Some(status) = self.ask_peer(Some(&resource.name)) else {
-            return Some(Away::Unknown);
-        };
-        let shown = status.resources.first();
-        let said = failback::Said {
-            standby: status.cluster.standby,
-            maintenance: status.cluster.maintenance || status.cluster.frozen,
-            prefer: shown.and_then(|it| it.prefer.as_deref()),
-            place: shown.and_then(|it| it.placement.as_ref()),
-            reaches_less: !may_go_back(
-                &self.reached(),
-                &ping::heard(&status.cluster.ping),
-                resource.hold_down,
-            ),
-        };
-        failback::away(&said, target, &placement::wish_text(&self.wish(resource)))
+/// How the resource stands to its preferred node. `own`: a failback under way asks this, and its own effects do
+/// not count.
+fn state_of(
+    settings: &Settings,
+    board: &Board,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    placement: &mut Placement,
+    clocks: Clocks,
+    own: bool,
+) -> PlacementState {
+    let id = resource.id();
+    let wish = wish_of(settings, resource);
+    placement.note_wish(id, &wish, clocks.now);
+    let mut facts = facts_of(board, placement_file, resource, own);
+    // This runs every second, and other resources stay here in any case.
+    if resource.prefer == Some(settings.peer()) {
+        count_idle_clients(settings, board, resource, &mut facts);
     }
+    placement.state(settings.node(), id, &wish, &facts, clocks)
+}
 
-    /// The peer's status, of one resource or of all. `None` if it does not answer in time.
-    pub(crate) fn ask_peer(&self, resource: Option<&str>) -> Option<Box<Status>> {
-        let verb = Verb::Status {
-            resource: resource.map(str::to_owned),
-        };
-        match self.ask_node(self.node.peer(), verb, ASK_TIMEOUT)? {
-            Response::Status(status) => Some(status),
-            _ => None,
-        }
-    }
+/// The facts on the board: clients without a connection are not among them.
+fn facts_of(
+    board: &Board,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    own: bool,
+) -> Facts {
+    let by_hand = held_here(placement_file, resource);
+    board.read(|board| facts(board, resource, by_hand, own))
+}
 
-    fn wish(&self, resource: &ResourceConfig) -> Wish {
-        Wish {
-            prefer: resource.prefer,
-            failback: resource.failback,
-            hold_down: resource.hold_down,
-            priority: resource.priority,
-            manual: self.configured(resource).failover == Failover::Manual,
-        }
-    }
-
-    /// Whether an operator chose this node although the other one is preferred, or may have.
-    fn held_here(&self, resource: &ResourceConfig) -> bool {
-        let mark = self.placement.mark(&resource.name);
-        mark.is_some_and(|mark| mark.chosen != Chosen::Away)
-    }
-
-    /// Ends an order by hand once the resource is back where it was sent away from, however it got there.
-    fn end_mark(&self, resource: &ResourceConfig) {
-        let name = &resource.name;
-        let Some(mark) = self.placement.mark(name) else {
-            return;
-        };
-        // Use only what was heard since the daemon started: a view that was read from the disk may be old.
-        let (here, there) = self.board.read(|board| {
-            let controller = board.controller_state(resource.id());
-            let primary = controller.and_then(|it| Some(it.view?.primary));
-            let here = controller.is_some_and(|it| it.activated);
-            let there = controller.is_some_and(|it| it.peer.is_some_and(|it| it.active));
-            (
-                here && primary == Some(self.node),
-                there && primary == Some(self.node.peer()),
-            )
-        });
-        let over = match mark.chosen {
-            Chosen::Away => here,
-            Chosen::Here => there,
-            Chosen::Unknown => false,
-        };
-        if over
-            && !self.placement.is_under_way(name, clock::now())
-            && let Err(error) = self.placement.end_mark(name)
-        {
-            tracing::warn!(%error, resource = name, "the end of an operator's choice of node cannot be recorded");
-        }
-    }
-
-    /// Puts the state on the board, if it is news.
-    fn show_place(&self, resource: &ResourceConfig, state: PlacementState, clocks: Clocks) {
-        let id = resource.id();
-        let fresh = PlacementShown {
-            state,
-            at: clocks.now,
-        };
-        let is_news = self.board.read(|board| {
-            let shown = board.resources.get(&id).and_then(|it| it.placement);
-            shown.is_none_or(|old| !old.still_tells(&fresh))
-        });
-        if is_news {
-            self.board
-                .update(|board| board.resource(id).placement = Some(fresh));
-        }
-    }
-
-    /// How the resource stands to its preferred node, for `status` and `why`.
-    pub(crate) fn place_of(&self, resource: &ResourceConfig) -> Option<PlacementStatus> {
-        let prefer = resource.prefer?;
-        let name = &resource.name;
-        let failed = self.placement.trial(name).failed;
-        let failed =
-            failed.map(|why| format!("{why}; once that is fixed, on that node: twinadm up {name}"));
-        let (shown, automation, can_start) = self.board.read(|board| {
-            let known = board.resources.get(&resource.id());
-            let guest = known.and_then(|it| it.guest.shown.as_ref());
-            (
-                known.and_then(|it| it.placement),
-                board.automation,
-                guest.is_some_and(|it| it.can_start),
-            )
-        });
-        let mark = self.placement.mark(&resource.name);
-        let went = self.placement.went(name);
-        Some(placement::tell(&placement::Told {
-            names: self.names(resource),
-            is_preferred: prefer == self.node,
-            mark: mark.as_ref(),
-            automation,
-            guest_fails: match resource.guest.is_some() && !can_start {
-                true => Some(placement::CANNOT_START),
-                false => failed.as_deref(),
-            },
-            went: &went,
-            failback: &placement::wish_text(&self.wish(resource)),
-            shown,
-            now: clock::now(),
-            unix_seconds: clocks().unix_seconds,
-        }))
-    }
-
-    // --- Orders by hand -----------------------------------------------------------------------
-
-    /// Records the choice of an order by hand against the preference, before it is carried out: it holds from now
-    /// on, whatever happens to this process. `None` for any other order.
-    pub(crate) fn begin_choice(&self, verb: &Verb, asker: Asker) -> Option<Choice> {
-        let (name, chosen) = match verb {
-            Verb::Move { resource, to, .. } => {
-                let to = self.config.node_id(to)?;
-                let chosen = match to == self.node {
-                    true => Chosen::Here,
-                    false => Chosen::Away,
-                };
-                (resource, (to.is_data()).then_some(chosen)?)
-            }
-            Verb::Primary { resource, .. } => (resource, Chosen::Here),
-            _ => return None,
-        };
-        let resource = self.resources.named(name)?;
-        let against = match chosen {
-            Chosen::Away => self.node,
-            Chosen::Here | Chosen::Unknown => self.node.peer(),
-        };
-        if resource.prefer != Some(against) {
-            return None;
-        }
-        let mark = Mark {
-            chosen,
-            unix_seconds: clock::unix_millis() / 1000,
-            by: self.asker_words(asker),
-        };
-        let before = self.placement.mark(name);
-        self.placement.begin(name, mark);
-        Some(Choice {
-            resource: name.clone(),
-            chosen,
-            is_new: before.is_none_or(|before| before.chosen != chosen),
-        })
-    }
-
-    /// Called when the order was answered. Its choice holds whatever the answer was: an order that timed out, or
-    /// whose client left, may have been carried out or still be. [`Self::end_mark`] forgets the choice if the
-    /// resource is on its preferred node after that.
-    pub(crate) fn end_choice(
-        &self,
-        choice: &Choice,
-        timeout: Option<Duration>,
-        outcome: &mut Outcome,
-    ) {
-        let name = &choice.resource;
-        let patience = match outcome {
-            Ok(_) => SETTLE,
-            Err(_) => timeout
-                .unwrap_or_default()
-                .max(LONGEST_ORDER)
-                .saturating_add(SETTLE),
-        };
-        self.placement.end(name, clock::now().plus(patience));
-        let Some(resource) = self.resources.named(name) else {
-            return;
-        };
-        let wish = self.wish(&resource);
-        let goes_back = wish.failback != Failback::Never && !wish.manual;
-        if let Ok(Response::Done { message, changed }) = outcome
-            && (*changed || choice.is_new)
-            && goes_back
-        {
-            // That the resource stays there is news, even if it was there already.
-            *changed = true;
-            let preferred = match choice.chosen {
-                Chosen::Away => self.node,
-                Chosen::Here | Chosen::Unknown => self.node.peer(),
-            };
-            let preferred = self.config.node_name(preferred);
-            let node = self.name();
-            *message += &format!(
-                "; it goes back to {preferred} automatically only after: twinadm up {name} --node {node}"
-            );
-            if let Err(error) = self.placement.write_again() {
-                *message += &format!(
-                    ", or if the daemon of {node} restarts before it can record this: {error}"
-                );
-            }
-        }
-    }
-
-    /// `up` ends an order by hand that overrides a preference. It also lets this node try the guest again that it
-    /// could not start, unless the resource is here now.
-    pub(crate) fn end_choice_by_up(&self, name: &str, outcome: &mut Outcome) {
-        let Ok(Response::Done { changed, message }) = outcome else {
-            return;
-        };
-        let trial = self.placement.trial(name);
-        let resource = self.resources.named(name);
-        let is_here = resource.is_some_and(|it| self.board.read(|board| serves(board, &it)));
-        if trial.failed.is_some() && !is_here {
-            let failed = None;
-            self.placement.note_trial(name, &Trial { failed, ..trial });
-            *changed = true;
-            *message += ", and its guest may be started here again";
-        }
-        match self.placement.clear(name) {
-            Ok(true) => {
-                *changed = true;
-                *message += ", and its preferred node counts again";
-            }
-            Ok(false) => {}
-            Err(error) => {
-                *outcome = Err(directory_refusal(&self.state_dir, &error));
-            }
-        }
+/// Adds clients without a connection: an idle guest would lose its disk.
+fn count_idle_clients(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    facts: &mut Facts,
+) {
+    let is_free = facts.serves && facts.busy.is_none_or(Busy::may_be_interrupted);
+    if is_free && resource.guest.is_none() && !idle_clients(settings, board, resource).is_empty() {
+        facts.busy = Some(Busy::Clients);
     }
 }
 
-/// An order by hand against a preference, while it is carried out.
-pub(crate) struct Choice {
-    resource: String,
-    chosen: Chosen,
-    /// Whether no earlier order had chosen the same.
-    is_new: bool,
+fn mend_clock(
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    placement: &mut Placement,
+    clocks: Clocks,
+) {
+    if clocks.unix_seconds >= CLOCK_MIN {
+        placement.note_clock(clocks.unix_seconds);
+        placement_file.note_clock(&resource.name, clocks.unix_seconds);
+    }
+}
+
+/// Checks again right before the step that cannot be undone. A guest may have taken a minute to stop, and
+/// operators may have given orders meanwhile, here or there.
+fn check_still_due(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    placement_file: &PlacementFile,
+    name: &str,
+    placement: &mut Placement,
+) -> Result<(), ErrorReport> {
+    let stays = |why: String| {
+        let what = format!("{name} stays on {}", settings.name());
+        Err(ErrorReport::new(ErrorId::Busy, what, why))
+    };
+    let Some(resource) = settings.resources().named(name) else {
+        return stays("it is no longer configured".to_owned());
+    };
+    let away = ask_whether_away(settings, board, peers, &resource);
+    placement.note_peer(resource.id(), away, clock::now());
+    let state = state_of(
+        settings,
+        board,
+        placement_file,
+        &resource,
+        placement,
+        clocks(),
+        true,
+    );
+    if board.read(|board| board.stopping) {
+        return stays("the daemon is stopping".to_owned());
+    }
+    match (away, state) {
+        (None, PlacementState::Due) => Ok(()),
+        (_, state) => stays(format!(
+            "the situation changed while the move was being prepared: {}",
+            state.word()
+        )),
+    }
+}
+
+/// Asks the peer, which is preferred, why it does not want the resource; `None` if it does. Only the peer knows
+/// its operators' orders and its own file.
+fn ask_whether_away(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    resource: &ResourceConfig,
+) -> Option<Away> {
+    let target = settings.peer_name();
+    let Some(status) = peers.peer_status(Some(&resource.name)) else {
+        return Some(Away::Unknown);
+    };
+    let shown = status.resources.first();
+    let said = failback::Said {
+        standby: status.cluster.standby,
+        maintenance: status.cluster.maintenance || status.cluster.frozen,
+        prefer: shown.and_then(|it| it.prefer.as_deref()),
+        place: shown.and_then(|it| it.placement.as_ref()),
+        reaches_less: !may_go_back(
+            &reached(board),
+            &ping::heard(&status.cluster.ping),
+            resource.hold_down,
+        ),
+    };
+    failback::away(
+        &said,
+        target,
+        &placement::wish_text(&wish_of(settings, resource)),
+    )
+}
+
+/// Whether an operator chose this node although the other one is preferred, or may have.
+fn held_here(placement_file: &PlacementFile, resource: &ResourceConfig) -> bool {
+    let mark = placement_file.mark(&resource.name);
+    mark.is_some_and(|mark| mark.chosen != Chosen::Away)
+}
+
+/// Ends an order by hand once the resource is back where it was sent away from, however it got there.
+fn end_mark(
+    settings: &Settings,
+    board: &Board,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+) {
+    let name = &resource.name;
+    let Some(mark) = placement_file.mark(name) else {
+        return;
+    };
+    // Use only what was heard since the daemon started: a view that was read from the disk may be old.
+    let (here, there) = board.read(|board| {
+        let controller = board.controller_state(resource.id());
+        let primary = controller.and_then(|it| Some(it.view?.primary));
+        let here = controller.is_some_and(|it| it.activated);
+        let there = controller.is_some_and(|it| it.peer.is_some_and(|it| it.active));
+        (
+            here && primary == Some(settings.node()),
+            there && primary == Some(settings.peer()),
+        )
+    });
+    let over = match mark.chosen {
+        Chosen::Away => here,
+        Chosen::Here => there,
+        Chosen::Unknown => false,
+    };
+    if over
+        && !placement_file.is_under_way(name, clock::now())
+        && let Err(error) = placement_file.end_mark(name)
+    {
+        tracing::warn!(%error, resource = name, "the end of an operator's choice of node cannot be recorded");
+    }
+}
+
+/// Puts the state on the board, if it is news.
+fn show_place(board: &Board, resource: &ResourceConfig, state: PlacementState, clocks: Clocks) {
+    let id = resource.id();
+    let fresh = PlacementShown {
+        state,
+        at: clocks.now,
+    };
+    let is_news = board.read(|board| {
+        let shown = board.resources.get(&id).and_then(|it| it.placement);
+        shown.is_none_or(|old| !old.still_tells(&fresh))
+    });
+    if is_news {
+        board.update(|board| board.resource(id).placement = Some(fresh));
+    }
 }
 
 /// Whether the guest shut down only after the order that had asked it to had given up.

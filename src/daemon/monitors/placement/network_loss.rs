@@ -13,16 +13,22 @@ use replicator::admin::{ErrorId, ErrorReport, GuestStatus, Response, Status};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
-use super::clocks;
+use super::{Placer, clocks, count_idle_clients, facts_of};
 use crate::config::ResourceConfig;
 use crate::controller::placement::{Ended, Placement};
-use crate::controller::reach::{Seen, is_reason_to_leave, lost};
-use crate::daemon::commands::guest::stop::{GuestStopped, time_to_stop};
+use crate::controller::reach::{is_reason_to_leave, lost};
+use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
 use crate::daemon::commands::progress::{Nobody, Voice};
+use crate::daemon::commands::role::manual_placement::{lost_addresses, reached, wish_of};
+use crate::daemon::commands::role::pre_promote::check_peer_agrees;
 use crate::daemon::monitors::ping;
 use crate::daemon::os::log::message_ids;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::decisions::note_history;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas::serves;
+use crate::daemon::state::settings::Settings;
 use crate::guests::Stop;
 
 /// How often the peer is asked what it reaches, while this node does not reach everything.
@@ -34,7 +40,7 @@ const GOING_MAX: usize = 16;
 
 /// What is remembered while this node does not reach everything.
 #[derive(Default)]
-pub(super) struct Loss<'a> {
+pub(super) struct Loss {
     /// When the peer was last asked.
     asked: Option<Instant>,
     /// Resources that were moved away since the network was last complete. If a guest did not start there, its
@@ -42,10 +48,10 @@ pub(super) struct Loss<'a> {
     /// lasts.
     left: BTreeSet<ResourceId>,
     /// Resources that leave as soon as their guests are off.
-    going: BTreeMap<ResourceId, Going<'a>>,
+    going: BTreeMap<ResourceId, Going>,
 }
 
-impl Loss<'_> {
+impl Loss {
     /// Whether guests were asked to shut down, and their resources have not left yet.
     pub(super) fn is_leaving(&self) -> bool {
         !self.going.is_empty()
@@ -53,49 +59,65 @@ impl Loss<'_> {
 }
 
 /// A resource whose guest was asked to shut down.
-struct Going<'a> {
+struct Going {
     /// Without this, a guest that is off starts here again.
-    stopped: GuestStopped<'a>,
+    stopped: GuestStopped,
     /// A guest that has not stopped by then hangs, and others have its turn.
     until: Instant,
 }
 
-impl Node {
-    /// Which of the addresses that both nodes ping this node reaches.
-    pub(super) fn reached(&self) -> Vec<Seen> {
-        let now = clock::now();
-        self.board.read(|board| {
-            let targets = board.reach.iter();
-            targets.filter_map(|it| it.seen(now)).collect()
-        })
-    }
-
+impl Placer<'_> {
     /// Moves resources away, if this host lost an address that the other one reaches: those whose guests are off.
-    pub(super) fn look_at_network<'a>(&'a self, placement: &mut Placement, loss: &mut Loss<'a>) {
-        let is_lost = || self.reached().iter().any(lost);
+    pub(super) fn look_at_network<'a>(&'a self, placement: &mut Placement, loss: &mut Loss) {
+        let is_lost = || reached(self.board).iter().any(lost);
         if !is_lost() {
             loss.left.clear();
             let all: Vec<_> = loss.going.keys().copied().collect();
             give_up(&mut loss.going, &all, placement);
             return;
         }
-        let mut resources = self.resources.all();
+        let mut resources = self.settings.resources().all();
         resources.sort_by_key(|it| (!placement.is_late(it.id()), it.priority));
         let now = clock::now();
         let stay = loss.going.iter().filter(|(id, going)| {
             let resource = resources.iter().find(|it| it.id() == **id);
             let hangs = now >= going.until && !going.stopped.is_over();
-            hangs || !resource.is_some_and(|it| self.may_leave(it, placement, true))
+            hangs
+                || !resource.is_some_and(|it| {
+                    may_leave(
+                        self.settings,
+                        self.board,
+                        self.placement_file,
+                        it,
+                        placement,
+                        true,
+                    )
+                })
         });
         let stay: Vec<_> = stay.map(|(id, _)| *id).collect();
         give_up(&mut loss.going, &stay, placement);
-        self.let_more_go(&resources, placement, loss);
+        let_more_go(
+            self.settings,
+            self.board,
+            self.peers,
+            self.placement_file,
+            &resources,
+            placement,
+            loss,
+        );
         for resource in &resources {
             let going = loss.going.get(&resource.id());
             // Each move takes a second or more, and the peer may fail meanwhile.
             if going.is_some_and(|it| it.stopped.is_over())
                 && is_lost()
-                && self.may_leave(resource, placement, true)
+                && may_leave(
+                    self.settings,
+                    self.board,
+                    self.placement_file,
+                    resource,
+                    placement,
+                    true,
+                )
                 && self.leave(resource, placement, loss)
             {
                 loss.left.insert(resource.id());
@@ -103,113 +125,26 @@ impl Node {
         }
     }
 
-    /// Asks the guests of further resources to shut down, in the given order, if the peer takes them.
-    fn let_more_go<'a>(
-        &'a self,
-        resources: &[Arc<ResourceConfig>],
-        placement: &Placement,
-        loss: &mut Loss<'a>,
-    ) {
-        // The peer says of each guest only whether it would fit there by itself.
-        let peer = self.config.node(self.node.peer());
-        let is_limited = peer.is_some_and(|it| it.guest_memory_bytes.is_some());
-        let at_once = if is_limited { 1 } else { GOING_MAX };
-        let room = at_once.saturating_sub(loss.going.len());
-        let is_early = loss
-            .asked
-            .is_some_and(|at| clock::now().since(at) < ASK_EVERY);
-        if room == 0 || is_early {
-            return;
-        }
-        let may_leave = |it: &&Arc<ResourceConfig>| {
-            !loss.going.contains_key(&it.id()) && self.may_leave(it, placement, false)
-        };
-        let mut next: Vec<_> = resources.iter().filter(may_leave).collect();
-        if next.is_empty() {
-            return;
-        }
-        let said = self.ask_peer(None);
-        next.retain(|it| {
-            let said = said.as_deref();
-            said.is_some_and(|said| self.peer_takes(it, said, loss))
-        });
-        // Before any guest is asked to shut down.
-        let agrees = |it: &&Arc<ResourceConfig>| {
-            self.check_peer_agrees(it, &mut Voice::new(&mut Nobody))
-                .is_ok()
-        };
-        let next: Vec<_> = next.into_iter().filter(agrees).take(room).collect();
-        if next.is_empty() {
-            loss.asked = Some(clock::now());
-        }
-        let (here, peer) = (self.name(), self.config.node_name(self.node.peer()));
-        let addresses = self.name_lost_addresses();
-        for resource in next {
-            tracing::warn!(
-                message_id = message_ids::PLACEMENT,
-                resource = resource.name,
-                "leaving for {peer}, which reaches addresses that {here} does not: {addresses}"
-            );
-            // Nobody reaches the guest here, so it has nothing to lose: it is stopped as by an operator's order.
-            let going = Going {
-                stopped: self.ask_guest(resource, Stop::Asked),
-                until: clock::now().plus(time_to_stop(resource)),
-            };
-            loss.going.insert(resource.id(), going);
-        }
-    }
-
-    /// The addresses that this node has reached, and reaches no more.
-    pub(crate) fn lost_addresses(&self) -> Vec<IpAddr> {
-        let seen = self.reached().into_iter();
-        seen.filter(lost).map(|it| it.address).collect()
-    }
-
-    fn name_lost_addresses(&self) -> String {
-        let addresses: Vec<_> = self
-            .lost_addresses()
-            .iter()
-            .map(IpAddr::to_string)
-            .collect();
-        addresses.join(", ")
-    }
-
-    /// Whether the resource may be moved away. `own`: a move under way asks this, and its own effects do not count.
-    fn may_leave(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> bool {
-        let mut facts = self.facts_of(resource, own);
-        self.count_idle_clients(resource, &mut facts);
-        placement.may_leave(resource.id(), &self.wish(resource), &facts, clocks())
-    }
-
-    /// Whether the peer reaches more than this node now, and would take the resource.
-    fn peer_takes(&self, resource: &ResourceConfig, said: &Status, loss: &Loss<'_>) -> bool {
-        let cluster = &said.cluster;
-        let is_away = cluster.standby || cluster.maintenance || cluster.frozen;
-        let shown = said.resources.iter().find(|it| it.name == resource.name);
-        let has_left = loss.left.contains(&resource.id());
-        let starts = |it: &GuestStatus| may_start(it, has_left);
-        let takes_guest =
-            resource.guest.is_none() || shown.and_then(|it| it.guest.as_ref()).is_some_and(starts);
-        !is_away && takes_guest && is_reason_to_leave(&self.reached(), &ping::heard(&cluster.ping))
-    }
-
     /// Moves the resource to the peer. Returns whether it left.
-    fn leave(
-        &self,
-        resource: &ResourceConfig,
-        placement: &mut Placement,
-        loss: &mut Loss<'_>,
-    ) -> bool {
+    fn leave(&self, resource: &ResourceConfig, placement: &mut Placement, loss: &mut Loss) -> bool {
         let (id, name) = (resource.id(), &resource.name);
-        let peer = self.config.node_name(self.node.peer());
-        let here = self.name();
-        let addresses = self.name_lost_addresses();
+        let peer = self.settings.peer_name();
+        let here = self.settings.name();
+        let addresses = name_lost_addresses(self.board);
         let message_id = message_ids::PLACEMENT;
         let going = loss.going.remove(&id);
         let outcome = self.move_over(Stop::Asked, resource, placement, |placement| {
             // By now the move itself keeps the guest off.
             drop(going);
-            self.check_still_leaves(name, placement, loss)
+            check_still_leaves(
+                self.settings,
+                self.board,
+                self.peers,
+                self.placement_file,
+                name,
+                placement,
+                loss,
+            )
         });
         let text = match &outcome {
             Ok(Response::Done { message, .. }) => {
@@ -224,33 +159,142 @@ impl Node {
             }
         };
         tracing::warn!(message_id, resource = name, "{text}");
-        self.note_history(id, "network", None, Some(here.to_owned()), text);
+        note_history(
+            self.settings,
+            self.history,
+            id,
+            "network",
+            None,
+            Some(here.to_owned()),
+            text,
+        );
         // A resource has left even if it was not seen to be served there.
         outcome.is_ok() || !self.board.read(|board| serves(board, resource))
     }
+}
 
-    /// Checks again right before the step that cannot be undone. A guest may have taken a minute to stop: the
-    /// network may be back, and operators may have given orders meanwhile, here or there.
-    fn check_still_leaves(
-        &self,
-        name: &str,
-        placement: &Placement,
-        loss: &Loss<'_>,
-    ) -> Result<(), ErrorReport> {
-        let resource = self.resources.named(name);
-        let still = resource.is_some_and(|it| {
-            let said = self.ask_peer(Some(name));
-            self.may_leave(&it, placement, true)
-                && said.is_some_and(|said| self.peer_takes(&it, &said, loss))
-                && !self.board.read(|board| board.stopping)
-        });
-        if still {
-            return Ok(());
-        }
-        let what = format!("{name} stays on {}", self.name());
-        let why = "the situation changed while the move was being prepared";
-        Err(ErrorReport::new(ErrorId::Busy, what, why))
+/// Asks the guests of further resources to shut down, in the given order, if the peer takes them.
+fn let_more_go<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    peers: &'a PeerClient,
+    placement_file: &'a PlacementFile,
+    resources: &[Arc<ResourceConfig>],
+    placement: &Placement,
+    loss: &mut Loss,
+) {
+    // The peer says of each guest only whether it would fit there by itself.
+    let peer = settings.config().node(settings.peer());
+    let is_limited = peer.is_some_and(|it| it.guest_memory_bytes.is_some());
+    let at_once = if is_limited { 1 } else { GOING_MAX };
+    let room = at_once.saturating_sub(loss.going.len());
+    let is_early = loss
+        .asked
+        .is_some_and(|at| clock::now().since(at) < ASK_EVERY);
+    if room == 0 || is_early {
+        return;
     }
+    let may_leave = |it: &&Arc<ResourceConfig>| {
+        !loss.going.contains_key(&it.id())
+            && may_leave(settings, board, placement_file, it, placement, false)
+    };
+    let mut next: Vec<_> = resources.iter().filter(may_leave).collect();
+    if next.is_empty() {
+        return;
+    }
+    let said = peers.peer_status(None);
+    next.retain(|it| {
+        let said = said.as_deref();
+        said.is_some_and(|said| peer_takes(board, it, said, loss))
+    });
+    // Before any guest is asked to shut down.
+    let agrees = |it: &&Arc<ResourceConfig>| {
+        check_peer_agrees(settings, board, peers, it, &mut Voice::new(&mut Nobody)).is_ok()
+    };
+    let next: Vec<_> = next.into_iter().filter(agrees).take(room).collect();
+    if next.is_empty() {
+        loss.asked = Some(clock::now());
+    }
+    let (here, peer) = (settings.name(), settings.peer_name());
+    let addresses = name_lost_addresses(board);
+    for resource in next {
+        tracing::warn!(
+            message_id = message_ids::PLACEMENT,
+            resource = resource.name,
+            "leaving for {peer}, which reaches addresses that {here} does not: {addresses}"
+        );
+        // Nobody reaches the guest here, so it has nothing to lose: it is stopped as by an operator's order.
+        let going = Going {
+            stopped: ask_guest(board, resource, Stop::Asked),
+            until: clock::now().plus(time_to_stop(resource)),
+        };
+        loss.going.insert(resource.id(), going);
+    }
+}
+
+fn name_lost_addresses(board: &Board) -> String {
+    let addresses: Vec<_> = lost_addresses(board)
+        .iter()
+        .map(IpAddr::to_string)
+        .collect();
+    addresses.join(", ")
+}
+
+/// Whether the resource may be moved away. `own`: a move under way asks this, and its own effects do not count.
+fn may_leave(
+    settings: &Settings,
+    board: &Board,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    placement: &Placement,
+    own: bool,
+) -> bool {
+    let mut facts = facts_of(board, placement_file, resource, own);
+    count_idle_clients(settings, board, resource, &mut facts);
+    placement.may_leave(
+        resource.id(),
+        &wish_of(settings, resource),
+        &facts,
+        clocks(),
+    )
+}
+
+/// Whether the peer reaches more than this node now, and would take the resource.
+fn peer_takes(board: &Board, resource: &ResourceConfig, said: &Status, loss: &Loss) -> bool {
+    let cluster = &said.cluster;
+    let is_away = cluster.standby || cluster.maintenance || cluster.frozen;
+    let shown = said.resources.iter().find(|it| it.name == resource.name);
+    let has_left = loss.left.contains(&resource.id());
+    let starts = |it: &GuestStatus| may_start(it, has_left);
+    let takes_guest =
+        resource.guest.is_none() || shown.and_then(|it| it.guest.as_ref()).is_some_and(starts);
+    !is_away && takes_guest && is_reason_to_leave(&reached(board), &ping::heard(&cluster.ping))
+}
+
+/// Checks again right before the step that cannot be undone. A guest may have taken a minute to stop: the
+/// network may be back, and operators may have given orders meanwhile, here or there.
+fn check_still_leaves(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    placement_file: &PlacementFile,
+    name: &str,
+    placement: &Placement,
+    loss: &Loss,
+) -> Result<(), ErrorReport> {
+    let resource = settings.resources().named(name);
+    let still = resource.is_some_and(|it| {
+        let said = peers.peer_status(Some(name));
+        may_leave(settings, board, placement_file, &it, placement, true)
+            && said.is_some_and(|said| peer_takes(board, &it, &said, loss))
+            && !board.read(|board| board.stopping)
+    });
+    if still {
+        return Ok(());
+    }
+    let what = format!("{name} stays on {}", settings.name());
+    let why = "the situation changed while the move was being prepared";
+    Err(ErrorReport::new(ErrorId::Busy, what, why))
 }
 
 /// Lets the resources `stay` after all. Their guests were asked to shut down for nothing, so they are not asked again

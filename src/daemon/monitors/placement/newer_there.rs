@@ -5,7 +5,11 @@ use replicator::admin::{GuestStatus, NEWEST_ELSEWHERE, Status};
 use replicator::types::Role;
 
 use crate::config::ResourceConfig;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::commands::role::move_resource::peer_claim;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::settings::Settings;
 use crate::guests::Trial;
 
 /// Where the newest data of a guest are.
@@ -46,56 +50,59 @@ fn is_blamed(trial: &Trial) -> bool {
     failed.is_some_and(|why| why.contains(NEWEST_ELSEWHERE))
 }
 
-impl Node {
-    /// Asks the peer, for the guests that it runs, where their newest data are.
-    pub(crate) fn look_for_newer_data(&self) {
-        let mut theirs = self.resources.all();
-        let is_there = |it: &ResourceConfig| self.peer_claim(it).is_some_and(|claim| claim.active);
-        theirs.retain(|it| it.guest.is_some() && is_there(it));
-        let Some(first) = theirs.first() else {
-            return;
-        };
-        let mut trials = theirs.iter().map(|it| self.placement.trial(&it.name));
-        let is_noted = !self.placement.newer_there().is_empty() || trials.any(|it| is_blamed(&it));
-        // The whole status of hundreds of resources costs much more.
-        let brief = || self.ask_peer(Some(&first.name));
-        if !is_noted && brief().is_none_or(|it| is_quiet(&it)) {
-            return;
-        }
-        let Some(status) = self.ask_peer(None) else {
-            return;
-        };
-        let peer = self.config.node_name(self.node.peer());
-        for resource in theirs {
-            let name = &resource.name;
-            let mut shown = status.resources.iter();
-            let shown = shown.find(|it| it.name == *name && it.role == Some(Role::Primary));
-            let guest = shown.and_then(|it| it.guest.as_ref());
-            match guest.and_then(|it| newest(it, peer)) {
-                Some(Newest::There(place)) => {
-                    let text = format!("its guest is not started here: {NEWEST_ELSEWHERE}{place}");
-                    if self.placement.newer_there().note(name, Some(place)) {
-                        tracing::warn!(resource = name, "{text}");
-                    }
+/// Asks the peer, for the guests that it runs, where their newest data are.
+pub(crate) fn look_for_newer_data(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    placement_file: &PlacementFile,
+) {
+    let mut theirs = settings.resources().all();
+    let is_there = |it: &ResourceConfig| peer_claim(board, it).is_some_and(|claim| claim.active);
+    theirs.retain(|it| it.guest.is_some() && is_there(it));
+    let Some(first) = theirs.first() else {
+        return;
+    };
+    let mut trials = theirs.iter().map(|it| placement_file.trial(&it.name));
+    let is_noted = !placement_file.newer_there().is_empty() || trials.any(|it| is_blamed(&it));
+    // The whole status of hundreds of resources costs much more.
+    let brief = || peers.peer_status(Some(&first.name));
+    if !is_noted && brief().is_none_or(|it| is_quiet(&it)) {
+        return;
+    }
+    let Some(status) = peers.peer_status(None) else {
+        return;
+    };
+    let peer = settings.peer_name();
+    for resource in theirs {
+        let name = &resource.name;
+        let mut shown = status.resources.iter();
+        let shown = shown.find(|it| it.name == *name && it.role == Some(Role::Primary));
+        let guest = shown.and_then(|it| it.guest.as_ref());
+        match guest.and_then(|it| newest(it, peer)) {
+            Some(Newest::There(place)) => {
+                let text = format!("its guest is not started here: {NEWEST_ELSEWHERE}{place}");
+                if placement_file.newer_there().note(name, Some(place)) {
+                    tracing::warn!(resource = name, "{text}");
                 }
-                Some(Newest::Mirrored) => {
-                    if self.placement.newer_there().note(name, None) {
-                        tracing::info!(resource = name, "its guest may be started here again");
-                    }
-                    self.forgive(name);
-                }
-                None => {}
             }
+            Some(Newest::Mirrored) => {
+                if placement_file.newer_there().note(name, None) {
+                    tracing::info!(resource = name, "its guest may be started here again");
+                }
+                forgive(placement_file, name);
+            }
+            None => {}
         }
     }
+}
 
-    /// Forgets that the guest was not started here because of newer data: that says nothing about this host.
-    fn forgive(&self, name: &str) {
-        let trial = self.placement.trial(name);
-        if is_blamed(&trial) {
-            let failed = None;
-            self.placement.note_trial(name, &Trial { failed, ..trial });
-        }
+/// Forgets that the guest was not started here because of newer data: that says nothing about this host.
+fn forgive(placement_file: &PlacementFile, name: &str) {
+    let trial = placement_file.trial(name);
+    if is_blamed(&trial) {
+        let failed = None;
+        placement_file.note_trial(name, &Trial { failed, ..trial });
     }
 }
 

@@ -1,9 +1,8 @@
 //! Reports problems that have lasted for a while, to the log and to hooks.
 
-mod self_check;
+pub(crate) mod self_check;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,44 +10,57 @@ use replicator::admin::{ErrorId, Problem, Status};
 use replicator::io::clock;
 use replicator::types::Instant;
 
+use super::scheduler::Monitor;
+use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::os::log::message_ids;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::report::metrics::Source;
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::Board;
 
 /// How long a problem must last, or be gone, before it is reported: a `move`, a restart and a short resync are not
 /// worth a page at night.
 const PROBLEM_LASTS: Duration = Duration::from_secs(3);
 
-/// How often the thread looks at the status, if anything changed: rarely enough to cost nothing with hundreds of
+/// How often the monitor looks at the status, if anything changed: rarely enough to cost nothing with hundreds of
 /// resources whose counters change all the time.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Starts the threads that check this host and log problems. They end when the node stops, which does not wait for
-/// them.
-pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
-    self_check::start(node)?;
-    let node = Arc::clone(node);
-    let run = move || {
-        let mut problems = ProblemLog::default();
-        let (mut seen, mut pause) = (0, LOOK_EVERY);
-        let stopping = |pause| {
-            node.board
-                .wait(pause, |board| board.stopping.then_some(()))
-                .is_some()
-        };
-        while !stopping(pause) {
-            let generation = node.board.read(|board| board.generation);
-            let now = clock::now();
-            if generation != seen || problems.next_deadline().is_some_and(|at| at <= now) {
-                seen = generation;
-                problems.log(now, &Source::status(&*node));
-            }
-            let next = problems.next_deadline().map(|at| at.since(clock::now()));
-            pause = next.map_or(LOOK_EVERY, |next| next.min(LOOK_EVERY));
+/// Logs problems that have lasted, and their ends.
+pub(crate) struct ProblemMonitor {
+    board: Board,
+    reporter: Arc<Reporter>,
+    problems: ProblemLog,
+    /// The generation of the board that was last examined.
+    seen: u64,
+}
+
+impl ProblemMonitor {
+    pub(crate) fn new(board: &Board, reporter: &Arc<Reporter>) -> Self {
+        Self {
+            board: board.clone(),
+            reporter: Arc::clone(reporter),
+            problems: ProblemLog::default(),
+            seen: 0,
         }
-    };
-    spawn_named("problems", STACK_LEN, run).map(drop)
+    }
+}
+
+impl Monitor for ProblemMonitor {
+    fn name(&self) -> &'static str {
+        "problems"
+    }
+
+    fn interval(&self) -> Duration {
+        let next = self.problems.next_deadline();
+        next.map_or(LOOK_EVERY, |at| at.since(clock::now()).min(LOOK_EVERY))
+    }
+
+    fn run(&mut self) {
+        let generation = self.board.read(|board| board.generation);
+        let now = clock::now();
+        if generation != self.seen || self.problems.next_deadline().is_some_and(|at| at <= now) {
+            self.seen = generation;
+            self.problems.log(now, &self.reporter.status(None));
+        }
+    }
 }
 
 /// Whether each problem was logged, by resource and id.

@@ -1,7 +1,7 @@
-//! The thread that looks after the replicas: which resyncs go on, and when replicas are compared automatically.
+//! The monitor that looks after the replicas: which resyncs go on, and when replicas are compared automatically.
 //!
 //! It decides nothing: [`Turns`] and [`Rounds`] judge facts from the board, and what they say is ordered as an
-//! operator would order it. If this thread ends or hangs, nothing is lost: resyncs go on as they were last ordered
+//! operator would order it. If a pass hangs, nothing is lost: resyncs go on as they were last ordered
 //! to, those that wait for their turn still wait, and nothing is compared.
 
 mod differences;
@@ -10,7 +10,6 @@ mod queue;
 mod verify_schedule;
 
 use std::cell::OnceCell;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,51 +22,97 @@ use self::differences::{Found, found_there, is_settled};
 use self::first_verify::Proofs;
 use self::queue::{Resync, Turns};
 use self::verify_schedule::{Looked, Rounds};
+use super::scheduler::Monitor;
 use crate::config::ResourceConfig;
-use crate::daemon::commands::resync::verify::Compare;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::commands::resync::control::resyncs_take_turns;
+use crate::daemon::commands::resync::verify::{Compare, found_by_peer, verify};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::status::{Moment, last_verify};
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::board::BoardState;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::granted_timing::Answered;
 use crate::daemon::state::replicas::{Copies, copies, is_target, learnt_at};
+use crate::daemon::state::settings::Settings;
 
 /// How often to check, if no resync begins or ends meanwhile.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Starts the thread. It ends when the node stops, which does not wait for it.
-pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
-    let node = Arc::clone(node);
-    let run = move || {
-        let (mut turns, mut rounds) = (Turns::default(), Rounds::default());
-        let mut proofs = Proofs::default();
-        let mut found = Found::open(&node.state_dir);
-        let mut answered = Answered::open(&node.state_dir, node.config.quorum.timing);
-        let begin = clock::now();
-        let mut known = 0;
-        loop {
-            let stopping = node.board.wait(LOOK_EVERY, |board| {
-                let news = targets(board) != known;
-                (board.stopping || news).then_some(board.stopping)
-            });
-            if stopping == Some(true) {
-                return;
-            }
-            known = node.board.read(targets);
-            answered.look(node.board.read(has_other_timing), clock::now().since(begin));
-            node.look_at_resyncs(&mut turns);
-            node.look_at_findings(&mut found);
-            node.look_at_rounds(&mut rounds, &mut proofs);
-        }
-    };
-    spawn_named("upkeep", STACK_LEN, run).map(drop)
+/// Schedules resyncs and verifies, and tracks the differences that were found.
+pub(crate) struct ResyncMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    shards: Arc<Shards>,
+    peers: Arc<PeerClient>,
+    turns: Turns,
+    rounds: Rounds,
+    proofs: Proofs,
+    found: Found,
+    answered: Answered,
+    begin: Instant,
+    /// How many resyncs had this node for their target at the last pass.
+    targets: usize,
 }
 
-/// Puts the differences found in earlier runs on the board, before the thread has started: the other node may be
+impl ResyncMonitor {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        shards: &Arc<Shards>,
+        peers: &Arc<PeerClient>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            shards: Arc::clone(shards),
+            peers: Arc::clone(peers),
+            turns: Turns::default(),
+            rounds: Rounds::default(),
+            proofs: Proofs::default(),
+            found: Found::open(settings.state_dir()),
+            answered: Answered::open(settings.state_dir(), settings.config().quorum.timing),
+            begin: clock::now(),
+            targets: 0,
+        }
+    }
+}
+
+impl Monitor for ResyncMonitor {
+    fn name(&self) -> &'static str {
+        "resync"
+    }
+
+    fn interval(&self) -> Duration {
+        LOOK_EVERY
+    }
+
+    fn has_news(&self, board: &BoardState) -> bool {
+        targets(board) != self.targets
+    }
+
+    fn run(&mut self) {
+        self.targets = self.board.read(targets);
+        self.answered.look(
+            self.board.read(has_other_timing),
+            clock::now().since(self.begin),
+        );
+        look_at_resyncs(&self.settings, &self.board, &self.shards, &mut self.turns);
+        look_at_findings(&self.settings, &self.board, &self.peers, &mut self.found);
+        look_at_rounds(
+            &self.settings,
+            &self.board,
+            &self.shards,
+            &self.peers,
+            &mut self.rounds,
+            &mut self.proofs,
+        );
+    }
+}
+
+/// Puts the differences found in earlier runs on the board, before the first pass: the other node may be
 /// Primary now, and asks only once.
-pub(crate) fn recall(node: &Node) {
-    let found = Found::open(&node.state_dir);
-    node.board.update(|board| {
+pub(crate) fn recall(settings: &Settings, board: &Board) {
+    let found = Found::open(settings.state_dir());
+    board.update(|board| {
         for name in found.names() {
             board.resource(ResourceId::of_name(&name)).found = found.of(&name).cloned();
         }
@@ -91,207 +136,198 @@ fn is_held(engine: &Snapshot) -> bool {
     engine.sync_paused || engine.peer_sync_paused
 }
 
-impl Node {
-    /// Whether a resync into this node may have to wait for others. Then each one asks for its turn before it begins,
-    /// so that its replica stays whole until then.
-    pub(crate) fn resyncs_take_turns(&self) -> bool {
-        let parallel = usize::try_from(self.resync().parallel).unwrap_or(usize::MAX);
-        self.resources.all().len() > parallel
-    }
-
-    fn look_at_resyncs(&self, turns: &mut Turns) {
-        let resources = self.resources.all();
-        let engines: Vec<_> = self.board.read(|board| {
-            let engine = |id| {
-                let known = board.resources.get(&id)?;
-                Some((known.shard.as_ref()?.engine.clone(), known.sync_first))
-            };
-            resources.iter().map(|it| engine(it.id())).collect()
-        });
-        let each = || resources.iter().zip(&engines);
-        let running = each().filter_map(|(resource, engine)| {
-            let (engine, first) = engine.as_ref().filter(|(it, _)| is_target(it))?;
-            Some(Resync {
-                id: resource.id(),
-                first: *first,
-                priority: resource.priority,
-                // Otherwise another one would get its turn while its snapshot is taken.
-                has_begun: engine.disk == DiskState::Inconsistent
-                    || engine.replication == ReplicationState::WFBitMapT,
-                done: engine.resync.map_or(0, |it| it.done_blocks),
-                left: engine
-                    .resync
-                    .map_or(0, |it| it.total_blocks.saturating_sub(it.done_blocks)),
-                held: is_held(engine),
-            })
-        });
-        let running: Vec<_> = running.collect();
-        let parallel = usize::try_from(self.resync().parallel).unwrap_or(usize::MAX);
-        let waiting = turns.waiting(&running, parallel, clock::now());
-        let take_turns = self.resyncs_take_turns();
-        for (resource, engine) in each() {
-            let Some((engine, first)) = engine else {
-                continue;
-            };
-            let waits = match is_target(engine) {
-                // It needs no turn, and its replica may still be whole.
-                true if is_held(engine) => engine.sync_waits,
-                true => waiting.contains(&resource.id()),
-                // The next resync has to ask for its turn.
-                false if engine.disk == DiskState::UpToDate => take_turns,
-                // It may have its turn, and be about to begin.
-                false => engine.sync_waits,
-            };
-            if *first && !is_target(engine) {
-                self.board
-                    .update(|board| board.resource(resource.id()).sync_first = false);
-            }
-            if engine.sync_waits != waits {
-                self.admin(resource, AdminRequest::Resync(ResyncOrder::Wait(waits)));
-            }
-        }
-    }
-
-    fn look_at_findings(&self, found: &mut Found) {
-        self.forget_removed(found);
-        // One question for all resources: a peer that does not answer holds this thread up.
-        let said = OnceCell::new();
-        let ask = || said.get_or_init(|| self.ask_peer(None)).as_deref();
-        for resource in self.resources.all() {
-            self.look_at_finding(&resource, found, ask);
-        }
-    }
-
-    /// Forgets what was found on removed resources: it does not concern the next ones of their names.
-    fn forget_removed(&self, found: &mut Found) {
-        for name in found.names() {
-            let is_over = self.board.read(|board| {
-                let controller = board.controller_state(ResourceId::of_name(&name));
-                controller.is_some_and(|it| it.view.is_none())
-            });
-            if is_over {
-                found.note(&name, None);
-            }
-        }
-    }
-
-    /// Updates what is known about differences of one resource. `ask` returns the peer's status, if it answers.
-    fn look_at_finding<'s>(
-        &self,
-        resource: &ResourceConfig,
-        found: &mut Found,
-        ask: impl Fn() -> Option<&'s Status>,
-    ) {
-        let (id, name) = (resource.id(), &resource.name);
-        let known = self.board.read(|board| {
+fn look_at_resyncs(settings: &Settings, board: &Board, shards: &Shards, turns: &mut Turns) {
+    let resources = settings.resources().all();
+    let engines: Vec<_> = board.read(|board| {
+        let engine = |id| {
             let known = board.resources.get(&id)?;
-            let engine = known.shard.as_ref()?.engine.clone();
-            Some((engine, known.settled, known.peer_found_at))
-        });
-        let Some((engine, settled, mut told)) = known else {
-            return;
+            Some((known.shard.as_ref()?.engine.clone(), known.sync_first))
         };
-        let now = clock::now();
-        if found.may_be_settled((id, name), &engine, now)
-            && ask().is_some_and(|said| is_settled(said, name, found.of(name)))
-        {
-            found.note(name, None);
-            self.board.update(|board| {
-                board.resource(id).settled = Some(now);
-                board.resource(id).peer_found_at = None;
-            });
-            return;
+        resources.iter().map(|it| engine(it.id())).collect()
+    });
+    let each = || resources.iter().zip(&engines);
+    let running = each().filter_map(|(resource, engine)| {
+        let (engine, first) = engine.as_ref().filter(|(it, _)| is_target(it))?;
+        Some(Resync {
+            id: resource.id(),
+            first: *first,
+            priority: resource.priority,
+            // Otherwise another one would get its turn while its snapshot is taken.
+            has_begun: engine.disk == DiskState::Inconsistent
+                || engine.replication == ReplicationState::WFBitMapT,
+            done: engine.resync.map_or(0, |it| it.done_blocks),
+            left: engine
+                .resync
+                .map_or(0, |it| it.total_blocks.saturating_sub(it.done_blocks)),
+            held: is_held(engine),
+        })
+    });
+    let running: Vec<_> = running.collect();
+    let parallel = usize::try_from(settings.resync().parallel).unwrap_or(usize::MAX);
+    let waiting = turns.waiting(&running, parallel, clock::now());
+    let take_turns = resyncs_take_turns(settings);
+    for (resource, engine) in each() {
+        let Some((engine, first)) = engine else {
+            continue;
+        };
+        let waits = match is_target(engine) {
+            // It needs no turn, and its replica may still be whole.
+            true if is_held(engine) => engine.sync_waits,
+            true => waiting.contains(&resource.id()),
+            // The next resync has to ask for its turn.
+            false if engine.disk == DiskState::UpToDate => take_turns,
+            // It may have its turn, and be about to begin.
+            false => engine.sync_waits,
+        };
+        if *first && !is_target(engine) {
+            board.update(|board| board.resource(resource.id()).sync_first = false);
         }
-        if found.may_be_told((id, name), &engine, now)
-            && let Some(said) = ask()
-        {
-            found.note_told(id);
-            if let Some(there) = found_there(said, name) {
-                found.note(name, Some(there));
-                told = Some(now);
-                self.board
-                    .update(|board| board.resource(id).peer_found_at = told);
-            }
+        if engine.sync_waits != waits {
+            shards.admin(resource, AdminRequest::Resync(ResyncOrder::Wait(waits)));
         }
-        let is_newer = learnt_at(&engine) > told;
-        if is_newer && told.is_some() {
-            self.board
-                .update(|board| board.resource(id).peer_found_at = None);
+    }
+}
+
+fn look_at_findings(settings: &Settings, board: &Board, peers: &PeerClient, found: &mut Found) {
+    forget_removed(board, found);
+    // One question for all resources: a peer that does not answer holds this monitor up.
+    let said = OnceCell::new();
+    let ask = || said.get_or_init(|| peers.peer_status(None)).as_deref();
+    for resource in settings.resources().all() {
+        look_at_finding(board, &resource, found, ask);
+    }
+}
+
+/// Forgets what was found on removed resources: it does not concern the next ones of their names.
+fn forget_removed(board: &Board, found: &mut Found) {
+    for name in found.names() {
+        let is_over = board.read(|board| {
+            let controller = board.controller_state(ResourceId::of_name(&name));
+            controller.is_some_and(|it| it.view.is_none())
+        });
+        if is_over {
+            found.note(&name, None);
         }
-        if is_newer || told.is_none() {
-            match copies(&engine, settled) {
-                Copies::Unknown => {}
-                Copies::Equal => found.note(name, None),
-                Copies::Differ => {
-                    let last = newest_verify(&engine, now);
-                    // The date of one and the same verify moves by a millisecond with each check.
-                    let is_it =
-                        |it: &LastVerify| last.as_ref().is_some_and(|last| is_same(it, last));
-                    if !found.of(name).is_some_and(is_it) {
-                        found.note(name, last);
-                    }
+    }
+}
+
+/// Updates what is known about differences of one resource. `ask` returns the peer's status, if it answers.
+fn look_at_finding<'s>(
+    board: &Board,
+    resource: &ResourceConfig,
+    found: &mut Found,
+    ask: impl Fn() -> Option<&'s Status>,
+) {
+    let (id, name) = (resource.id(), &resource.name);
+    let known = board.read(|board| {
+        let known = board.resources.get(&id)?;
+        let engine = known.shard.as_ref()?.engine.clone();
+        Some((engine, known.settled, known.peer_found_at))
+    });
+    let Some((engine, settled, mut told)) = known else {
+        return;
+    };
+    let now = clock::now();
+    if found.may_be_settled((id, name), &engine, now)
+        && ask().is_some_and(|said| is_settled(said, name, found.of(name)))
+    {
+        found.note(name, None);
+        board.update(|board| {
+            board.resource(id).settled = Some(now);
+            board.resource(id).peer_found_at = None;
+        });
+        return;
+    }
+    if found.may_be_told((id, name), &engine, now)
+        && let Some(said) = ask()
+    {
+        found.note_told(id);
+        if let Some(there) = found_there(said, name) {
+            found.note(name, Some(there));
+            told = Some(now);
+            board.update(|board| board.resource(id).peer_found_at = told);
+        }
+    }
+    let is_newer = learnt_at(&engine) > told;
+    if is_newer && told.is_some() {
+        board.update(|board| board.resource(id).peer_found_at = None);
+    }
+    if is_newer || told.is_none() {
+        match copies(&engine, settled) {
+            Copies::Unknown => {}
+            Copies::Equal => found.note(name, None),
+            Copies::Differ => {
+                let last = newest_verify(&engine, now);
+                // The date of one and the same verify moves by a millisecond with each check.
+                let is_it = |it: &LastVerify| last.as_ref().is_some_and(|last| is_same(it, last));
+                if !found.of(name).is_some_and(is_it) {
+                    found.note(name, last);
                 }
             }
         }
-        let fresh = found.of(name);
-        if self
-            .board
-            .read(|board| board.resources.get(&id).and_then(|it| it.found.as_ref()) != fresh)
-        {
-            let fresh = fresh.cloned();
-            self.board.update(|board| board.resource(id).found = fresh);
-        }
     }
+    let fresh = found.of(name);
+    if board.read(|board| board.resources.get(&id).and_then(|it| it.found.as_ref()) != fresh) {
+        let fresh = fresh.cloned();
+        board.update(|board| board.resource(id).found = fresh);
+    }
+}
 
-    fn look_at_rounds(&self, rounds: &mut Rounds, proofs: &mut Proofs) {
-        let resources = self.resources.all();
-        let all: Vec<_> = self.board.read(|board| {
-            let looked = resources.iter().filter_map(|resource| {
-                let engine = &board.shard_state(resource.id())?.engine;
-                Some(Looked {
-                    id: resource.id(),
-                    priority: resource.priority,
-                    serves: engine.role == Role::Primary,
-                    ready: is_ready(engine) && !board.automation.frozen,
-                    verifying: is_verifying(engine),
-                    compared: compared(engine),
-                    assumed: engine.equality == Equality::Assumed,
-                })
-            });
-            looked.collect()
+fn look_at_rounds(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    peers: &PeerClient,
+    rounds: &mut Rounds,
+    proofs: &mut Proofs,
+) {
+    let resources = settings.resources().all();
+    let all: Vec<_> = board.read(|board| {
+        let looked = resources.iter().filter_map(|resource| {
+            let engine = &board.shard_state(resource.id())?.engine;
+            Some(Looked {
+                id: resource.id(),
+                priority: resource.priority,
+                serves: engine.role == Role::Primary,
+                ready: is_ready(engine) && !board.automation.frozen,
+                verifying: is_verifying(engine),
+                compared: compared(engine),
+                assumed: engine.equality == Equality::Assumed,
+            })
         });
-        let clocks = (clock::now(), clock::unix_millis() / 1000);
-        let schedule = self.config.verify.schedule.as_ref();
-        let proof = proofs.next(clocks.0, &all);
-        let round = || schedule.and_then(|it| rounds.next(it, clocks, &all));
-        let Some(next) = proof.or_else(round) else {
-            return;
-        };
-        let Some(resource) = resources.iter().find(|it| it.id() == next) else {
-            return;
-        };
-        let why = match proof {
-            Some(_) => "because the copies were only declared equal",
-            None => "by schedule",
-        };
-        // If the copies were only said to be equal, one difference casts doubt on the whole disk, and a repair of
-        // that block would hide it.
-        let assumed = all.iter().any(|it| it.id == next && it.assumed);
-        // Nor may a repair overwrite the copy that guests used when the other node found the difference.
-        let repair =
-            self.config.verify.repair_from_primary && !assumed && !self.found_by_peer(resource);
-        let name = &resource.name;
-        let work = match repair {
-            // The configuration asks for that, whichever node is Primary.
-            true => Compare::Repair(Some(self.name().to_owned())),
-            false => Compare::Only,
-        };
-        match self.verify_order(resource, work, None) {
-            Ok(Response::Done { message, .. }) => tracing::info!("{why}: {message}"),
-            Ok(_) => {}
-            Err(report) => {
-                tracing::warn!(resource = name, "not compared {why}: {}", report.why);
-            }
+        looked.collect()
+    });
+    let clocks = (clock::now(), clock::unix_millis() / 1000);
+    let schedule = settings.config().verify.schedule.as_ref();
+    let proof = proofs.next(clocks.0, &all);
+    let round = || schedule.and_then(|it| rounds.next(it, clocks, &all));
+    let Some(next) = proof.or_else(round) else {
+        return;
+    };
+    let Some(resource) = resources.iter().find(|it| it.id() == next) else {
+        return;
+    };
+    let why = match proof {
+        Some(_) => "because the copies were only declared equal",
+        None => "by schedule",
+    };
+    // If the copies were only said to be equal, one difference casts doubt on the whole disk, and a repair of
+    // that block would hide it.
+    let assumed = all.iter().any(|it| it.id == next && it.assumed);
+    // Nor may a repair overwrite the copy that guests used when the other node found the difference.
+    let repair =
+        settings.config().verify.repair_from_primary && !assumed && !found_by_peer(peers, resource);
+    let name = &resource.name;
+    let work = match repair {
+        // The configuration asks for that, whichever node is Primary.
+        true => Compare::Repair(Some(settings.name().to_owned())),
+        false => Compare::Only,
+    };
+    match verify(settings, board, shards, peers, resource, work, None) {
+        Ok(Response::Done { message, .. }) => tracing::info!("{why}: {message}"),
+        Ok(_) => {}
+        Err(report) => {
+            tracing::warn!(resource = name, "not compared {why}: {}", report.why);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! for a turn that another one gives. A resync that makes no progress takes no turn from others. Among equally
 //! important ones, a short one does not wait for one that takes hours, so that most guests soon have two copies. Among
 //! those of similar length, the ones that have begun go on: their replicas are part old, part new, and useless until
-//! the end. Pure: the thread in `mod.rs` collects the facts and gives the orders.
+//! the end. Pure: the monitor in `mod.rs` collects the facts and gives the orders.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 //! At the scheduled time a round begins on each node, over the resources that it serves then. They are compared one
 //! after the other, the most important first, however long that takes, but none is begun more than a day later. A
 //! resource that moves before its turn is compared on its new node. A verify that is interrupted is repeated a few
-//! times. Pure: the thread in `mod.rs` collects the facts and gives the orders.
+//! times. Pure: the monitor in `mod.rs` collects the facts and gives the orders.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! The thread that preserves replicas as they are before a resync, by LVM snapshots of their volumes
+//! The monitor that preserves replicas as they are before a resync, by LVM snapshots of their volumes
 //! (docs/design.md#snapshots). An engine asks for one, and copies nothing before it gets an answer; nothing else waits.
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //! answer, and the engine confirms that it waited the whole time. Any other may show a replica that is partly old
 //! and partly new, and is only removed.
 
-use std::io::{self, Read};
+use std::io::Read;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Stdio};
 use std::sync::Arc;
@@ -21,11 +21,14 @@ use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
 
+use super::scheduler::Monitor;
 use crate::config::ResourceConfig;
+use crate::daemon::commands::resource::provision::own_twinadm;
 use crate::daemon::os::subprocess::ends_within;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::replicas::is_target;
+use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshots::{Kept, KeptFile, Question};
 
 /// How often to check whether snapshots are still needed and usable.
@@ -40,20 +43,11 @@ const ACCEPT_PATIENCE: Duration = Duration::from_secs(5);
 /// Longest answer that is read, in bytes.
 const ANSWER_LEN_MAX: u64 = 64 * 1024;
 
-/// Starts the thread. It ends when the node stops, which does not wait for it.
-pub(crate) fn start(node: &Arc<Node>) -> io::Result<()> {
-    let mut keeper = Keeper {
-        node: Arc::clone(node),
-        file: KeptFile::open(&node.state_dir),
-        late: None,
-        hangs: false,
-    };
-    keeper.show();
-    spawn_named("snapshots", STACK_LEN, move || keeper.run()).map(drop)
-}
-
-struct Keeper {
-    node: Arc<Node>,
+/// Takes the snapshots that engines ask for, and removes them when they are no longer needed.
+pub(crate) struct SnapshotMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    shards: Arc<Shards>,
     file: KeptFile,
     /// A `twinadm` that did not end in time. It is not killed: LVM may have suspended a volume just then.
     late: Option<Child>,
@@ -61,31 +55,50 @@ struct Keeper {
     hangs: bool,
 }
 
-enum Next {
-    Stop,
-    Answer(ResourceId, Question),
+impl Monitor for SnapshotMonitor {
+    fn name(&self) -> &'static str {
+        "snapshots"
+    }
+
+    fn interval(&self) -> Duration {
+        LOOK_EVERY
+    }
+
+    fn has_news(&self, board: &BoardState) -> bool {
+        board
+            .resources
+            .values()
+            .any(|it| it.snapshot_wanted.is_some())
+    }
+
+    fn run(&mut self) {
+        let wanted = self.board.wait(Duration::ZERO, |board| {
+            let mut all = board.resources.iter_mut();
+            all.find_map(|(id, known)| Some((*id, known.snapshot_wanted.take()?)))
+        });
+        match wanted {
+            Some((id, question)) => self.answer(id, question),
+            None => self.look(),
+        }
+    }
 }
 
-impl Keeper {
-    fn run(&mut self) {
-        loop {
-            let next = self.node.board.wait(LOOK_EVERY, |board| {
-                if board.stopping {
-                    return Some(Next::Stop);
-                }
-                let mut all = board.resources.iter_mut();
-                all.find_map(|(id, known)| Some(Next::Answer(*id, known.snapshot_wanted.take()?)))
-            });
-            match next {
-                Some(Next::Stop) => return,
-                Some(Next::Answer(id, question)) => self.answer(id, question),
-                None => self.look(),
-            }
-        }
+impl SnapshotMonitor {
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, shards: &Arc<Shards>) -> Self {
+        let monitor = Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            shards: Arc::clone(shards),
+            file: KeptFile::open(settings.state_dir()),
+            late: None,
+            hangs: false,
+        };
+        monitor.show();
+        monitor
     }
 
     fn answer(&mut self, id: ResourceId, question: Question) {
-        let Some(resource) = self.node.resources.with_id(id) else {
+        let Some(resource) = self.settings.resources().with_id(id) else {
             return;
         };
         let name = &resource.name;
@@ -94,7 +107,7 @@ impl Keeper {
         let request = AdminRequest::SnapshotDone {
             asked: question.asked,
         };
-        self.node.admin(&resource, request);
+        self.shards.admin(&resource, request);
         // If the replica did not wait the whole time, it may have been written to while LVM took the snapshot.
         let taken = taken.and_then(|()| match self.is_accepted(id, question) {
             true => Ok(at),
@@ -119,7 +132,7 @@ impl Keeper {
     }
 
     fn is_accepted(&self, id: ResourceId, question: Question) -> bool {
-        let accepted = self.node.board.wait(ACCEPT_PATIENCE, |board| {
+        let accepted = self.board.wait(ACCEPT_PATIENCE, |board| {
             let engine = &board.shard_state(id)?.engine;
             (engine.snapshot_accepted == question.asked).then_some(())
         });
@@ -143,13 +156,13 @@ impl Keeper {
     /// Removes snapshots that are not needed any more, and notes those that are of no use.
     fn look(&mut self) {
         for (name, kept) in self.file.all.clone() {
-            let Some(resource) = self.node.resources.named(&name) else {
+            let Some(resource) = self.settings.resources().named(&name) else {
                 continue;
             };
             let id = resource.id();
-            let board = &self.node.board;
+            let board = &self.board;
             let view = board.read(|board| board.controller_state(id)?.view);
-            let is_over = view.is_some_and(|view| is_over(&view, &kept, self.node.node));
+            let is_over = view.is_some_and(|view| is_over(&view, &kept, self.settings.node()));
             let step = step(is_over, &kept);
             match self.errand(&resource, &[step]) {
                 Ok(answer) if is_over || answer == "gone" => {
@@ -189,7 +202,7 @@ impl Keeper {
     /// here. While the source of the resync is there, the way back can be given up; afterwards it may be all that
     /// is left. It is also given up if the replica is served: guests have gone on from another state.
     fn make_room(&mut self, resource: &ResourceConfig, kept: Kept) {
-        let may_go = self.node.board.read(|board| {
+        let may_go = self.board.read(|board| {
             let engine = &board.shard_state(resource.id())?.engine;
             Some(is_target(engine) || engine.role == Role::Primary)
         });
@@ -226,8 +239,8 @@ impl Keeper {
 
     /// Puts the records on the board, for `status`.
     fn show(&self) {
-        self.node.board.update(|board| {
-            for resource in self.node.resources.all() {
+        self.board.update(|board| {
+            for resource in self.settings.resources().all() {
                 board.resource(resource.id()).snapshot = self.file.all.get(&resource.name).cloned();
             }
         });
@@ -247,10 +260,10 @@ impl Keeper {
                 _ => (self.late, self.hangs) = (None, false),
             }
         }
-        let mut command = self.node.own_twinadm();
+        let mut command = own_twinadm(&self.settings);
         // The disks in force: the files may say something else by now.
         let volumes = resource.volumes.iter();
-        let disks = volumes.map(|it| &it.replica(self.node.node).disk);
+        let disks = volumes.map(|it| &it.replica(self.settings.node()).disk);
         command.args(["keep-replica", step]).args(options);
         command.arg("--").args(disks);
         // In a process group of its own: a signal that ends the daemon must not interrupt LVM.

@@ -8,23 +8,26 @@
 //! takes no longer than [`SET_UP_TIMEOUT`].
 
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb};
+use replicator::admin::{ErrorId, ErrorReport, Request, Response, Status, Verb};
 use replicator::io::clock;
-use replicator::protocol::{PreambleReply, PreambleStatus, RelayPreamble, VersionRange};
+use replicator::protocol::{PreambleStatus, RelayPreamble, VersionRange};
 use replicator::types::{Instant, NodeId};
 use serde::Deserialize;
 
 use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::dial::{ATTEMPT_TIMEOUT, OTHER_TLS, OutgoingCall, open_call, words};
-use crate::daemon::net::origin::PRIVILEGED_PORTS_END;
+use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::net::security::Security;
 use crate::daemon::net::udp::{address_of_path, source_for};
 use crate::daemon::net::wire::Wire;
-use crate::daemon::runtime::sinks::Node;
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::hook_state::PRE_PROMOTE;
+use crate::daemon::state::settings::Settings;
 
 /// How many requests are passed on at once, and how many are served at once for other nodes. Scripts ask one
 /// question at a time, and this many remote watchers are plenty. A line of an answer is held in memory as a whole,
@@ -103,23 +106,59 @@ impl Answers for Asked<'_> {
     }
 }
 
-impl Node {
+/// Sends requests to the other nodes.
+pub(crate) struct PeerClient {
+    settings: Arc<Settings>,
+    board: Board,
+    security: Option<Arc<Security>>,
+    isolation: Arc<Isolation>,
+    /// How many requests are being passed on.
+    relays: Arc<AtomicUsize>,
+    measured: Arc<AtomicUsize>,
+}
+
+impl PeerClient {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        security: Option<Arc<Security>>,
+        isolation: &Arc<Isolation>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            security,
+            isolation: Arc::clone(isolation),
+            relays: Arc::default(),
+            measured: Arc::default(),
+        }
+    }
+
+    /// Keys by which the nodes know each other. `None` with `tls = "off"`.
+    pub(crate) fn security(&self) -> Option<&Security> {
+        self.security.as_deref()
+    }
+
+    pub(crate) fn isolation(&self) -> &Isolation {
+        &self.isolation
+    }
+
+    /// Over how many connections another node measures the link to this one.
+    pub(crate) fn measured(&self) -> &Arc<AtomicUsize> {
+        &self.measured
+    }
+
     /// Asks `other` a question that changes nothing, on this node's own behalf. `None` if no answer comes in time.
-    pub(crate) fn ask_node(
-        &self,
-        other: NodeId,
-        verb: Verb,
-        patience: Duration,
-    ) -> Option<Response> {
+    pub(crate) fn ask(&self, other: NodeId, verb: Verb, patience: Duration) -> Option<Response> {
         let asker = Asker {
             may_change: false,
             ..Asker::DAEMON
         };
-        self.ask_node_for(asker, other, verb, patience)
+        self.ask_for(asker, other, verb, patience)
     }
 
-    /// Like [`Self::ask_node`], on behalf of `asker`, for questions that not everybody may ask.
-    pub(crate) fn ask_node_for(
+    /// Like [`Self::ask`], on behalf of `asker`, for questions that not everybody may ask.
+    pub(crate) fn ask_for(
         &self,
         asker: Asker,
         other: NodeId,
@@ -128,7 +167,7 @@ impl Node {
     ) -> Option<Response> {
         let request = Request {
             verb,
-            node: Some(self.config.node_name(other).to_owned()),
+            node: Some(self.settings.node_name(other).to_owned()),
             timeout_ms: None,
         };
         let mut asked = Asked {
@@ -143,6 +182,25 @@ impl Node {
         asked.kept.0
     }
 
+    /// The peer's status, of one resource or of all. `None` if it does not answer in time.
+    pub(crate) fn peer_status(&self, resource: Option<&str>) -> Option<Box<Status>> {
+        let verb = Verb::Status {
+            resource: resource.map(str::to_owned),
+        };
+        match self.ask(self.settings.peer(), verb, STATUS_TIMEOUT)? {
+            Response::Status(status) => Some(status),
+            _ => None,
+        }
+    }
+
+    /// Notes whether the peer has the hook, if `other`, which has sent this status, is the peer.
+    fn note_hooks_of(&self, other: NodeId, status: &Status) {
+        let asks = status.cluster.veto_hooks.iter().any(|it| it == PRE_PROMOTE);
+        if other.is_data() && self.board.read(|board| board.hooks.peer_asks) != asks {
+            self.board.update(|board| board.hooks.peer_asks = asks);
+        }
+    }
+
     /// Sends the request to `target` and hands its answer on.
     ///
     /// # Errors
@@ -154,9 +212,9 @@ impl Node {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
-        let name = self.config.node_name(target);
+        let name = self.settings.node_name(target);
         let Some(_permit) = ConnectionPermit::take(&self.relays, RELAYS_MAX) else {
-            let what = format!("{} is forwarding too many requests", self.name());
+            let what = format!("{} is forwarding too many requests", self.settings.name());
             let why = format!("{RELAYS_MAX} are still waiting for their answers");
             let report = ErrorReport::new(ErrorId::Busy, what, why);
             return answers.send(&Response::Error(report));
@@ -209,21 +267,26 @@ impl Node {
         request: &Request,
         asker: Asker,
     ) -> Result<Wire, ErrorReport> {
-        let addresses = |node| self.config.node(node).map(|it| it.addresses.as_slice());
-        let own = addresses(self.node).unwrap_or_default();
+        let addresses = |node| {
+            self.settings
+                .config()
+                .node(node)
+                .map(|it| it.addresses.as_slice())
+        };
+        let own = addresses(self.settings.node()).unwrap_or_default();
         let theirs = addresses(target).unwrap_or_default();
         let preamble = RelayPreamble {
             versions: VersionRange::RELAY,
-            cluster: self.cluster(),
-            from: self.node,
+            cluster: self.settings.cluster(),
+            from: self.settings.node(),
             to: target,
             may_change: asker.may_change,
             uid: asker.uid,
         };
-        if self.is_cut_off()
+        if self.isolation.holds(clock::now())
             && let Some(until) = self.isolation.until(clock::now())
         {
-            let what = format!("a drill cuts {} off on purpose", self.name());
+            let what = format!("a drill cuts {} off on purpose", self.settings.name());
             let left = until.since(clock::now()).as_secs_f64();
             let why = format!("the drill ends automatically in {left:.1} s");
             return Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why));
@@ -234,7 +297,7 @@ impl Node {
         // not show.
         let used = self
             .path_in_use(target)
-            .map(|path| address_of_path(self.node, own, theirs, path));
+            .map(|path| address_of_path(self.settings.node(), own, theirs, path));
         let mut order: Vec<_> = theirs.iter().enumerate().collect();
         order.sort_by_key(|(index, _)| Some(*index) != used);
         let is_seen = self
@@ -263,8 +326,8 @@ impl Node {
                 Err(error) => reasons.push(format!("{to}: {}", words(&error))),
             }
         }
-        let name = self.config.node_name(target);
-        let what = format!("{name} cannot be reached from {}", self.name());
+        let name = self.settings.node_name(target);
+        let what = format!("{name} cannot be reached from {}", self.settings.name());
         Err(
             ErrorReport::new(ErrorId::NodeUnreachable, what, reasons.join("; "))
                 .next(format!(
@@ -374,6 +437,9 @@ fn is_timeout(error: &io::Error) -> bool {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
     )
 }
+
+/// How long to wait for the peer's status. The asking thread does nothing else meanwhile.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[cfg(test)]
 mod tests;

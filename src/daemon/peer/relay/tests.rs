@@ -1,9 +1,11 @@
 //! The passing node against other ends of every kind.
 
 use std::io::Read;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+
+use replicator::protocol::PreambleReply;
 
 use super::*;
 use crate::daemon::net::dial::{PRIVILEGED_PORTS, dial};

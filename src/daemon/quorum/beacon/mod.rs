@@ -13,30 +13,35 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
 use replicator::admin::ErrorId;
-use replicator::io::clock::SuspendWatch;
-use replicator::io::{clock, realtime};
+use replicator::io::clock::{self, SuspendWatch};
+use replicator::io::realtime;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, View};
 
 use self::succession::{HandOvers, Successions};
-use super::handle::{Answer, ControllerRequest, Question};
+use super::handle::{Answer, ControllerRequest, Question, QuorumHandle};
 use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
 use super::store::StoreRequest;
 use crate::controller::{
     Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
     Input, NodeSnapshot,
 };
-use crate::daemon::net::security::{Mismatch, Mismatches};
+use crate::daemon::hypervisor::watchdog::Warden;
+use crate::daemon::net::isolation::Isolation;
+use crate::daemon::net::security::{Mismatch, Mismatches, Security};
 use crate::daemon::net::udp::{Carrier, DATAGRAM_LEN_MAX};
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::runtime::sinks::{Node, NodeSink};
-use crate::daemon::shard::api::ShardCommand;
+use crate::daemon::report::decisions::{note_alive, note_event};
+use crate::daemon::shard::api::{ShardCommand, Shards};
+use crate::daemon::state::board::Board;
 use crate::daemon::state::counters::Tally;
 use crate::daemon::state::health;
+use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::Life;
 use crate::daemon::state::lease_margin::LeaseMargin;
-use crate::daemon::state::settings::timing;
+use crate::daemon::state::settings::{Settings, timing};
+use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
 use crate::identity::sealing::{Seals, named_sender};
 use crate::seam;
 
@@ -51,21 +56,34 @@ const MISMATCH_SHOWN: Duration = Duration::from_secs(5);
 /// thousands of resources.
 const STORE_PATIENCE: Duration = Duration::from_secs(120);
 
+/// What the controller acts on.
+pub(crate) struct BeaconHandles {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) board: Board,
+    pub(crate) quorum: Arc<QuorumHandle>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) history: Arc<History>,
+    pub(crate) warden: Arc<Warden>,
+    pub(crate) shutdown: Arc<Shutdown>,
+    pub(crate) security: Option<Arc<Security>>,
+    pub(crate) isolation: Arc<Isolation>,
+}
+
 /// Starts the thread; it ends with [`ControllerRequest::Stop`].
 ///
 /// # Errors
 /// If the thread cannot be started.
 pub(crate) fn start(
-    node: Arc<Node>,
+    handles: BeaconHandles,
     controller: Controller,
     carrier: Carrier,
 ) -> io::Result<JoinHandle<()>> {
     spawn_named("beacon", STACK_LEN, move || {
         if !take_priority() {
-            node.board.update(|board| board.refused.push("priority"));
+            handles.board.update(|board| board.refused.push("priority"));
         }
-        let _essential = NodeSink(Arc::clone(&node));
-        Beacon::new(node, controller, carrier).run();
+        let _essential = PanicGuard::new(&handles.shutdown);
+        Beacon::new(handles, controller, carrier).run();
     })
 }
 
@@ -82,7 +100,7 @@ pub(crate) fn take_priority() -> bool {
 
 /// The controller of one cluster, and what carries out its actions.
 pub(crate) struct Beacon {
-    node: Arc<Node>,
+    handles: BeaconHandles,
     controller: Controller,
     carrier: Carrier,
     /// Filled by the controller, emptied here; kept for its capacity.
@@ -114,12 +132,15 @@ pub(crate) struct Beacon {
 }
 
 impl Beacon {
-    pub(crate) fn new(node: Arc<Node>, controller: Controller, carrier: Carrier) -> Self {
+    pub(crate) fn new(handles: BeaconHandles, controller: Controller, carrier: Carrier) -> Self {
         Self {
-            keys: node.security.as_ref().map(|security| security.datagrams()),
+            keys: handles
+                .security
+                .as_ref()
+                .map(|security| security.datagrams()),
             mismatch: [None; 3],
             mismatches: Mismatches::default(),
-            node,
+            handles,
             controller,
             carrier,
             actions: Vec::new(),
@@ -160,8 +181,8 @@ impl Beacon {
             return false;
         }
         self.look_at_isolation();
-        self.keys = self.node.security.as_ref().map(|it| it.datagrams());
-        for request in self.node.controller.drain() {
+        self.keys = self.handles.security.as_ref().map(|it| it.datagrams());
+        for request in self.handles.quorum.requests().drain() {
             match request {
                 ControllerRequest::Stop => {
                     self.hand_to_store();
@@ -198,11 +219,10 @@ impl Beacon {
     /// Hands over the records of a turn together. One by one, the first would begin a sync that the others miss.
     fn hand_to_store(&mut self) {
         let mut records = core::mem::take(&mut self.to_store);
-        self.node.store.push_all(&mut records);
+        self.handles.quorum.store().push_all(&mut records);
         for refused in records {
             if let StoreRequest::Persist { op, .. } = refused {
-                self.node
-                    .tell_controller(Input::Persisted { op, ok: false });
+                self.handles.quorum.tell(Input::Persisted { op, ok: false });
             }
         }
     }
@@ -210,8 +230,12 @@ impl Beacon {
     /// When the next turn is due if nothing arrives.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         // The arbitrator has no shard to watch.
-        let look = self.node.shard.get().map(|_| clock::now().plus(LOOK_EVERY));
-        let drill = self.node.isolation.next_change(clock::now());
+        let look = self
+            .handles
+            .shards
+            .get()
+            .map(|_| clock::now().plus(LOOK_EVERY));
+        let drill = self.handles.isolation.next_change(clock::now());
         earliest(self.controller.next_deadline(), earliest(look, drill))
     }
 
@@ -222,7 +246,7 @@ impl Beacon {
                 Answer::Why(self.controller.why(now, resource).map(Box::new))
             }
             Question::Fates(dead) => {
-                let all = self.node.resources.all();
+                let all = self.handles.settings.resources().all();
                 let fates = all.iter().filter_map(|resource| {
                     let id = resource.id();
                     Some((id, self.controller.fate(now, id, dead)?))
@@ -237,7 +261,7 @@ impl Beacon {
         let mut fds: Vec<_> = self
             .carrier
             .fds()
-            .chain([self.node.controller.as_fd()])
+            .chain([self.handles.quorum.requests().as_fd()])
             .map(|fd| PollFd::new(fd, PollFlags::POLLIN))
             .collect();
         poll_until(&mut fds, self.next_deadline());
@@ -249,8 +273,8 @@ impl Beacon {
         let Some(slept) = self.suspend.look(clock::suspended()) else {
             return false;
         };
-        self.node.resources.void_leases();
-        self.node.fatal(&format!(
+        self.handles.settings.resources().void_leases();
+        self.handles.shutdown.fatal(&format!(
             "this machine was suspended for {} ms, so its leases are void; the daemon ends so that it is started \
              again",
             slept.as_millis()
@@ -260,11 +284,11 @@ impl Beacon {
 
     /// Notes when a drill begins or ends.
     fn look_at_isolation(&mut self) {
-        let cut_off = self.node.is_cut_off();
+        let cut_off = self.handles.isolation.holds(clock::now());
         if core::mem::replace(&mut self.cut_off, cut_off) == cut_off {
             return;
         }
-        self.node.board.update(|board| board.cut_off = cut_off);
+        self.handles.board.update(|board| board.cut_off = cut_off);
         tracing::warn!(
             "drill: {}",
             match cut_off {
@@ -272,7 +296,7 @@ impl Beacon {
                 false => "it has ended: the other nodes are heard again",
             }
         );
-        if let Some(shard) = self.node.shard() {
+        if let Some(shard) = self.handles.shards.get() {
             shard.wake();
         }
     }
@@ -280,7 +304,7 @@ impl Beacon {
     /// Whether a shard's thread is stuck; then the process ends. As long as it sent beacons, the peer would not take
     /// over, and guests would wait for ever.
     fn shard_hangs(&mut self) -> bool {
-        let Some(shard) = self.node.shard.get() else {
+        let Some(shard) = self.handles.shards.get() else {
             return false;
         };
         match self.shard_liveness.look(clock::now(), shard.turns()) {
@@ -291,7 +315,7 @@ impl Beacon {
             }
             Liveness::Hung => {}
         }
-        self.node.fatal(&format!(
+        self.handles.shutdown.fatal(&format!(
             "the data path has made no progress for {HUNG_LOOKS} s; the daemon ends, so that the peer can take over"
         ));
         true
@@ -300,13 +324,13 @@ impl Beacon {
     /// Whether this is the arbitrator and its disk hangs; then it falls silent, as it does if the disk fails. As long
     /// as it was heard, the data nodes would count on its vote, and none could take over, not even by order.
     fn store_hangs(&self) -> bool {
-        if self.node.node.is_data() {
+        if self.handles.settings.node().is_data() {
             return false;
         }
-        let since = self.node.board.read(|board| board.votes_since);
+        let since = self.handles.board.read(|board| board.votes_since);
         let hangs = since.is_some_and(|since| clock::now().since(since) >= STORE_PATIENCE);
         if hangs {
-            self.node.fatal(&format!(
+            self.handles.shutdown.fatal(&format!(
                 "a write to the voter store has not ended for {} s: the disk hangs, so this node has no vote",
                 STORE_PATIENCE.as_secs()
             ));
@@ -318,7 +342,10 @@ impl Beacon {
         let mut arrived = Vec::new();
         let mut strange = Vec::new();
         let keys = self.keys.as_deref();
-        let (cluster, node) = (self.node.cluster(), self.node.node);
+        let (cluster, node) = (
+            self.handles.settings.cluster(),
+            self.handles.settings.node(),
+        );
         let mismatches = &self.mismatches;
         let cut_off = self.cut_off;
         datagrams(&self.carrier, &mut |path, bytes| {
@@ -374,7 +401,7 @@ impl Beacon {
             *shown = Some((now, what));
         }
         if self.mismatches.may_tell(now, from, what) {
-            let words = what.words(self.node.config.node_name(from));
+            let words = what.words(self.handles.settings.node_name(from));
             match what {
                 Mismatch::Version(_) => {
                     tracing::warn!("{words}: {}", ErrorId::VersionsDiffer.next().join("; "));
@@ -390,8 +417,8 @@ impl Beacon {
 
     fn step(&mut self, input: Input) {
         if let Input::Received { datagram, .. } = &input
-            && self.node.node.is_data()
-            && datagram.header.from == self.node.node.peer()
+            && self.handles.settings.node().is_data()
+            && datagram.header.from == self.handles.settings.peer()
         {
             self.peer_life = Some((Life::of(&datagram.header), clock::now()));
         }
@@ -405,7 +432,8 @@ impl Beacon {
         for action in &actions {
             match action {
                 Action::Event(ControllerEvent::ViewChanged { resource, view }) => {
-                    self.successions.note_view(*resource, view, self.node.node);
+                    self.successions
+                        .note_view(*resource, view, self.handles.settings.node());
                 }
                 Action::Event(ControllerEvent::Sealed {
                     resource,
@@ -427,22 +455,22 @@ impl Beacon {
             self.perform(action);
         }
         // An arbitrator would keep that room for each of hundreds of clusters.
-        if self.node.node.is_data() {
+        if self.handles.settings.node().is_data() {
             self.actions = actions;
         }
     }
 
     /// Guardians must know when leases end before any datagram leaves that lets the peer rely on it.
     fn tell_guardians(&self) {
-        let resources = &self.node.resources;
-        let mut news = self.node.warden.take_missed();
+        let resources = self.handles.settings.resources();
+        let mut news = self.handles.warden.take_missed();
         for (resource, guards) in resources.guards_among(self.controller.concerned()) {
             news |= guards.set_until(self.controller.serves_until(resource));
         }
         if news {
             let all = resources.guards().into_iter().map(|(resource, _)| resource);
             let leases = all.filter_map(|it| Some((it, self.controller.serves_until(it)?)));
-            self.node.warden.tell(&leases.collect::<Vec<_>>());
+            self.handles.warden.tell(&leases.collect::<Vec<_>>());
         }
     }
 
@@ -477,7 +505,7 @@ impl Beacon {
             }
             Action::Engine { resource, command } => self.command(resource, command),
             Action::OrderDone { order, result } => {
-                self.node
+                self.handles
                     .board
                     .update(|board| board.note_outcome(order, result));
             }
@@ -486,7 +514,7 @@ impl Beacon {
                     self.published = None;
                 }
                 self.count(&event);
-                self.node.note_event(&event);
+                note_event(&self.handles.settings, &self.handles.history, &event);
             }
         }
     }
@@ -494,14 +522,14 @@ impl Beacon {
     fn count(&self, event: &ControllerEvent) {
         let now = clock::now();
         let tally = |resource, change: &dyn Fn(&mut Tally)| {
-            let board = &self.node.board;
+            let board = &self.handles.board;
             board.update(|board| change(&mut board.resource(resource).tally));
         };
         match event {
             ControllerEvent::Sealed {
                 resource, evidence, ..
             } => {
-                let peer = self.node.node.peer();
+                let peer = self.handles.settings.peer();
                 let silent = self.controller.node_snapshot(now).voters[peer.index()].last_seen;
                 tally(*resource, &|it| it.begin_takeover(*evidence, silent, now));
             }
@@ -518,7 +546,9 @@ impl Beacon {
         }
         if let Some(input) = seam::input_of(command) {
             let input = Box::new(input);
-            self.node.command(ShardCommand::Engine { resource, input });
+            self.handles
+                .shards
+                .send(ShardCommand::Engine { resource, input });
         }
     }
 
@@ -526,7 +556,7 @@ impl Beacon {
     fn begin_activation(&mut self, resource: ResourceId, view: &View) {
         let came = self.successions.take(resource, view);
         let predecessor = self.hand_overs.take(resource, view, came.change);
-        self.node.board.update(|board| {
+        self.handles.board.update(|board| {
             board.note_predecessor(resource, predecessor, clock::now());
             let guest = &mut board.resource(resource).guest;
             // After a lossy view a running guest may rely on writes that are lost, so it is restarted (R17).
@@ -537,13 +567,13 @@ impl Beacon {
     /// The shard looks at the lease each turn; it is woken only when the old one had run out, because then
     /// guests may be waiting.
     fn set_lease(&mut self, resource: ResourceId, until: Instant) {
-        let before = self.node.resources.set_lease(resource, until);
+        let before = self.handles.settings.resources().set_lease(resource, until);
         if let Some(before) = before {
-            let timing = timing(self.node.config.quorum.timing);
+            let timing = timing(self.handles.settings.config().quorum.timing);
             self.margin.note(before, until, clock::now(), &timing);
         }
         if before.is_some_and(|before| before < until && before < clock::now())
-            && let Some(shard) = self.node.shard()
+            && let Some(shard) = self.handles.shards.get()
         {
             shard.wake();
         }
@@ -552,19 +582,25 @@ impl Beacon {
     /// Tells the shard on which paths the peer's beacons no longer arrive, since the data link uses one of the same
     /// paths.
     fn tell_of_paths(&self, seen: &NodeSnapshot) {
-        let node = self.node.node;
-        let Some(shard) = self.node.shard().filter(|_| node.is_data()) else {
+        let node = self.handles.settings.node();
+        let Some(shard) = self.handles.shards.get().filter(|_| node.is_data()) else {
             return;
         };
         let silent = seen.voters[node.peer().index()].paths_silent;
-        if self.node.silent_paths.swap(silent, Ordering::AcqRel) != silent {
+        if self
+            .handles
+            .shards
+            .silent_paths()
+            .swap(silent, Ordering::AcqRel)
+            != silent
+        {
             shard.wake();
         }
     }
 
     /// Tells the controller if the state of this node's disks has changed.
     fn look_at_health(&mut self, now: Instant) {
-        let health = self.node.board.read(|board| health::of(board, now));
+        let health = self.handles.board.read(|board| health::of(board, now));
         if health != self.health {
             self.health.clone_from(&health);
             self.step(Input::Health(health));
@@ -582,15 +618,15 @@ impl Beacon {
         }
         let stale = core::mem::take(&mut self.stale);
         let due = match fresh {
-            true => self.node.resources.among(stale),
+            true => self.handles.settings.resources().among(stale),
             false => {
                 self.published = Some(now);
                 // A guardian that was stopped waits for this before it kills its guest.
-                for (_, guards) in self.node.resources.guards() {
+                for (_, guards) in self.handles.settings.resources().guards() {
                     guards.repeat();
                 }
                 self.look_at_health(now);
-                self.node.resources.ids()
+                self.handles.settings.resources().ids()
             }
         };
         let node = self.controller.node_snapshot(now);
@@ -605,14 +641,14 @@ impl Beacon {
                 now.since(*then) < MISMATCH_SHOWN && !node.voters[from.index()].seen
             });
             let Some((_, what)) = shown else { continue };
-            let words = what.words(self.node.config.node_name(from));
+            let words = what.words(self.handles.settings.node_name(from));
             match what {
                 Mismatch::Version(_) => of_version.push(words),
                 Mismatch::Sealed | Mismatch::Bare | Mismatch::Foreign => of_tls.push(words),
             }
         }
         let text = |all: Vec<String>| (!all.is_empty()).then(|| all.join("; "));
-        let refuted = self.node.board.update(|board| {
+        let refuted = self.handles.board.update(|board| {
             board.node = Some(node);
             board.node_at = Some(now);
             board.lease_margin.clone_from(&self.margin);
@@ -624,7 +660,7 @@ impl Beacon {
             board.hooks.note_heard(life, at)
         });
         if let Some(witness) = refuted {
-            self.node.note_alive(witness);
+            note_alive(&self.handles.settings, &self.handles.history, witness);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::net::UdpSocket;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 
 use replicator::admin::LastVerify;
@@ -11,26 +11,24 @@ use replicator::engine::{AdminRequest, Suspension};
 use replicator::types::{NodeId, ReplicaId, Role, ViewNumber, VoterId};
 
 use super::*;
-use crate::config::{
-    DemoteStep, FileKind, GuestConfig, ResourceConfig, SourceFile, WatchdogMode, parse,
-};
+use crate::config::{DemoteStep, FileKind, GuestConfig, ResourceConfig, SourceFile, parse};
 use crate::controller::{
     Configured, ControllerSettings, EngineReport, Order, ReplicaFacts, Timing,
 };
+use crate::daemon::commands::disk::attach::detach;
 use crate::daemon::commands::progress::Nobody;
-use crate::daemon::commands::resource::up_down::Claim;
-use crate::daemon::hypervisor;
-use crate::daemon::hypervisor::watchdog::Warden;
+use crate::daemon::commands::resource::suspend_io::suspend_io;
+use crate::daemon::commands::resource::up_down::{Claim, claim_what_was_up, leave_down, up};
 use crate::daemon::os::listeners::KeptListeners;
-use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::quorum::handle::CONTROLLER_INPUTS_MAX;
-use crate::daemon::quorum::store::{self, STORE_REQUESTS_MAX};
+use crate::daemon::quorum::store;
+use crate::daemon::report::current::board_status;
 use crate::daemon::report::status::tests::{CONFIG, serving};
+use crate::daemon::runtime::args::Flags;
+use crate::daemon::runtime::handles::Handles;
+use crate::daemon::runtime::sinks::NodeSink;
 use crate::daemon::shard::api::ShardHandle;
-use crate::daemon::state::board::{Board, BoardState, Presence};
-use crate::daemon::state::history::History;
-use crate::daemon::state::placement::PlacementFile;
-use crate::daemon::state::resources::Resources;
+use crate::daemon::state::board::{BoardState, Presence};
+use crate::daemon::{Program, hypervisor};
 use crate::test_dir::TestDir;
 use crate::voter_store::{StoreIdentity, VoterStore};
 
@@ -62,7 +60,7 @@ impl ShardHandle for Told {
 }
 
 struct Lab {
-    nodes: Vec<Arc<Node>>,
+    nodes: Vec<Arc<Handles>>,
     shards: Vec<Arc<Told>>,
     threads: Vec<JoinHandle<()>>,
     dir: TestDir,
@@ -90,7 +88,7 @@ impl Lab {
             path: "lab.toml".to_owned(),
             text: CONFIG.to_owned(),
         };
-        let mut config = parse(&[file]).expect("the configuration holds").config;
+        let config = parse(&[file]).expect("the configuration holds").config;
         let identity = StoreIdentity {
             cluster: "lab".to_owned(),
             node: config.node_name(id).to_owned(),
@@ -115,62 +113,48 @@ impl Lab {
                 .collect(),
             stored: Vec::new(),
         };
-        let controller = Controller::new(settings, clock::now()).unwrap();
+        let controller = Controller::new(settings.clone(), clock::now()).unwrap();
         let shard = Arc::new(Told::default());
-        let node = Arc::new(Node {
-            warden: Arc::new(Warden::new(
-                PathBuf::new(),
-                PathBuf::new(),
-                WatchdogMode::Off,
-                None,
-            )),
-            program_path: PathBuf::new(),
-            kept_listeners: KeptListeners::of_this_process(false),
-            program: "test",
-            started: 0.0,
-            node: id,
-            run_dir: self.dir.to_path_buf(),
-            history: History::in_memory(),
+        let flags = Flags {
+            config: PathBuf::new(),
+            node: identity.node.clone(),
             state_dir: PathBuf::new(),
-            automation: crate::daemon::state::automation::AutomationFile::in_memory(),
-            placement: PlacementFile::in_memory(),
-            board: Board::default(),
-            ended: Mailbox::new(1).unwrap(),
-            controller: Mailbox::new(CONTROLLER_INPUTS_MAX).unwrap(),
-            store: Arc::new(Mailbox::new(STORE_REQUESTS_MAX).unwrap()),
-            silent_paths: Arc::default(),
-            isolation: Arc::default(),
-            shard: OnceLock::from(Arc::clone(&shard) as Arc<dyn ShardHandle>),
-            config_dir: PathBuf::new(),
-            resources: Resources::new(std::mem::take(&mut config.resources)),
-            adjusting: Mutex::new(()),
-            hangups: AtomicBool::new(false),
-            orders: AtomicU64::new(1),
-            relays: Arc::default(),
-            measured: Arc::default(),
-            incoming_calls: Arc::new(Mailbox::new(1).unwrap()),
-            security: None,
-            net_protocol: Mutex::new(config.net.protocol),
-            resync: Mutex::new(config.resync),
+            run_dir: self.dir.to_path_buf(),
+        };
+        let listeners = KeptListeners::of_this_process(false);
+        // An arbitrator's handles keep nothing in files, and arm no watchdog.
+        let node = Handles::new(
+            Program::Arbitrator,
+            PathBuf::new(),
             config,
-        });
-        let requests = Arc::clone(&node.store);
+            &settings,
+            &flags,
+            listeners,
+            None,
+        );
+        let node = Arc::new(node.unwrap());
+        assert!(node.shards.install(Arc::clone(&shard) as _));
+        let requests = Arc::clone(node.quorum.store());
         self.threads
-            .push(store::start(store, requests, NodeSink(Arc::clone(&node))).unwrap());
+            .push(store::start(store, requests, NodeSink::new(&node)).unwrap());
         self.threads
-            .push(start(Arc::clone(&node), controller, carrier).unwrap());
+            .push(start(node.for_beacon(), controller, carrier).unwrap());
         self.nodes.push(node);
         self.shards.push(shard);
     }
 
     fn tell(&self, node: usize, report: EngineReport) {
-        let resource = self.nodes[node].resources.all()[0].id();
-        self.nodes[node].tell_controller(Input::Engine { resource, report });
+        let resource = self.nodes[node].settings.resources().all()[0].id();
+        self.nodes[node]
+            .quorum
+            .tell(Input::Engine { resource, report });
     }
 
     fn order(&self, node: usize, what: Order) -> crate::controller::Done {
         let node = &self.nodes[node];
-        let outcome = node.order(&node.resources.all()[0], what, PATIENCE, || true);
+        let outcome =
+            node.quorum
+                .order(&node.settings.resources().all()[0], what, PATIENCE, || true);
         outcome.expect("an answer").expect("no refusal")
     }
 }
@@ -178,8 +162,8 @@ impl Lab {
 impl Drop for Lab {
     fn drop(&mut self) {
         for node in &self.nodes {
-            node.controller.push(ControllerRequest::Stop).ok();
-            node.store.push(StoreRequest::Stop).ok();
+            node.quorum.requests().push(ControllerRequest::Stop).ok();
+            node.quorum.store().push(StoreRequest::Stop).ok();
         }
         for thread in self.threads.drain(..) {
             thread.join().ok();
@@ -221,7 +205,7 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
                 .filter(|it| it.voters_seen == 3)
                 .map(|_| ())
         });
-        assert!(seen.is_some(), "{} does not see all", node.name());
+        assert!(seen.is_some(), "{} does not see all", node.settings.name());
     }
     for (node, replica) in [(0, 50), (1, 51)] {
         lab.order(node, Order::Up);
@@ -256,8 +240,8 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
             attempt,
         },
     );
-    let both = |node: &Arc<Node>| {
-        let resource = node.resources.all()[0].id();
+    let both = |node: &Arc<Handles>| {
+        let resource = node.settings.resources().all()[0].id();
         node.board.wait(PATIENCE, |board| {
             let view = board.resource(resource).controller.as_ref()?.view?;
             (view.in_sync.a && view.in_sync.b).then_some(view.number)
@@ -269,7 +253,7 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
         "both know the view with both in sync"
     );
     assert!(committed[0].is_some());
-    let resources = &lab.nodes[0].resources;
+    let resources = lab.nodes[0].settings.resources();
     let lease = resources.lease(resources.all()[0].id()).unwrap();
     let first = poll_until(|| Some(lease.load(Ordering::Acquire)).filter(|until| *until > 0));
     poll_until(|| (lease.load(Ordering::Acquire) > first).then_some(()));
@@ -277,15 +261,7 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
         Instant(lease.load(Ordering::Acquire)) > clock::now(),
         "it is renewed in time"
     );
-    let configured = lab.nodes[0].resources.all();
-    let status = lab.nodes[0].board.read(|board| {
-        crate::daemon::report::status::assemble(
-            lab.nodes[0].status_context(&configured),
-            board,
-            Node::moment(),
-            None,
-        )
-    });
+    let status = board_status(&lab.nodes[0].settings, &lab.nodes[0].board, None);
     assert_eq!(status.resources[0].in_sync, ["kvm-a", "kvm-b"]);
     assert_eq!(
         status.resources[0].role,
@@ -297,7 +273,7 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
 #[test]
 fn a_panic_of_an_essential_thread_ends_the_process() {
     let lab = Lab::start("panic");
-    let sink = NodeSink(Arc::clone(&lab.nodes[0]));
+    let sink = NodeSink::new(&lab.nodes[0]);
     let thread = thread::spawn(move || {
         let _owned = sink;
         panic!("as if an invariant did not hold");
@@ -353,7 +329,7 @@ fn the_other_nodes_hear_of_a_voter_store_that_is_full() {
     for node in &lab.nodes[..2] {
         let heard = |board: &mut BoardState| board.node.as_ref()?.voters[2].store;
         assert!(node.board.wait(PATIENCE, heard).is_some());
-        let status = node.status(None);
+        let status = node.reporter.status(None);
         let said = &status.cluster.described_troubles(&status.node)[0].what;
         assert_eq!(said, "the disk on which arb records its votes is full");
     }
@@ -365,14 +341,22 @@ fn an_order_that_nobody_waits_for_keeps_no_place() {
     let lab = Lab::start("nobody-waits");
     let node = &lab.nodes[0];
     // With the controller stopped, the order does not end on its own.
-    node.controller.push(ControllerRequest::Stop).unwrap();
+    node.quorum
+        .requests()
+        .push(ControllerRequest::Stop)
+        .unwrap();
     let begin = clock::now();
     let mut looks = 0;
     let hour = Duration::from_secs(3600);
-    let outcome = node.order(&node.resources.all()[0], Order::Primary, hour, || {
-        looks += 1;
-        looks < 3
-    });
+    let outcome = node.quorum.order(
+        &node.settings.resources().all()[0],
+        Order::Primary,
+        hour,
+        || {
+            looks += 1;
+            looks < 3
+        },
+    );
     assert!(outcome.is_none());
     assert!(clock::now().since(begin) < PATIENCE);
 }
@@ -383,14 +367,14 @@ fn an_order_that_nobody_waits_for_keeps_no_place() {
 fn what_the_start_does_not_bring_up_is_left_to_orders() {
     let lab = Lab::start("no-thread");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.resources.all()[0]);
+    let resource = Arc::clone(&node.settings.resources().all()[0]);
     node.board
         .update(|board| board.resource(resource.id()).was_up = true);
-    assert!(node.claim_what_was_up(&resource));
-    assert!(Claim::take(node, &resource, Duration::ZERO).is_err());
-    node.leave_down(&resource);
-    assert!(Claim::take(node, &resource, Duration::ZERO).is_ok());
-    assert_eq!(node.presence(&resource), Presence::Away);
+    assert!(claim_what_was_up(&node.board, &resource));
+    assert!(Claim::take(&node.settings, &node.board, &resource, Duration::ZERO).is_err());
+    leave_down(&node.board, &resource);
+    assert!(Claim::take(&node.settings, &node.board, &resource, Duration::ZERO).is_ok());
+    assert_eq!(node.board.presence(&resource), Presence::Away);
 }
 
 /// Story: two backups suspended writes at the same time. One waited only briefly, and let them go on while the other
@@ -399,7 +383,7 @@ fn what_the_start_does_not_bring_up_is_left_to_orders() {
 fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
     let lab = Lab::start("two-backups");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.resources.all()[0]);
+    let resource = Arc::clone(&node.settings.resources().all()[0]);
     let show = |suspension| {
         node.board.update(|board| {
             let known = board.resource(resource.id());
@@ -419,11 +403,25 @@ fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
     };
     show(None);
     thread::scope(|scope| {
-        let patient = scope.spawn(|| node.suspend_order(&resource, Some(PATIENCE)));
+        let patient = scope.spawn(|| {
+            suspend_io(
+                &node.settings,
+                &node.board,
+                &node.shards,
+                &resource,
+                Some(PATIENCE),
+            )
+        });
         poll_until(|| has_told(|it| matches!(it, AdminRequest::SuspendIo)).then_some(()));
         show(Some(Suspension::Settling));
-        node.suspend_order(&resource, Some(Duration::ZERO))
-            .unwrap_err();
+        suspend_io(
+            &node.settings,
+            &node.board,
+            &node.shards,
+            &resource,
+            Some(Duration::ZERO),
+        )
+        .unwrap_err();
         assert!(!has_told(|it| matches!(it, AdminRequest::ResumeIo)));
         show(Some(Suspension::Settled));
         patient.join().unwrap().unwrap();
@@ -436,7 +434,7 @@ fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
 fn a_guest_that_is_no_longer_configured_is_forgotten() {
     let lab = Lab::start("guest-removed");
     let node = &lab.nodes[0];
-    let without = Arc::clone(&node.resources.all()[0]);
+    let without = Arc::clone(&node.settings.resources().all()[0]);
     let guest = GuestConfig {
         domain: "twinblk-test-of-no-guest".to_owned(),
         target: None,
@@ -449,8 +447,16 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         guest: Some(guest),
         ..(*without).clone()
     };
-    node.resources.put(vec![Arc::new(with)]);
-    let thread = hypervisor::start(node, &Timing::FAST).unwrap();
+    node.settings.resources().put(vec![Arc::new(with)]);
+    let thread = hypervisor::start(
+        &node.settings,
+        &node.board,
+        &node.placement_file,
+        &node.warden,
+        &node.shutdown,
+        &Timing::FAST,
+    )
+    .unwrap();
     let becomes_known = |known: bool| {
         // Wakes that thread.
         node.board.update(|_| ());
@@ -461,7 +467,7 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         seen.is_some()
     };
     assert!(becomes_known(true));
-    node.resources.put(vec![Arc::clone(&without)]);
+    node.settings.resources().put(vec![Arc::clone(&without)]);
     assert!(becomes_known(false));
     thread.stop();
 }
@@ -472,15 +478,23 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
 fn an_up_that_comes_too_early_does_not_end_the_retries() {
     let lab = Lab::start("early-up");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.resources.all()[0]);
+    let resource = Arc::clone(&node.settings.resources().all()[0]);
     node.board.update(|board| {
         let known = board.resource(resource.id());
         // The event loop adds it at once, and opens no disk.
         (known.retried, known.shard) = (true, Some(serving()));
     });
-    node.up(&resource, Some(Duration::ZERO), &Nobody)
-        .unwrap_err();
-    assert_eq!(node.presence(&resource), Presence::Running);
+    up(
+        &node.settings,
+        &node.board,
+        &node.quorum,
+        &node.shards,
+        &resource,
+        Some(Duration::ZERO),
+        &Nobody,
+    )
+    .unwrap_err();
+    assert_eq!(node.board.presence(&resource), Presence::Running);
     let is_retried = |board: &BoardState| board.resources[&resource.id()].retried;
     assert!(node.board.read(is_retried));
 }
@@ -491,7 +505,7 @@ fn an_up_that_comes_too_early_does_not_end_the_retries() {
 fn a_down_that_waited_for_an_up_does_not_overtake_it() {
     let lab = Lab::start("up-and-down");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.resources.all()[0]);
+    let resource = Arc::clone(&node.settings.resources().all()[0]);
     node.board.update(|board| {
         let known = board.resource(resource.id());
         (known.presence, known.shard) = (Presence::Running, Some(serving()));
@@ -508,12 +522,21 @@ fn a_down_that_waited_for_an_up_does_not_overtake_it() {
         if thread::current().id() == up_thread
             && let Some(node) = other.upgrade()
         {
-            begun.get_or_init(|| node.begin_order(&about, Order::Down, PATIENCE));
+            begun.get_or_init(|| node.quorum.begin_order(&about, Order::Down, PATIENCE));
         }
     }));
-    node.up(&resource, Some(PATIENCE), &Nobody).unwrap();
+    up(
+        &node.settings,
+        &node.board,
+        &node.quorum,
+        &node.shards,
+        &resource,
+        Some(PATIENCE),
+        &Nobody,
+    )
+    .unwrap();
     let down = *down.get().expect("the claim was released");
-    let ended = node.end_order(down, || true).expect("an answer");
+    let ended = node.quorum.end_order(down, || true).expect("an answer");
     let done = ended.expect("`up` has ended");
     assert!(!done.already, "it was not up yet");
 }
@@ -524,12 +547,20 @@ fn a_down_that_waited_for_an_up_does_not_overtake_it() {
 fn guests_that_run_are_not_left_to_a_copy_that_differs() {
     let lab = Lab::start("differs");
     let node = &lab.nodes[0];
-    let resource = Arc::clone(&node.resources.all()[0]);
+    let resource = Arc::clone(&node.settings.resources().all()[0]);
     node.board.update(|board| {
         let known = board.resource(resource.id());
         (known.presence, known.shard) = (Presence::Running, Some(serving()));
         known.found = Some(LastVerify::default());
     });
-    let refused = node.detach_order(&resource, Some(PATIENCE)).unwrap_err();
+    let refused = detach(
+        &node.settings,
+        &node.board,
+        &node.quorum,
+        &node.shards,
+        &resource,
+        Some(PATIENCE),
+    )
+    .unwrap_err();
     assert!(refused.why.contains("differs"), "{refused:?}");
 }

@@ -74,7 +74,7 @@ pub(super) fn cluster_status(
             missing.map(|(_, name)| name.clone()).collect()
         },
         unused_files: board.unused_files.clone(),
-        // `Node::status` fills this in.
+        // `Reporter::status` fills this in.
         watchdog: None,
         leases: board.lease_margin.shown(config.quorum.timing),
         nbd_certificate: (board.certificate_valid.as_ref())

@@ -208,7 +208,7 @@ fn resource_status(
         failovers: failovers(&known.tally),
         disk_hangs: known.tally.disk_hangs,
         nbd_reconnects: known.shard.as_ref().map_or(0, |it| it.nbd_returns),
-        // `Node::status` fills this in: the processes have to be looked at.
+        // `Reporter::status` fills this in: the processes have to be looked at.
         idle_clients: Vec::new(),
         guest: resource
             .guest
@@ -221,7 +221,7 @@ fn resource_status(
             .map(|volume| volume_status(context, resource, volume, known, up))
             .collect(),
         peers: vec![peer_status(context, resource, board, known, engine, moment)],
-        // `Node::status` fills this in, since it knows what was ordered by hand.
+        // `Reporter::status` fills this in, since it knows what was ordered by hand.
         placement: None,
         // `concluded` fills these.
         status: None,

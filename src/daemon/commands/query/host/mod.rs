@@ -18,147 +18,153 @@ use replicator::admin::{
 };
 use replicator::io::{Unmapping, clock, unmapping};
 
+use super::status::Reporter;
+use super::version::version;
 use crate::controller::Timing;
 use crate::daemon::commands::Outcome;
-use crate::daemon::runtime::sinks::Node;
-use crate::daemon::state::settings::timing;
+use crate::daemon::hooks::findings::hook_findings;
+use crate::daemon::hypervisor::memory::guest_memory;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::{Settings, timing};
 use crate::disk_users::Holders;
 use crate::guests::GuestTiming;
 
 /// Where the kernel describes devices.
 const SYS: &str = "/sys";
 
-impl Node {
-    /// Answers `host`.
-    pub(crate) fn host(&self) -> Outcome {
-        let addresses = self.config.node(self.node).map(|it| &it.addresses);
-        let addresses = addresses.into_iter().flatten();
-        // The state directory's disk matters, too: a vote counts only once it is written there.
-        let mut disks: BTreeSet<_> = disks_of(&self.state_dir).into_iter().collect();
-        for resource in self.resources.all().iter().filter(|_| self.node.is_data()) {
-            for volume in &resource.volumes {
-                let replica = volume.replica(self.node);
-                disks.extend(replica.all().flat_map(|it| disks_of(it)));
-            }
+/// Answers `host`.
+pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Reporter) -> Outcome {
+    let addresses = settings
+        .config()
+        .node(settings.node())
+        .map(|it| &it.addresses);
+    let addresses = addresses.into_iter().flatten();
+    // The state directory's disk matters, too: a vote counts only once it is written there.
+    let mut disks: BTreeSet<_> = disks_of(settings.state_dir()).into_iter().collect();
+    for resource in settings
+        .resources()
+        .all()
+        .iter()
+        .filter(|_| settings.node().is_data())
+    {
+        for volume in &resource.volumes {
+            let replica = volume.replica(settings.node());
+            disks.extend(replica.all().flat_map(|it| disks_of(it)));
         }
-        let unflushed = disks
-            .iter()
-            .filter(|disk| is_unflushed(Path::new(SYS), disk));
-        Ok(Response::Host(Box::new(HostReport {
-            schema: HOST_SCHEMA.to_owned(),
-            daemon: self.version(),
-            unix_millis: clock::unix_millis(),
-            kernel: line_of("/proc/sys/kernel/osrelease"),
-            clock_source: line_of(format!(
-                "{SYS}/devices/system/clocksource/clocksource0/current_clocksource"
-            )),
-            io_uring_disabled: line_of("/proc/sys/kernel/io_uring_disabled")
-                .and_then(|it| it.parse().ok()),
-            state_dir: self.state_dir.display().to_string(),
-            state_free_bytes: statvfs(&self.state_dir)
-                .ok()
-                .map(|it| it.blocks_available().saturating_mul(it.fragment_size())),
-            addresses: addresses
-                .map(|it| {
-                    let interface = interface_with(it.ip());
-                    AddressReport {
-                        address: it.to_string(),
-                        mtu: interface
-                            .as_ref()
-                            .and_then(|it| line_of(format!("{SYS}/class/net/{it}/mtu")))
-                            .and_then(|it| it.parse().ok()),
-                        interface,
-                    }
-                })
-                .collect(),
-            unflushed_disks: unflushed.cloned().collect(),
-            store: store::report(&self.state_dir),
-            thin_disks: self.thin_disks(),
-            findings: [self.hook_findings(), self.lvm_findings()].concat(),
-            votes: self
-                .board
-                .read(|board| board.vote_took)
-                .map(|took| VotesReport {
-                    seconds: took.as_secs_f64(),
-                    seconds_max: vote_time_max(&timing(self.config.quorum.timing)).as_secs_f64(),
-                }),
-            boot_id: line_of("/proc/sys/kernel/random/boot_id"),
-            cards: cards(Path::new(SYS)),
-            refused: self.board.read(|board| {
-                let refused = board.refused.iter();
-                refused.map(|it| (*it).to_owned()).collect()
-            }),
-            watchdog: self.watchdog(),
-            memory_bytes: fs::read_to_string("/proc/meminfo")
-                .ok()
-                .and_then(|it| memory_in(&it)),
-            guest_memory_bytes: self.guest_memory(),
-            guests: self.guests_to_start(),
-        })))
     }
-
-    /// How many bytes of memory the guests of this node may have together; `None`: any number.
-    pub(crate) fn guest_memory(&self) -> Option<u64> {
-        self.config.node(self.node)?.guest_memory_bytes
-    }
-
-    /// Disks of this node's replicas in thin pools that a full resync may fill.
-    fn thin_disks(&self) -> Vec<String> {
-        // A resync that compares first does not write zeroes where the disk reads as zeroes already.
-        if !self.node.is_data() || self.resync().checksum_first {
-            return Vec::new();
-        }
-        let is_crowded = |disk: &&PathBuf| {
-            let found = fs::metadata(disk).ok();
-            let device = found.filter(|it| it.file_type().is_block_device());
-            // A volume that can free chunks gets no zeroes where it reads as zeroes already.
-            device.map(|it| it.rdev()).is_some_and(|it| {
-                is_in_crowded_pool(&place_of(it)) && unmapping::of_device(it) == Unmapping::Nothing
+    let unflushed = disks
+        .iter()
+        .filter(|disk| is_unflushed(Path::new(SYS), disk));
+    Ok(Response::Host(Box::new(HostReport {
+        schema: HOST_SCHEMA.to_owned(),
+        daemon: version(settings),
+        unix_millis: clock::unix_millis(),
+        kernel: line_of("/proc/sys/kernel/osrelease"),
+        clock_source: line_of(format!(
+            "{SYS}/devices/system/clocksource/clocksource0/current_clocksource"
+        )),
+        io_uring_disabled: line_of("/proc/sys/kernel/io_uring_disabled")
+            .and_then(|it| it.parse().ok()),
+        state_dir: settings.state_dir().display().to_string(),
+        state_free_bytes: statvfs(settings.state_dir())
+            .ok()
+            .map(|it| it.blocks_available().saturating_mul(it.fragment_size())),
+        addresses: addresses
+            .map(|it| {
+                let interface = interface_with(it.ip());
+                AddressReport {
+                    address: it.to_string(),
+                    mtu: interface
+                        .as_ref()
+                        .and_then(|it| line_of(format!("{SYS}/class/net/{it}/mtu")))
+                        .and_then(|it| it.parse().ok()),
+                    interface,
+                }
             })
-        };
-        let resources = self.resources.all();
-        let volumes = resources.iter().flat_map(|it| &it.volumes);
-        let disks = volumes.map(|it| &it.replica(self.node).disk);
-        let crowded = disks.filter(is_crowded);
-        crowded.map(|it| it.display().to_string()).collect()
-    }
+            .collect(),
+        unflushed_disks: unflushed.cloned().collect(),
+        store: store::report(settings.state_dir()),
+        thin_disks: thin_disks(settings),
+        findings: [hook_findings(settings), lvm_findings(settings)].concat(),
+        votes: board.read(|board| board.vote_took).map(|took| VotesReport {
+            seconds: took.as_secs_f64(),
+            seconds_max: vote_time_max(&timing(settings.config().quorum.timing)).as_secs_f64(),
+        }),
+        boot_id: line_of("/proc/sys/kernel/random/boot_id"),
+        cards: cards(Path::new(SYS)),
+        refused: board.read(|board| {
+            let refused = board.refused.iter();
+            refused.map(|it| (*it).to_owned()).collect()
+        }),
+        watchdog: reporter.watchdog(),
+        memory_bytes: fs::read_to_string("/proc/meminfo")
+            .ok()
+            .and_then(|it| memory_in(&it)),
+        guest_memory_bytes: guest_memory(settings),
+        guests: guests_to_start(settings, board),
+    })))
+}
 
-    /// Disks of this node's replicas on which the host has activated a volume group.
-    fn lvm_findings(&self) -> Vec<ErrorReport> {
-        let resources = self.resources.all();
-        let volumes = resources
-            .iter()
-            .filter(|_| self.node.is_data())
-            .flat_map(|it| &it.volumes);
-        let findings = volumes.filter_map(|volume| {
-            let disk = &volume.replica(self.node).disk;
-            let holders = Some(Holders::of(disk)).filter(Holders::has_volume_group)?;
-            let (why, steps) = holders.explain(disk)?;
-            let what = format!("{} on {} cannot be attached", disk.display(), self.name());
-            let report = ErrorReport::new(ErrorId::DiskVisibleToLvm, what, why);
-            Some(steps.into_iter().fold(report, ErrorReport::next))
-        });
-        findings.collect()
+/// Disks of this node's replicas in thin pools that a full resync may fill.
+fn thin_disks(settings: &Settings) -> Vec<String> {
+    // A resync that compares first does not write zeroes where the disk reads as zeroes already.
+    if !settings.node().is_data() || settings.resync().checksum_first {
+        return Vec::new();
     }
-
-    /// The guests that start here if the other node dies.
-    fn guests_to_start(&self) -> Vec<GuestReport> {
-        let resources = self.resources.all();
-        self.board.read(|board| {
-            let guests = resources.iter().filter_map(|resource| {
-                let guest = resource.guest.as_ref().filter(|it| it.start_on_failover)?;
-                let shown = board.resources.get(&resource.id())?.guest.shown.as_ref()?;
-                let build = shown.build.clone();
-                Some(GuestReport {
-                    domain: guest.domain.clone(),
-                    memory_bytes: build.memory_bytes,
-                    processors: build.processors,
-                    cards: build.cards,
-                })
-            });
-            guests.collect()
+    let is_crowded = |disk: &&PathBuf| {
+        let found = fs::metadata(disk).ok();
+        let device = found.filter(|it| it.file_type().is_block_device());
+        // A volume that can free chunks gets no zeroes where it reads as zeroes already.
+        device.map(|it| it.rdev()).is_some_and(|it| {
+            is_in_crowded_pool(&place_of(it)) && unmapping::of_device(it) == Unmapping::Nothing
         })
-    }
+    };
+    let resources = settings.resources().all();
+    let volumes = resources.iter().flat_map(|it| &it.volumes);
+    let disks = volumes.map(|it| &it.replica(settings.node()).disk);
+    let crowded = disks.filter(is_crowded);
+    crowded.map(|it| it.display().to_string()).collect()
+}
+
+/// Disks of this node's replicas on which the host has activated a volume group.
+fn lvm_findings(settings: &Settings) -> Vec<ErrorReport> {
+    let resources = settings.resources().all();
+    let volumes = resources
+        .iter()
+        .filter(|_| settings.node().is_data())
+        .flat_map(|it| &it.volumes);
+    let findings = volumes.filter_map(|volume| {
+        let disk = &volume.replica(settings.node()).disk;
+        let holders = Some(Holders::of(disk)).filter(Holders::has_volume_group)?;
+        let (why, steps) = holders.explain(disk)?;
+        let what = format!(
+            "{} on {} cannot be attached",
+            disk.display(),
+            settings.name()
+        );
+        let report = ErrorReport::new(ErrorId::DiskVisibleToLvm, what, why);
+        Some(steps.into_iter().fold(report, ErrorReport::next))
+    });
+    findings.collect()
+}
+
+/// The guests that start here if the other node dies.
+fn guests_to_start(settings: &Settings, board: &Board) -> Vec<GuestReport> {
+    let resources = settings.resources().all();
+    board.read(|board| {
+        let guests = resources.iter().filter_map(|resource| {
+            let guest = resource.guest.as_ref().filter(|it| it.start_on_failover)?;
+            let shown = board.resources.get(&resource.id())?.guest.shown.as_ref()?;
+            let build = shown.build.clone();
+            Some(GuestReport {
+                domain: guest.domain.clone(),
+                memory_bytes: build.memory_bytes,
+                processors: build.processors,
+                cards: build.cards,
+            })
+        });
+        guests.collect()
+    })
 }
 
 /// How long a vote on all resources may take. When a host dies, the other one is alone in the views after two of them,

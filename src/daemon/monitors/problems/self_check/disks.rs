@@ -11,17 +11,18 @@ use replicator::meta::layout::BITMAP_OFFSET;
 use replicator::types::{BlockCount, Role};
 
 use crate::config::{Config, ResourceConfig};
-use crate::daemon::runtime::sinks::Node;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 
 /// One problem for each such path. `files`: the configuration that a start would read.
-pub(super) fn unlinked(node: &Node, files: Option<&Config>) -> Vec<Problem> {
+pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config>) -> Vec<Problem> {
     let mut found = Vec::new();
-    for resource in node.resources.all() {
+    for resource in settings.resources().all() {
         let id = resource.id();
-        let shard = node.board.read(|board| board.shard_state(id).cloned());
+        let shard = board.read(|board| board.shard_state(id).cloned());
         let Some(shard) = shard else { continue };
         if shard.engine.role == Role::Primary {
-            found.extend(missing_socket(node, &resource));
+            found.extend(missing_socket(settings, &resource));
         }
         let Some(open) = shard.devices else { continue };
         let (row, total) = (
@@ -30,8 +31,8 @@ pub(super) fn unlinked(node: &Node, files: Option<&Config>) -> Vec<Problem> {
         );
         let lens = (0..row.count()).map(|place| row.blocks(place, total).count().bytes().0);
         let disks = open.disks.into_iter().zip(lens);
-        let mut paths: Vec<_> = disks_of(&resource, node).zip(disks).collect();
-        let meta = resource.meta(node.node).path;
+        let mut paths: Vec<_> = disks_of(&resource, settings).zip(disks).collect();
+        let meta = resource.meta(settings.node()).path;
         // Internal metadata share the path of their disk.
         if paths.iter().all(|(disk, _)| *disk != meta) {
             paths.push((&meta, (open.meta, BITMAP_OFFSET.0)));
@@ -40,7 +41,7 @@ pub(super) fn unlinked(node: &Node, files: Option<&Config>) -> Vec<Problem> {
         let next = files.and_then(|it| it.resource(&resource.name));
         let is_needed = |path: &Path| {
             next.is_none_or(|it| {
-                disks_of(it, node).any(|it| it == path) || it.meta(node.node).path == path
+                disks_of(it, settings).any(|it| it == path) || it.meta(settings.node()).path == path
             })
         };
         for (path, (number, len_min)) in paths.into_iter().filter(|(path, _)| is_needed(path)) {
@@ -48,7 +49,7 @@ pub(super) fn unlinked(node: &Node, files: Option<&Config>) -> Vec<Problem> {
                 Ok(there) if DiskNumber::of(&there) != number => "was replaced".to_owned(),
                 Ok(there) if there.is_file() && there.len() < len_min => {
                     let why = "this copy has lost data, and must not take over";
-                    found.push(problem(node, &resource, path, "was truncated").why(why));
+                    found.push(problem(settings, &resource, path, "was truncated").why(why));
                     continue;
                 }
                 Ok(_) => continue,
@@ -57,15 +58,17 @@ pub(super) fn unlinked(node: &Node, files: Option<&Config>) -> Vec<Problem> {
                 }
                 Err(error) => format!("became inaccessible ({error})"),
             };
-            found.push(problem(node, &resource, path, &fate));
+            found.push(problem(settings, &resource, path, &fate));
         }
     }
     found
 }
 
-fn missing_socket(node: &Node, resource: &ResourceConfig) -> Option<Problem> {
-    let (name, here) = (&resource.name, node.name());
-    let socket = node.config.nbd_socket(node.node, &node.run_dir, name);
+fn missing_socket(settings: &Settings, resource: &ResourceConfig) -> Option<Problem> {
+    let (name, here) = (&resource.name, settings.name());
+    let socket = settings
+        .config()
+        .nbd_socket(settings.node(), settings.run_dir(), name);
     matches!(socket.try_exists(), Ok(false)).then(|| {
         let what = format!("{name}: its socket {} was deleted", socket.display());
         Problem::new(ErrorId::SocketMissing, what)
@@ -77,18 +80,20 @@ fn missing_socket(node: &Node, resource: &ResourceConfig) -> Option<Problem> {
 
 fn disks_of<'a>(
     resource: &'a ResourceConfig,
-    node: &Node,
+    settings: &Settings,
 ) -> impl Iterator<Item = &'a Path> + use<'a> {
-    let node = node.node;
+    let here = settings.node();
     let volumes = resource.volumes.iter();
-    volumes.map(move |it| it.replica(node).disk.as_path())
+    volumes.map(move |it| it.replica(here).disk.as_path())
 }
 
-fn problem(node: &Node, resource: &ResourceConfig, path: &Path, fate: &str) -> Problem {
-    let (name, here) = (&resource.name, node.name());
-    let peer = node.config.node_name(node.node.peer());
+fn problem(settings: &Settings, resource: &ResourceConfig, path: &Path, fate: &str) -> Problem {
+    let (name, here) = (&resource.name, settings.name());
+    let peer = settings.peer_name();
     let what = format!("{name}: {} {fate} while {here} has it open", path.display());
-    let socket = node.config.nbd_socket(node.node, &node.run_dir, name);
+    let socket = settings
+        .config()
+        .nbd_socket(settings.node(), settings.run_dir(), name);
     let uri = format!("nbd+unix:///{name}?socket={}", socket.display());
     Problem::new(ErrorId::DiskUnlinked, what)
         .about(name)

@@ -1,0 +1,34 @@
+//! `history`: the newest decisions about a resource.
+
+use replicator::admin::{HISTORY_SCHEMA, HistoryEntry, HistoryReport, Response};
+use replicator::types::ResourceId;
+
+use crate::config::ResourceConfig;
+use crate::daemon::commands::Outcome;
+use crate::daemon::state::history::History;
+use crate::daemon::state::settings::Settings;
+
+pub(crate) fn show_history(
+    settings: &Settings,
+    history: &History,
+    resource: &ResourceConfig,
+    count: u32,
+) -> Outcome {
+    let count = usize::try_from(count).unwrap_or(usize::MAX);
+    let (entries, more) = history.newest(resource.id(), count);
+    Ok(Response::History(HistoryReport {
+        schema: HISTORY_SCHEMA.to_owned(),
+        node: settings.name().to_owned(),
+        resource: resource.name.clone(),
+        entries,
+        more,
+    }))
+}
+
+pub(crate) fn newest_history(
+    history: &History,
+    resource: ResourceId,
+    count: usize,
+) -> Vec<HistoryEntry> {
+    history.newest(resource, count).0
+}

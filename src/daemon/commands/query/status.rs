@@ -1,0 +1,76 @@
+//! `status`: what the board says, completed by what is read from files.
+
+use std::sync::Arc;
+
+use replicator::admin::{Status, WatchdogStatus};
+
+use crate::daemon::commands::resource::idle_clients::idle_clients;
+use crate::daemon::commands::role::manual_placement::place_of;
+use crate::daemon::hypervisor::watchdog::Warden;
+use crate::daemon::report::current::board_status;
+use crate::daemon::report::metrics::{About, Source};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::settings::Settings;
+
+/// Assembles this node's status, for clients, metrics and hooks. It changes nothing.
+pub(crate) struct Reporter {
+    settings: Arc<Settings>,
+    board: Board,
+    placement_file: Arc<PlacementFile>,
+    warden: Arc<Warden>,
+}
+
+impl Reporter {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        placement_file: &Arc<PlacementFile>,
+        warden: &Arc<Warden>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            placement_file: Arc::clone(placement_file),
+            warden: Arc::clone(warden),
+        }
+    }
+
+    /// The status of one resource, or of all.
+    pub(crate) fn status(&self, resource: Option<&str>) -> Status {
+        let configured = self.settings.resources().all();
+        let mut status = board_status(&self.settings, &self.board, resource);
+        for shown in &mut status.resources {
+            let resource = configured.iter().find(|it| it.name == shown.name);
+            shown.placement = resource
+                .and_then(|it| place_of(&self.settings, &self.board, &self.placement_file, it));
+            let idle =
+                resource.map_or_else(Vec::new, |it| idle_clients(&self.settings, &self.board, it));
+            let processes = idle.iter().filter_map(|it| it.pid);
+            shown.idle_clients = processes.map(|pid| format!("process {pid}")).collect();
+        }
+        status.cluster.watchdog = self.watchdog();
+        status
+    }
+
+    /// State of the watchdog that resets this host when it hangs with running guests. `None` without guests.
+    pub(crate) fn watchdog(&self) -> Option<WatchdogStatus> {
+        let mut all = self.settings.resources().all().into_iter();
+        all.any(|it| it.guest.is_some())
+            .then(|| self.warden.status())
+            .flatten()
+    }
+}
+
+impl Source for Reporter {
+    fn status(&self) -> Status {
+        self.status(None)
+    }
+
+    fn about(&self) -> About {
+        About {
+            program: self.settings.program(),
+            started: self.settings.started(),
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! `version`, with a digest by which nodes compare their configurations.
+
+use replicator::admin::{ConfigDigest, VersionInfo};
+use ring::digest::{Context, SHA256};
+
+use crate::config::Config;
+use crate::daemon::commands::node::adjust::config_in_force;
+use crate::daemon::state::settings::Settings;
+
+/// Which program answers, and what it runs with.
+pub(crate) fn version(settings: &Settings) -> VersionInfo {
+    VersionInfo {
+        program: settings.program().to_owned(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        node: settings.name().to_owned(),
+        started: settings.started(),
+        config: Some(config_digest(settings)),
+    }
+}
+
+/// Digest of the configuration that this node runs with.
+pub(crate) fn config_digest(settings: &Settings) -> ConfigDigest {
+    digest_of(&config_in_force(settings), settings.node().is_data())
+}
+
+fn digest_of(config: &Config, is_data: bool) -> ConfigDigest {
+    let tables = config.tables();
+    let of = |wanted: &dyn Fn(&str) -> bool| {
+        let mut context = Context::new(&SHA256);
+        for table in &tables {
+            if wanted(table.path.first().map_or("", String::as_str)) {
+                // Leaves out defaults: another version may not know those keys yet.
+                let said = table.entries.iter().filter(|entry| !entry.is_default);
+                let said: Vec<_> = said.map(|entry| (entry.key, &entry.value)).collect();
+                context.update(format!("{:?} {said:?}\n", table.path).as_bytes());
+            }
+        }
+        let digest = context.finish();
+        let bytes = digest.as_ref().iter().take(8);
+        bytes.map(|byte| format!("{byte:02x}")).collect::<String>()
+    };
+    ConfigDigest {
+        cluster: of(&|table| matches!(table, "cluster" | "node")),
+        all: is_data.then(|| of(&|_| true)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{FileKind, SourceFile, parse};
+
+    fn digest(more: &str, is_data: bool) -> ConfigDigest {
+        let file = SourceFile {
+            kind: FileKind::Cluster,
+            path: "lab.toml".to_owned(),
+            text: format!(
+                "config-version = 1\n[cluster]\nname = \"lab\"\n[node.a]\naddress = [\"127.0.0.1:1\"]\n\
+                 [node.b]\naddress = [\"127.0.0.1:2\"]\n{more}"
+            ),
+        };
+        digest_of(&parse(&[file]).unwrap().config, is_data)
+    }
+
+    #[test]
+    fn what_means_the_same_is_the_same_and_what_does_not_is_not() {
+        let own = digest("[net]\ntls = \"off\"\n", true);
+        let written_otherwise = digest("# Here.\n[net]\nprotocol = 'C'\ntls = 'off'\n", true);
+        assert!(!own.differs(&written_otherwise));
+        let other = digest("[net]\ntls = \"off\"\ntimeout = \"4s\"\n", true);
+        assert!(own.differs(&other));
+    }
+
+    #[test]
+    fn an_arbitrator_needs_only_the_nodes() {
+        let own = digest("[net]\ntls = \"off\"\ntimeout = \"4s\"\n", true);
+        assert!(!own.differs(&digest("[net]\ntls = \"off\"\n", false)));
+        let third =
+            "[node.c]\nrole = \"arbitrator\"\naddress = [\"127.0.0.1:3\"]\n[net]\ntls = \"off\"\n";
+        assert!(own.differs(&digest(third, false)));
+    }
+}

@@ -1,0 +1,63 @@
+//! `connect` and `disconnect`: the data link of a resource.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::engine::AdminRequest;
+use replicator::types::ConnectionState;
+
+use crate::config::ResourceConfig;
+use crate::daemon::commands::checks::check_running;
+use crate::daemon::commands::disk::attach::{check_disk_is_here, check_no_guests_live_here};
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::report::status;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+
+pub(crate) fn set_connected(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &ResourceConfig,
+    connect: bool,
+    timeout: Option<Duration>,
+) -> Outcome {
+    check_running(settings, board, resource)?;
+    let is_so = |state: ConnectionState| (state != ConnectionState::StandAlone) == connect;
+    let (name, peer) = (&resource.name, settings.peer_name());
+    let word = if connect {
+        "connecting to"
+    } else {
+        "disconnected from"
+    };
+    if board.engine(resource, |it| is_so(it.connection) && it.refused.is_none()) {
+        return done(false, format!("{name} is {word} {peer} already"));
+    }
+    if !connect {
+        check_disk_is_here(settings, board, resource)?;
+        check_no_guests_live_here(settings, board, resource, "connected", "disconnect")?;
+    }
+    shards.admin(
+        resource,
+        if connect {
+            AdminRequest::Connect
+        } else {
+            AdminRequest::Disconnect
+        },
+    );
+    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    if board.wait_engine(resource, timeout, |it| is_so(it.connection)) {
+        return done(true, format!("{name} is {word} {peer}"));
+    }
+    let refused = board.read(|board| {
+        let shard = board.shard_state(resource.id());
+        shard.and_then(|it| it.engine.refused)
+    });
+    let what = format!("{name} is not {word} {peer}");
+    let why = refused.map_or_else(
+        || "the engine did not answer".to_owned(),
+        status::refusal_words,
+    );
+    Err(ErrorReport::new(ErrorId::Unrelated, what, why))
+}

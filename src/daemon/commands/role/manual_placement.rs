@@ -1,0 +1,239 @@
+//! An operator's choice of a node that overrides the preferred one, and how a resource stands to that preference.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use replicator::admin::{PlacementStatus, Response, Verb};
+use replicator::io::clock;
+use replicator::types::{Failback, Failover};
+
+use crate::config::ResourceConfig;
+use crate::controller::placement::Wish;
+use crate::controller::reach::{Seen, lost};
+use crate::daemon::commands::checks::asker_words;
+use crate::daemon::commands::node::adjust::configured_now;
+use crate::daemon::commands::{LONGEST_ORDER, Outcome};
+use crate::daemon::net::request::Asker;
+use crate::daemon::report::errors::{directory_refusal, names_of};
+use crate::daemon::report::placement;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::placement::{Chosen, Mark, PlacementFile};
+use crate::daemon::state::replicas::serves;
+use crate::daemon::state::settings::Settings;
+use crate::guests::Trial;
+
+/// Records the choice of an order by hand against the preference, before it is carried out: it holds from now
+/// on, whatever happens to this process. `None` for any other order.
+pub(crate) fn begin_choice(
+    settings: &Settings,
+    placement_file: &PlacementFile,
+    verb: &Verb,
+    asker: Asker,
+) -> Option<Choice> {
+    let (name, chosen) = match verb {
+        Verb::Move { resource, to, .. } => {
+            let to = settings.config().node_id(to)?;
+            let chosen = match to == settings.node() {
+                true => Chosen::Here,
+                false => Chosen::Away,
+            };
+            (resource, (to.is_data()).then_some(chosen)?)
+        }
+        Verb::Primary { resource, .. } => (resource, Chosen::Here),
+        _ => return None,
+    };
+    let resource = settings.resources().named(name)?;
+    let against = match chosen {
+        Chosen::Away => settings.node(),
+        Chosen::Here | Chosen::Unknown => settings.peer(),
+    };
+    if resource.prefer != Some(against) {
+        return None;
+    }
+    let mark = Mark {
+        chosen,
+        unix_seconds: clock::unix_millis() / 1000,
+        by: asker_words(settings, asker),
+    };
+    let before = placement_file.mark(name);
+    placement_file.begin(name, mark);
+    Some(Choice {
+        resource: name.clone(),
+        chosen,
+        is_new: before.is_none_or(|before| before.chosen != chosen),
+    })
+}
+
+/// Called when the order was answered. Its choice holds whatever the answer was: an order that timed out, or
+/// whose client left, may have been carried out or still be. The placement monitor forgets the choice if the
+/// resource is on its preferred node after that.
+pub(crate) fn end_choice(
+    settings: &Settings,
+    placement_file: &PlacementFile,
+    choice: &Choice,
+    timeout: Option<Duration>,
+    outcome: &mut Outcome,
+) {
+    let name = &choice.resource;
+    let patience = match outcome {
+        Ok(_) => SETTLE,
+        Err(_) => timeout
+            .unwrap_or_default()
+            .max(LONGEST_ORDER)
+            .saturating_add(SETTLE),
+    };
+    placement_file.end(name, clock::now().plus(patience));
+    let Some(resource) = settings.resources().named(name) else {
+        return;
+    };
+    let wish = wish_of(settings, &resource);
+    let goes_back = wish.failback != Failback::Never && !wish.manual;
+    if let Ok(Response::Done { message, changed }) = outcome
+        && (*changed || choice.is_new)
+        && goes_back
+    {
+        // That the resource stays there is news, even if it was there already.
+        *changed = true;
+        let preferred = match choice.chosen {
+            Chosen::Away => settings.node(),
+            Chosen::Here | Chosen::Unknown => settings.peer(),
+        };
+        let preferred = settings.node_name(preferred);
+        let node = settings.name();
+        *message += &format!(
+            "; it goes back to {preferred} automatically only after: twinadm up {name} --node {node}"
+        );
+        if let Err(error) = placement_file.write_again() {
+            *message += &format!(
+                ", or if the daemon of {node} restarts before it can record this: {error}"
+            );
+        }
+    }
+}
+
+/// `up` ends an order by hand that overrides a preference. It also lets this node try the guest again that it
+/// could not start, unless the resource is here now.
+pub(crate) fn end_choice_by_up(
+    settings: &Settings,
+    board: &Board,
+    placement_file: &PlacementFile,
+    name: &str,
+    outcome: &mut Outcome,
+) {
+    let Ok(Response::Done { changed, message }) = outcome else {
+        return;
+    };
+    let trial = placement_file.trial(name);
+    let resource = settings.resources().named(name);
+    let is_here = resource.is_some_and(|it| board.read(|board| serves(board, &it)));
+    if trial.failed.is_some() && !is_here {
+        let failed = None;
+        placement_file.note_trial(name, &Trial { failed, ..trial });
+        *changed = true;
+        *message += ", and its guest may be started here again";
+    }
+    match placement_file.clear(name) {
+        Ok(true) => {
+            *changed = true;
+            *message += ", and its preferred node counts again";
+        }
+        Ok(false) => {}
+        Err(error) => {
+            *outcome = Err(directory_refusal(settings.state_dir(), &error));
+        }
+    }
+}
+
+pub(crate) fn wish_of(settings: &Settings, resource: &ResourceConfig) -> Wish {
+    Wish {
+        prefer: resource.prefer,
+        failback: resource.failback,
+        hold_down: resource.hold_down,
+        priority: resource.priority,
+        manual: configured_now(settings, resource).failover == Failover::Manual,
+    }
+}
+
+/// How the resource stands to its preferred node, for `status` and `why`.
+pub(crate) fn place_of(
+    settings: &Settings,
+    board: &Board,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+) -> Option<PlacementStatus> {
+    let prefer = resource.prefer?;
+    let name = &resource.name;
+    let failed = placement_file.trial(name).failed;
+    let failed =
+        failed.map(|why| format!("{why}; once that is fixed, on that node: twinadm up {name}"));
+    let (shown, automation, can_start) = board.read(|board| {
+        let known = board.resources.get(&resource.id());
+        let guest = known.and_then(|it| it.guest.shown.as_ref());
+        (
+            known.and_then(|it| it.placement),
+            board.automation,
+            guest.is_some_and(|it| it.can_start),
+        )
+    });
+    let mark = placement_file.mark(&resource.name);
+    let went = placement_file.went(name);
+    Some(placement::tell(&placement::Told {
+        names: names_of(settings, resource),
+        is_preferred: prefer == settings.node(),
+        mark: mark.as_ref(),
+        automation,
+        guest_fails: match resource.guest.is_some() && !can_start {
+            true => Some(placement::CANNOT_START),
+            false => failed.as_deref(),
+        },
+        went: &went,
+        failback: &placement::wish_text(&wish_of(settings, resource)),
+        shown,
+        now: clock::now(),
+        unix_seconds: clock::unix_millis() / 1000,
+    }))
+}
+
+/// How long an order by hand may take to appear on the board after it was answered.
+const SETTLE: Duration = Duration::from_secs(5);
+
+/// An order by hand against a preference, while it is carried out.
+pub(crate) struct Choice {
+    resource: String,
+    chosen: Chosen,
+    /// Whether no earlier order had chosen the same.
+    is_new: bool,
+}
+
+/// Records that the resource left by order. `ran`: its guest ran here until then.
+pub(crate) fn note_left(
+    board: &Board,
+    placement_file: &PlacementFile,
+    resource: &ResourceConfig,
+    ran: bool,
+) {
+    if resource.guest.is_none() {
+        return;
+    }
+    let trial = Trial {
+        ran,
+        ..placement_file.trial(&resource.name)
+    };
+    placement_file.note_trial(&resource.name, &trial);
+    board.update(|board| board.resource(resource.id()).guest.trial = Some(trial));
+}
+
+/// Which of the addresses that both nodes ping this node reaches.
+pub(crate) fn reached(board: &Board) -> Vec<Seen> {
+    let now = clock::now();
+    board.read(|board| {
+        let targets = board.reach.iter();
+        targets.filter_map(|it| it.seen(now)).collect()
+    })
+}
+
+/// The addresses that this node has reached, and reaches no more.
+pub(crate) fn lost_addresses(board: &Board) -> Vec<IpAddr> {
+    let seen = reached(board).into_iter();
+    seen.filter(lost).map(|it| it.address).collect()
+}

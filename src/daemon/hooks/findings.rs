@@ -1,0 +1,32 @@
+//! Finds hooks that are installed, but cannot be run.
+
+use replicator::admin::{ErrorId, ErrorReport};
+
+use super::{DIRECTORY, Hook, defect, run};
+use crate::daemon::state::hook_state::{FENCE, PRE_PROMOTE};
+use crate::daemon::state::settings::Settings;
+
+/// The hooks of this node that cannot be run, for `doctor`: otherwise that shows only when they are needed.
+pub(crate) fn hook_findings(settings: &Settings) -> Vec<ErrorReport> {
+    let names = Hook::ALL.map(Hook::name).into_iter();
+    let names = names.chain([PRE_PROMOTE]);
+    names
+        .filter_map(|name| hook_finding(settings, name))
+        .collect()
+}
+
+/// Why the hook `fence` cannot be run. That is a problem in `status`, which `doctor` includes.
+pub(crate) fn fence_hook_finding(settings: &Settings) -> Option<ErrorReport> {
+    hook_finding(settings, FENCE)
+}
+
+fn hook_finding(settings: &Settings, name: &str) -> Option<ErrorReport> {
+    let path = settings.config_dir().join(DIRECTORY).join(name);
+    let why = match run::is_there(&path) {
+        Ok(false) => return None,
+        Ok(true) => defect::find(&path)?.to_string(),
+        Err(why) => why,
+    };
+    let what = format!("{} on {} cannot be run", path.display(), settings.name());
+    Some(ErrorReport::new(ErrorId::HookUnusable, what, why))
+}

@@ -1,0 +1,225 @@
+//! The loop that runs the monitors.
+//!
+//! A pass may hang on a disk or on another node, so each gets a thread of its own, and the loop itself only waits. A
+//! monitor whose pass hangs is not run again until that has ended; no other one is delayed by it.
+
+use std::io;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::Instant;
+
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::state::board::{Board, BoardState};
+
+/// Pause after a pass for which the system had no thread.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Longest sleep of the loop. It is woken for everything that it waits for.
+const IDLE: Duration = Duration::from_secs(3600);
+
+/// Something that is checked from time to time.
+pub(crate) trait Monitor: Send + 'static {
+    /// Name of the thread of a pass, as `top -H` shows it.
+    fn name(&self) -> &'static str;
+
+    /// Time until the next pass. Asked at the start and after each pass.
+    fn interval(&self) -> Duration;
+
+    /// Whether a pass is due before that. Asked at each change of the board, which is locked meanwhile.
+    fn has_news(&self, _board: &BoardState) -> bool {
+        false
+    }
+
+    /// One pass. It may block.
+    fn run(&mut self);
+}
+
+/// Starts the loop. It ends when the node stops, which waits neither for it nor for a pass.
+pub(crate) fn start(board: &Board, monitors: Vec<Box<dyn Monitor>>) -> io::Result<()> {
+    let (done, finished) = mpsc::channel();
+    let scheduler = Scheduler {
+        board: board.clone(),
+        idle: monitors.into_iter().map(Idle::new).collect(),
+        done,
+        finished,
+    };
+    spawn_named("monitors", STACK_LEN, move || scheduler.run()).map(drop)
+}
+
+/// A monitor between two passes.
+struct Idle {
+    monitor: Box<dyn Monitor>,
+    due: Instant,
+    /// Its last pass got no thread, so news do not bring the next one forward.
+    backs_off: bool,
+}
+
+impl Idle {
+    fn new(monitor: Box<dyn Monitor>) -> Self {
+        Self {
+            due: clock::now().plus(monitor.interval()),
+            backs_off: false,
+            monitor,
+        }
+    }
+
+    fn is_due(&self, now: Instant, board: &BoardState) -> bool {
+        now >= self.due || !self.backs_off && self.monitor.has_news(board)
+    }
+}
+
+struct Scheduler {
+    board: Board,
+    idle: Vec<Idle>,
+    /// A monitor comes back this way after its pass, so it holds each at most once.
+    done: Sender<Idle>,
+    finished: Receiver<Idle>,
+}
+
+impl Scheduler {
+    fn run(mut self) {
+        while let Some(due) = self.wait() {
+            for one in due {
+                self.begin_pass(one);
+            }
+        }
+    }
+
+    /// Waits until there is something to do, and takes the monitors that are due. `None`: the node stops.
+    fn wait(&mut self) -> Option<Vec<Idle>> {
+        let next = self.idle.iter().map(|it| it.due).min();
+        let timeout = next.map_or(IDLE, |at| at.since(clock::now()));
+        let woken = self.board.wait(timeout, |board| {
+            if board.stopping {
+                return Some(None);
+            }
+            self.idle.extend(self.finished.try_iter());
+            let now = clock::now();
+            let due: Vec<_> = self
+                .idle
+                .extract_if(.., |it| it.is_due(now, board))
+                .collect();
+            let is_sooner = self.idle.iter().any(|it| next.is_none_or(|at| it.due < at));
+            (is_sooner || !due.is_empty()).then_some(Some(due))
+        });
+        woken.unwrap_or(Some(Vec::new()))
+    }
+
+    fn begin_pass(&mut self, one: Idle) {
+        let name = one.monitor.name();
+        // Shared, because a thread that cannot be started drops what it was given.
+        let slot = Arc::new(Mutex::new(Some(one.monitor)));
+        let take = |slot: &Mutex<Option<Box<dyn Monitor>>>| {
+            slot.lock().unwrap_or_else(PoisonError::into_inner).take()
+        };
+        let (given, done, board) = (Arc::clone(&slot), self.done.clone(), self.board.clone());
+        let pass = move || {
+            if let Some(mut monitor) = take(&given) {
+                monitor.run();
+                // Fails only if the loop has ended.
+                done.send(Idle::new(monitor)).ok();
+                board.wake_waiters();
+            }
+        };
+        if let Err(error) = spawn_named(name, STACK_LEN, pass) {
+            if !one.backs_off {
+                tracing::warn!(%error, "no thread can be started for the monitor `{name}`, so it is delayed");
+            }
+            self.idle.extend(take(&slot).map(|monitor| Idle {
+                monitor,
+                due: clock::now().plus(RETRY_DELAY),
+                backs_off: true,
+            }));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::RecvTimeoutError;
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    const OFTEN: Duration = Duration::from_millis(1);
+
+    struct Scripted<F> {
+        interval: Duration,
+        pass: F,
+    }
+
+    impl<F: FnMut() + Send + 'static> Monitor for Scripted<F> {
+        fn name(&self) -> &'static str {
+            "scripted"
+        }
+
+        fn interval(&self) -> Duration {
+            self.interval
+        }
+
+        fn has_news(&self, board: &BoardState) -> bool {
+            board.cut_off
+        }
+
+        fn run(&mut self) {
+            (self.pass)();
+        }
+    }
+
+    /// A monitor that reports each pass, and then does `rest`.
+    fn reporting(
+        interval: Duration,
+        mut rest: impl FnMut() + Send + 'static,
+    ) -> (Box<dyn Monitor>, Receiver<()>) {
+        let (report, passes) = mpsc::channel();
+        let pass = move || {
+            report.send(()).ok();
+            rest();
+        };
+        (Box::new(Scripted { interval, pass }), passes)
+    }
+
+    /// Stops the node, and waits until the monitor is dropped.
+    fn stop(board: &Board, passes: &Receiver<()>) {
+        board.update(|board| board.stopping = true);
+        let end = (0..1_000_000).find_map(|_| passes.recv_timeout(TIMEOUT).err());
+        assert_eq!(end, Some(RecvTimeoutError::Disconnected));
+    }
+
+    #[test]
+    fn a_pass_that_hangs_delays_only_its_own_monitor() {
+        let board = Board::default();
+        let (release, released) = mpsc::channel::<()>();
+        let (hanging, hung) = reporting(OFTEN, move || released.recv().unwrap_or_default());
+        let (healthy, passes) = reporting(OFTEN, || {});
+        start(&board, vec![hanging, healthy]).unwrap();
+        hung.recv_timeout(TIMEOUT).unwrap();
+        passes.try_iter().for_each(drop);
+        for _ in 0..5 {
+            passes.recv_timeout(TIMEOUT).unwrap();
+        }
+        assert!(hung.try_recv().is_err(), "one pass at a time");
+        drop(release);
+        hung.recv_timeout(TIMEOUT).unwrap();
+        stop(&board, &passes);
+    }
+
+    #[test]
+    fn news_on_the_board_bring_a_pass_forward() {
+        let board = Board::default();
+        let writer = board.clone();
+        let (monitor, passes) = reporting(IDLE, move || writer.update(|it| it.cut_off = false));
+        start(&board, vec![monitor]).unwrap();
+        for _ in 0..3 {
+            board.update(|board| board.cut_off = true);
+            passes.recv_timeout(TIMEOUT).unwrap();
+            board
+                .wait(TIMEOUT, |it| (!it.cut_off).then_some(()))
+                .unwrap();
+        }
+        stop(&board, &passes);
+    }
+}
