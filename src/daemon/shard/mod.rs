@@ -17,51 +17,92 @@
 //! Invariant: actions are carried out in order, in the turn that produced them; queued data waits for nothing but
 //! its socket.
 
+#[path = "event_loop.rs"]
 mod actions;
 pub(crate) mod api;
+#[path = "reactor/assignment.rs"]
 mod assignment;
+#[path = "disk/attach.rs"]
 mod attach;
+#[path = "nbd/block_status.rs"]
 mod block_status;
+#[path = "nbd/client.rs"]
 mod client;
+#[path = "nbd/sessions/closing.rs"]
 mod closing;
 mod commands;
+#[path = "reactor/counter.rs"]
 mod counts;
+#[path = "nbd/delivery.rs"]
 mod delivery;
+#[path = "resources/engine.rs"]
 mod engine;
+#[path = "nbd/exports.rs"]
 mod exports;
+#[path = "disk/owner_check.rs"]
 mod foreign_disks;
+#[path = "nbd/forward.rs"]
 mod forward;
+#[path = "reactor/group.rs"]
 mod group;
+#[path = "buffers/mod.rs"]
 mod guest_buffers;
+#[path = "nbd/sessions/handshake.rs"]
 mod handshakes;
+#[path = "nbd/listeners.rs"]
 mod idle_sockets;
+#[path = "peer/link.rs"]
 mod link;
+#[path = "peer/link_end.rs"]
 mod link_end;
+#[path = "peer/mod.rs"]
 mod links;
+#[path = "frontend/process.rs"]
 mod machine;
+#[path = "buffers/shared.rs"]
 mod memory;
+#[path = "frontend/migration.rs"]
 mod migration;
+#[path = "handover.rs"]
 mod moving;
+#[path = "nbd/sessions/mod.rs"]
 mod nbd;
+#[path = "nbd/catalog.rs"]
 mod offers;
 pub(crate) mod offline_metadata;
+#[path = "frontend/owners.rs"]
 mod one_guest;
+#[path = "disk/outside_writes.rs"]
 mod past_writes;
+#[path = "reactor/queue.rs"]
 mod queue;
+#[path = "frontend/admission.rs"]
 mod reserved;
+#[path = "resources/resource.rs"]
 mod resource;
+#[path = "resources/mod.rs"]
 mod resources;
+#[path = "peer/tls.rs"]
 mod secure_link;
+#[path = "router.rs"]
 mod spread;
+#[path = "nbd/memory_waiters.rs"]
 mod stalled;
+#[path = "frontend/roster.rs"]
 mod standing;
+#[path = "nbd/successors.rs"]
 mod successors;
+#[path = "disk/survey.rs"]
 mod survey;
+#[path = "nbd/tcp.rs"]
 mod tcp;
 #[cfg(test)]
 mod tests;
+#[path = "net/tls.rs"]
 mod tls;
+#[path = "reactor/token.rs"]
 mod token;
+#[path = "disk/unmapping.rs"]
 mod unmapping;
 
 pub(super) use one_guest::{guests_on_record, owners_file, owners_on_record, pids_passed_on};

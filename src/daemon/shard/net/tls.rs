@@ -4,6 +4,7 @@
 //! never waits. More is encrypted only when everything encrypted before has been sent, so a client that does not read
 //! costs one round of encrypted bytes; the session limits the plain ones.
 
+#[path = "tls/outgoing.rs"]
 mod outgoing;
 
 use std::io::{self, BufRead, IoSlice, Read, Write};
@@ -295,4 +296,5 @@ impl<F: FnMut(&[u8])> Write for Sink<'_, F> {
 }
 
 #[cfg(test)]
+#[path = "tls/tests.rs"]
 mod tests;
