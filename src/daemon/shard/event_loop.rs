@@ -1,203 +1,454 @@
-//! Carries out the actions of engines, and brings them the results.
+//! A shard's event loop: it owns the parts, and brings each what is for it.
 
-use replicator::engine::{Action, Event, Input};
-use replicator::io::{Completion, DiskQueue};
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use core::ops::ControlFlow;
+use core::time::Duration;
+
+use nix::errno::Errno;
+use replicator::engine::{Action, Event, Outbox, Snapshot};
+use replicator::io::clock::SuspendWatch;
+use replicator::io::{Completion, clock};
 use replicator::types::slab::Key;
-use replicator::types::{BLOCK_LEN, BlockCount, DiskError};
+use replicator::types::{ResourceId, Role};
 
-use super::Shard;
-use super::api::{AttachFailure, ShardEvent};
-use super::client::Client;
-use super::exports::still_has;
-use super::token::Place;
+use super::Surroundings;
+use super::api::{ShardEvent, ShardSetup, ShardSink, ShardSnapshot};
+use super::buffers::{Buffers, LinkBuffers};
+use super::disk::Disks;
+use super::dispatch::Frontends;
+use super::frontend::{Admission, Clients, Context, Requests};
+use super::nbd::NbdServer;
+use super::peer::PeerLinks;
+use super::reactor::{Owner, Place, Reactor, ShardQueue, Timer};
+use super::resources::{EngineFactory, Resource, Resources};
+
+/// A longer turn means that the process was stopped for a while (SIGSTOP, a debugger, swapping). Its replies passed
+/// the gate too long ago, so the gate is checked again before anything is sent. Below the clock allowance of the
+/// fastest timing profile (100 ms).
+const STALL: Duration = Duration::from_millis(50);
+
+/// The parts of a shard. The fields are dropped in this order: the backend ends its operations before their devices
+/// are closed.
+pub(super) struct Shard {
+    pub(super) io: Reactor,
+    pub(super) resources: Resources,
+    pub(super) disks: Disks,
+    pub(super) links: PeerLinks,
+    buffers: Buffers,
+    pub(super) clients: Clients,
+    pub(super) admission: Admission,
+    requests: Requests,
+    pub(super) nbd: NbdServer,
+    suspended: Box<dyn Fn() -> Duration>,
+    suspend: SuspendWatch,
+    /// Scratch list of engine actions, kept for its capacity.
+    actions: Outbox,
+}
 
 impl Shard {
-    pub(super) fn act(&mut self, key: Key, action: Action) {
-        let Some(resource) = self.resources.get_mut(key) else {
-            return;
+    pub(super) fn new(
+        surroundings: Surroundings,
+        mut setup: ShardSetup,
+        sink: Box<dyn ShardSink>,
+        engines: EngineFactory,
+    ) -> io::Result<Self> {
+        let Surroundings {
+            backend,
+            suspended,
+            opener,
+            shared,
+        } = surroundings;
+        let nr = shared.group.nr();
+        let mut io = Reactor::new(backend()?, sink, shared.group);
+        let nbd = NbdServer::new(&mut io, &mut setup, &shared.nbd)?;
+        let listeners = std::mem::take(&mut setup.listeners);
+        let setup = Rc::new(setup);
+        let link_buffers = LinkBuffers::new(Arc::clone(&shared.memory), nr);
+        Ok(Self {
+            links: PeerLinks::new(&mut io, Rc::clone(&setup), listeners, link_buffers)?,
+            io,
+            disks: Disks::new(&setup, opener),
+            buffers: Buffers::new(shared.memory, nr),
+            clients: Clients::default(),
+            admission: Admission::new(setup.node, setup.nbd_connections_max),
+            requests: Requests::default(),
+            nbd,
+            resources: Resources::new(setup, engines),
+            suspend: SuspendWatch::new(&suspended),
+            suspended,
+            actions: Outbox::new(),
+        })
+    }
+
+    pub(super) fn queue(&self) -> Arc<ShardQueue> {
+        self.io.queue()
+    }
+
+    /// Runs until [`ShardCommand::Stop`]. A broken backend or a violated invariant ends it with
+    /// [`ShardEvent::Fatal`]: the process must not go on without it.
+    pub(super) fn run(mut self) {
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.turns()));
+        let error = match outcome {
+            Ok(Ok(())) => return,
+            Ok(Err(errno)) => format!("the event loop failed: {errno}"),
+            Err(_) => "the event loop panicked; its message is above".to_owned(),
         };
-        match action {
-            Action::Disk { op, command } => match resource.disk_in_use() {
-                Some(queue) => queue.begin(self.backend.as_mut(), op, command),
-                None => {
-                    let result = Err(DiskError::Gone);
-                    self.inputs.push_back((key, Input::DiskDone { op, result }));
-                }
-            },
-            Action::Meta { op, request } => match resource.meta_in_use() {
-                Some(queue) => queue.begin(self.backend.as_mut(), op, request),
-                None => {
-                    let result = Err(DiskError::Gone);
-                    self.inputs.push_back((key, Input::MetaDone { op, result }));
-                }
-            },
-            Action::Mark { op, mark } => {
-                resource.last_record.note(mark);
-                let resource = resource.setup.resource;
-                self.sink.tell(ShardEvent::Mark { resource, op, mark });
+        self.io.tell(ShardEvent::Fatal { error });
+    }
+
+    fn turns(&mut self) -> Result<(), Errno> {
+        let mut done = Vec::new();
+        let mut is_stopping = false;
+        while !is_stopping {
+            let deadline = self.resources.settle(|key, it| self.links.dial_at(key, it));
+            // A single guest write on an idle pair: nothing can be done before both the disk and the peer have
+            // answered.
+            let for_two = self.links.take_fresh_writes() == 1 && self.requests.count() == 1;
+            self.io.wait(deadline, for_two, &mut done)?;
+            self.poll_suspension();
+            self.poll_leases();
+            self.drive_links(PeerLinks::poll_paths);
+            self.work();
+            self.drive_links(PeerLinks::poll_isolation);
+            self.work();
+            is_stopping = self.take_commands().is_break();
+            // Each completion reaches its engine before anything else does: after a failed metadata write, the
+            // engine must not ask for operations that rely on those dropped with it.
+            for completion in done.drain(..) {
+                self.on_completion(completion);
+                self.work();
             }
-            Action::Send { session, message } => self.send_message(key, session, &message),
-            Action::CloseLink { session, reason } => self.close_session(key, session, reason),
-            Action::Complete { request, result } => self.complete_request(request, result),
-            Action::DropClients => self.drop_clients(key),
-            Action::Event(event) => self.on_event(key, event),
+            self.meet_deadlines();
+            self.drive_links(PeerLinks::retry_starved);
+            self.frontends().resume_waiting();
+            self.share_memory();
+            self.work();
+            self.frontends().end_turn();
+            self.publish();
+            self.flush();
+            if cfg!(test) {
+                self.check_invariants();
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn frontends(&mut self) -> Frontends<'_> {
+        Frontends {
+            cx: Context {
+                io: &mut self.io,
+                resources: &mut self.resources,
+                disks: &mut self.disks,
+                links: &self.links,
+                buffers: &mut self.buffers,
+                clients: &mut self.clients,
+                admission: &mut self.admission,
+                requests: &mut self.requests,
+            },
+            nbd: &mut self.nbd,
         }
     }
 
-    fn on_event(&mut self, key: Key, event: Event) {
+    pub(super) fn drive_nbd<T>(
+        &mut self,
+        step: impl FnOnce(&mut NbdServer, &mut Context<'_>) -> T,
+    ) -> T {
+        let Frontends { mut cx, nbd } = self.frontends();
+        step(nbd, &mut cx)
+    }
+
+    /// Lets the links make a step, and tells the frontends of the sessions that it ends.
+    pub(super) fn drive_links(
+        &mut self,
+        step: impl FnOnce(&mut PeerLinks, &mut Reactor, &mut Resources),
+    ) {
+        step(&mut self.links, &mut self.io, &mut self.resources);
+        while let Some(resource) = self.links.next_ended_session() {
+            self.frontends().on_session_ended(resource);
+        }
+    }
+
+    fn take_commands(&mut self) -> ControlFlow<()> {
+        for command in self.io.take_commands() {
+            self.on_command(command)?;
+            self.work();
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn on_completion(&mut self, completion: Completion) {
+        match Owner::of(completion.token) {
+            Some(Owner::Disk(place)) => self.on_disk(place, completion, Disks::on_disk),
+            Some(Owner::Meta(place)) => self.on_disk(place, completion, Disks::on_meta),
+            Some(Owner::Peek(request)) => {
+                let result = self.requests.on_peeked(request, completion);
+                self.frontends().reply(request, result);
+            }
+            Some(Owner::Link(op)) => self.drive_links(|links, io, resources| {
+                links.on_completion(io, resources, op, completion)
+            }),
+            Some(Owner::Nbd(op)) => self.drive_nbd(|nbd, cx| nbd.on_completion(cx, op, completion)),
+            None => tracing::error!(
+                token = completion.token.0,
+                "completion of nobody's operation"
+            ),
+        }
+    }
+
+    fn on_disk(
+        &mut self,
+        place: Place,
+        completion: Completion,
+        take: impl FnOnce(&mut Disks, &mut Reactor, &mut Resources, Key, Completion),
+    ) {
+        let Some(key) = self.resources.key_at(place) else {
+            tracing::error!("a disk operation ended after its resource was taken down");
+            return;
+        };
+        take(
+            &mut self.disks,
+            &mut self.io,
+            &mut self.resources,
+            key,
+            completion,
+        );
+        self.end_removal(key);
+    }
+
+    fn meet_deadlines(&mut self) {
+        while let Some(key) = self.resources.next_due(self.io.now()) {
+            self.links.dial(&mut self.io, &mut self.resources, key);
+        }
+        while let Some(timer) = self.io.next_expired() {
+            match timer {
+                Timer::Attach(key) => {
+                    self.disks
+                        .on_attach_timer(&mut self.io, &mut self.resources, key)
+                }
+                Timer::Unmapping(key) => {
+                    self.disks
+                        .on_unmapping_timer(&mut self.io, &mut self.resources, key)
+                }
+                Timer::Memory => self.buffers.on_timer(),
+                Timer::Link(timer) => {
+                    self.drive_links(|links, io, resources| links.on_timer(io, resources, timer))
+                }
+                Timer::Nbd(timer) => self.drive_nbd(|nbd, cx| nbd.on_timer(cx, timer)),
+            }
+        }
+    }
+
+    /// Gives inputs to engines and carries out their actions, until nothing is left to do.
+    fn work(&mut self) {
+        loop {
+            if self.clients.has_evicted() {
+                self.frontends().disconnect_evicted();
+            }
+            if self.resources.has_inputs() {
+                self.work_inputs();
+            }
+            if !self.drive_nbd(NbdServer::refuse_next) {
+                return;
+            }
+        }
+    }
+
+    fn work_inputs(&mut self) {
+        let mut actions = std::mem::take(&mut self.actions);
+        while let Some((key, input)) = self.resources.next_input() {
+            let Some(resource) = self.resources.get_mut(key).filter(|it| !it.is_removing()) else {
+                continue;
+            };
+            let blamed = self.disks.take_blame(key, &input);
+            resource.handle(self.io.now(), input, &mut actions);
+            for action in actions.drain(..) {
+                self.act(key, action, blamed);
+            }
+            self.nbd.after_input(&mut self.io, &self.resources, key);
+        }
+        self.actions = actions;
+    }
+
+    /// `blamed`: place of the volume whose error the engine has just heard of.
+    fn act(&mut self, key: Key, action: Action, blamed: Option<usize>) {
+        let (io, resources) = (&mut self.io, &mut self.resources);
+        match action {
+            Action::Disk { op, command } => self.disks.begin_disk(io, resources, key, op, command),
+            Action::Meta { op, request } => self.disks.begin_meta(io, resources, key, op, request),
+            Action::Mark { op, mark } => {
+                self.disks.note_mark(key, mark);
+                if let Some(resource) = resources.get(key).map(|it| it.setup().resource) {
+                    io.tell(ShardEvent::Mark { resource, op, mark });
+                }
+            }
+            Action::Send { session, message } => {
+                self.links.send_message(resources, key, session, &message)
+            }
+            Action::CloseLink { session, reason } => {
+                self.drive_links(|links, io, resources| {
+                    links.close_session(io, resources, key, session, reason)
+                });
+            }
+            Action::Complete { request, result } => {
+                self.frontends().reply(Key::from_u64(request.0), result)
+            }
+            Action::DropClients => self.frontends().disconnect_all(key),
+            Action::Event(event) => self.on_event(key, event, blamed),
+        }
+    }
+
+    fn on_event(&mut self, key: Key, event: Event, blamed: Option<usize>) {
         let Some(resource) = self.resources.get_mut(key) else {
             return;
         };
         resource.note_change();
-        match &event {
-            Event::Attached(Ok(_)) => {
-                resource.attach_error = None;
-                resource.failed_place = None;
-                resource.disk_failure = None;
-            }
-            Event::Attached(Err(error)) => {
-                resource.attach_error = Some(AttachFailure::Engine(error.clone()));
-                resource.let_go();
-            }
-            // When the metadata area failed, no volume's disk is blamed.
-            Event::DiskFailed(error) => {
-                resource.disk_failure = Some(*error);
-                resource.failed_place = match error {
-                    DiskError::Timeout => resource.disk.as_ref().and_then(DiskQueue::slowest),
-                    _ => resource.blamed,
-                };
-            }
-            Event::OtherDevice(other) => {
-                let (name, disk) = (&resource.setup.name, other.place);
-                let (before, now) = (&other.expected, &other.found);
-                tracing::warn!(
-                    resource = %name, disk, %before, %now,
-                    "the disk is not the one that its metadata belongs to, so all of it is compared with the peer's"
-                );
-            }
-            Event::DeviceReverted => {
-                let name = &resource.setup.name;
-                tracing::warn!(
-                    resource = %name,
-                    "LVM is restoring the volume from a snapshot, so the replica is invalid until it is copied from \
-                     the peer"
-                );
-            }
-            Event::PutBack => {
-                let name = &resource.setup.name;
-                tracing::warn!(
-                    resource = %name,
-                    "its metadata is older than the one last used here, so it was restored from a backup or a \
-                     snapshot, and all of it is compared with the peer's"
-                );
-            }
-            Event::Detached => resource.let_go(),
-            Event::BlockRepaired(block) => {
-                let (name, byte) = (&resource.setup.name, block.0 * BLOCK_LEN);
-                tracing::warn!(resource = %name, byte, "a block that could not be read is written again");
-            }
-            Event::BlockCorrupt(block) => {
-                let (name, byte) = (&resource.setup.name, block.0 * BLOCK_LEN);
-                tracing::warn!(resource = %name, byte, "the disk returned other data than were written");
-            }
-            Event::NoRoomForOptions { needs } => {
-                let (name, needs) = (&resource.setup.name, needs.0);
-                tracing::warn!(resource = %name, needs, "its metadata is too small for the configured options");
-            }
-            Event::BlockUnreadable(block) => {
-                let (name, byte) = (&resource.setup.name, block.0 * BLOCK_LEN);
-                tracing::warn!(
-                    resource = %name, byte,
-                    "a block of the only up-to-date copy cannot be read: no resync can end until the guest writes it \
-                     again"
-                );
-            }
-            _ => {}
-        }
-        let resource = resource.setup.resource;
+        self.disks.on_event(key, resource, &event, blamed);
+        let resource = resource.setup().resource;
         if event == Event::VolumeClosed {
-            self.drop_clients_of_closed(key);
+            self.frontends().on_volume_closed(key);
         }
-        self.put_up_offer(key);
-        self.sink.tell(ShardEvent::Engine { resource, event });
+        self.frontends().on_resource_changed(key);
+        self.io.tell(ShardEvent::Engine { resource, event });
     }
 
-    /// Whether a client has the volume that begins at block `start`. One whose session is over has not.
-    pub(super) fn has_client_from(&self, key: Key, start: BlockCount) -> bool {
-        let Some(row) = self.resources.get(key).map(|it| &it.setup.row) else {
-            return false;
-        };
-        let has_it = |it: &Client| {
-            let place = it.identity.place;
-            let is_there = it.resource == Some(key) && it.lingering.is_none();
-            is_there && place < row.count() && row.start(place).0 == start.0
-        };
-        self.clients.iter().any(|(_, client)| has_it(client))
+    fn poll_leases(&mut self) {
+        self.resources.poll_leases();
+        self.work();
     }
 
-    /// Disconnects the clients of a volume that is leaving. They came in the very turn in which it was closed, and must
-    /// not be there when another volume gets its blocks.
-    fn drop_clients_of_closed(&mut self, key: Key) {
-        let Some(resource) = self.resources.get(key) else {
+    /// Voids all leases after the machine was suspended: their clock stood still meanwhile, so nothing may be
+    /// answered under them (R2). Takes two clock readings without a system call, so it can run in every turn before
+    /// anybody is answered.
+    fn poll_suspension(&mut self) {
+        let Some(slept) = self.suspend.look((self.suspended)()) else {
             return;
         };
-        let is_closed =
-            |it: &Client| it.resource == Some(key) && !still_has(resource, it.identity.place, 1);
-        for client in self.clients.keys_where(is_closed) {
-            self.drop_client(client);
-        }
+        tracing::warn!(
+            slept_ms = slept.as_millis(),
+            "this machine was suspended, so its leases are void"
+        );
+        self.resources.void_leases();
+        self.work();
+        self.drop_clients_at_shut_gates();
     }
 
-    /// The resource at `place`; `None` if the completion belongs to an earlier one there.
-    fn resource_in(&self, place: Place) -> Option<Key> {
-        let key = self
-            .resources
-            .key_at(place.index)
-            .filter(|key| Place::of(*key) == place);
-        if key.is_none() {
-            tracing::error!("a disk operation ended after its resource was taken down");
-        }
-        key
-    }
-
-    pub(super) fn on_disk(&mut self, place: Place, completion: Completion) {
-        let Some(key) = self.resource_in(place) else {
-            return;
-        };
-        let Some(resource) = self.resources.get_mut(key) else {
-            return;
-        };
-        let Some(queue) = &mut resource.disk else {
-            return;
-        };
-        if let Some((op, result)) = queue.on_completion(self.backend.as_mut(), completion) {
-            if let (Err(_), Some(failed)) = (&result, queue.failed()) {
-                resource.errors.push((op, failed));
+    fn drop_clients_at_shut_gates(&mut self) {
+        for key in self.resources.keys_where(|it| it.role() == Role::Primary) {
+            self.resources.recheck_lease(key);
+            self.work();
+            if self.resources.get(key).is_some_and(Resource::is_gate_shut) {
+                tracing::warn!(
+                    "stopped or suspended for longer than the lease; guests have to reconnect"
+                );
+                self.frontends().disconnect_all(key);
             }
-            self.inputs.push_back((key, Input::DiskDone { op, result }));
         }
-        let refuses = queue.take_refusal();
-        resource.close_when_idle();
-        if refuses {
-            self.tell_unmapping(key);
-        }
-        self.end_removal(key);
     }
 
-    pub(super) fn on_meta(&mut self, place: Place, completion: Completion) {
-        let Some(key) = self.resource_in(place) else {
+    /// Whether clients or links wait for free buffer memory.
+    fn has_starved(&mut self) -> bool {
+        self.links.has_starved() || self.frontends().has_starved()
+    }
+
+    /// Reports to the other shards how much memory guests use and need here, and makes sure that those that wait are
+    /// checked again.
+    fn share_memory(&mut self) {
+        if self.buffers.is_alone() {
             return;
-        };
-        let Some(resource) = self.resources.get_mut(key) else {
-            return;
-        };
-        let Some(queue) = &mut resource.meta else {
-            return;
-        };
-        for (op, result) in queue.on_completion(self.backend.as_mut(), completion) {
-            self.inputs.push_back((key, Input::MetaDone { op, result }));
         }
-        resource.close_when_idle();
-        self.end_removal(key);
+        let pressure = self.frontends().poll_memory();
+        self.buffers
+            .report(self.io.now(), pressure, || self.resources.suspended_bytes());
+        if self.has_starved() {
+            self.buffers.ask_again(&mut self.io);
+        }
+    }
+
+    fn publish(&mut self) {
+        let mut news = Vec::new();
+        let mut nr = 0;
+        while let Some(key) = self.resources.stirred(nr) {
+            nr += 1;
+            if self
+                .resources
+                .get(key)
+                .is_some_and(|it| it.is_publication_due(self.io.now()))
+            {
+                self.frontends().on_resource_changed(key);
+                news.extend(self.next_snapshot(key).map(|(id, it)| (id, Some(it))));
+                self.links.dial(&mut self.io, &mut self.resources, key);
+            }
+        }
+        if !news.is_empty() {
+            self.io.publish(news);
+        }
+    }
+
+    /// Puts the snapshot of a resource together; `None` if nothing has changed since the last one.
+    fn next_snapshot(&mut self, key: Key) -> Option<(ResourceId, ShardSnapshot)> {
+        let (resource, now) = (self.resources.get_mut(key)?, self.io.now());
+        let is_regular = resource.begin_publication(now);
+        let (nbd_clients, nbd_returns) = self.clients.publish(key, resource, is_regular);
+        let disks = self
+            .disks
+            .status(&self.io, key, resource.published().disk)?;
+        let paths = self.links.status(key, now)?;
+        let snapshot = ShardSnapshot {
+            engine: Snapshot {
+                disk: disks.state,
+                ..resource.published().clone()
+            },
+            at: now,
+            nbd_clients,
+            nbd_returns,
+            volumes: resource.volumes(),
+            io_backend: disks.io_backend,
+            attach_error: disks.attach_error,
+            failed_place: disks.failed_place,
+            disk_failure: disks.disk_failure,
+            unfinished: disks.unfinished,
+            devices: disks.devices,
+            path: paths.path,
+            path_faults: paths.path_faults,
+            by_path: paths.by_path,
+        };
+        Some((
+            resource.setup().resource,
+            resource.end_publication(snapshot)?,
+        ))
+    }
+
+    /// Sends everything queued, one send per socket.
+    fn flush(&mut self) {
+        self.poll_suspension();
+        if clock::now().since(self.io.now()) > STALL {
+            // R2: the replies that wait to be sent were made while the lease held. If it has lapsed, they are dropped
+            // with their connections.
+            self.io.read_clock();
+            self.poll_leases();
+            self.drop_clients_at_shut_gates();
+        }
+        self.frontends().flush();
+        self.drive_links(PeerLinks::flush);
+        if self.buffers.take_freed() && self.has_starved() {
+            // Otherwise the loop might sleep although the freed memory is enough for those that wait for it.
+            self.io.wake();
+        }
+    }
+
+    /// Allocates nothing, since tests count the allocations of this thread.
+    fn check_invariants(&mut self) {
+        self.resources
+            .check_invariants(|key, it| self.links.dial_at(key, it));
+        self.disks.check_invariants(&self.resources);
+        self.links.check_invariants(&self.resources);
+        self.clients.check_invariants(&self.resources);
+        self.admission
+            .check_invariants(&self.resources, &self.clients);
+        self.requests.check_invariants(&self.clients);
+        self.frontends().check_invariants();
     }
 }

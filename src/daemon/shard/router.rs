@@ -11,10 +11,9 @@ use std::thread::JoinHandle;
 use replicator::types::ResourceId;
 
 use super::api::{ShardCommand, ShardHandle, ShardSetup, ShardSink};
-use super::engine::engines;
-use super::group::{LISTENER, ShardGroup};
-use super::queue::ShardQueue;
-use super::{ShardThread, Surroundings, start_in};
+use super::reactor::{LISTENER, ShardGroup, ShardQueue};
+use super::resources::engines;
+use super::{ShardThread, Shared, Surroundings, start_in};
 
 /// The running shards.
 pub struct Spread {
@@ -33,21 +32,25 @@ pub fn start(
     mut setup: ShardSetup,
     sink: impl Fn() -> Box<dyn ShardSink>,
 ) -> io::Result<Spread> {
-    let group = ShardGroup::of(count, setup.nbd_tcp.is_some());
+    let shared = Shared::among(count, setup.nbd_tcp.is_some());
+    let group = shared.group.clone();
     let mut setups: Vec<_> = (1..count).map(|_| setup.without_sockets()).collect();
     let inherited = std::mem::take(&mut setup.inherited_sockets);
     setups.insert(LISTENER, setup);
     for socket in inherited {
         let shard = group.assign_shard(resource_of(&socket.path));
         if socket.awaited {
-            group.note_returning(shard);
+            shared.nbd.note_returning(shard);
         }
         setups[shard].inherited_sockets.push(socket);
     }
     let (mut queues, mut threads) = (Vec::new(), Vec::new());
     for (nr, setup) in setups.into_iter().enumerate() {
         let surroundings = Surroundings {
-            group: group.seen_by(nr),
+            shared: Shared {
+                group: group.seen_by(nr),
+                ..shared.clone()
+            },
             ..Surroundings::real()
         };
         let ShardThread { queue, thread } = start_in(surroundings, setup, sink(), engines())?;
@@ -67,7 +70,7 @@ pub fn start(
 }
 
 /// The resource whose NBD socket has this path: the file is named after it.
-pub(super) fn resource_of(socket: &Path) -> ResourceId {
+fn resource_of(socket: &Path) -> ResourceId {
     ResourceId::of_name(&socket.file_stem().unwrap_or_default().to_string_lossy())
 }
 

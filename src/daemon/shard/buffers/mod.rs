@@ -1,13 +1,23 @@
-//! Decides which NBD client gets memory for its next request, so that none can take what the others need.
+//! Decides which client gets memory for its next request, so that none can take what the others need.
+//!
+//! Each client has an [`Account`], which its frontend keeps. While the frontend takes requests from the client, it
+//! gets their memory from an [`Allowance`].
 
-use nbd_frontend::session::limits::UNSENT_BYTES_MAX;
+mod shared;
+
+use std::sync::Arc;
+
+use core::time::Duration;
+
 use replicator::io::{AlignedBuf, BUFFER_ALIGN, BufferPool};
+use replicator::types::Instant;
 
-use super::client::{Client, RECEIVE_LEN};
-use super::counts::Counted;
-use super::group::ShardGroup;
-use super::memory::InUse;
+use super::reactor::{Counted, Reactor, Timer};
+use shared::InUse;
+pub(super) use shared::{LinkBuffers, SharedMemory};
 
+/// Greatest length of a receive buffer in bytes: the requests of a deep queue of small writes arrive at once.
+pub(super) const RECEIVE_LEN: usize = 256 << 10;
 /// Memory for all guests on all shards, in bytes: write payloads, data read for them that they have not taken, and
 /// receive buffers. Beyond it, requests wait. Two clients with their largest requests fit; a thousand with small
 /// ones do, too.
@@ -35,13 +45,15 @@ const LONE_REQUEST_LEN_MAX: usize = 4 << 20;
 /// to get.
 const LONE_BYTES_MAX: usize = 128 << 20;
 /// Clients that came when there were fewer may hold all of those bytes. Then only a request of this length is sure
-/// to get its buffer, until they are cut off (`stalled`).
+/// to get its buffer, until they are cut off by their frontend.
 const LONE_REQUEST_LEN_MIN: usize = 4 << 10;
 /// Instead of one long request, a client may have a queue of short ones that take this many bytes each, at most. They
 /// are what would suffer most from going one at a time.
 const SHORT_ROOM_MAX: usize = 16 << 10;
 /// Part of [`LONE_BYTES_MAX`] up to which such queues are granted; the rest is kept for single requests.
 const QUEUED_BYTES_MAX: usize = LONE_BYTES_MAX / 4 * 3;
+/// How often a shard checks whether others have freed memory that its clients wait for.
+const ASK_EVERY: Duration = Duration::from_millis(50);
 
 /// Bytes of memory for a read: one block more than its length, in case it is not aligned, rounded up to a buffer
 /// size of the pool.
@@ -54,7 +66,7 @@ pub(super) fn room_of(read_len: usize) -> usize {
 
 /// Memory that a client's next request needs; lengths in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Want {
+enum Want {
     /// A buffer for a payload that has arrived.
     Whole(usize),
     /// A buffer for a payload that is still arriving.
@@ -72,45 +84,208 @@ struct Sure {
     short_count: usize,
 }
 
-/// This shard's part of the memory for guests.
-#[derive(Default)]
-pub(super) struct GuestBuffers {
-    group: ShardGroup,
-    /// Write payloads and receive buffers.
-    pool: BufferPool,
+/// The memory that one client holds.
+pub(super) struct Account {
     /// Bytes for reads under way and for answers that were not sent yet.
     read_room: usize,
-    /// Part of `read_room` that was granted to the client being served.
-    granted: usize,
-    /// Part of `read_room` that the client being served had before.
-    held: usize,
-    /// Bytes for payloads that have arrived only in part.
+    /// Bytes for a payload that has arrived only in part; 0 if that is short.
     awaited: usize,
-    /// What the client being served gets in any case.
-    sure: Sure,
-    /// The memory that the client being served was denied.
+    /// The memory that it was last denied.
     denied: Option<Want>,
-    /// The client being served belongs to a suspended resource, and held writes take all of
-    /// [`SUSPENDED_BYTES_MAX`].
-    suspended_full: bool,
+    /// Counts it among the clients of all shards.
+    _counted: Counted,
 }
 
-impl GuestBuffers {
-    pub(super) fn in_group(group: &ShardGroup) -> Self {
+impl Account {
+    pub(super) fn read_room(&self) -> usize {
+        self.read_room
+    }
+
+    /// Whether it holds memory for a payload that has arrived only in part.
+    pub(super) fn holds_payload(&self) -> bool {
+        self.awaited > 0
+    }
+
+    /// Notes that the client does not wait for what it was denied.
+    pub(super) fn forget_denial(&mut self) {
+        self.denied = None;
+    }
+}
+
+/// How badly clients of a shard need memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pressure {
+    None,
+    /// Some wait, but only behind answers that they do not take.
+    Waiting,
+    /// One that takes its answers waits.
+    Starved,
+}
+
+/// This shard's part of the memory for guests.
+pub(super) struct Buffers {
+    /// Number of this shard.
+    nr: usize,
+    shared: Arc<SharedMemory>,
+    /// Write payloads and receive buffers.
+    pool: BufferPool,
+    /// The sum of [`Account::read_room`].
+    read_room: usize,
+    /// The sum of [`Account::awaited`].
+    awaited: usize,
+    /// A client has left since [`Self::take_freed`].
+    has_freed: bool,
+    /// [`Timer::Memory`] is set.
+    asks_again: bool,
+}
+
+impl Buffers {
+    /// The part of shard `nr`.
+    pub(super) fn new(shared: Arc<SharedMemory>, nr: usize) -> Self {
         Self {
-            group: group.clone(),
-            ..Self::default()
+            nr,
+            shared,
+            pool: BufferPool::new(),
+            read_room: 0,
+            awaited: 0,
+            has_freed: false,
+            asks_again: false,
         }
     }
 
-    /// Counts a client among those of all shards.
-    pub(super) fn one_more_client(&self) -> Counted {
-        self.group.counts().clients.one_more()
+    /// The account of a new client.
+    pub(super) fn open_account(&self) -> Account {
+        Account {
+            read_room: 0,
+            awaited: 0,
+            denied: None,
+            _counted: self.shared.one_more_client(),
+        }
+    }
+
+    /// Counts the memory of a client that comes from another shard. `awaited_len`: see [`Self::note_awaited`].
+    pub(super) fn welcome(&mut self, account: &mut Account, awaited_len: usize) {
+        self.read_room += account.read_room;
+        self.note_awaited(account, awaited_len);
+    }
+
+    /// Stops counting the memory of a client that leaves this shard.
+    pub(super) fn forget(&mut self, account: &mut Account) {
+        self.note_awaited(account, 0);
+        self.read_room -= account.read_room;
+        self.has_freed = true;
+    }
+
+    /// Whether a client has left since the last call: its memory may be enough for those that wait.
+    pub(super) fn take_freed(&mut self) -> bool {
+        std::mem::take(&mut self.has_freed)
+    }
+
+    /// Notes the length of the payload that is arriving from a client; 0 if there is none.
+    pub(super) fn note_awaited(&mut self, account: &mut Account, len: usize) {
+        let now = match len {
+            0..AWAITED_LEN_MIN => 0,
+            _ => BufferPool::footprint(len),
+        };
+        self.awaited = self.awaited - std::mem::replace(&mut account.awaited, now) + now;
+    }
+
+    /// Gives back memory for reads, in bytes.
+    pub(super) fn free_read_room(&mut self, account: &mut Account, room: usize) {
+        account.read_room -= room;
+        self.read_room -= room;
     }
 
     /// A receive buffer of `len` bytes.
     pub(super) fn to_receive(&self, len: usize) -> AlignedBuf {
         self.pool.take(len)
+    }
+
+    /// Whether one more client can have a long receive buffer. Payloads that have stalled must not keep the others
+    /// from that, either.
+    pub(super) fn has_room_to_receive(&self) -> bool {
+        let InUse { taken, awaited } = self.in_use(RECEIVE_LEN);
+        let taken = taken + RECEIVE_LEN;
+        taken <= RECEIVE_BYTES_MAX || taken.saturating_sub(awaited) <= RECEIVE_BYTES_MAX / 2
+    }
+
+    /// Begins to take requests from a client that has `in_flight` others under way. `suspended`: the bytes that writes
+    /// held by `suspend-io` take on this shard; 0 if the client's resource holds none.
+    pub(super) fn allowance<'a>(
+        &'a mut self,
+        account: &'a mut Account,
+        in_flight: usize,
+        suspended: usize,
+    ) -> Allowance<'a> {
+        account.denied = None;
+        let all = || self.shared.tell_suspended(self.nr, suspended);
+        Allowance {
+            sure: self.sure_for(account, in_flight),
+            suspended_full: suspended > 0 && all() >= SUSPENDED_BYTES_MAX,
+            buffers: self,
+            account,
+        }
+    }
+
+    /// Whether a client that was denied memory might get it now. Asked in each turn for each client that waits;
+    /// ignores suspensions, which show only when the client is served.
+    pub(super) fn might_serve(&self, account: &Account, in_flight: usize) -> bool {
+        let fits = |want| self.has_room_for(want, self.sure_for(account, in_flight));
+        account.denied.is_none_or(fits)
+    }
+
+    /// Whether there is no other shard to share the memory with.
+    pub(super) fn is_alone(&self) -> bool {
+        self.shared.has_one_shard()
+    }
+
+    /// Called once a turn: reports this shard's use and need of memory to the other shards. `suspended`: the bytes of
+    /// all writes that are held here.
+    pub(super) fn report(
+        &self,
+        now: Instant,
+        pressure: Pressure,
+        suspended: impl FnOnce() -> usize,
+    ) {
+        self.tell();
+        if self.shared.has_suspended(self.nr) {
+            // These writes may have been released, but the other shards still count them.
+            self.shared.tell_suspended(self.nr, suspended());
+        }
+        if pressure >= Pressure::Waiting {
+            self.shared.note_short(now);
+        }
+        if pressure == Pressure::Starved {
+            self.shared.note_starved(now);
+        }
+    }
+
+    /// Makes sure that there is another turn soon, since memory that other shards free wakes nobody here.
+    pub(super) fn ask_again(&mut self, io: &mut Reactor) {
+        if !std::mem::replace(&mut self.asks_again, true) {
+            io.set_timer(io.now().plus(ASK_EVERY), Timer::Memory);
+        }
+    }
+
+    pub(super) fn on_timer(&mut self) {
+        self.asks_again = false;
+    }
+
+    /// Whether a client of another shard waits for memory, or did so lately.
+    pub(super) fn is_short_elsewhere(&self, now: Instant) -> bool {
+        !self.is_alone() && self.shared.is_short(now)
+    }
+
+    /// Whether any shard has just reported [`Pressure::Starved`].
+    pub(super) fn is_starved_elsewhere(&self, now: Instant) -> bool {
+        self.shared.is_starved(now)
+    }
+
+    /// `accounts`: those of all clients of this shard.
+    pub(super) fn check_invariants<'a>(&self, accounts: impl Iterator<Item = &'a Account>) {
+        let add =
+            |(read_room, awaited), it: &Account| (read_room + it.read_room, awaited + it.awaited);
+        assert_eq!((self.read_room, self.awaited), accounts.fold((0, 0), add));
     }
 
     fn own(&self) -> InUse {
@@ -122,104 +297,28 @@ impl GuestBuffers {
 
     /// Guest memory in use, as it counts for a request of `more` bytes.
     fn in_use(&self, more: usize) -> InUse {
-        self.group.memory_in_use(self.own(), more)
+        self.shared.in_use(self.nr, self.own(), more)
     }
 
-    /// Reports this shard's use of memory to the other shards.
-    pub(super) fn tell(&self) {
-        self.group.tell_memory(self.own());
+    fn tell(&self) {
+        if !self.is_alone() {
+            self.shared.tell(self.nr, self.own());
+        }
     }
 
-    /// Updates the memory counted for a payload that is arriving from the client.
-    pub(super) fn note_awaited(&mut self, client: &mut Client) {
-        self.await_instead(client, client.session.awaited_len());
-    }
-
-    /// Counts the memory of a client that comes from another shard.
-    pub(super) fn welcome(&mut self, client: &mut Client) {
-        self.read_room += client.reads.room;
-        self.note_awaited(client);
-    }
-
-    /// Stops counting the memory of a client that leaves this shard.
-    pub(super) fn forget(&mut self, client: &mut Client) {
-        self.await_instead(client, 0);
-        self.free_read_room(client.reads.room);
-    }
-
-    fn await_instead(&mut self, client: &mut Client, len: usize) {
-        let now = match len {
-            0..AWAITED_LEN_MIN => 0,
-            _ => BufferPool::footprint(len),
-        };
-        self.awaited = self.awaited - std::mem::replace(&mut client.awaited, now) + now;
-    }
-
-    /// Whether one more client can have a long receive buffer. Payloads that have stalled must not keep the others
-    /// from that, either.
-    pub(super) fn has_room_to_receive(&self) -> bool {
-        let InUse { taken, awaited } = self.in_use(RECEIVE_LEN);
-        let taken = taken + RECEIVE_LEN;
-        taken <= RECEIVE_BYTES_MAX || taken.saturating_sub(awaited) <= RECEIVE_BYTES_MAX / 2
-    }
-
-    /// Notes the bytes that held writes take on this shard; 0 if the client served next belongs to a resource
-    /// without any.
-    pub(super) fn note_suspended(&mut self, bytes: usize) {
-        self.suspended_full = bytes > 0 && self.group.tell_suspended(bytes) >= SUSPENDED_BYTES_MAX;
-    }
-
-    /// Begins to serve a client: memory is granted to it until [`Self::end_serving`].
-    pub(super) fn begin_serving(&mut self, client: &Client) {
-        self.sure = self.sure_for(client);
-        self.granted = 0;
-        // The answers to a client that has gone are dropped at once, and nothing would end a pause for them.
-        self.held = match client.is_deaf {
-            true => UNSENT_BYTES_MAX,
-            false => client.reads.room,
-        };
-        self.denied = None;
-    }
-
-    /// The memory that the client being served was denied, if any.
-    pub(super) fn denied(&self) -> Option<Want> {
-        self.denied
-    }
-
-    /// Whether a client that was denied memory might get it now. Asked in each turn for each client that waits;
-    /// ignores suspensions, which show only when the client is served.
-    pub(super) fn might_serve(&self, client: &Client) -> bool {
-        let fits = |want| self.has_room_for(want, self.sure_for(client));
-        client.denied.is_none_or(fits)
-    }
-
-    /// Ends serving a client; returns the bytes for reads that it was granted.
-    pub(super) fn end_serving(&mut self) -> usize {
-        self.tell();
-        std::mem::take(&mut self.granted)
-    }
-
-    /// Gives back memory for reads, in bytes.
-    pub(super) fn free_read_room(&mut self, room: usize) {
-        self.read_room -= room;
-    }
-
-    fn sure_for(&self, client: &Client) -> Sure {
+    fn sure_for(&self, account: &Account, in_flight: usize) -> Sure {
         let part = self.lone_part();
-        let queue = part.saturating_sub(client.reads.room) / SHORT_ROOM_MAX;
+        let queue = part.saturating_sub(account.read_room) / SHORT_ROOM_MAX;
+        let is_idle = in_flight == 0 && account.read_room == 0;
         Sure {
-            lone_len_max: if client.has_nothing_under_way() {
-                part
-            } else {
-                0
-            },
-            short_count: queue.saturating_sub(client.session.in_flight_count()),
+            lone_len_max: if is_idle { part } else { 0 },
+            short_count: queue.saturating_sub(in_flight),
         }
     }
 
     /// Bytes that any client may have under way, on whichever shard.
     fn lone_part(&self) -> usize {
-        let clients = self.group.counts().clients.get();
+        let clients = self.shared.client_count();
         LONE_REQUEST_LEN_MAX.min(LONE_BYTES_MAX / clients.max(1))
     }
 
@@ -247,118 +346,154 @@ impl GuestBuffers {
         let without_awaited = taken.saturating_sub(awaited) + AWAITED_BYTES_MAX;
         taken.min(without_awaited) + room <= GUEST_BYTES_MAX
     }
+}
 
-    /// Whether the client being served gets this memory.
+/// Grants memory to one client, for the requests that are taken from it at once.
+pub(super) struct Allowance<'a> {
+    buffers: &'a mut Buffers,
+    account: &'a mut Account,
+    /// What the client gets in any case.
+    sure: Sure,
+    /// The client belongs to a suspended resource, and held writes take all of [`SUSPENDED_BYTES_MAX`].
+    suspended_full: bool,
+}
+
+impl Allowance<'_> {
+    /// A buffer for a payload that has arrived.
+    pub(super) fn take(&mut self, len: usize) -> Option<AlignedBuf> {
+        self.grant(Want::Whole(len))
+            .then(|| self.buffers.pool.take(len))
+    }
+
+    /// A buffer for a payload that is still arriving.
+    pub(super) fn take_ahead(&mut self, len: usize) -> Option<AlignedBuf> {
+        self.grant(Want::Ahead(len))
+            .then(|| self.buffers.pool.take(len))
+    }
+
+    /// Reserves [`room_of`] a read, until [`Buffers::free_read_room`].
+    pub(super) fn reserve_read(&mut self, len: usize) -> bool {
+        let fits = self.grant(Want::Read(len));
+        if fits {
+            let room = room_of(len);
+            self.buffers.read_room += room;
+            self.account.read_room += room;
+        }
+        fits
+    }
+
+    /// Bytes that the client has reserved for reads, now and before.
+    pub(super) fn read_room(&self) -> usize {
+        self.account.read_room
+    }
+
+    /// Whether the client gets this memory.
     fn grant(&mut self, want: Want) -> bool {
         let is_held = self.suspended_full && !matches!(want, Want::Read(_));
-        let fits = !is_held && self.has_room_for(want, self.sure);
+        let fits = !is_held && self.buffers.has_room_for(want, self.sure);
         self.sure = Sure {
             lone_len_max: 0,
             short_count: self.sure.short_count.saturating_sub(1),
         };
         if !fits {
-            self.denied = Some(want);
+            self.account.denied = Some(want);
         }
         fits
     }
 }
 
-impl nbd_frontend::BufferPool for GuestBuffers {
-    type Buffer = AlignedBuf;
-
-    fn take(&mut self, len: usize) -> Option<AlignedBuf> {
-        self.grant(Want::Whole(len)).then(|| self.pool.take(len))
-    }
-
-    fn take_ahead(&mut self, len: usize) -> Option<AlignedBuf> {
-        self.grant(Want::Ahead(len)).then(|| self.pool.take(len))
-    }
-
-    fn reserve_read(&mut self, len: usize) -> bool {
-        let fits = self.grant(Want::Read(len));
-        if fits {
-            let room = room_of(len);
-            self.read_room += room;
-            self.granted += room;
-        }
-        fits
-    }
-
-    fn reserved(&self) -> usize {
-        self.held + self.granted
+/// Reports what was granted to the other shards.
+impl Drop for Allowance<'_> {
+    fn drop(&mut self) {
+        self.buffers.tell();
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use nbd_frontend::BufferPool as _;
-
     use super::*;
+
+    /// So many requests that their client is sure to get nothing more.
+    const BUSY: usize = usize::MAX;
+
+    /// The only shard, and the account of a client.
+    fn alone() -> (Buffers, Account) {
+        let buffers = Buffers::new(Arc::new(SharedMemory::of(1)), 0);
+        let account = buffers.open_account();
+        (buffers, account)
+    }
 
     #[test]
     fn payloads_that_do_not_come_leave_room_for_others() {
-        let mut buffers = GuestBuffers::default();
+        let (mut buffers, mut account) = alone();
+        let mut client = buffers.allowance(&mut account, BUSY, 0);
         let mut stalled = Vec::new();
-        while let Some(buffer) = buffers.take_ahead(1 << 20) {
-            buffers.awaited += 1 << 20;
+        while let Some(buffer) = client.take_ahead(1 << 20) {
+            client.buffers.awaited += 1 << 20;
             stalled.push(buffer);
         }
         assert_eq!(stalled.len(), AWAITED_BYTES_MAX >> 20);
         // Single requests of many more clients, which are granted in any case.
         for _ in 0..LONE_BYTES_MAX >> 20 {
-            buffers.sure.lone_len_max = 1 << 20;
-            stalled.extend(buffers.take_ahead(1 << 20));
-            buffers.awaited += 1 << 20;
+            client.sure.lone_len_max = 1 << 20;
+            stalled.extend(client.take_ahead(1 << 20));
+            client.buffers.awaited += 1 << 20;
         }
-        assert!(buffers.has_room_to_receive(), "many requests at once");
-        let whole: Vec<_> = (0..32).map_while(|_| buffers.take(1 << 20)).collect();
+        assert!(
+            client.buffers.has_room_to_receive(),
+            "many requests at once"
+        );
+        let whole: Vec<_> = (0..32).map_while(|_| client.take(1 << 20)).collect();
         assert_eq!(whole.len(), 32, "what is here already");
-        assert!(buffers.take_ahead(4096).is_some(), "or nearly");
-        assert!(buffers.reserve_read(1 << 20));
+        assert!(client.take_ahead(4096).is_some(), "or nearly");
+        assert!(client.reserve_read(1 << 20));
     }
 
     /// Story: clients come one after the other, ask for as much as they are sure to get, and never read.
     #[test]
     fn what_is_granted_in_any_case_has_a_limit_for_all_together() {
-        let mut buffers = GuestBuffers::default();
-        while buffers.reserve_read(1 << 20) {}
+        let (mut buffers, mut account) = alone();
+        let mut client = buffers.allowance(&mut account, BUSY, 0);
+        while client.reserve_read(1 << 20) {}
         let mut clients = Vec::new();
         for _ in 0..1024 {
-            clients.push(buffers.group.counts().clients.one_more());
-            buffers.sure.lone_len_max = buffers.lone_part();
-            buffers.reserve_read(buffers.sure.lone_len_max);
+            clients.push(client.buffers.open_account());
+            client.sure.lone_len_max = client.buffers.lone_part();
+            client.reserve_read(client.sure.lone_len_max);
         }
-        assert!(buffers.read_room <= GUEST_BYTES_MAX + LONE_BYTES_MAX);
-        buffers.sure.lone_len_max = buffers.lone_part();
-        assert!(buffers.reserve_read(LONE_REQUEST_LEN_MIN));
+        assert!(client.buffers.read_room <= GUEST_BYTES_MAX + LONE_BYTES_MAX);
+        client.sure.lone_len_max = client.buffers.lone_part();
+        assert!(client.reserve_read(LONE_REQUEST_LEN_MIN));
     }
 
     /// Story: four backups stop reading. A guest with a deep queue of small writes had only one of them at a time.
     #[test]
     fn a_client_keeps_its_queue_when_others_hold_all_the_memory() {
-        let mut buffers = GuestBuffers::default();
-        while buffers.reserve_read(1) {}
-        assert!(buffers.take(4096).is_none());
-        buffers.sure.short_count = 33;
-        assert!(buffers.take(SHORT_ROOM_MAX + 1).is_none());
-        let queue: Vec<_> = std::iter::from_fn(|| buffers.take(4096)).collect();
+        let (mut buffers, mut account) = alone();
+        let mut client = buffers.allowance(&mut account, BUSY, 0);
+        while client.reserve_read(1) {}
+        assert!(client.take(4096).is_none());
+        client.sure.short_count = 33;
+        assert!(client.take(SHORT_ROOM_MAX + 1).is_none());
+        let queue: Vec<_> = std::iter::from_fn(|| client.take(4096)).collect();
         assert_eq!(queue.len(), 32);
     }
 
     /// Story: hundreds of clients of a broken tool stop in the middle of long writes.
     #[test]
     fn long_payloads_that_do_not_come_leave_room_for_the_usual_ones() {
-        let mut buffers = GuestBuffers::default();
+        let (mut buffers, mut account) = alone();
+        let mut client = buffers.allowance(&mut account, BUSY, 0);
         let mut stalled = Vec::new();
-        while let Some(buffer) = buffers.take_ahead(8 << 20) {
-            buffers.awaited += 8 << 20;
+        while let Some(buffer) = client.take_ahead(8 << 20) {
+            client.buffers.awaited += 8 << 20;
             stalled.push(buffer);
         }
         assert_eq!(stalled.len(), AWAITED_BYTES_MAX_FOR_LONG >> 23);
         for _ in 0..8 {
-            let usual = buffers.take_ahead(LONE_REQUEST_LEN_MAX);
+            let usual = client.take_ahead(LONE_REQUEST_LEN_MAX);
             assert!(usual.is_some(), "guests go on");
-            buffers.awaited += LONE_REQUEST_LEN_MAX;
+            client.buffers.awaited += LONE_REQUEST_LEN_MAX;
             stalled.extend(usual);
         }
     }
@@ -367,40 +502,41 @@ mod tests {
     /// guest writes as much at once as Linux does.
     #[test]
     fn what_a_client_gets_in_any_case_is_not_less_beside_other_shards() {
-        let group = ShardGroup::of(8, false);
-        let buffers = GuestBuffers::in_group(&group);
-        let clients = &group.counts().clients;
-        let mut all: Vec<_> = (0..17).map(|_| clients.one_more()).collect();
-        assert_eq!(buffers.lone_part(), LONE_REQUEST_LEN_MAX);
+        let shared = Arc::new(SharedMemory::of(8));
+        let [here, there] = [0, 1].map(|nr| Buffers::new(Arc::clone(&shared), nr));
+        let mut all: Vec<_> = (0..17).map(|_| here.open_account()).collect();
+        assert_eq!(here.lone_part(), LONE_REQUEST_LEN_MAX);
         // Clients of other shards have their part, too.
-        all.extend((17..256).map(|_| clients.one_more()));
-        assert_eq!(buffers.lone_part(), LONE_BYTES_MAX / 256);
+        all.extend((17..256).map(|_| there.open_account()));
+        assert_eq!(here.lone_part(), LONE_BYTES_MAX / 256);
+    }
+
+    /// Whether a client gets a buffer for a write while held writes take `suspended` bytes on its shard.
+    fn may_write(buffers: &mut Buffers, suspended: usize) -> bool {
+        let mut account = buffers.open_account();
+        let mut client = buffers.allowance(&mut account, BUSY, suspended);
+        client.take(4096).is_some()
     }
 
     #[test]
     fn writes_that_are_held_on_one_of_many_shards_may_take_as_much_as_on_one() {
-        let group = ShardGroup::of(8, false);
-        let [mut here, mut there] = [0, 1].map(|nr| GuestBuffers::in_group(&group.seen_by(nr)));
-        here.note_suspended(SUSPENDED_BYTES_MAX - 1);
-        assert!(here.take(4096).is_some());
-        there.note_suspended(1);
-        assert!(there.take(4096).is_none(), "together they have it all");
-        there.note_suspended(0);
-        assert!(there.take(4096).is_some(), "it has no part in it");
-        here.group.tell_suspended(0);
-        there.note_suspended(1);
-        assert!(there.take(4096).is_some(), "the others were let go");
+        let shared = Arc::new(SharedMemory::of(8));
+        let [mut here, mut there] = [0, 1].map(|nr| Buffers::new(Arc::clone(&shared), nr));
+        assert!(may_write(&mut here, SUSPENDED_BYTES_MAX - 1));
+        assert!(!may_write(&mut there, 1), "together they have it all");
+        assert!(may_write(&mut there, 0), "it has no part in it");
+        here.report(Instant::ZERO, Pressure::None, || 0);
+        assert!(may_write(&mut there, 1), "the others were let go");
     }
 
     #[test]
     fn writes_that_are_held_do_not_take_all_the_memory_of_guests() {
-        let mut buffers = GuestBuffers::default();
-        buffers.note_suspended(SUSPENDED_BYTES_MAX - 1);
-        assert!(buffers.take(4096).is_some());
-        buffers.note_suspended(SUSPENDED_BYTES_MAX);
-        assert!(buffers.take(4096).is_none());
-        assert!(buffers.reserve_read(4096), "a read takes none of it");
-        buffers.note_suspended(0);
-        assert!(buffers.take(4096).is_some());
+        let (mut buffers, mut account) = alone();
+        assert!(may_write(&mut buffers, SUSPENDED_BYTES_MAX - 1));
+        assert!(!may_write(&mut buffers, SUSPENDED_BYTES_MAX));
+        let mut client = buffers.allowance(&mut account, BUSY, SUSPENDED_BYTES_MAX);
+        assert!(client.reserve_read(4096), "a read takes none of it");
+        drop(client);
+        assert!(may_write(&mut buffers, 0));
     }
 }

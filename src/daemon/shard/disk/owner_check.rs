@@ -20,10 +20,10 @@ use replicator::meta::superblock::unreadable_page;
 use replicator::meta::{PAGE_LEN, ReplicaState, Superblock, probe};
 use replicator::types::{BlockCount, DeviceIdentity, DiskError, NodeId, ResourceId, VolumeRow};
 
-use super::attach::Devices;
-use super::offline_metadata::{change_locked, change_superblock};
-use super::past_writes::first_written;
+use super::open::Devices;
+use super::outside_writes::first_written;
 use crate::config::MetaPlace;
+use crate::daemon::shard::offline_metadata::{change_locked, change_superblock};
 use crate::disk_identity::{self, path_of};
 use crate::disk_owner::{Content, Neighbour, content_of, is_still_zero, owner_among};
 use crate::disk_users;

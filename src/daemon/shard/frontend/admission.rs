@@ -1,42 +1,395 @@
-//! Reserves a resource for one process, so that what it has read is still true when it writes.
+//! Who may attach to a resource: by role and room, reservations, live migrations, and one writer for each volume.
 //!
-//! Invariant: while a resource is reserved, no request of any other client is carried out. This includes clients that
-//! were in their handshake at the time of the reservation.
+//! A reservation lets one process in, so that what it has read is still true when it writes.
+//!
+//! In a live migration (docs/design.md#live-migration) the QEMU on the target opens its disk long before the volume
+//! moves, and looks at its beginning: for the partition table, or the header of an image. Its guest is paused then, and
+//! QEMU trusts nothing of this once the guest runs. So the Secondary lets it in, and answers its reads from the replica
+//! here. The session is the one that serves it afterwards: with libvirt 9.0, QEMU stops a guest whose connection was
+//! lost.
+//!
+//! Invariants:
+//! - While a resource is reserved, no request of any other client is carried out. This includes clients that were in
+//!   their handshake at the time of the reservation.
+//! - Nothing but the reads of a migration's target is carried out on a Secondary. Any other request reaches the engine,
+//!   which cuts the client off.
+//! - Unless a resource is `shareable`, at most one guest process of this host can write to each of its volumes. A guest
+//!   in its handshake when another one attaches is cut off at the end of that handshake.
 
-use replicator::types::ResourceId;
+use std::path::PathBuf;
 
-use super::Shard;
-use super::api::NbdClient;
-use super::resource::Resource;
+use core::time::Duration;
 
-impl Resource {
-    /// Why this client may not attach, in words for it; `None` if it may.
-    pub(super) fn reserved_from(&self, client: &NbdClient) -> Option<String> {
-        let pid = self.reserved.filter(|pid| client.pid != Some(*pid))?;
-        let name = &self.setup.name;
-        Some(format!("{name} is reserved for process {pid}: try again"))
+use replicator::admin::text::quoted;
+use replicator::io::clock;
+use replicator::types::slab::Key;
+use replicator::types::{DiskState, NodeId, Role, View};
+
+use super::Identity;
+use super::clients::Clients;
+use super::owners::VolumeOwners;
+use super::process::ClientProcess;
+use crate::daemon::shard::api::{MigrationSide, ResourceSetup};
+use crate::daemon::shard::reactor::KeyMap;
+use crate::daemon::shard::resources::{Resource, Resources};
+use crate::policy::ownership::{
+    Claim, ClaimState, Loss, LossDetector, Ownership, Sharing, Staleness,
+};
+
+/// Why a client may not attach.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Denial {
+    NotPrimary,
+    SizeUnknown,
+    TooManyClients {
+        most: usize,
+    },
+    Reserved {
+        pid: i32,
+    },
+    /// Another guest is migrated away: the target holds that one's memory, which fits the volume only as long as no
+    /// other guest writes.
+    Migrating,
+    Stale {
+        pid: i32,
+        staleness: Staleness,
+    },
+    /// Another guest has the volume. `record`: the file that says so, if that guest has no connection.
+    Held {
+        by: String,
+        record: Option<PathBuf>,
+    },
+}
+
+impl Denial {
+    /// The reason in words for the client, which asked for `name`.
+    pub(crate) fn describe(&self, name: &str) -> String {
+        match self {
+            Self::NotPrimary => format!("{name} is not Primary on this node"),
+            Self::SizeUnknown => format!("the size of {name} is not known yet"),
+            Self::TooManyClients { most } => format!("{name} already has {most} clients"),
+            Self::Reserved { pid } => format!("{name} is reserved for process {pid}: try again"),
+            Self::Migrating => format!("the guest of {name} is being migrated to the other node"),
+            Self::Stale { pid, staleness } => {
+                let past = match staleness {
+                    Staleness::ServedElsewhere => "was served elsewhere",
+                    Staleness::LostWrites => "lost acknowledged writes, or was created again,",
+                };
+                format!("{name} {past} since process {pid} began: stop it and start it again")
+            }
+            Self::Held { by, record } => {
+                // A disk that was detached while it had no connection has said no goodbye.
+                let way_out = record.as_ref().map_or_else(String::new, |file| {
+                    let file = file.to_string_lossy();
+                    format!("; or, if it no longer uses it: rm {}", quoted(&file))
+                });
+                format!("{name} is the disk of {by}: stop that one first{way_out}")
+            }
+        }
     }
 }
 
-impl Shard {
-    /// Reserves a resource for process `pid`. Returns `false` if a client is attached, or if it is reserved already.
-    pub(super) fn reserve(&mut self, id: ResourceId, pid: i32) -> bool {
-        let resource = self.by_id.get(&id).copied();
-        let resource = resource.and_then(|key| self.resources.get_mut(key));
-        let Some(resource) = resource.filter(|it| !it.removing) else {
-            return false;
-        };
-        let is_free = resource.reserved.is_none() && resource.clients.attached().len() == 0;
-        if is_free {
-            resource.reserved = Some(pid);
+/// The rules for the resources of a shard.
+pub(crate) struct Admission {
+    node: NodeId,
+    /// Most clients of a resource.
+    clients_max: usize,
+    rules: KeyMap<Rules>,
+}
+
+struct Rules {
+    /// Id of the only process that may attach; `None`: any.
+    reserved: Option<i32>,
+    /// Which end of a live migration of its guest this node is, while there is one.
+    migration: Option<MigrationSide>,
+    sharing: Sharing,
+    owners: VolumeOwners,
+    losses: LossDetector,
+    /// Time since boot at which this node last learned of a loss.
+    loss_at: Duration,
+}
+
+impl Admission {
+    pub(crate) fn new(node: NodeId, clients_max: usize) -> Self {
+        Self {
+            node,
+            clients_max,
+            rules: KeyMap::default(),
         }
-        is_free
     }
 
-    pub(super) fn free(&mut self, id: ResourceId, pid: i32) {
-        let resource = self.by_id.get(&id).copied();
-        if let Some(resource) = resource.and_then(|key| self.resources.get_mut(key)) {
-            resource.reserved.take_if(|reserved| *reserved == pid);
+    pub(crate) fn add_resource(&mut self, key: Key, setup: &ResourceSetup) {
+        let rules = Rules {
+            reserved: None,
+            migration: None,
+            sharing: match setup.shareable {
+                true => Sharing::Shareable,
+                false => Sharing::Exclusive,
+            },
+            owners: VolumeOwners::restored(&setup.nbd_socket),
+            losses: LossDetector::default(),
+            loss_at: Duration::ZERO,
+        };
+        self.rules.insert(key, rules);
+    }
+
+    pub(crate) fn remove_resource(&mut self, key: Key) {
+        self.rules.remove(key);
+    }
+
+    /// See [`Context::denial`](super::Context::denial).
+    pub(super) fn denial(
+        &self,
+        clients: &Clients,
+        key: Key,
+        resource: &Resource,
+        client: Option<&Identity>,
+    ) -> Option<Denial> {
+        let is_awaited = client.is_some_and(|it| self.awaits(key, resource, it));
+        if resource.role() != Role::Primary && !is_awaited {
+            return Some(Denial::NotPrimary);
         }
+        if resource.snapshot().size_blocks.is_none() {
+            return Some(Denial::SizeUnknown);
+        }
+        let most = self.clients_max;
+        if clients.served_count(key) >= most {
+            return Some(Denial::TooManyClients { most });
+        }
+        let (rules, own) = (self.rules.get(key)?, client?.pid);
+        if let Some(pid) = rules.reserved.filter(|pid| own != Some(*pid)) {
+            return Some(Denial::Reserved { pid });
+        }
+        let Some(MigrationSide::Source { pid }) = rules.migration else {
+            return None;
+        };
+        own.filter(|own| *own != pid && ClientProcess::is_guest(*own))
+            .map(|_| Denial::Migrating)
+    }
+
+    /// Reserves a resource for process `pid`. Returns `false` if a client is attached, or if it is reserved already.
+    pub(crate) fn reserve(&mut self, clients: &Clients, key: Key, pid: i32) -> bool {
+        let is_free = |it: &&mut Rules| it.reserved.is_none() && clients.attached(key).len() == 0;
+        let rules = self.rules.get_mut(key).filter(is_free);
+        rules.map(|it| it.reserved = Some(pid)).is_some()
+    }
+
+    /// Ends the reservation, if it is for `pid`.
+    pub(crate) fn free(&mut self, key: Key, pid: i32) {
+        if let Some(rules) = self.rules.get_mut(key) {
+            rules.reserved.take_if(|reserved| *reserved == pid);
+        }
+    }
+
+    /// Notes that a live migration begins or is over. Returns whether the resource's clients must be cut off, since
+    /// they were let in for a migration that has not brought the volume here.
+    pub(crate) fn set_migration(
+        &mut self,
+        key: Key,
+        resource: &Resource,
+        side: Option<MigrationSide>,
+    ) -> bool {
+        let was_target = self.is_migration_target(key, resource);
+        if let Some(rules) = self.rules.get_mut(key) {
+            rules.migration = side;
+        }
+        was_target
+    }
+
+    /// Whether a guest is being migrated here, and its volume has not followed yet.
+    pub(super) fn is_migration_target(&self, key: Key, resource: &Resource) -> bool {
+        let side = self.rules.get(key).and_then(|it| it.migration);
+        side == Some(MigrationSide::Target) && resource.role() != Role::Primary
+    }
+
+    /// Whether this client may attach although this node is not Primary.
+    pub(crate) fn awaits(&self, key: Key, resource: &Resource, client: &Identity) -> bool {
+        self.is_migration_target(key, resource)
+            && resource.snapshot().disk == DiskState::UpToDate
+            && client.pid.is_some_and(ClientProcess::is_guest)
+    }
+
+    /// Notes that this node serves from now on, by `view`.
+    pub(crate) fn note_activation(&mut self, clients: &Clients, key: Key, view: &View) {
+        if let Some(owners) = self.refresh(clients, key) {
+            owners.update(|it| it.note_activation(view));
+        }
+    }
+
+    /// Notes a view that was committed here, or learned from others.
+    pub(crate) fn note_view(&mut self, clients: &Clients, key: Key, view: &View) {
+        let me = self.node;
+        if let Some(owners) = self.refresh(clients, key) {
+            owners.update(|it| it.note_view(view, me));
+        }
+    }
+
+    /// Looks for a loss in a view that was learned from others. Returns whether forwarded clients must be cut off
+    /// because of it; [`Self::note_view`] has to follow.
+    pub(crate) fn detect_loss(&mut self, key: Key, view: &View) -> bool {
+        let Some(rules) = self.rules.get_mut(key) else {
+            return false;
+        };
+        let Some(loss) = rules.losses.note_view(view) else {
+            return false;
+        };
+        rules.loss_at = clock::since_boot();
+        if loss == Loss::New {
+            rules.owners.update(Ownership::note_loss_elsewhere);
+        }
+        true
+    }
+
+    /// Whether a process that started at `began`, since boot, may write through this node while that does not serve. It
+    /// must be younger than the resource here, this node's last time as Primary, and the last loss. An older one may be
+    /// a guest that was started again elsewhere, or one that takes lost writes for durable (R17).
+    pub(crate) fn may_forward(&self, key: Key, resource: &Resource, began: Duration) -> bool {
+        began > resource.secondary_since()
+            && self.rules.get(key).is_some_and(|it| began > it.loss_at)
+    }
+
+    /// Frees the volumes of idle guests if somebody has removed the owners' file. Called before a new client is judged.
+    pub(crate) fn notice_removed_record(&mut self, clients: &Clients, key: Key) {
+        self.refresh(clients, key);
+    }
+
+    /// The owners of a resource's volumes, to be changed: writing their file would undo its removal.
+    fn refresh(&mut self, clients: &Clients, key: Key) -> Option<&mut VolumeOwners> {
+        let owners = &mut self.rules.get_mut(key)?.owners;
+        owners.notice_removal(|pid| clients.is_connected(key, pid));
+        Some(owners)
+    }
+
+    /// Why a client's process must be restarted before it may attach.
+    pub(super) fn staleness(&self, key: Key, client: &Identity) -> Option<Denial> {
+        let pid = client.pid?;
+        let staleness = self.rules.get(key)?.owners.staleness(pid)?;
+        Some(Denial::Stale { pid, staleness })
+    }
+
+    /// See [`Context::holder`](super::Context::holder).
+    pub(super) fn holder(
+        &self,
+        clients: &Clients,
+        key: Key,
+        place: usize,
+        newcomer: &ClientProcess,
+    ) -> Option<Denial> {
+        let Rules {
+            owners, sharing, ..
+        } = self.rules.get(key)?;
+        let is_connected = |pid| clients.is_connected(key, pid);
+        let holder = owners.holder(place, newcomer.id(), *sharing, is_connected)?;
+        Some(Denial::Held {
+            by: owners.describe(holder),
+            record: (!is_connected(holder.pid)).then(|| owners.file().to_owned()),
+        })
+    }
+
+    /// Like [`Self::holder`], for a client that would be forwarded. Checked only for resources with a single volume,
+    /// since only the Primary knows which volume each guest has.
+    pub(crate) fn holder_for_forward(
+        &self,
+        clients: &Clients,
+        key: Key,
+        resource: &Resource,
+        client: &Identity,
+    ) -> Option<Denial> {
+        let Rules {
+            owners, sharing, ..
+        } = self.rules.get(key)?;
+        let guest = |pid| {
+            ClientProcess::of(pid)
+                .map(|it| it.id())
+                .filter(|it| sharing.excludes_others(*it))
+        };
+        let newcomer = guest(client.pid?).filter(|_| !resource.setup().row.is_several())?;
+        let on_record = owners.holder(0, newcomer, *sharing, |pid| clients.is_connected(key, pid));
+        // Guests that the Primary has not answered yet are not recorded.
+        let pids = clients.forwarded(key).filter_map(|it| it.identity.pid);
+        let other =
+            on_record.or_else(|| pids.filter(|pid| *pid != newcomer.pid).find_map(guest))?;
+        Some(Denial::Held {
+            by: format!("process {}", other.pid),
+            record: None,
+        })
+    }
+
+    /// Records a process that attaches to the volume at `place`.
+    pub(super) fn claim(
+        &mut self,
+        key: Key,
+        resource: &Resource,
+        place: usize,
+        process: ClientProcess,
+    ) {
+        let state = match resource.role() {
+            Role::Primary => ClaimState::Served,
+            _ => ClaimState::Forwarded,
+        };
+        if let Some(rules) = self.rules.get_mut(key) {
+            rules.owners.claim(place, process, state);
+        }
+    }
+
+    /// Notes that a process has given the volume at `place` back.
+    pub(super) fn release(&mut self, clients: &Clients, key: Key, place: usize, pid: i32) {
+        if let Some(owners) = self.refresh(clients, key) {
+            owners.release(place, pid);
+        }
+    }
+
+    /// Records a client that is forwarded to the Primary from now on.
+    pub(crate) fn claim_forwarded(
+        &mut self,
+        clients: &Clients,
+        key: Key,
+        resource: &Resource,
+        client: &Identity,
+    ) {
+        if let Some(owners) = self.refresh(clients, key)
+            && let Some(process) = client.pid.and_then(ClientProcess::of)
+        {
+            owners.claim(forwarded_place(resource), process, ClaimState::Forwarded);
+        }
+    }
+
+    /// Notes that a forwarded client has closed its connection. If that was the last one of its process, the process
+    /// has given the volume back.
+    pub(crate) fn release_forwarded(
+        &mut self,
+        clients: &Clients,
+        key: Key,
+        resource: &Resource,
+        client: &Identity,
+    ) {
+        let own = clients
+            .forwarded(key)
+            .filter(|it| it.identity.pid == client.pid);
+        if let Some(pid) = client.pid.filter(|_| own.count() <= 1) {
+            self.release(clients, key, forwarded_place(resource), pid);
+        }
+    }
+
+    pub(crate) fn check_invariants(&self, resources: &Resources, clients: &Clients) {
+        let keys = resources.iter().map(|(key, _)| key);
+        assert!(keys.eq(self.rules.iter().map(|(key, _)| key)));
+        for (key, rules) in self.rules.iter() {
+            if let Some(pid) = rules.reserved {
+                let mut attached = clients.attached(key);
+                assert!(
+                    attached.all(|(_, it)| it.identity.pid == Some(pid)),
+                    "attached in spite of a reservation"
+                );
+            }
+        }
+    }
+}
+
+/// Place under which a forwarded process is recorded.
+fn forwarded_place(resource: &Resource) -> usize {
+    match resource.setup().row.is_several() {
+        true => Claim::SOME_VOLUME,
+        false => 0,
     }
 }

@@ -5,50 +5,40 @@
 use std::fs;
 use std::sync::{Arc, OnceLock};
 
+use core::fmt;
+
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::policy::ownership::{Process, Program};
 
 /// A process that connects again by itself, and then relies on what it has in memory: usually a guest.
 #[derive(Clone, Debug)]
-pub(super) struct Machine {
-    pub(super) pid: i32,
-    /// Start time in clock ticks since boot, since process ids are reused.
-    pub(super) began: u64,
-    pub(super) program: Program,
+pub(crate) struct ClientProcess {
+    id: Process,
     /// The guest's name, once it is known.
-    pub(super) name: Arc<OnceLock<String>>,
+    name: Arc<OnceLock<String>>,
 }
 
-/// Programs that connect again by themselves, by their names in the kernel. `nbd-client -persist` is none of them: it
-/// ends as soon as it is refused, and it is refused while this node does not serve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Program {
-    /// QEMU with a guest.
-    Guest,
-    /// QEMU that passes the volume on: `qemu-storage-daemon` or `qemu-nbd`.
-    Storage,
-}
-
-impl Program {
-    fn of(process: &ProcessStat) -> Option<Self> {
-        let name = process.name.as_str();
-        // libvirt's `set_process_name` makes the name `qemu:web`.
-        let guests = ["qemu-system-", ".qemu-system-", "qemu-kvm", "qemu:"];
-        if name == "kvm" || guests.iter().any(|it| name.starts_with(it)) {
-            Some(Self::Guest)
-        } else {
-            // The kernel keeps 15 bytes of `qemu-storage-daemon`.
-            let is_storage = ["qemu-storage-da", "qemu-nbd"].contains(&name);
-            is_storage.then_some(Self::Storage)
-        }
+/// Recognises programs that connect again by themselves, by their names in the kernel. `nbd-client -persist` is none
+/// of them: it ends as soon as it is refused, and it is refused while this node does not serve.
+fn program_of(process: &ProcessStat) -> Option<Program> {
+    let name = process.name.as_str();
+    // libvirt's `set_process_name` makes the name `qemu:web`.
+    let guests = ["qemu-system-", ".qemu-system-", "qemu-kvm", "qemu:"];
+    if name == "kvm" || guests.iter().any(|it| name.starts_with(it)) {
+        Some(Program::Guest)
+    } else {
+        // The kernel keeps 15 bytes of `qemu-storage-daemon`.
+        let is_storage = ["qemu-storage-da", "qemu-nbd"].contains(&name);
+        is_storage.then_some(Program::Storage)
     }
 }
 
-impl Machine {
+impl ClientProcess {
     /// `None` if the program is not known to connect again by itself, or the process is ending or cannot be seen.
-    pub(super) fn of(pid: i32) -> Option<Self> {
+    pub(crate) fn of(pid: i32) -> Option<Self> {
         let stat = ProcessStat::of(pid).ok().filter(|it| !it.is_ending)?;
-        let program = Program::of(&stat)?;
+        let program = program_of(&stat)?;
         let name: Arc<OnceLock<String>> = Arc::default();
         let slot = Arc::clone(&name);
         // On a thread: the kernel reads a command line from the process's memory, and waits while that is being
@@ -61,36 +51,49 @@ impl Machine {
             // Without this thread, messages name only the process id.
             spawn_named("guest-name", WAITER_STACK_LEN, read).ok();
         }
-        Some(Self {
+        let began = stat.start;
+        let id = Process {
             pid,
-            began: stat.start,
+            began,
             program,
-            name,
-        })
+        };
+        Some(Self { id, name })
     }
 
     /// Whether the process with this id is QEMU with a guest.
     pub(super) fn is_guest(pid: i32) -> bool {
-        ProcessStat::of(pid).is_ok_and(|it| Program::of(&it) == Some(Program::Guest))
+        ProcessStat::of(pid).is_ok_and(|it| program_of(&it) == Some(Program::Guest))
+    }
+
+    #[cfg(test)]
+    pub(super) fn named(id: Process, name: &str) -> Self {
+        let name = Arc::new(OnceLock::from(name.to_owned()));
+        Self { id, name }
+    }
+
+    pub(super) fn id(&self) -> Process {
+        self.id
     }
 
     /// Whether the process still runs. A killed QEMU counts as gone even while the kernel still frees its memory
     /// and its socket is open.
-    pub(super) fn lives(&self) -> bool {
-        lives(self.pid, self.began)
+    pub(super) fn is_running(&self) -> bool {
+        is_running(self.id.pid, self.id.began)
     }
+}
 
-    /// Process id and guest's name, for messages.
-    pub(super) fn words(&self) -> String {
+/// Process id and guest's name, for messages.
+impl fmt::Display for ClientProcess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.name.get() {
-            Some(name) => format!("process {} (guest {name})", self.pid),
-            None => format!("process {}", self.pid),
+            Some(name) => write!(f, "process {} (guest {name})", self.id.pid),
+            None => write!(f, "process {}", self.id.pid),
         }
     }
 }
 
 /// Whether the process that began at that time, in clock ticks since boot, still runs.
-pub(super) fn lives(pid: i32, began: u64) -> bool {
+pub(super) fn is_running(pid: i32, began: u64) -> bool {
     ProcessStat::of(pid).is_ok_and(|it| it.start == began && !it.is_ending)
 }
 
@@ -110,7 +113,7 @@ mod tests {
         let said = |name: &str, state: &str, flags: u64| {
             let rest = " 0".repeat(12);
             let stat = format!("7 ({name}) {state} 1 7 7 0 -1 {flags}{rest} 99 0");
-            ProcessStat::parse(&stat).map(|it| (Program::of(&it), it.is_ending))
+            ProcessStat::parse(&stat).map(|it| (program_of(&it), it.is_ending))
         };
         let guest = |is_ending| Some((Some(Program::Guest), is_ending));
         assert_eq!(said("qemu-system-x86", "S", 0x40_0100), guest(false));
@@ -129,7 +132,7 @@ mod tests {
         assert_eq!(ProcessStat::parse("7 (qemu-system-x86"), None);
         let own = i32::try_from(std::process::id()).unwrap();
         let own = ProcessStat::of(own).unwrap();
-        assert!(own.start > 0 && Program::of(&own).is_none() && !own.is_ending);
+        assert!(own.start > 0 && program_of(&own).is_none() && !own.is_ending);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use replicator::types::slab::Key;
 
-use super::api::NbdClient;
+use super::Identity;
 
 /// The published list is rebuilt when more than a sixteenth of it may have changed. So each change costs about
 /// sixteen copied entries, however many clients there are.
@@ -16,25 +16,31 @@ const LAG_DIVISOR: usize = 16;
 
 /// How far a client's session is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// In its handshake.
-    Greeting,
+pub(crate) enum Stage {
+    /// In its handshake, or it waits to be attached.
+    Handshake,
     /// Past its handshake, and served.
     Attached,
     /// Its session is over, or only completes requests.
     Leaving,
+    /// It has all its answers; only its connection is still open.
+    Closed,
+    /// It waits to be forwarded to the Primary.
+    ForwardPending,
+    /// This node passes its bytes on to the Primary.
+    Forwarded,
 }
 
-/// The clients of one resource, or those by TCP that have not chosen one.
+/// The clients of one resource, or those that have not chosen one.
 #[derive(Debug, Default)]
-pub(super) struct Standings {
-    /// Clients in their handshake, the oldest first.
-    greeting: BTreeSet<(u64, Key)>,
+pub(super) struct Roster {
+    /// The oldest first.
+    handshakes: BTreeSet<(u64, Key)>,
     attached: BTreeSet<Key>,
-    /// All attached clients that may have sent more than was received, and others until that is noticed.
-    unread: BTreeSet<Key>,
-    /// The attached clients, as last published.
-    list: Arc<[NbdClient]>,
+    /// Those that are forwarded, or wait for that.
+    forwarded: BTreeSet<Key>,
+    /// The attached and forwarded clients, as last published.
+    list: Arc<[Identity]>,
     /// Changes since that list was made.
     changes: usize,
     /// A client was attached at some time.
@@ -42,47 +48,39 @@ pub(super) struct Standings {
     returns: u64,
 }
 
-impl Standings {
-    /// Notes that a client's state has changed; `None`: the client is new, or has gone.
+impl Roster {
+    /// Notes that a client's stage has changed; `None`: the client is new, or has gone.
     pub(super) fn note(
         &mut self,
         client: Key,
         born: u64,
-        before: Option<Standing>,
-        now: Option<Standing>,
+        before: Option<Stage>,
+        now: Option<Stage>,
     ) {
         match before {
-            Some(Standing::Greeting) => _ = self.greeting.remove(&(born, client)),
-            Some(Standing::Attached) => {
-                self.attached.remove(&client);
-                self.unread.remove(&client);
-            }
-            Some(Standing::Leaving) | None => {}
+            Some(Stage::Handshake) => _ = self.handshakes.remove(&(born, client)),
+            Some(Stage::Attached) => _ = self.attached.remove(&client),
+            Some(Stage::ForwardPending | Stage::Forwarded) => _ = self.forwarded.remove(&client),
+            Some(Stage::Leaving | Stage::Closed) | None => {}
         }
         match now {
-            Some(Standing::Greeting) => _ = self.greeting.insert((born, client)),
-            Some(Standing::Attached) => {
+            Some(Stage::Handshake) => _ = self.handshakes.insert((born, client)),
+            Some(Stage::Attached) => {
                 let is_first = self.attached.is_empty();
                 let returns = std::mem::replace(&mut self.had_any, true) && is_first;
                 self.returns += u64::from(returns);
                 self.attached.insert(client);
-                self.unread.insert(client);
             }
-            Some(Standing::Leaving) | None => {}
+            Some(Stage::ForwardPending | Stage::Forwarded) => _ = self.forwarded.insert(client),
+            Some(Stage::Leaving | Stage::Closed) | None => {}
         }
-        if before == Some(Standing::Attached) || now == Some(Standing::Attached) {
-            self.note_change();
-        }
-    }
-
-    /// Notes that an attached client, or one that is passed on, came or went.
-    pub(super) fn note_change(&mut self) {
-        self.changes += 1;
+        let is_shown = |stage| matches!(stage, Some(Stage::Attached | Stage::Forwarded));
+        self.changes += usize::from(is_shown(before) || is_shown(now));
     }
 
     /// Clients in their handshake, the oldest first.
-    pub(super) fn greeting(&self) -> impl ExactSizeIterator<Item = Key> {
-        self.greeting.iter().map(|(_, key)| *key)
+    pub(super) fn in_handshake(&self) -> impl ExactSizeIterator<Item = Key> {
+        self.handshakes.iter().map(|(_, key)| *key)
     }
 
     /// Clients that are attached.
@@ -90,18 +88,8 @@ impl Standings {
         self.attached.iter().copied()
     }
 
-    /// Notes that a client may have sent more than was received.
-    pub(super) fn note_unread(&mut self, client: Key) {
-        if self.attached.contains(&client) {
-            self.unread.insert(client);
-        }
-    }
-
-    /// The attached clients that may have sent more than was received. Those that are not `kept` are left out until
-    /// [`Self::note_unread`], so that a newcomer does not pay for thousands of idle ones.
-    pub(super) fn unread(&mut self, kept: impl Fn(Key) -> bool) -> impl Iterator<Item = Key> {
-        self.unread.retain(|key| kept(*key));
-        self.unread.iter().copied()
+    pub(super) fn forwarded(&self) -> impl Iterator<Item = Key> {
+        self.forwarded.iter().copied()
     }
 
     /// How often a client attached after the last one had gone.
@@ -120,14 +108,34 @@ impl Standings {
     }
 
     /// Replaces the list.
-    pub(super) fn renew(&mut self, list: Vec<NbdClient>) {
+    pub(super) fn renew(&mut self, list: Vec<Identity>) {
         self.list = list.into();
         self.changes = 0;
     }
 
     /// The list, as last published.
-    pub(super) fn list(&self) -> Arc<[NbdClient]> {
+    pub(super) fn list(&self) -> Arc<[Identity]> {
         Arc::clone(&self.list)
+    }
+
+    /// Checks that each client is listed under its stage, and returns their number.
+    pub(super) fn check_invariants(&self, stage_of: impl Fn(Key) -> Option<Stage>) -> usize {
+        assert!(
+            self.in_handshake()
+                .all(|key| stage_of(key) == Some(Stage::Handshake))
+        );
+        assert!(
+            self.attached()
+                .all(|key| stage_of(key) == Some(Stage::Attached))
+        );
+        let is_forwarded = |key| {
+            matches!(
+                stage_of(key),
+                Some(Stage::ForwardPending | Stage::Forwarded)
+            )
+        };
+        assert!(self.forwarded().all(is_forwarded));
+        self.handshakes.len() + self.attached.len() + self.forwarded.len()
     }
 }
 
@@ -147,31 +155,31 @@ mod tests {
     #[test]
     fn a_list_of_many_is_copied_in_proportion_to_its_changes() {
         const CLIENTS: u32 = 10_000;
-        let mut standings = Standings::default();
+        let mut roster = Roster::default();
         let mut copied = 0;
-        let mut publish = |standings: &mut Standings| {
-            if standings.is_due() {
-                let len = standings.attached().len();
-                standings.renew(vec![NbdClient::default(); len]);
+        let mut publish = |roster: &mut Roster| {
+            if roster.is_due() {
+                let len = roster.attached().len();
+                roster.renew(vec![Identity::default(); len]);
                 copied += len;
             }
         };
         for nr in 0..CLIENTS {
-            standings.note(key(nr), nr.into(), None, Some(Standing::Greeting));
-            assert!(!standings.has_changed() || nr > 0, "nobody attached");
-            let before = Some(Standing::Greeting);
-            standings.note(key(nr), nr.into(), before, Some(Standing::Attached));
-            publish(&mut standings);
-            let lag = standings.attached().len() - standings.list().len();
-            assert!(lag <= standings.list().len() / LAG_DIVISOR, "{nr}");
+            roster.note(key(nr), nr.into(), None, Some(Stage::Handshake));
+            assert!(!roster.has_changed() || nr > 0, "nobody attached");
+            let before = Some(Stage::Handshake);
+            roster.note(key(nr), nr.into(), before, Some(Stage::Attached));
+            publish(&mut roster);
+            let lag = roster.attached().len() - roster.list().len();
+            assert!(lag <= roster.list().len() / LAG_DIVISOR, "{nr}");
         }
         for nr in 0..CLIENTS {
-            let before = Some(Standing::Attached);
-            standings.note(key(nr), nr.into(), before, Some(Standing::Leaving));
-            standings.note(key(nr), nr.into(), Some(Standing::Leaving), None);
-            publish(&mut standings);
+            let before = Some(Stage::Attached);
+            roster.note(key(nr), nr.into(), before, Some(Stage::Leaving));
+            roster.note(key(nr), nr.into(), Some(Stage::Leaving), None);
+            publish(&mut roster);
         }
-        assert!(standings.list().is_empty() && standings.greeting().len() == 0);
+        assert!(roster.list().is_empty() && roster.in_handshake().len() == 0);
         assert!(
             copied <= 2 * CLIENTS as usize * (LAG_DIVISOR + 2),
             "{copied}"

@@ -2,13 +2,13 @@
 //!
 //! Holes of a file are searched for on a thread, since the filesystem may have to read from its disk. For a block
 //! device, the queue of its operations knows what was zeroed since it was opened, and the pool of a thin
-//! volume is asked once (`survey`). Then the engine is asked for a
+//! volume is asked once (`disk/survey.rs`). Then the engine is asked for a
 //! read of length 0: only what passes its gate may be answered (R2), and during a role change the request waits
 //! there, or is dropped, like any other.
 //!
 //! ```text
 //! begin_status ──file, read by guests──▶ FindExtents ──▶ on_extents_found ─┐
-//!       └───────any other disk, or not asked───────────────────────────────┴▶ engine ─▶ end_status
+//!       └───────any other disk, or not asked───────────────────────────────┴▶ engine ─▶ answer
 //! ```
 //!
 //! A disk that does not answer delays a block status by at most [`LOOK_TIMEOUT`], and a thin pool by some seconds:
@@ -19,19 +19,23 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
+use std::sync::Arc;
+
 use core::time::Duration;
 
 use nbd_frontend::proto::constants::status;
 use nbd_frontend::session::limits::STATUS_EXTENT_COUNT_MAX;
 use nbd_frontend::{BlockStatus, StatusExtent};
-use replicator::engine::{GuestError, GuestKind, GuestReply, GuestRequest, Input};
+use replicator::engine::{GuestError, GuestReply};
 use replicator::io::{Completion, KnownExtent, Op};
-use replicator::types::slab::Key;
-use replicator::types::{BLOCK_LEN, ByteLen, ByteRange, Instant, Payload, RequestId};
+use replicator::types::slab::{Key, Slab};
+use replicator::types::{BLOCK_LEN, ByteRange, Instant, Payload};
 
-use super::token::Owner;
-use super::{Shard, Timer};
-use crate::bridge::{self, StatusQuestion};
+use super::shared::SharedNbd;
+use crate::bridge;
+use crate::bridge::StatusQuestion;
+use crate::daemon::shard::frontend::{Context, Volume};
+use crate::daemon::shard::reactor::{Counted, NbdOp, NbdTimer};
 
 /// Most searches for holes at once, of all resources. Each occupies one of the backend's eight threads for blocking
 /// file operations, for as long as its disk hangs; the other threads are left for reads and writes. Further
@@ -44,70 +48,90 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct StatusQuery {
     request: Key,
-    resource: Key,
-    /// Place of the volume asked about; the range in `question` is within the whole row.
-    place: usize,
+    /// The volume asked about; the range in `question` is within the whole row.
+    volume: Volume,
     question: StatusQuestion,
     holes: Vec<KnownExtent>,
     /// When the search for holes is given up; `None` while there is none.
     look_until: Option<Instant>,
     /// The survey that it waits for instead of a search.
-    pub(super) survey: Option<u64>,
+    survey: Option<u64>,
 }
 
-impl Shard {
+/// The block status requests under way, with the holes found so far.
+pub(super) struct StatusQueries {
+    statuses: Slab<StatusQuery>,
+    /// One for each search for holes under way, including those whose client no longer waits.
+    looks: Vec<Counted>,
+    shared: Arc<SharedNbd>,
+}
+
+impl StatusQueries {
+    pub(super) fn new(shared: Arc<SharedNbd>) -> Self {
+        Self {
+            statuses: Slab::default(),
+            looks: Vec::new(),
+            shared,
+        }
+    }
+
+    /// Begins a request. Its engine's reply has to be given to [`StatusQuery::answer`].
     pub(super) fn begin_status(
         &mut self,
+        cx: &mut Context<'_>,
         request: Key,
-        resource: Key,
-        place: usize,
+        volume: Volume,
         question: StatusQuestion,
-    ) {
-        let StatusQuestion { range, .. } = question;
-        let own = self.resources.get(resource);
-        let start = own.map_or(0, |resource| resource.setup.row.offset(place).0);
-        let file = own.and_then(|resource| {
-            let asked = question.contexts.allocation;
-            let file = || resource.file_of_guests(place).cloned();
-            asked.then(file).flatten()
+    ) -> Key {
+        let (resource, place) = (volume.resource(), volume.place());
+        let own = cx
+            .resources
+            .get(resource)
+            .filter(|_| question.contexts.allocation);
+        let file = own.and_then(|own| {
+            cx.disks
+                .replica(resource)?
+                .file_of_guests(own, place)
+                .cloned()
         });
-        let looks = &self.group.counts().looks;
-        let file = file.filter(|_| looks.get() < LOOKS_MAX);
-        let survey = (question.contexts.allocation).then(|| self.survey_to_await(resource, place));
-        let survey = survey.flatten();
+        let file = file.filter(|_| self.shared.looks.get() < LOOKS_MAX);
+        let survey = own.and_then(|own| cx.disks.survey_to_await(cx.io, resource, own, place));
         let look_until = match survey {
             Some((_, until)) => Some(until),
-            None => file.is_some().then(|| self.now.plus(LOOK_TIMEOUT)),
+            None => file.is_some().then(|| cx.io.now().plus(LOOK_TIMEOUT)),
         };
         let key = self.statuses.insert(StatusQuery {
             request,
-            resource,
-            place,
+            volume,
             holes: Vec::new(),
             question,
             look_until,
             survey: survey.map(|(number, _)| number),
         });
-        if let Some(guest) = self.requests.get_mut(request) {
-            guest.status = Some(key);
+        match look_until {
+            Some(until) => cx.io.set_timer(until, NbdTimer::Look(key)),
+            None => cx.pass_gate(request, volume, question.range.offset()),
         }
-        let Some(until) = look_until else {
-            return self.ask_gate(key);
-        };
-        self.timers.insert((until, Timer::Look(key)));
-        let Some(file) = file else { return };
-        self.looks.push(self.group.counts().looks.one_more());
-        let find = Op::FindExtents {
-            file,
-            offset: range.offset().0 - start,
-            len: range.len().0,
-            count_max: question.count_max(),
-            found: Vec::new(),
-        };
-        self.backend.submit(Owner::Extents(key).token(), find);
+        if let Some(file) = file {
+            self.looks.push(self.shared.looks.one_more());
+            let find = Op::FindExtents {
+                file,
+                offset: question.range.offset().0 - volume.start().0,
+                len: question.range.len().0,
+                count_max: question.count_max(),
+                found: Vec::new(),
+            };
+            cx.io.submit(NbdOp::Extents(key), find);
+        }
+        key
     }
 
-    pub(super) fn on_extents_found(&mut self, key: Key, completion: Completion) {
+    pub(super) fn on_extents_found(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Key,
+        completion: Completion,
+    ) {
         self.looks.pop();
         let holes = match (completion.result, completion.op) {
             (Ok(_), Op::FindExtents { found, .. }) => found,
@@ -116,11 +140,11 @@ impl Shard {
                 Vec::new()
             }
         };
-        self.end_look(key, holes);
+        self.end_look(cx, key, holes);
     }
 
     /// Ends the search for holes, or gives it up, and asks the engine next. Does so only once for each request.
-    pub(super) fn end_look(&mut self, key: Key, holes: Vec<KnownExtent>) {
+    pub(super) fn end_look(&mut self, cx: &mut Context<'_>, key: Key, holes: Vec<KnownExtent>) {
         // None: its client was dropped meanwhile.
         let Some(query) = self.statuses.get_mut(key) else {
             return;
@@ -129,55 +153,58 @@ impl Shard {
             return;
         };
         query.holes = holes;
-        self.timers.remove(&(until, Timer::Look(key)));
-        self.ask_gate(key);
+        cx.io.clear_timer(until, NbdTimer::Look(key));
+        cx.pass_gate(query.request, query.volume, query.question.range.offset());
     }
 
-    fn ask_gate(&mut self, key: Key) {
-        let Some(query) = self.statuses.get(key) else {
-            return;
-        };
-        let request = GuestRequest {
-            request: RequestId(query.request.to_u64()),
-            kind: GuestKind::Read {
-                offset: query.question.range.offset(),
-                len: ByteLen(0),
-            },
-        };
-        self.inputs
-            .push_back((query.resource, Input::Guest(request)));
+    /// Goes on with the requests that wait for this survey.
+    pub(super) fn on_surveyed(&mut self, cx: &mut Context<'_>, survey: u64) {
+        for key in self.statuses.keys_where(|it| it.survey == Some(survey)) {
+            self.end_look(cx, key, Vec::new());
+        }
     }
 
+    /// Ends a request.
+    pub(super) fn remove(&mut self, key: Key) -> Option<StatusQuery> {
+        self.statuses.remove(key)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.statuses.len()
+    }
+}
+
+impl StatusQuery {
     /// Puts the answer together, in the same step in which the engine's gate was passed.
-    pub(super) fn end_status(
-        &self,
-        query: StatusQuery,
+    pub(super) fn answer(
+        self,
+        cx: &Context<'_>,
         result: Result<GuestReply, GuestError>,
     ) -> nbd_frontend::Completion<Payload> {
         if result.is_err() {
             return bridge::completion(result);
         }
         let mut known = BlockStatus::default();
-        if let Some(resource) = self.resources.get(query.resource) {
-            let count_max = query.question.count_max();
-            if resource.file_of_guests(query.place).is_some() {
-                known.allocation = query.holes.iter().map(allocation).collect();
-            } else if query.question.contexts.allocation {
-                let range = query.question.range;
-                let start = resource.setup.row.offset(query.place).0;
-                let asked = (range.offset().0 - start, range.len().0);
-                let extents = resource.known_extents(query.place, asked, count_max);
+        let (key, place) = (self.volume.resource(), self.volume.place());
+        if let (Some(resource), Some(replica)) = (cx.resources.get(key), cx.disks.replica(key)) {
+            let count_max = self.question.count_max();
+            if replica.file_of_guests(resource, place).is_some() {
+                known.allocation = self.holes.iter().map(allocation).collect();
+            } else if self.question.contexts.allocation {
+                let range = self.question.range;
+                let asked = (range.offset().0 - self.volume.start().0, range.len().0);
+                let extents = replica.known_extents(resource, place, asked, count_max);
                 known.allocation = extents.iter().map(allocation).collect();
             }
-            let blocks = query.question.range.blocks_outward();
-            if query.question.contexts.wants_dirty()
-                && let Some(runs) = resource.marks(blocks, count_max)
+            let blocks = self.question.range.blocks_outward();
+            if self.question.contexts.wants_dirty()
+                && let Some(runs) = resource.engine().marks(blocks, count_max)
             {
                 let runs = runs.iter().map(|run| StatusExtent {
                     len: run.count.bytes().0,
                     status: if run.is_marked { status::DIRTY } else { 0 },
                 });
-                known.dirty = from_within(runs.collect(), query.question.range);
+                known.dirty = from_within(runs.collect(), self.question.range);
             }
         }
         nbd_frontend::Completion::Status(known)

@@ -3,49 +3,54 @@
 use std::collections::VecDeque;
 
 use nbd_frontend::proto::constants::GREETING_LEN;
-use nbd_frontend::{Phase, RequestHandle, Session};
+use nbd_frontend::session::limits::UNSENT_BYTES_MAX;
+use nbd_frontend::{ExportIndex, Outbox, Output, Phase, RequestHandle, Session};
 use replicator::io::{AlignedBuf, SendQueue, Socket};
 use replicator::types::slab::Key;
-use replicator::types::{ByteOffset, Instant, Payload};
+use replicator::types::{Instant, Payload};
 
-use super::api::NbdClient;
-use super::counts::Counted;
 use super::delivery::Delivery;
-use super::guest_buffers::{GuestBuffers, Want, room_of};
-use super::machine::Machine;
-use super::moving::Departure;
-use super::stalled::Arrival;
-use super::standing::Standing;
+use super::exports::Choice;
+use super::memory_waiters::Arrival;
 use super::successors::{Entry, TURNS_TO_LOOK};
-use super::tls::Tls;
+use crate::daemon::shard::buffers::{Account, Allowance, Buffers, RECEIVE_LEN, room_of};
+use crate::daemon::shard::frontend::{Identity, Stage, Volume};
+use crate::daemon::shard::net::Tls;
+use crate::daemon::shard::reactor::Counted;
 
-/// Greatest length of a receive buffer in bytes: the requests of a deep queue of small writes arrive at once.
-pub(super) const RECEIVE_LEN: usize = 256 << 10;
 /// Length of the receive buffer during the handshake, when hundreds of idle connections may be open.
 const RECEIVE_LEN_HANDSHAKE: usize = 4 << 10;
 /// A buffer that was filled is followed by one this many times as long. So a client that writes a block now and then
 /// does not take what a busy one needs.
 const RECEIVE_GROWTH: usize = 4;
 
-/// A guest request that an engine has not answered yet.
+/// What a session asks for.
+pub(super) type SessionOutput = Output<AlignedBuf, Payload>;
+pub(super) type SessionOutbox = Outbox<AlignedBuf, Payload>;
+
+/// A request that an engine has not answered yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct GuestRef {
-    pub(super) client: Key,
-    pub(super) handle: RequestHandle,
+pub(super) struct OpenRequest {
+    pub(super) key: Key,
     /// Bytes reserved for its answer; 0 if that has no data.
     pub(super) read_len: usize,
-    /// The query in `Shard::statuses`, if this is a block status request.
+    /// Its query, if it is a block status request.
     pub(super) status: Option<Key>,
+}
+
+/// The move of a client to another shard.
+pub(super) struct Departure {
+    pub(super) to: usize,
+    /// What its session has asked for since the client chose a volume.
+    pub(super) outputs: Vec<SessionOutput>,
 }
 
 /// An NBD client.
 pub(super) struct Client {
-    /// `None`: it came by TCP and has not chosen a volume yet.
-    pub(super) resource: Option<Key>,
     /// Volumes that it may choose from, in the order of its session's exports; empty once it has chosen.
     pub(super) choice: Vec<Choice>,
     /// The volume that it chose; before that, none of its requests is carried out.
-    pub(super) chosen: Option<Chosen>,
+    pub(super) volume: Option<Volume>,
     /// Set while it moves to another shard, which has the resource that it chose.
     pub(super) departure: Option<Departure>,
     /// Set while it waits for clients that left before it chose (see `successors`).
@@ -60,9 +65,8 @@ pub(super) struct Client {
     pub(super) receives_since: Option<u64>,
     /// When the send in flight began.
     pub(super) sends_since: Option<Instant>,
-    pub(super) identity: NbdClient,
-    /// Its process, if that is known to connect again by itself.
-    pub(super) machine: Option<Machine>,
+    /// It is connected by TCP, itself or through the peer's daemon.
+    pub(super) is_by_tcp: bool,
     /// It has filled its present receive buffer: the next receive gets a longer one.
     pub(super) sends_much: bool,
     /// The last receive filled its buffer, or took only a payload: more may have arrived.
@@ -76,10 +80,9 @@ pub(super) struct Client {
     seen: Option<(u64, Presence)>,
     /// It no longer receives: answers are dropped, but the requests that it sent are still carried out.
     pub(super) is_deaf: bool,
-    pub(super) reads: ReadRoom,
-    /// Bytes of memory for a payload that has arrived only in part; 0 if that is short.
-    pub(super) awaited: usize,
-    /// How that payload has come on so far.
+    pub(super) account: Account,
+    reads: ReadAnswers,
+    /// How a payload that has arrived only in part has come on so far.
     pub(super) arrival: Option<Arrival>,
     /// The session is over; queued answers are still sent.
     pub(super) closing: bool,
@@ -94,38 +97,10 @@ pub(super) struct Client {
     pub(super) starved: bool,
     /// A request of it was answered.
     pub(super) had_answer: bool,
-    /// The memory that it was last denied.
-    pub(super) denied: Option<Want>,
-    /// Sequence number of the connection; older connections have smaller ones.
-    pub(super) born: u64,
-    /// The state under which it is listed in `Standings`.
-    pub(super) standing: Option<Standing>,
     /// Its requests that engines have not answered, by slot of the session, which limits their number.
-    requests: Vec<Option<Key>>,
+    requests: Vec<Option<OpenRequest>>,
     /// Requests submitted since the connection began.
     submitted: u64,
-    /// Counts it among the clients of all shards.
-    _counted: Counted,
-}
-
-/// A volume that a client may choose.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Choice {
-    /// Number of the shard that has its resource.
-    pub(super) shard: usize,
-    /// Key of the resource on that shard.
-    pub(super) resource: Key,
-    /// Place of the volume in the resource's row.
-    pub(super) place: usize,
-}
-
-/// The volume that a client has chosen.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Chosen {
-    /// Its place in the row.
-    pub(super) place: usize,
-    /// Where the volume starts in the row.
-    pub(super) start: ByteOffset,
 }
 
 /// The receiving side.
@@ -144,18 +119,16 @@ pub(super) enum Incoming {
 
 impl Client {
     pub(super) fn new(
-        resource: Option<Key>,
         socket: Socket,
         session: Session<AlignedBuf>,
-        identity: NbdClient,
-        born: u64,
-        buffers: &GuestBuffers,
+        choice: Vec<Choice>,
+        identity: &Identity,
+        buffers: &Buffers,
     ) -> Self {
         let buffer = buffers.to_receive(RECEIVE_LEN_HANDSHAKE);
         Self {
-            resource,
-            choice: Vec::new(),
-            chosen: None,
+            choice,
+            volume: None,
             departure: None,
             entry: None,
             tls: None,
@@ -169,16 +142,15 @@ impl Client {
             },
             receives_since: None,
             sends_since: None,
-            identity,
-            machine: None,
+            is_by_tcp: identity.pid.is_none(),
             sends_much: false,
             was_full: false,
             unread: false,
             delivery: Delivery::default(),
             seen: None,
             is_deaf: false,
-            reads: ReadRoom::default(),
-            awaited: 0,
+            account: buffers.open_account(),
+            reads: ReadAnswers::default(),
             arrival: None,
             closing: false,
             lingering: None,
@@ -187,28 +159,26 @@ impl Client {
             dirty: false,
             starved: false,
             had_answer: false,
-            denied: None,
-            born,
-            standing: None,
             requests: Vec::new(),
             submitted: 0,
-            _counted: buffers.one_more_client(),
         }
     }
 
     /// How far its session is.
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn stage(&self) -> Stage {
         if self.is_attached() {
-            Standing::Attached
+            Stage::Attached
         } else if self.is_shaking_hands() {
-            Standing::Greeting
+            Stage::Handshake
+        } else if self.lingering.is_some() {
+            Stage::Closed
         } else {
-            Standing::Leaving
+            Stage::Leaving
         }
     }
 
     /// Notes a request that was submitted to an engine.
-    pub(super) fn note_submitted(&mut self, handle: RequestHandle, request: Key) {
+    pub(super) fn note_submitted(&mut self, handle: RequestHandle, request: OpenRequest) {
         self.submitted += 1;
         self.arrival = None;
         let slot = handle.slot() as usize;
@@ -218,15 +188,13 @@ impl Client {
         self.requests[slot] = Some(request);
     }
 
-    /// Notes that a request was answered.
-    pub(super) fn note_completed(&mut self, handle: RequestHandle) {
-        if let Some(request) = self.requests.get_mut(handle.slot() as usize) {
-            *request = None;
-        }
+    /// Takes a request that is being answered.
+    pub(super) fn take_request(&mut self, handle: RequestHandle) -> Option<OpenRequest> {
+        self.requests.get_mut(handle.slot() as usize)?.take()
     }
 
     /// Its requests that engines have not answered.
-    pub(super) fn requests(&self) -> impl Iterator<Item = Key> {
+    pub(super) fn requests(&self) -> impl Iterator<Item = OpenRequest> {
         self.requests.iter().copied().flatten()
     }
 
@@ -257,9 +225,12 @@ impl Client {
         matches!(self.session.phase(), Phase::Transmission(_)) && !self.is_on_its_way()
     }
 
-    /// Whether it holds memory for a payload that has arrived only in part.
-    pub(super) fn holds_payload(&self) -> bool {
-        self.awaited > 0
+    /// The export that it has opened, once its handshake has ended with that.
+    pub(super) fn opened(&self) -> Option<(ExportIndex, Choice)> {
+        let (Phase::Transmission(export) | Phase::Draining(export)) = self.session.phase() else {
+            return None;
+        };
+        Some((export, *self.choice.get(export.0)?))
     }
 
     /// Queues bytes to be sent to the client.
@@ -309,11 +280,7 @@ impl Client {
     }
 
     /// The buffer for the next receive: `buffer`, or a longer one if the client sends much.
-    pub(super) fn receive_buffer(
-        &mut self,
-        buffer: AlignedBuf,
-        buffers: &GuestBuffers,
-    ) -> AlignedBuf {
+    pub(super) fn receive_buffer(&mut self, buffer: AlignedBuf, buffers: &Buffers) -> AlignedBuf {
         let longer = self.sends_much && self.is_attached() && buffer.len() < RECEIVE_LEN;
         if longer && buffers.has_room_to_receive() {
             self.sends_much = false;
@@ -327,7 +294,7 @@ impl Client {
     pub(super) fn presence(&self) -> Presence {
         if self.socket.has_hung_up() {
             Presence::Gone
-        } else if self.is_by_tcp() && self.socket.has_ended() {
+        } else if self.is_by_tcp && self.socket.has_ended() {
             Presence::Silent
         } else {
             Presence::Here
@@ -351,16 +318,11 @@ impl Client {
         self.presence() != Presence::Here
     }
 
-    /// Whether it is connected by TCP, itself or through the peer's daemon.
-    pub(super) fn is_by_tcp(&self) -> bool {
-        self.identity.pid.is_none()
-    }
-
     /// Whether it may have sent more than was received. By TCP, a receive that does not fill its buffer proves
     /// nothing: the client's host sends on as soon as there is room. Only a receive that stays in flight while the
     /// event loop checks the sockets has found nothing.
     pub(super) fn has_unread(&self, turn: u64) -> bool {
-        if !self.is_by_tcp() {
+        if !self.is_by_tcp {
             return self.unread;
         }
         let finds_nothing = |since: u64| turn >= since + u64::from(TURNS_TO_LOOK) - 1;
@@ -376,9 +338,9 @@ impl Client {
         self.unread && !before
     }
 
-    /// Whether it has no request in flight, and no answer to a read that it has yet to take.
-    pub(super) fn has_nothing_under_way(&self) -> bool {
-        self.session.in_flight_count() == 0 && self.reads.room == 0
+    /// Whether memory that it was denied might be granted now.
+    pub(super) fn might_get_memory(&self, buffers: &Buffers) -> bool {
+        buffers.might_serve(&self.account, self.session.in_flight_count())
     }
 
     /// Notes an answered request. The memory of a read is in use until the answer has been sent.
@@ -390,8 +352,8 @@ impl Client {
         }
     }
 
-    /// Notes that `len` bytes were sent; returns how many bytes of memory for reads this freed.
-    pub(super) fn note_sent(&mut self, len: usize) -> usize {
+    /// Notes that `len` bytes were sent, and gives back the memory of the reads that they answer.
+    pub(super) fn note_sent(&mut self, len: usize, buffers: &mut Buffers) {
         self.session.note_sent(len);
         self.reads.sent += len as u64;
         let sent = self.reads.sent;
@@ -402,8 +364,7 @@ impl Client {
             freed += room;
             self.reads.answers.pop_front();
         }
-        self.reads.room -= freed;
-        freed
+        buffers.free_read_room(&mut self.account, freed);
     }
 }
 
@@ -417,15 +378,52 @@ pub(super) enum Presence {
     Gone,
 }
 
-/// Memory that a client's reads take from that of all guests.
+/// The answers to a client's reads, which take memory until they are sent.
 #[derive(Debug, Default)]
-pub(super) struct ReadRoom {
-    /// Bytes for reads under way and for answers that were not sent yet.
-    pub(super) room: usize,
+struct ReadAnswers {
     /// Bytes sent since the connection began.
     sent: u64,
     /// Value of `sent` at the last call of [`Client::has_taken_more`].
     sent_before: u64,
     /// Answers to reads that were not sent yet: where each ends in the stream, and its bytes of memory.
     answers: VecDeque<(u64, usize)>,
+}
+
+/// Gives a session its memory from the budget of all frontends.
+pub(super) struct SessionPool<'a> {
+    allowance: Allowance<'a>,
+    /// For a client that has gone: its memory for reads before this allowance.
+    room_if_deaf: Option<usize>,
+}
+
+impl<'a> SessionPool<'a> {
+    pub(super) fn new(allowance: Allowance<'a>, is_deaf: bool) -> Self {
+        Self {
+            room_if_deaf: is_deaf.then(|| allowance.read_room()),
+            allowance,
+        }
+    }
+}
+
+impl nbd_frontend::BufferPool for SessionPool<'_> {
+    type Buffer = AlignedBuf;
+
+    fn take(&mut self, len: usize) -> Option<AlignedBuf> {
+        self.allowance.take(len)
+    }
+
+    fn take_ahead(&mut self, len: usize) -> Option<AlignedBuf> {
+        self.allowance.take_ahead(len)
+    }
+
+    fn reserve_read(&mut self, len: usize) -> bool {
+        self.allowance.reserve_read(len)
+    }
+
+    fn reserved(&self) -> usize {
+        let room = self.allowance.read_room();
+        // The answers to a client that has gone are dropped at once, and nothing would end a pause for them.
+        self.room_if_deaf
+            .map_or(room, |before| UNSENT_BYTES_MAX + (room - before))
+    }
 }

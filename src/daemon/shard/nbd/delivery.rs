@@ -12,7 +12,7 @@ use nbd_frontend::Phase;
 use replicator::types::slab::Key;
 
 use super::client::Client;
-use super::{Shard, Timer};
+use crate::daemon::shard::reactor::{NbdTimer, Reactor};
 
 /// How often acknowledgements are checked: they do not wake the event loop. Within a host they take microseconds,
 /// or up to 40 ms if the client sends nothing meanwhile.
@@ -49,7 +49,44 @@ impl Delivery {
     }
 }
 
+/// Whether a client may be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reading {
+    Allowed,
+    /// It may have left before a newcomer that has been served since.
+    HeldBack,
+    /// It has.
+    CutOff,
+}
+
 impl Client {
+    /// Whether the client `key` may be read now. If it is held back, it is pumped again when that may have changed.
+    pub(super) fn reading(&mut self, io: &mut Reactor, key: Key) -> Reading {
+        if !self.was_passed() {
+            return Reading::Allowed;
+        }
+        if !self.is_in_doubt() {
+            self.delivery.passed_at = None;
+            return Reading::Allowed;
+        }
+        if self.socket.has_hung_up() {
+            return Reading::CutOff;
+        }
+        let is_answered = self.is_answered();
+        if !is_answered && self.requests().next().is_none() {
+            // No answer is due that it could acknowledge, so it would be held back for ever.
+            return Reading::Allowed;
+        }
+        self.note_receiving(false);
+        // A client that is not read is not the one that is slow.
+        self.arrival = self.arrival.filter(|_| self.receives_since.is_some());
+        if is_answered {
+            let look_at = io.now().plus(LOOK_INTERVAL).rounded_up(LOOK_INTERVAL);
+            io.set_timer(look_at, NbdTimer::Passed(key));
+        }
+        Reading::HeldBack
+    }
+
     /// Position up to which its host has acknowledged the stream, at least.
     fn acknowledged(&self) -> u64 {
         let open = self.socket.unacknowledged_len();
@@ -77,36 +114,5 @@ impl Client {
     pub(super) fn is_in_doubt(&self) -> bool {
         let passed_at = self.delivery.passed_at.filter(|_| self.was_passed());
         passed_at.is_some_and(|begun| !self.has_heard_beyond(begun))
-    }
-}
-
-impl Shard {
-    /// Whether a client must not be read now, since it may have left before a newcomer that has been served since.
-    pub(super) fn holds_back(&mut self, key: Key) -> bool {
-        let passed = self.clients.get_mut(key).filter(|it| it.was_passed());
-        let Some(client) = passed else {
-            return false;
-        };
-        if !client.is_in_doubt() {
-            client.delivery.passed_at = None;
-            return false;
-        }
-        if client.socket.has_hung_up() {
-            self.cut_off(key);
-            return true;
-        }
-        let is_answered = client.is_answered();
-        if !is_answered && client.requests().next().is_none() {
-            // No answer is due that it could acknowledge, so it would be held back for ever.
-            return false;
-        }
-        client.note_receiving(false);
-        // A client that is not read is not the one that is slow.
-        client.arrival = client.arrival.filter(|_| client.receives_since.is_some());
-        if is_answered {
-            let look_at = self.now.plus(LOOK_INTERVAL).rounded_up(LOOK_INTERVAL);
-            self.timers.insert((look_at, Timer::Passed(key)));
-        }
-        true
     }
 }

@@ -5,11 +5,9 @@
 //! other side. A separate thread calls the Primary, and its result comes back as a command.
 //!
 //! Invariant: a client is never passed on by a node that serves, nor on behalf of a process that may have written
-//! here before this node was superseded ([`Resource::may_forward`]). It is cut off when this node becomes Primary
+//! here before this node was superseded (`Admission::may_forward`). It is cut off when this node becomes Primary
 //! and when the data link ends, and connects again. If it does so while the volume is on its way here, it is not
 //! greeted until that has arrived: after a refusal QEMU would try again only a second later.
-//!
-//! [`Resource::may_forward`]: super::resource::Resource::may_forward
 
 use std::io::Write;
 use std::os::fd::OwnedFd;
@@ -17,20 +15,20 @@ use std::sync::Arc;
 
 use core::time::Duration;
 
-use replicator::io::{AlignedBuf, Completion, Op, SendBatch, SendQueue, Socket};
+use replicator::io::{AlignedBuf, BufferPool, Completion, Op, SendBatch, SendQueue, Socket};
 use replicator::protocol::{ForwardPreamble, PreambleReply, PreambleStatus, VersionRange};
 use replicator::types::slab::Key;
-use replicator::types::{ConnectionState, Instant, ResourceId, Role, View};
+use replicator::types::{ConnectionState, Instant, NodeId, ResourceId, Role};
 
-use super::api::{NbdClient, ShardCommand, ShardHandle};
-use super::client::Client;
-use super::counts::Counted;
-use super::tls::Tls;
-use super::token::Owner;
-use super::{Shard, Timer};
+use super::shared::SharedNbd;
 use crate::daemon::net::forward;
+use crate::daemon::net::forward::Caller;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::process_stat::process_began;
+use crate::daemon::shard::api::{ShardCommand, ShardHandle, ShardSetup};
+use crate::daemon::shard::frontend::{Clients, Context, Frontend, Identity, Stage};
+use crate::daemon::shard::net::Tls;
+use crate::daemon::shard::reactor::{Counted, KeyMap, NbdOp, NbdTimer, Side};
 
 /// Most clients passed on at once, of all resources. A guest that migrates has one or a few connections, and each
 /// takes a privileged port. With [`BUFFER_LEN`] to receive and as much to send, in both directions, this limits
@@ -46,17 +44,16 @@ const LEAVERS_WAIT: Duration = Duration::from_secs(5);
 const ARRIVAL_WAIT: Duration = Duration::from_millis(300);
 
 /// One client that is passed on.
-pub(super) struct Forward {
+struct Forward {
     resource: Key,
-    identity: NbdClient,
-    stage: Stage,
+    state: State,
     /// The client is gone: answers are dropped, but what it sent is still passed on.
     is_deaf: bool,
     /// Counts it towards [`FORWARDS_MAX`].
     _counted: Counted,
 }
 
-enum Stage {
+enum State {
     /// Clients left before it, and the Primary may not have all that they sent. Waits at most until this time.
     Behind(Socket, Instant),
     /// The Primary is being called.
@@ -81,22 +78,6 @@ struct End {
     ended: bool,
     /// TLS has told this end that nothing more will be sent to it.
     told_end: bool,
-}
-
-/// Which of the two ends an operation is on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
-    Client,
-    Primary,
-}
-
-impl Side {
-    fn other(self) -> Self {
-        match self {
-            Self::Client => Self::Primary,
-            Self::Primary => Self::Client,
-        }
-    }
 }
 
 impl End {
@@ -145,46 +126,88 @@ impl End {
 
 impl Forward {
     fn end(&mut self, side: Side) -> Option<&mut End> {
-        match &mut self.stage {
-            Stage::Open(ends) => Some(match side {
+        match &mut self.state {
+            State::Open(ends) => Some(match side {
                 Side::Client => &mut ends[0],
                 Side::Primary => &mut ends[1],
             }),
-            Stage::Behind(..) | Stage::Calling(_) | Stage::Postponed(..) => None,
+            State::Behind(..) | State::Calling(_) | State::Postponed(..) => None,
         }
     }
 
     /// Whether its client has left while the Primary has not finished with it.
     fn is_leaving(&self) -> bool {
-        match &self.stage {
-            Stage::Open(ends) => ends[0].socket.has_hung_up(),
-            Stage::Behind(..) | Stage::Calling(_) | Stage::Postponed(..) => false,
+        match &self.state {
+            State::Open(ends) => ends[0].socket.has_hung_up(),
+            State::Behind(..) | State::Calling(_) | State::Postponed(..) => false,
         }
     }
 }
 
-impl Shard {
+/// A client that no Primary has taken, to be greeted like one that has just connected.
+pub(super) struct Unforwarded {
+    pub(super) resource: Key,
+    pub(super) socket: Socket,
+    pub(super) identity: Identity,
+    /// Why it is refused; `None`: it is served, or refused for the usual reason.
+    pub(super) refusal: Option<String>,
+}
+
+/// The clients that a shard passes on.
+pub(super) struct Forwarder {
+    /// By the keys of their clients.
+    forwards: KeyMap<Forward>,
+    pool: BufferPool,
+    node: NodeId,
+    cluster: u64,
+    caller: Arc<Caller>,
+    shared: Arc<SharedNbd>,
+}
+
+impl Forwarder {
+    pub(super) fn new(setup: &ShardSetup, shared: Arc<SharedNbd>) -> Self {
+        Self {
+            forwards: KeyMap::default(),
+            pool: BufferPool::new(),
+            node: setup.node,
+            cluster: setup.cluster,
+            caller: Arc::clone(&setup.caller),
+            shared,
+        }
+    }
+
     /// Whether a new client of this resource has to be passed on.
     ///
     /// # Errors
     /// Why this client is refused although others are passed on.
-    pub(super) fn is_to_forward(&self, key: Key, client: &NbdClient) -> Result<bool, String> {
-        let Some(resource) = self.resources.get(key) else {
+    pub(super) fn is_to_forward(
+        &self,
+        cx: &Context<'_>,
+        key: Key,
+        client: &Identity,
+    ) -> Result<bool, String> {
+        let Some(resource) = cx.resources.get(key) else {
             return Ok(false);
         };
-        if !resource.setup.forward || resource.role() == Role::Primary || resource.awaits(client) {
+        if !resource.setup().forward
+            || resource.role() == Role::Primary
+            || cx.admission.awaits(key, resource, client)
+        {
             return Ok(false);
         }
-        if self.group.counts().forwards.get() >= FORWARDS_MAX {
+        if self.shared.forwards.get() >= FORWARDS_MAX {
             return Err(format!(
                 "{FORWARDS_MAX} clients are already being forwarded"
             ));
         }
-        if let Some(why) = self.passed_on_beside(key, client) {
-            return Err(why);
+        if let Some(denial) = cx
+            .admission
+            .holder_for_forward(cx.clients, key, resource, client)
+        {
+            return Err(denial.describe(resource.name()));
         }
         match client.pid.map(|pid| (pid, process_began(pid))) {
-            Some((_, Some(began))) if resource.may_forward(began) => Ok(true),
+            Some((_, Some(began))) if cx.admission.may_forward(key, resource, began) => Ok(true),
             // This node may be about to serve it again, after a restart.
             _ if resource.snapshot().connection != ConnectionState::Connected => Ok(false),
             Some((pid, _)) => Err(format!(
@@ -195,78 +218,83 @@ impl Shard {
         }
     }
 
-    /// Ids of the processes that this node passes on for a resource.
-    pub(super) fn passed_on(&self, resource: Key) -> impl Iterator<Item = i32> {
-        let forwards = self.forwards.iter().map(|(_, forward)| forward);
-        forwards
-            .filter(move |it| it.resource == resource)
-            .filter_map(|it| it.identity.pid)
-    }
-
     /// Begins to pass on a new client, after those that left before it: each has its own connection to the Primary,
     /// so requests of one could overtake those of another.
-    pub(super) fn begin_forward(&mut self, key: Key, client: Socket, identity: NbdClient) {
-        let until = self.now.plus(LEAVERS_WAIT);
-        let forward = self.forwards.insert(Forward {
-            resource: key,
-            identity,
-            stage: Stage::Behind(client, until),
-            is_deaf: false,
-            _counted: self.group.counts().forwards.one_more(),
-        });
-        self.timers.insert((until, Timer::Forward(forward)));
-        self.call_if_first(forward);
+    pub(super) fn begin(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Key,
+        client: Socket,
+        identity: Identity,
+    ) {
+        let until = cx.io.now().plus(LEAVERS_WAIT);
+        let forward = cx
+            .clients
+            .add(cx.io, Frontend::Nbd, Some(key), identity, None);
+        cx.clients
+            .set_stage(cx.resources, forward, Stage::ForwardPending);
+        self.forwards.insert(
+            forward,
+            Forward {
+                resource: key,
+                state: State::Behind(client, until),
+                is_deaf: false,
+                _counted: self.shared.forwards.one_more(),
+            },
+        );
+        cx.io.set_timer(until, NbdTimer::Forward(forward));
+        self.call_if_first(cx, forward);
     }
 
     /// Called in each turn: calls the Primary for clients that no longer have to wait for others.
-    pub(super) fn call_primaries(&mut self) {
-        let waits = |it: &Forward| matches!(it.stage, Stage::Behind(..));
+    pub(super) fn call_primaries(&mut self, cx: &mut Context<'_>) {
+        let waits = |it: &Forward| matches!(it.state, State::Behind(..));
         for key in self.forwards.keys_where(waits) {
-            self.call_if_first(key);
+            self.call_if_first(cx, key);
         }
     }
 
-    fn call_if_first(&mut self, key: Key) {
-        let Some((resource, until)) = self.forwards.get(key).and_then(|it| match &it.stage {
-            Stage::Behind(_, until) => Some((it.resource, *until)),
-            Stage::Calling(_) | Stage::Postponed(..) | Stage::Open(_) => None,
+    fn call_if_first(&mut self, cx: &mut Context<'_>, key: Key) {
+        let Some((resource, until)) = self.forwards.get(key).and_then(|it| match &it.state {
+            State::Behind(_, until) => Some((it.resource, *until)),
+            State::Calling(_) | State::Postponed(..) | State::Open(_) => None,
         }) else {
             return;
         };
         let leaves = |it: &Forward| it.resource == resource && it.is_leaving();
         let leavers = self.forwards.keys_where(leaves);
-        if leavers.is_empty() || self.now >= until {
-            leavers.into_iter().for_each(|it| self.drop_forward(it));
-            self.call_primary(key);
+        if leavers.is_empty() || cx.io.now() >= until {
+            leavers.into_iter().for_each(|it| self.drop_forward(cx, it));
+            self.call_primary(cx, key);
         }
     }
 
-    fn call_primary(&mut self, forward: Key) {
+    fn call_primary(&mut self, cx: &mut Context<'_>, forward: Key) {
         let Some(own) = self.forwards.get_mut(forward) else {
             return;
         };
-        if let Stage::Behind(client, _) = &own.stage {
-            own.stage = Stage::Calling(client.clone());
+        if let State::Behind(client, _) = &own.state {
+            own.state = State::Calling(client.clone());
         }
         let on = own.resource;
-        let Some(resource) = self.resources.get(on) else {
-            return self.drop_forward(forward);
+        let Some(resource) = cx.resources.get(on) else {
+            return self.drop_forward(cx, forward);
         };
         // Without the data link, nothing shows that the other node means the same resource: its name may belong to
         // another one by now, and this node may not know.
         if resource.snapshot().connection != ConnectionState::Connected {
-            return self.postpone(forward, None);
+            return self.postpone(cx, forward, None);
         }
-        let id = resource.setup.resource;
+        let id = resource.setup().resource;
         let preamble = ForwardPreamble {
             versions: VersionRange::FORWARD,
-            cluster: self.setup.cluster,
-            from: self.setup.node,
-            to: self.setup.node.peer(),
+            cluster: self.cluster,
+            from: self.node,
+            to: self.node.peer(),
             resource: id,
         };
-        let (caller, queue) = (Arc::clone(&self.setup.caller), Arc::clone(&self.queue));
-        let path = self.data_path(on);
+        let (caller, queue) = (Arc::clone(&self.caller), cx.io.queue());
+        let path = cx.links.data_path(on);
         let call = move || {
             let answer = caller.call(&preamble, path);
             queue.send(ShardCommand::Called {
@@ -277,6 +305,7 @@ impl Shard {
         let thread = std::thread::Builder::new().name("forward".to_owned());
         if let Err(error) = thread.spawn(call) {
             self.on_called(
+                cx,
                 forward,
                 Err(format!(
                     "cannot start a thread that connects to the Primary: {error}"
@@ -286,19 +315,24 @@ impl Shard {
     }
 
     /// Connects a client to the Primary that was called for it, or refuses the client if that failed.
-    pub(super) fn on_called(&mut self, key: Key, answer: Result<Wire, String>) {
+    pub(super) fn on_called(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Key,
+        answer: Result<Wire, String>,
+    ) {
         let Some(forward) = self.forwards.get_mut(key) else {
             return;
         };
         let resource = forward.resource;
-        let Stage::Calling(client) = &forward.stage else {
+        let State::Calling(client) = &forward.state else {
             return;
         };
         let client = client.clone();
         let adopted = answer.and_then(|wire| {
             let (connection, stream) = wire.into_parts();
             let tls = connection.map(|it| Box::new(Tls::over(it, 0)));
-            let adopted = self.backend.adopt(OwnedFd::from(stream));
+            let adopted = cx.io.adopt(OwnedFd::from(stream));
             let socket = adopted.map_err(|errno| errno.desc().to_owned())?;
             Ok((socket, tls))
         });
@@ -308,7 +342,7 @@ impl Shard {
                     socket,
                     queue: SendQueue::default(),
                     tls,
-                    buffer: Some(self.forward_pool.take(BUFFER_LEN)),
+                    buffer: Some(self.pool.take(BUFFER_LEN)),
                     ended: false,
                     told_end: false,
                 };
@@ -319,87 +353,75 @@ impl Shard {
                 if let Some(early) = &early {
                     ends[0].push(early);
                 }
-                forward.stage = Stage::Open(Box::new(ends));
-                let identity = forward.identity.clone();
-                self.enter_passed_on(resource, &identity);
-                self.note_clients_of(resource);
-                self.receive_to_forward(key, Side::Client);
+                forward.state = State::Open(Box::new(ends));
+                cx.clients.set_stage(cx.resources, key, Stage::Forwarded);
+                if let (Some(own), Some(info)) = (cx.resources.get(resource), cx.clients.get(key)) {
+                    cx.admission
+                        .claim_forwarded(cx.clients, resource, own, &info.identity);
+                }
+                self.receive_to_forward(cx, key, Side::Client);
                 match early {
-                    Some(_) => self.send_forwarded(key, Side::Primary),
-                    None => self.receive_to_forward(key, Side::Primary),
+                    Some(_) => self.send_forwarded(cx, key, Side::Primary),
+                    None => self.receive_to_forward(cx, key, Side::Primary),
                 }
             }
-            Err(why) => self.postpone(key, Some(format!("the Primary does not accept it: {why}"))),
+            Err(why) => self.postpone(
+                cx,
+                key,
+                Some(format!("the Primary does not accept it: {why}")),
+            ),
         }
     }
 
     /// Lets a client that was not greeted yet wait for this node to serve. One that was greeted is cut off.
-    fn postpone(&mut self, key: Key, refusal: Option<String>) {
+    fn postpone(&mut self, cx: &mut Context<'_>, key: Key, refusal: Option<String>) {
         let Some(forward) = self.forwards.get_mut(key) else {
             return;
         };
-        match &forward.stage {
-            Stage::Behind(client, _) | Stage::Calling(client) => {
-                let until = self.now.plus(ARRIVAL_WAIT);
-                forward.stage = Stage::Postponed(client.clone(), until, refusal);
-                self.timers.insert((until, Timer::Forward(key)));
+        match &forward.state {
+            State::Behind(client, _) | State::Calling(client) => {
+                let until = cx.io.now().plus(ARRIVAL_WAIT);
+                forward.state = State::Postponed(client.clone(), until, refusal);
+                cx.io.set_timer(until, NbdTimer::Forward(key));
             }
-            Stage::Postponed(..) => {}
-            Stage::Open(_) => self.drop_forward(key),
+            State::Postponed(..) => {}
+            State::Open(_) => self.drop_forward(cx, key),
         }
     }
 
-    /// Greets a postponed client like one that has just connected.
-    fn greet_here(&mut self, key: Key) {
-        let Some(Forward {
+    /// The clients of resources that this node serves by now, and the postponed ones that have waited long enough.
+    pub(super) fn that_are_over(&self, cx: &Context<'_>) -> Vec<Key> {
+        self.forwards.keys_where(|forward| {
+            let resource = cx.resources.get(forward.resource);
+            let has_waited =
+                matches!(forward.state, State::Postponed(_, until, _) if until <= cx.io.now());
+            has_waited || resource.is_none_or(|it| it.role() == Role::Primary)
+        })
+    }
+
+    /// Stops passing a client on. Returns it if it can still be greeted here.
+    pub(super) fn give_back(&mut self, cx: &mut Context<'_>, key: Key) -> Option<Unforwarded> {
+        self.postpone(cx, key, None);
+        let Forward {
+            resource, state, ..
+        } = self.forwards.remove(key)?;
+        let identity = cx.clients.remove(cx.resources, key)?.identity;
+        let State::Postponed(socket, _, refusal) = state else {
+            return None;
+        };
+        let Some(own) = cx.resources.live(resource) else {
+            socket.shutdown();
+            return None;
+        };
+        Some(Unforwarded {
             resource,
+            socket,
             identity,
-            stage: Stage::Postponed(client, _, refusal),
-            ..
-        }) = self.forwards.remove(key)
-        else {
-            return;
-        };
-        match self.resources.get(resource).filter(|it| !it.removing) {
-            Some(own) => {
-                let refusal = refusal.filter(|_| own.role() != Role::Primary);
-                self.begin_session(resource, client, identity, refusal, None);
-            }
-            None => client.shutdown(),
-        }
+            refusal: refusal.filter(|_| own.role() != Role::Primary),
+        })
     }
 
-    /// Serves a client that the peer passes on, like one on the Unix socket.
-    pub(super) fn on_forwarded(&mut self, id: ResourceId, mut wire: Wire) {
-        let key = self.by_id.get(&id).copied();
-        let resource = key.and_then(|key| self.resources.get(key));
-        let status = match resource {
-            Some(it) if it.removing || !it.setup.forward => PreambleStatus::Resource,
-            Some(it) if it.role() == Role::Primary => PreambleStatus::Accepted,
-            Some(_) => PreambleStatus::Busy,
-            None => PreambleStatus::Resource,
-        };
-        let reply = PreambleReply {
-            status,
-            version: VersionRange::FORWARD.max,
-        };
-        // This does not wait: the first bytes of a connection fit its buffer.
-        let sent =
-            forward::be_patient(wire.socket()).and_then(|()| wire.write_all(&reply.encode()));
-        let (Ok(()), PreambleStatus::Accepted, Some(key)) = (sent, status, key) else {
-            return;
-        };
-        let (connection, stream) = wire.into_parts();
-        let tls = connection.map(|it| Box::new(Tls::over(it, 0)));
-        match self.backend.adopt(OwnedFd::from(stream)) {
-            Ok(socket) => {
-                self.begin_session(key, socket, NbdClient::FORWARDED, None, tls);
-            }
-            Err(errno) => tracing::warn!(%errno, "a forwarded client is disconnected"),
-        }
-    }
-
-    fn receive_to_forward(&mut self, key: Key, side: Side) {
+    fn receive_to_forward(&mut self, cx: &mut Context<'_>, key: Key, side: Side) {
         let end = self.forwards.get_mut(key).and_then(|it| it.end(side));
         let Some(end) = end.filter(|end| !end.ended) else {
             return;
@@ -414,11 +436,16 @@ impl Shard {
             start: 0,
             fill: false,
         };
-        self.backend
-            .submit(Owner::ForwardRecv(key, side).token(), receive);
+        cx.io.submit(NbdOp::ForwardRecv(key, side), receive);
     }
 
-    pub(super) fn on_forward_received(&mut self, key: Key, side: Side, completion: Completion) {
+    pub(super) fn on_received(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Key,
+        side: Side,
+        completion: Completion,
+    ) {
         let count = completion.count();
         let Op::Recv { buf, .. } = completion.op else {
             return;
@@ -431,7 +458,7 @@ impl Shard {
             // The client closed with unread answers. The error comes after everything that it had sent, so this is
             // the end of its stream.
             Err(_) if side == Side::Client => 0,
-            Err(_) => return self.drop_forward(key),
+            Err(_) => return self.drop_forward(cx, key),
         };
         let is_for_nobody = forward.is_deaf && side == Side::Primary;
         let Some(from) = forward.end(side) else {
@@ -443,7 +470,7 @@ impl Shard {
             None => None,
             Some(_) => match from.open(received) {
                 Some(inside) => Some(inside),
-                None => return self.drop_forward(key),
+                None => return self.drop_forward(cx, key),
             },
         };
         if let Some(to) = forward.end(side.other()).filter(|_| !is_for_nobody) {
@@ -452,15 +479,19 @@ impl Shard {
         if let Some(from) = forward.end(side) {
             from.buffer = Some(buf);
         }
-        if count == 0 && side == Side::Client {
-            let (resource, identity) = (forward.resource, forward.identity.clone());
-            self.leave_passed_on(resource, &identity);
+        if count == 0
+            && side == Side::Client
+            && let (Some(own), Some(info)) =
+                (cx.resources.get(forward.resource), cx.clients.get(key))
+        {
+            cx.admission
+                .release_forwarded(cx.clients, forward.resource, own, &info.identity);
         }
-        self.send_forwarded(key, side);
+        self.send_forwarded(cx, key, side);
     }
 
     /// Sends what came from `side` to the other side, then receives more.
-    fn send_forwarded(&mut self, key: Key, side: Side) {
+    fn send_forwarded(&mut self, cx: &mut Context<'_>, key: Key, side: Side) {
         let Some(forward) = self.forwards.get_mut(key) else {
             return;
         };
@@ -473,25 +504,30 @@ impl Shard {
             batch = to.begin_close_notify();
         }
         if to.tls.as_ref().is_some_and(|tls| tls.has_crashed()) {
-            return self.drop_forward(key);
+            return self.drop_forward(cx, key);
         }
         if let Some(batch) = batch {
             let socket = to.socket.clone();
             let send = Op::Send { socket, batch };
-            self.backend
-                .submit(Owner::ForwardSend(key, side).token(), send);
+            cx.io.submit(NbdOp::ForwardSend(key, side), send);
         } else if ended && side == Side::Client {
             // The client has only ended its sending direction, and may still read answers.
             to.socket.end_sending();
         } else if ended {
             // The Primary has ended the session, and the client has received all of it.
-            self.drop_forward(key);
+            self.drop_forward(cx, key);
         } else {
-            self.receive_to_forward(key, side);
+            self.receive_to_forward(cx, key, side);
         }
     }
 
-    pub(super) fn on_forward_sent(&mut self, key: Key, side: Side, completion: Completion) {
+    pub(super) fn on_sent(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: Key,
+        side: Side,
+        completion: Completion,
+    ) {
         let count = completion.count();
         let Op::Send { batch, .. } = completion.op else {
             return;
@@ -507,79 +543,80 @@ impl Shard {
         to.queue.end_send(batch);
         let is_gone = side == Side::Primary && to.socket.has_hung_up();
         if count == Ok(len) {
-            self.send_forwarded(key, side);
+            self.send_forwarded(cx, key, side);
         } else if is_gone {
             to.queue = SendQueue::default();
             if let Some(forward) = self.forwards.get_mut(key) {
                 forward.is_deaf = true;
             }
-            self.send_forwarded(key, side);
+            self.send_forwarded(cx, key, side);
         } else {
-            self.drop_forward(key);
+            self.drop_forward(cx, key);
         }
     }
 
-    /// Clients of a resource that this node has connected to the Primary.
-    pub(super) fn forwarded_clients(&self, resource: Key) -> impl Iterator<Item = NbdClient> {
-        let open = move |forward: &&Forward| {
-            forward.resource == resource && matches!(forward.stage, Stage::Open(_))
-        };
-        let forwards = self.forwards.iter().map(|(_, forward)| forward);
-        forwards
-            .filter(open)
-            .map(|forward| forward.identity.clone())
-    }
-
-    fn drop_forward(&mut self, key: Key) {
+    fn drop_forward(&mut self, cx: &mut Context<'_>, key: Key) {
         let Some(forward) = self.forwards.remove(key) else {
             return;
         };
-        match &forward.stage {
-            Stage::Behind(client, _) | Stage::Calling(client) | Stage::Postponed(client, ..) => {
+        match &forward.state {
+            State::Behind(client, _) | State::Calling(client) | State::Postponed(client, ..) => {
                 client.shutdown();
             }
-            Stage::Open(ends) => ends.iter().for_each(|end| end.socket.shutdown()),
+            State::Open(ends) => ends.iter().for_each(|end| end.socket.shutdown()),
         }
-        self.note_clients_of(forward.resource);
+        cx.clients.remove(cx.resources, key);
     }
 
     /// Cuts off all clients of a resource that this node passes on.
-    pub(super) fn drop_forwards(&mut self, resource: Key) {
+    pub(super) fn disconnect_all(&mut self, cx: &mut Context<'_>, resource: Key) {
         for key in self.forwards.keys_where(|it| it.resource == resource) {
-            self.postpone(key, None);
+            self.postpone(cx, key, None);
         }
     }
 
-    /// Cuts off passed-on clients when the data link ends, on either node: nothing shows whether the other node is
-    /// still there. The Primary's engine still completes requests that it has begun.
-    pub(super) fn drop_forwards_at_link_end(&mut self, resource: Key) {
-        let passed_on =
-            |client: &Client| client.resource == Some(resource) && client.identity.forwarded;
-        for key in self.clients.keys_where(passed_on) {
-            self.drop_client(key);
+    /// Returns the number of its clients.
+    pub(super) fn check_invariants(&self, clients: &Clients) -> usize {
+        for (key, forward) in self.forwards.iter() {
+            let stage = match forward.state {
+                State::Open(_) => Stage::Forwarded,
+                State::Behind(..) | State::Calling(_) | State::Postponed(..) => {
+                    Stage::ForwardPending
+                }
+            };
+            let listed = clients.get(key).map(|it| (it.resource, it.stage));
+            assert_eq!(listed, Some((Some(forward.resource), Some(stage))));
         }
-        self.drop_forwards(resource);
+        self.forwards.iter().count()
     }
+}
 
-    pub(super) fn note_view(&mut self, key: Key, view: &View) {
-        let resource = self.resources.get_mut(key);
-        if resource.is_some_and(|it| it.note_view(view)) {
-            self.drop_forwards(key);
-        }
-    }
-
-    /// Called in each turn: ends the passing on for resources that this node serves by now, and the wait of postponed
-    /// clients.
-    pub(super) fn end_forwards_that_are_over(&mut self) {
-        let (resources, now) = (&self.resources, self.now);
-        let is_over = |forward: &Forward| {
-            let resource = resources.get(forward.resource);
-            let has_waited = matches!(forward.stage, Stage::Postponed(_, until, _) if until <= now);
-            has_waited || resource.is_none_or(|it| it.role() == Role::Primary)
-        };
-        for key in self.forwards.keys_where(is_over) {
-            self.postpone(key, None);
-            self.greet_here(key);
-        }
-    }
+/// Answers the peer, which passes a client on. Returns the client's resource and connection if this node serves that.
+pub(super) fn accept_forwarded(
+    cx: &Context<'_>,
+    id: ResourceId,
+    mut wire: Wire,
+) -> Option<(Key, Socket, Option<Box<Tls>>)> {
+    let key = cx.resources.key_of(id);
+    let status = match key.and_then(|key| cx.resources.live(key)) {
+        Some(it) if !it.setup().forward => PreambleStatus::Resource,
+        Some(it) if it.role() == Role::Primary => PreambleStatus::Accepted,
+        Some(_) => PreambleStatus::Busy,
+        None => PreambleStatus::Resource,
+    };
+    let reply = PreambleReply {
+        status,
+        version: VersionRange::FORWARD.max,
+    };
+    // This does not wait: the first bytes of a connection fit its buffer.
+    let sent = forward::be_patient(wire.socket()).and_then(|()| wire.write_all(&reply.encode()));
+    let (Ok(()), PreambleStatus::Accepted, Some(key)) = (sent, status, key) else {
+        return None;
+    };
+    let (connection, stream) = wire.into_parts();
+    let tls = connection.map(|it| Box::new(Tls::over(it, 0)));
+    let adopted = cx.io.adopt(OwnedFd::from(stream));
+    let socket =
+        adopted.inspect_err(|errno| tracing::warn!(%errno, "a forwarded client is disconnected"));
+    Some((key, socket.ok()?, tls))
 }

@@ -22,17 +22,18 @@
 //! Not covered: what a client sent blindly behind its choice while it waited here itself.
 //! docs/design.md#departing-clients says what "had left" can mean, and why nothing less than this was enough.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use core::time::Duration;
 
-use nbd_frontend::{Output, Phase};
-use replicator::io::AlignedBuf;
+use replicator::types::Instant;
 use replicator::types::slab::Key;
-use replicator::types::{Instant, Payload};
 
-use super::api::{NbdClient, ShardHandle};
-use super::client::{Client, Presence};
+use super::client::{Client, Presence, SessionOutput};
 use super::delivery::LOOK_INTERVAL;
-use super::{Shard, Timer};
+use crate::daemon::shard::frontend::{Context, Volume};
+use crate::daemon::shard::reactor::{KeyMap, NbdTimer};
+use crate::daemon::shard::resources::Resource;
 
 /// Turns of the event loop before the check for clients that have left: this one, which may have completions left, and
 /// two more, since one may pass without a look at the sockets. By then, everything that had arrived before the
@@ -49,7 +50,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Entry {
     resource: Key,
     /// What its session has asked for since the client chose, beginning with the answer to that.
-    outputs: Vec<Output<AlignedBuf, Payload>>,
+    outputs: Vec<SessionOutput>,
     /// Turns before the check for clients that have left.
     turns: u8,
     left: Vec<Leaver>,
@@ -145,114 +146,150 @@ impl Sight {
     }
 }
 
-impl Shard {
-    /// Called at the end of a client's handshake. Returns whether the client has to wait, because others are
-    /// attached to the resource that it chose.
-    pub(super) fn begin_entry(&mut self, key: Key, phase: Phase) -> bool {
-        let Some(resource) = self.attached_before(key, phase) else {
-            return false;
-        };
-        let outputs = self.nbd_out.drain().collect();
-        self.wait_to_enter(key, resource, outputs);
-        true
+/// What has become of a waiting newcomer.
+pub(super) struct Progress {
+    /// Earlier clients that have to be cut off for it.
+    pub(super) cut_off: Vec<Key>,
+    /// Once it waits for nobody: what its session has asked for meanwhile.
+    pub(super) outputs: Option<Vec<SessionOutput>>,
+}
+
+/// The newcomers that wait, and the clients that they may have to wait for.
+#[derive(Default)]
+pub(super) struct Successors {
+    /// In order of arrival.
+    entering: Vec<Key>,
+    /// By resource: all attached clients that may have sent more than was received, and others until that is noticed.
+    unread: BTreeMap<Key, BTreeSet<Key>>,
+}
+
+impl Successors {
+    /// Notes that an attached client may have sent more than was received.
+    pub(super) fn note_unread(&mut self, resource: Key, client: Key) {
+        self.unread.entry(resource).or_default().insert(client);
     }
 
-    /// Serves a client from another shard, or makes it wait. `outputs`: what its session has asked for since it chose.
-    pub(super) fn attach_in_turn(&mut self, key: Key, outputs: Vec<Output<AlignedBuf, Payload>>) {
-        let phase = self.clients.get(key).map(|it| it.session.phase());
-        match phase.and_then(|phase| self.attached_before(key, phase)) {
-            Some(resource) => self.wait_to_enter(key, resource, outputs),
-            None => self.enter(key, outputs),
+    /// Notes that a client is no longer attached.
+    pub(super) fn forget(&mut self, resource: Key, client: Key) {
+        if let Some(unread) = self.unread.get_mut(&resource) {
+            unread.remove(&client);
         }
     }
 
-    /// The resource that a client chose, if others are attached to it.
-    fn attached_before(&self, key: Key, phase: Phase) -> Option<Key> {
-        let (Phase::Transmission(export) | Phase::Draining(export)) = phase else {
-            return None;
-        };
-        let chosen = self.clients.get(key)?.choice.get(export.0)?.resource;
-        let others = self.resources.get(chosen)?.clients.attached();
-        (others.len() > 0).then_some(chosen)
+    pub(super) fn remove_resource(&mut self, resource: Key) {
+        self.unread.remove(&resource);
     }
 
-    fn wait_to_enter(
+    /// Makes a client wait that has chosen `resource`. `outputs`: what its session has asked for since.
+    pub(super) fn push(
         &mut self,
+        now: Instant,
         key: Key,
+        client: &mut Client,
         resource: Key,
-        outputs: Vec<Output<AlignedBuf, Payload>>,
+        outputs: Vec<SessionOutput>,
     ) {
-        if let Some(client) = self.clients.get_mut(key) {
-            client.entry = Some(Box::new(Entry {
-                resource,
-                outputs,
-                turns: TURNS_TO_LOOK,
-                left: Vec::new(),
-                look_at: self.now,
-                until: self.now.plus(WAIT_MAX),
-            }));
+        client.entry = Some(Box::new(Entry {
+            resource,
+            outputs,
+            turns: TURNS_TO_LOOK,
+            left: Vec::new(),
+            look_at: now,
+            until: now.plus(WAIT_MAX),
+        }));
+        self.entering.push(key);
+    }
+
+    /// Takes all newcomers, each for [`Self::poll`].
+    pub(super) fn take(&mut self) -> Vec<Key> {
+        std::mem::take(&mut self.entering)
+    }
+
+    /// Checks whom a newcomer still waits for, and queues it again if there is anybody. `None` if it was dropped
+    /// meanwhile.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        clients: &mut KeyMap<Client>,
+        key: Key,
+    ) -> Option<Progress> {
+        let mut entry = clients.get_mut(key)?.entry.take()?;
+        let mut cut_off = Vec::new();
+        let outputs = if self.is_behind_others(cx, clients, key, &mut entry, &mut cut_off) {
+            clients.get_mut(key)?.entry = Some(entry);
             self.entering.push(key);
-        }
-        self.note_standing(key);
+            None
+        } else {
+            Some(entry.outputs)
+        };
+        Some(Progress { cut_off, outputs })
     }
 
-    /// Called at the end of each turn: serves waiting clients that have nobody before them any more.
-    pub(super) fn let_in(&mut self) {
-        for key in std::mem::take(&mut self.entering) {
-            let entry = self.clients.get_mut(key).and_then(|it| it.entry.take());
-            // None: it was dropped meanwhile.
-            let Some(mut entry) = entry else { continue };
-            if !self.is_behind_others(key, &mut entry) {
-                self.enter(key, entry.outputs);
-            } else if let Some(client) = self.clients.get_mut(key) {
-                client.entry = Some(entry);
-                self.entering.push(key);
-            }
-        }
-    }
-
-    fn is_behind_others(&mut self, newcomer: Key, entry: &mut Entry) -> bool {
+    fn is_behind_others(
+        &mut self,
+        cx: &mut Context<'_>,
+        clients: &mut KeyMap<Client>,
+        newcomer: Key,
+        entry: &mut Entry,
+        cut_off: &mut Vec<Key>,
+    ) -> bool {
         let is_first_look = entry.turns > 0;
         if is_first_look {
             entry.turns -= 1;
             if entry.turns > 0 {
-                self.queue.wake();
+                cx.io.wake();
                 return true;
             }
-            entry.left = self.who_may_have_left(entry.resource, newcomer);
+            entry.left = self.who_may_have_left(cx.io.turns(), clients, entry.resource);
         }
-        let waited = if is_first_look || self.now < entry.look_at.min(entry.until) {
+        let waited = if is_first_look || cx.io.now() < entry.look_at.min(entry.until) {
             Waited::Little
-        } else if self.now < entry.until {
+        } else if cx.io.now() < entry.until {
             Waited::Long
         } else {
             Waited::TooLong
         };
-        let resource = entry.resource;
-        entry
-            .left
-            .retain_mut(|leaver| self.is_awaited(resource, leaver, waited));
+        let (resource, turn) = (cx.resources.get(entry.resource), cx.io.turns());
+        entry.left.retain_mut(|leaver| {
+            let Some(client) = clients.get_mut(leaver.client) else {
+                return false;
+            };
+            let verdict = leaver.look(client, resource, turn, waited).verdict(waited);
+            match verdict {
+                Verdict::Await | Verdict::LetBe => {}
+                Verdict::Pass => client.delivery.note_passed(leaver.begun),
+                Verdict::CutOff => cut_off.push(leaver.client),
+            }
+            verdict == Verdict::Await
+        });
         if entry.left.is_empty() {
             return false;
         }
         if is_first_look || waited == Waited::Long {
-            entry.look_at = self.now.plus(STAND_STILL_MAX);
+            entry.look_at = cx.io.now().plus(STAND_STILL_MAX);
         }
-        let next = self.now.plus(LOOK_INTERVAL).rounded_up(LOOK_INTERVAL);
-        self.timers.insert((next, Timer::Client(newcomer)));
+        let next = cx.io.now().plus(LOOK_INTERVAL).rounded_up(LOOK_INTERVAL);
+        cx.io.set_timer(next, NbdTimer::Client(newcomer));
         true
     }
 
-    /// The other clients that may have left, but for those with nothing unread, of which nothing can come late.
-    fn who_may_have_left(&mut self, resource: Key, newcomer: Key) -> Vec<Leaver> {
-        let turn = self.queue.turns();
-        // By TCP it depends on the turn, so those are looked at each time.
-        let may_have = |it: &Client| it.is_by_tcp() || it.has_unread(turn);
-        let kept = |key| self.clients.get(key).is_some_and(may_have);
-        let own = self.resources.get_mut(resource);
-        let unread = own.into_iter().flat_map(|it| it.clients.unread(kept));
-        let others = unread.filter(|key| *key != newcomer);
-        let others = others.filter_map(|key| Some((key, self.clients.get(key)?)));
+    /// The clients that may have left, but for those with nothing unread, of which nothing can come late.
+    fn who_may_have_left(
+        &mut self,
+        turn: u64,
+        clients: &KeyMap<Client>,
+        resource: Key,
+    ) -> Vec<Leaver> {
+        let Some(unread) = self.unread.get_mut(&resource) else {
+            return Vec::new();
+        };
+        // Idle clients are left out until `note_unread`, so that a newcomer does not pay for thousands of them. By TCP
+        // it depends on the turn, so those are looked at each time.
+        let may_have = |it: &Client| it.is_by_tcp || it.has_unread(turn);
+        unread.retain(|key| clients.get(*key).is_some_and(may_have));
+        let others = unread
+            .iter()
+            .filter_map(|key| Some((*key, clients.get(*key)?)));
         others
             .filter(|(_, it)| it.has_unread(turn))
             .map(|(client, it)| Leaver {
@@ -263,92 +300,52 @@ impl Shard {
             .collect()
     }
 
-    fn is_awaited(&mut self, resource: Key, leaver: &mut Leaver, waited: Waited) -> bool {
-        let turn = self.queue.turns();
-        let Some(client) = self.clients.get_mut(leaver.client) else {
-            return false;
-        };
-        let own = self.resources.get(resource);
-        let is_suspended = || own.is_some_and(|it| it.snapshot().suspension.is_some());
+    pub(super) fn check_invariants(&self, clients: &KeyMap<Client>) {
+        let queued = self.entering.iter().filter_map(|key| clients.get(*key));
+        assert_eq!(
+            queued.count(),
+            clients.iter().filter(|(_, it)| it.entry.is_some()).count()
+        );
+        for (resource, unread) in &self.unread {
+            let is_attached = |it: &Client| {
+                it.is_attached() && it.volume.map(Volume::resource) == Some(*resource)
+            };
+            assert!(
+                unread
+                    .iter()
+                    .all(|key| clients.get(*key).is_some_and(is_attached))
+            );
+        }
+    }
+}
+
+impl Leaver {
+    fn look(
+        &mut self,
+        client: &mut Client,
+        resource: Option<&Resource>,
+        turn: u64,
+        waited: Waited,
+    ) -> Sight {
+        let is_suspended = || resource.is_some_and(|it| it.snapshot().suspension.is_some());
         let submitted = client.submitted_count();
         let sight = Sight {
             is_served: client.is_attached(),
             presence: client.presence_in(turn),
-            may_hide_its_end: client.is_by_tcp() && client.has_unread(turn),
+            may_hide_its_end: client.is_by_tcp && client.has_unread(turn),
             is_held: client.session.pause().is_some() && is_suspended(),
-            answers: match client.is_by_tcp() {
-                true if client.has_heard_beyond(leaver.begun) => Answers::Heard,
+            answers: match client.is_by_tcp {
+                true if client.has_heard_beyond(self.begun) => Answers::Heard,
                 // Not needed before.
                 true if waited != Waited::Little && client.is_answered() => Answers::UnderWay,
                 _ => Answers::Nothing,
             },
-            gets_on: submitted != leaver.submitted,
+            gets_on: submitted != self.submitted,
         };
         if waited == Waited::Long {
-            leaver.submitted = submitted;
+            self.submitted = submitted;
         }
-        match sight.verdict(waited) {
-            Verdict::Await => return true,
-            Verdict::LetBe => {}
-            Verdict::Pass => client.delivery.note_passed(leaver.begun),
-            Verdict::CutOff => self.cut_off(leaver.client),
-        }
-        false
-    }
-
-    /// Drops a client that left before a newcomer that has to be served, with the requests that were not read yet.
-    /// Neither of them is told.
-    pub(super) fn cut_off(&mut self, key: Key) {
-        if let Some(client) = self.clients.get(key) {
-            let own = client.resource.and_then(|it| self.resources.get(it));
-            let resource = own.map(|it| it.setup.name.as_str());
-            let NbdClient { pid, address, .. } = &client.identity;
-            tracing::warn!(
-                resource,
-                pid,
-                address = address.map(tracing::field::display),
-                "an NBD client disconnected before it got its answers, and another one connected: its last requests \
-                 are dropped"
-            );
-        }
-        self.drop_client(key);
-    }
-
-    /// Serves a client that has waited, unless what it chose is no longer available.
-    fn enter(&mut self, key: Key, outputs: Vec<Output<AlignedBuf, Payload>>) {
-        let Some(client) = self.clients.get(key) else {
-            return;
-        };
-        let phase = client.session.phase();
-        // It left before it heard that it may send requests.
-        let is_gone = client.presence() == Presence::Gone;
-        if is_gone || !self.attach_chosen(key, phase) {
-            return self.drop_client(key);
-        }
-        self.note_standing(key);
-        for output in outputs {
-            self.take_output(key, output);
-        }
-        self.pump_client(key);
-    }
-
-    /// Before held writes are released: drops clients that have left with requests waiting behind them. Those would
-    /// land after newer requests of others.
-    pub(super) fn drop_clients_that_left(&mut self, resource: Key) {
-        // No client can be paused while nothing is under way, however many are attached.
-        if self.requests.is_empty() && self.starved.is_empty() {
-            return;
-        }
-        let left = |client: &Client| {
-            client.resource == Some(resource)
-                // After a DISC it has nothing that could still land, and may still read.
-                && matches!(client.session.phase(), Phase::Transmission(_))
-                && client.session.pause().is_some()
-                && client.is_gone()
-        };
-        for client in self.clients.keys_where(left) {
-            self.drop_client(client);
-        }
+        sight
     }
 }
 

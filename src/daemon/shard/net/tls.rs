@@ -4,7 +4,6 @@
 //! never waits. More is encrypted only when everything encrypted before has been sent, so a client that does not read
 //! costs one round of encrypted bytes; the session limits the plain ones.
 
-#[path = "tls/outgoing.rs"]
 mod outgoing;
 
 use std::io::{self, BufRead, IoSlice, Read, Write};
@@ -29,7 +28,7 @@ const OPEN_BYTES_MAX: usize = 64 << 10;
 const RECORD_PIECES_MAX: usize = 2 * RECORD_BYTES_MAX / outgoing::COPY_LEN_MAX + 2;
 
 /// TLS of one connection.
-pub(super) struct Tls {
+pub(crate) struct Tls {
     connection: Connection,
     /// Nothing more can be encrypted or decrypted; at most an alert is sent.
     failed: bool,
@@ -48,7 +47,7 @@ pub(super) struct Tls {
 
 impl Tls {
     /// `in_the_clear`: bytes that were queued before TLS began and may not have been sent yet.
-    pub(super) fn new(
+    pub(crate) fn new(
         config: Arc<ServerConfig>,
         in_the_clear: usize,
     ) -> Result<Self, rustls::Error> {
@@ -57,7 +56,7 @@ impl Tls {
     }
 
     /// Continues a connection, as client or server. What it has decrypted already is kept.
-    pub(super) fn over(mut connection: Connection, in_the_clear: usize) -> Self {
+    pub(crate) fn over(mut connection: Connection, in_the_clear: usize) -> Self {
         // `seal` limits what may wait.
         connection.set_buffer_limit(None);
         let mut tls = Self {
@@ -78,17 +77,17 @@ impl Tls {
         tls
     }
 
-    pub(super) fn is_handshaking(&self) -> bool {
+    pub(crate) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
 
     /// Whether the other end has said that it will send nothing more.
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.ended
     }
 
     /// Whether a bug has ended it. Nothing more can be sent, so the connection has to be dropped.
-    pub(super) fn has_crashed(&self) -> bool {
+    pub(crate) fn has_crashed(&self) -> bool {
         self.has_crashed
     }
 
@@ -101,14 +100,14 @@ impl Tls {
     }
 
     /// The certificate of the other end; its signature and its authority have been checked.
-    pub(super) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
+    pub(crate) fn peer_certificate(&self) -> Option<&CertificateDer<'static>> {
         self.connection.peer_certificates()?.first()
     }
 
     /// Decrypts bytes from the front of `wire`, appends the result to `inside`, and returns how many it took. That is
     /// all of them, except after [`OPEN_BYTES_MAX`] or at the end of the handshake, when the client has to be
     /// identified first. After an error, nothing more can be decrypted.
-    pub(super) fn open(
+    pub(crate) fn open(
         &mut self,
         wire: &[u8],
         inside: &mut Vec<u8>,
@@ -119,7 +118,7 @@ impl Tls {
 
     /// Like [`Self::open`], but the first decrypted bytes go to `missing`, which is cut down to what is missing still.
     /// Once nothing is, this stops: at most the rest of what was decrypted together goes to `inside`.
-    pub(super) fn open_into(
+    pub(crate) fn open_into(
         &mut self,
         wire: &[u8],
         missing: &mut &mut [u8],
@@ -181,46 +180,46 @@ impl Tls {
     }
 
     /// Decrypted bytes that the session has not taken yet.
-    pub(super) fn kept(&self) -> &[u8] {
+    pub(crate) fn kept(&self) -> &[u8] {
         &self.kept
     }
 
-    pub(super) fn take_kept(&mut self) -> Vec<u8> {
+    pub(crate) fn take_kept(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.kept)
     }
 
-    pub(super) fn keep(&mut self, inside: &[u8]) {
+    pub(crate) fn keep(&mut self, inside: &[u8]) {
         self.kept.extend_from_slice(inside);
     }
 
-    pub(super) fn drop_kept(&mut self, len: usize) {
+    pub(crate) fn drop_kept(&mut self, len: usize) {
         self.kept.drain(..len);
         if self.kept.is_empty() {
             self.kept = Vec::new();
         }
     }
 
-    pub(super) fn push(&mut self, bytes: &[u8]) {
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.waiting.push(bytes);
     }
 
-    pub(super) fn push_shared(&mut self, bytes: Payload) {
+    pub(crate) fn push_shared(&mut self, bytes: Payload) {
         self.waiting.push_shared(bytes);
     }
 
     /// Drops what waits to be encrypted, since nobody is there to receive it.
-    pub(super) fn forget_waiting(&mut self) {
+    pub(crate) fn forget_waiting(&mut self) {
         self.waiting = Outgoing::default();
     }
 
     /// Ends the session: `close_notify` is sent once everything that waits has been encrypted.
-    pub(super) fn end_session(&mut self) {
+    pub(crate) fn end_session(&mut self) {
         self.must_notify = true;
     }
 
     /// Encrypts a round of what waits and hands it to `wire`. Called only while nothing else has to be sent. If that
     /// panics, [`Self::has_crashed`] tells.
-    pub(super) fn seal(&mut self, wire: impl FnMut(&[u8])) {
+    pub(crate) fn seal(&mut self, wire: impl FnMut(&[u8])) {
         if !self.has_crashed {
             // The caller asks for the outcome, since it has to look for an older crash as well.
             self.contained(|tls| tls.encrypt(wire)).ok();
@@ -271,7 +270,7 @@ impl Tls {
     }
 
     /// Called when everything that was handed over has been sent. Returns how many plain bytes that was.
-    pub(super) fn take_sent(&mut self) -> usize {
+    pub(crate) fn take_sent(&mut self) -> usize {
         std::mem::take(&mut self.under_way)
     }
 }
@@ -296,5 +295,4 @@ impl<F: FnMut(&[u8])> Write for Sink<'_, F> {
 }
 
 #[cfg(test)]
-#[path = "tls/tests.rs"]
 mod tests;

@@ -8,7 +8,7 @@ use replicator::protocol::preamble::{PREAMBLE_LEN, PREAMBLE_REPLY_LEN, Preamble}
 use replicator::types::slab::Key;
 use replicator::types::{Instant, Payload, SessionId, ViewNumber};
 
-use super::secure_link::LinkTls;
+use super::tls::LinkTls;
 
 /// Length of the receive buffer in bytes: a batch of many small writes arrives at once.
 const RECEIVE_LEN: usize = 256 << 10;

@@ -1,235 +1,196 @@
-//! Links to the peer: listening, dialling, preambles, and the messages between engines.
+//! The links to the peer, and the messages between engines that they carry.
+//!
+//! [`PeerLinks`] has all connections, and for each resource its [`Peering`]. This file has the life of a link from its
+//! first frame to its end; `handshake` has what comes before.
+
+mod handshake;
+mod link;
+mod link_end;
+mod peering;
+mod tls;
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
-use std::os::fd::{AsFd, OwnedFd};
+use std::net::TcpListener;
+use std::os::fd::OwnedFd;
+use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use core::fmt::Display;
 use core::time::Duration;
 
-use nix::errno::Errno;
-use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, SockaddrStorage, setsockopt, socket, sockopt,
-};
+use nix::sys::socket::{setsockopt, sockopt};
 use replicator::engine::{CloseReason, Input};
-use replicator::io::{Completion, Done, Op, Socket, clock};
-use replicator::protocol::preamble::{Preamble, PreambleReply, PreambleStatus, VersionRange};
-use replicator::protocol::{Message, Opening, Purpose};
-use replicator::types::slab::Key;
-use replicator::types::{Instant, NodeId, PathFault, ResourceId, SessionId};
+use replicator::io::{Completion, Op, Socket, clock};
+use replicator::protocol::{Message, PreambleReply};
+use replicator::types::slab::{Key, Slab};
+use replicator::types::{Instant, NodeId, PathFault, SessionId};
 
-use super::api::{ShardEvent, ShardHandle};
-use super::link::{Arrived, Link, LinkPhase, Receive};
-use super::link_end::{LinkEnd, close_words, refusal_words};
-use super::nbd::ACCEPT_PAUSE;
-use super::secure_link::Opened;
-use super::tcp::peer_address;
-use super::token::Owner;
-use super::{Shard, Timer};
-use crate::daemon::net::incoming::{Call, IncomingCall};
+use super::api::ShardSetup;
+use super::buffers::LinkBuffers;
+use super::net::HandshakeBudget;
+use super::reactor::{LinkOp, LinkTimer, Reactor};
+use super::resources::{Resource, Resources};
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::net::udp::{address_of_path, source_for};
-use crate::dialer::{Attempt, Dialer};
+use crate::dialer::Dialer;
+use link::{Arrived, Incoming, Link, LinkPhase, Partial, Receive};
+use link_end::{LinkEnd, close_words};
+use peering::{PathStatus, Peering, Peerings};
+use tls::{Opened, TELL_INTERVAL};
 
-/// Time for the preamble of a connection that does not come from one of the peer's addresses.
-pub(super) const SET_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time for TLS and the preambles between the two nodes. A slow host needs seconds for the handshakes of its resources,
-/// and another path would be no faster.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A probe is a preamble for this resource, which no node has, so that every version answers with a refusal.
-const PROBED_RESOURCE: ResourceId = ResourceId(0);
-/// Bytes of a probe: its first segment is as large as the path's MTU allows, jumbo frames included.
-const PROBE_LEN: usize = 10 << 10;
 /// Time to send what is queued when this side closes a link.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Most connections whose preamble has not arrived yet; the oldest is dropped for a new one. The peer has one per
-/// resource.
-const UNKNOWN_LINKS_MAX: usize = 64;
 
-/// A listening TCP socket.
-pub(super) struct Listener {
-    socket: Socket,
+/// All connections of a shard to the peer.
+pub(super) struct PeerLinks {
+    setup: Rc<ShardSetup>,
+    links: Slab<Link>,
+    peerings: Peerings,
+    listeners: Vec<Socket>,
+    buffers: LinkBuffers,
+    /// Links with something to send at the end of this turn.
+    dirty: Vec<Key>,
+    /// Links that wait for free buffer memory.
+    starved: Vec<Key>,
+    /// Resources whose session has ended, until [`Self::next_ended_session`].
+    ended: Vec<Key>,
+    /// Last value read from [`ShardSetup::silent_paths`].
+    silent_paths: u8,
+    /// For the TLS handshakes of links from the peer's addresses.
+    peer_budget: HandshakeBudget,
+    /// For those from all other addresses.
+    stranger_budget: HandshakeBudget,
+    /// Number of writes sent to the peer in this turn.
+    fresh_writes: usize,
 }
 
-impl Shard {
-    pub(super) fn listen_for_links(&mut self, listeners: Vec<TcpListener>) -> io::Result<()> {
-        for (index, listener) in (0..).zip(listeners) {
-            let socket = self.backend.adopt(OwnedFd::from(listener))?;
-            self.link_listeners.push(Listener { socket });
-            self.arm_link_accept(index);
+/// A link that the peer dialled, on its way to the shard that has its resource.
+pub(super) struct LinkHandover(Box<Link>);
+
+impl PeerLinks {
+    /// Begins to accept connections on `listeners`.
+    pub(super) fn new(
+        io: &mut Reactor,
+        setup: Rc<ShardSetup>,
+        listeners: Vec<TcpListener>,
+        buffers: LinkBuffers,
+    ) -> io::Result<Self> {
+        let adopted = listeners.into_iter().map(|it| io.adopt(OwnedFd::from(it)));
+        let links = Self {
+            setup,
+            links: Slab::default(),
+            peerings: Peerings::default(),
+            listeners: adopted.collect::<Result<_, _>>()?,
+            buffers,
+            dirty: Vec::new(),
+            starved: Vec::new(),
+            ended: Vec::new(),
+            silent_paths: 0,
+            peer_budget: HandshakeBudget::new(io.now()),
+            stranger_budget: HandshakeBudget::new(io.now()),
+            fresh_writes: 0,
+        };
+        for (index, _) in (0..).zip(&links.listeners) {
+            links.arm_link_accept(io, index);
         }
-        Ok(())
+        Ok(links)
     }
 
-    pub(super) fn arm_link_accept(&mut self, index: u32) {
-        if let Some(listener) = self.link_listeners.get(index as usize) {
-            let accept = Op::Accept {
-                listener: listener.socket.clone(),
-            };
-            self.backend
-                .submit(Owner::LinkAccept { listener: index }.token(), accept);
+    /// Adds a resource, as yet without a link.
+    pub(super) fn add(&mut self, now: Instant, key: Key) {
+        let mut dialer = Dialer::new(self.setup.peer_addresses.len(), now);
+        dialer.note_heard(self.silent_addresses(), now);
+        // Node B dials, node A listens: one connection is enough, and two would race.
+        self.peerings
+            .add(key, Peering::new(dialer, self.setup.node == NodeId::B));
+    }
+
+    /// Closes the links of a resource that is being removed.
+    pub(super) fn remove(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
+        let Some(peering) = self.peerings.remove(key) else {
+            return;
+        };
+        for link in [peering.link, peering.attempt].into_iter().flatten() {
+            self.close_link(io, resources, link);
         }
     }
 
-    pub(super) fn on_link_accepted(&mut self, index: u32, completion: Completion) {
-        match completion.result {
-            Ok(Done::Accepted(socket)) => self.begin_incoming(socket, index),
-            Ok(Done::Count(_)) | Err(Errno::ECONNABORTED) => {}
-            // Out of descriptors or memory, probably not for long, and the peer dials again. Accepting at once
-            // could fail in a tight loop.
-            Err(errno) => {
-                tracing::warn!(%errno, "accepting a connection of the peer");
-                let timer = Timer::LinkAccept { listener: index };
-                self.timers.insert((self.now.plus(ACCEPT_PAUSE), timer));
-                return;
+    pub(super) fn on_completion(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        op: LinkOp,
+        completion: Completion,
+    ) {
+        match op {
+            LinkOp::Accept { listener } => {
+                self.on_link_accepted(io, resources, listener, completion)
             }
-        }
-        self.arm_link_accept(index);
-    }
-
-    fn begin_incoming(&mut self, socket: Socket, listener: u32) {
-        if self.setup.isolation.holds(clock::now()) {
-            return socket.shutdown();
-        }
-        let unknown = self
-            .links
-            .keys_where(|link| link.phase == LinkPhase::AwaitPreamble);
-        // Connections from the peer's addresses are dropped last; among the others, the oldest first.
-        let rank = |key: &Key| self.links.get(*key).map(|link| (link.of_peer, link.born));
-        if unknown.len() >= UNKNOWN_LINKS_MAX
-            && let Some(oldest) = unknown.into_iter().min_by_key(rank)
-        {
-            self.drop_link(oldest);
-        }
-        send_at_once(&socket);
-        let from = peer_address(&socket).map(|it| it.ip());
-        let of_peer = from.is_some_and(|ip| {
-            let mut all = self.setup.peer_addresses.iter();
-            all.any(|address| address.ip().to_canonical() == ip)
-        });
-        let born = self.next_born();
-        let mut link = Link::new(
-            socket,
-            None,
-            LinkPhase::AwaitPreamble,
-            born,
-            &self.link_pool,
-        );
-        link.of_peer = of_peer;
-        link.path = listener as usize;
-        let key = self.links.insert(link);
-        let limit = match of_peer {
-            true => HANDSHAKE_TIMEOUT,
-            false => SET_UP_TIMEOUT,
-        };
-        self.limit_link(key, limit);
-        self.pump_link(key);
-    }
-
-    /// Drops a link after `limit`, unless it carries a session by then. This replaces any earlier limit.
-    pub(super) fn limit_link(&mut self, key: Key, limit: Duration) {
-        if let Some(link) = self.links.get_mut(key) {
-            link.deadline = self.now.plus(limit);
-            self.timers.insert((link.deadline, Timer::Link(key)));
+            LinkOp::Connect(key) => self.on_link_connected(io, resources, key, &completion),
+            LinkOp::Recv(key) => self.on_link_received(io, resources, key, completion),
+            LinkOp::Send(key) => self.on_link_sent(io, resources, key, completion),
         }
     }
 
-    /// Dials the peer for a resource, by the next path to try. An existing connection stays until the new one is
-    /// established and replaces it.
-    pub(super) fn dial(&mut self, resource_key: Key) {
-        let Some(resource) = self.resources.get_mut(resource_key) else {
-            return;
-        };
-        let Some(attempt) = resource.due_dial(self.now) else {
-            return;
-        };
-        let (path, dialer) = (attempt.path(), &mut resource.dial.dialer);
-        let limit = dialer.connect_timeout();
-        let Some(&address) = self.setup.peer_addresses.get(path) else {
-            return;
-        };
-        if self.setup.isolation.holds(self.now) {
-            dialer.note_failure(path, PathFault::NoConnection, self.now);
-            return;
+    pub(super) fn on_timer(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        timer: LinkTimer,
+    ) {
+        match timer {
+            LinkTimer::Deadline(key) => self.on_link_timer(io, resources, key),
+            LinkTimer::Handshake { link, .. } => self.pump_link(io, resources, link),
+            LinkTimer::Accept { listener } => self.arm_link_accept(io, listener),
         }
-        let socket = match fresh_socket(address).and_then(|fd| self.backend.adopt(fd)) {
-            Ok(socket) => socket,
-            Err(errno) => {
-                tracing::warn!(%errno, "cannot create a socket for the connection to the peer");
-                dialer.note_failure(path, PathFault::NoConnection, self.now);
-                return;
-            }
-        };
-        send_at_once(&socket);
-        let session = session_id(self.setup.incarnation, self.group.next_session_nr());
-        let phase = LinkPhase::AwaitReply { session };
-        self.connections += 1;
-        let born = self.connections;
-        let pool = &self.link_pool;
-        let mut link = Link::new(socket.clone(), Some(resource_key), phase, born, pool);
-        link.path = path;
-        link.is_probe = matches!(attempt, Attempt::Probe(_));
-        let key = self.links.insert(link);
-        let address = Box::new(SockaddrStorage::from(address));
-        let connect = Op::Connect { socket, address };
-        let operation = self
-            .backend
-            .submit(Owner::LinkConnect(key).token(), connect);
-        if let Some(link) = self.links.get_mut(key) {
-            link.phase = LinkPhase::Connecting { operation, session };
-        }
-        resource.dial.attempt = Some(key);
-        self.limit_link(key, limit);
     }
 
-    pub(super) fn on_link_connected(&mut self, key: Key, completion: &Completion) {
-        let Some(link) = self.links.get_mut(key) else {
-            return;
-        };
-        let LinkPhase::Connecting { session, .. } = link.phase else {
-            return;
-        };
-        if let Err(errno) = completion.count() {
-            tracing::debug!(%errno, "the peer cannot be reached");
-            self.drop_link(key);
-            return;
+    /// Lets a resource's dialer know that its view has changed.
+    pub(super) fn note_view(&mut self, resources: &mut Resources, key: Key, now: Instant) {
+        if let Some(peering) = self.peerings.get_mut(resources, key) {
+            peering.dialer.note_view(now);
         }
-        let is_probe = link.is_probe;
-        self.limit_link(key, HANDSHAKE_TIMEOUT);
-        match self.secure_opening() {
-            _ if is_probe => self.send_probe(key, session),
-            None => self.introduce(key, session),
-            Some(opening) => {
-                if let Some(link) = self.links.get_mut(key) {
-                    link.phase = LinkPhase::AwaitTls { session };
-                    link.push_bytes(&opening);
-                }
-                self.note_dirty_link(key);
-            }
-        }
-        self.pump_link(key);
     }
 
-    /// Sends a preamble in a large packet: the peer answers only if that arrives.
-    fn send_probe(&mut self, key: Key, session: SessionId) {
-        let preamble = Preamble {
-            versions: VersionRange::OURS,
-            cluster: self.setup.cluster,
-            resource: PROBED_RESOURCE,
-            from: self.setup.node,
-            session,
-        };
-        let mut probe = preamble.encode().to_vec();
-        probe.resize(PROBE_LEN, 0);
-        if let Some(link) = self.links.get_mut(key) {
-            link.phase = LinkPhase::AwaitReply { session };
-            link.push_bytes(&probe);
-        }
-        self.note_dirty_link(key);
+    /// When the peer is dialled next for a resource.
+    pub(super) fn dial_at(&self, key: Key, resource: &Resource) -> Option<Instant> {
+        self.peerings
+            .get(key)?
+            .next_dial(resource)
+            .map(|(at, _)| at)
     }
 
-    pub(super) fn on_link_received(&mut self, key: Key, completion: Completion) {
+    /// A resource whose session has ended since the last call: forwarded clients depend on it.
+    pub(super) fn next_ended_session(&mut self) -> Option<Key> {
+        self.ended.pop()
+    }
+
+    /// Number of writes that were sent to the peer since the last call.
+    pub(super) fn take_fresh_writes(&mut self) -> usize {
+        std::mem::take(&mut self.fresh_writes)
+    }
+
+    /// What a snapshot shows of a resource's paths.
+    pub(super) fn status(&self, key: Key, now: Instant) -> Option<PathStatus> {
+        Some(self.peerings.get(key)?.status(now))
+    }
+
+    /// Which of the peer's addresses the data of a resource go to.
+    pub(super) fn data_path(&self, key: Key) -> usize {
+        let link = self.peerings.get(key).and_then(|it| it.link);
+        let path = link.and_then(|key| self.links.get(key));
+        let path = path.map_or(0, |link| link.path);
+        let own = &self.setup.caller.own;
+        address_of_path(self.setup.node, own, &self.setup.peer_addresses, path)
+    }
+
+    fn on_link_received(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        completion: Completion,
+    ) {
         let count = completion.count();
         let Op::Recv { buf, start, .. } = completion.op else {
             return;
@@ -239,25 +200,22 @@ impl Shard {
         };
         link.end_receive(buf, start, count.unwrap_or(0));
         if count.is_ok_and(|count| count > 0) {
-            link.heard_at = self.now;
+            link.heard_at = io.now();
         }
-        let (resource, path) = (link.resource, link.path);
-        if let (Ok(count), Some(resource)) = (count, resource)
-            && let Some(resource) = self.resources.get_mut(resource)
-        {
-            resource.path_traffic(path).received += count as u64;
+        if let Some(traffic) = self.peerings.traffic_of(link) {
+            traffic.received += count.unwrap_or(0) as u64;
         }
         match count {
-            Ok(0) => self.lose_link(key, LinkEnd::Closed),
-            Ok(_) => self.pump_link(key),
-            Err(errno) => self.lose_link(key, LinkEnd::of_error(errno)),
+            Ok(0) => self.lose_link(io, resources, key, LinkEnd::Closed),
+            Ok(_) => self.pump_link(io, resources, key),
+            Err(errno) => self.lose_link(io, resources, key, LinkEnd::of_error(errno)),
         }
     }
 
     /// Handles every complete message received on a link, then receives more.
-    pub(super) fn pump_link(&mut self, key: Key) {
+    fn pump_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
         loop {
-            let is_full = self.links_are_full();
+            let is_full = self.buffers.are_full();
             let Some(link) = self.links.get_mut(key) else {
                 return;
             };
@@ -265,24 +223,25 @@ impl Shard {
                 return;
             }
             if is_full {
-                self.note_starved(Owner::LinkRecv(key));
+                // There are only a few links.
+                if !self.starved.contains(&key) {
+                    self.starved.push(key);
+                }
                 return;
             }
-            match link.next(&self.link_pool) {
-                Ok(Some(arrived)) => self.on_arrived(key, arrived),
-                Ok(None) => match self.open_link(key) {
+            match link.next(self.buffers.pool()) {
+                Ok(Some(arrived)) => self.on_arrived(io, resources, key, arrived),
+                Ok(None) => match self.open_link(io, resources, key) {
                     Opened::More => {}
                     Opened::All => break,
                     Opened::Wait => return,
                 },
                 Err(error) => {
                     tracing::warn!(%error, "the peer sent an invalid frame");
-                    let path = link.path;
-                    if let Some(resource) = link.resource.and_then(|it| self.resources.get_mut(it))
-                    {
-                        resource.path_traffic(path).invalid_frames += 1;
+                    if let Some(traffic) = self.peerings.traffic_of(link) {
+                        traffic.invalid_frames += 1;
                     }
-                    self.lose_link(key, LinkEnd::Damaged);
+                    self.lose_link(io, resources, key, LinkEnd::Damaged);
                     return;
                 }
             }
@@ -304,39 +263,35 @@ impl Shard {
                 end,
                 fill,
             };
-            self.backend.submit(Owner::LinkRecv(key).token(), receive);
+            io.submit(LinkOp::Recv(key), receive);
         }
     }
 
-    fn on_arrived(&mut self, key: Key, arrived: Arrived) {
+    pub(super) fn has_starved(&self) -> bool {
+        !self.starved.is_empty()
+    }
+
+    /// Retries the links that waited for buffers.
+    pub(super) fn retry_starved(&mut self, io: &mut Reactor, resources: &mut Resources) {
+        for key in std::mem::take(&mut self.starved) {
+            self.pump_link(io, resources, key);
+        }
+    }
+
+    fn on_arrived(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        arrived: Arrived,
+    ) {
         match arrived {
-            Arrived::Preamble(bytes) => match Opening::parse(&bytes) {
-                Ok(Opening::Link(preamble)) => {
-                    if !self.begin_link_departure(key, &preamble) {
-                        self.answer_preamble(key, &preamble);
-                    }
-                }
-                Ok(Opening::Relay(preamble)) => self.hand_call_over(key, Call::Relay(preamble)),
-                Ok(Opening::Forward(preamble)) => {
-                    self.hand_call_over(key, Call::Forward(preamble));
-                }
-                Ok(Opening::Secure(opening)) if opening.purpose == Purpose::Link => {
-                    self.on_secure_opening(key, &opening);
-                }
-                Ok(Opening::Secure(opening)) => self.hand_call_over(key, Call::Secure(opening)),
-                Err(error) => {
-                    static TOLD: LogRateLimiter = LogRateLimiter::new();
-                    if TOLD.may_log_unknown_caller() {
-                        tracing::warn!(%error, "a connection to the data port does not come from the peer");
-                    }
-                    self.drop_link(key);
-                }
-            },
+            Arrived::Preamble(bytes) => self.on_opening(io, resources, key, &bytes),
             Arrived::Reply(bytes) => match PreambleReply::parse(&bytes) {
-                Ok(reply) => self.on_reply(key, reply),
+                Ok(reply) => self.on_reply(io, resources, key, reply),
                 Err(error) => {
                     tracing::warn!(%error, "another program uses the peer's address");
-                    self.drop_link(key);
+                    self.drop_link(io, resources, key);
                 }
             },
             Arrived::Frame(session, message) => {
@@ -346,231 +301,199 @@ impl Shard {
                 // R21: a frame of another session than its connection's is late or foreign.
                 if link.session() != Some(session) {
                     tracing::warn!(session = session.0, "frame of another session");
-                    self.lose_link(key, LinkEnd::Damaged);
+                    self.lose_link(io, resources, key, LinkEnd::Damaged);
                 } else if let Some(resource) = link.resource {
-                    self.inputs
-                        .push_back((resource, Input::Received { session, message }));
+                    resources.push(resource, Input::Received { session, message });
                 }
             }
         }
     }
 
-    /// Answers the preamble of a connection that the peer dialled.
-    pub(super) fn answer_preamble(&mut self, key: Key, preamble: &Preamble) {
-        let within_tls = self.links.get(key).is_some_and(|it| it.tls.is_some());
-        let (status, resource) = self.judge(preamble, within_tls);
-        let version = preamble.versions.newest_common(VersionRange::OURS);
-        let reply = PreambleReply {
-            status,
-            version: version.unwrap_or(VersionRange::OURS.max),
-        };
+    /// Decrypts more of what was received, if this link uses TLS.
+    fn open_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) -> Opened {
         let Some(link) = self.links.get_mut(key) else {
-            return;
+            return Opened::Wait;
         };
-        link.push_bytes(&reply.encode());
-        self.note_dirty_link(key);
-        match resource {
-            Some(resource) => self.link_is_up(key, resource, preamble.session),
-            None => {
-                static TOLD: LogRateLimiter = LogRateLimiter::new();
-                if preamble.resource != PROBED_RESOURCE && TOLD.may_log_unknown_caller() {
-                    let reason = refusal_words(status);
-                    tracing::info!(reason, "the peer's connection is refused");
-                }
-                self.close_link(key);
-            }
-        }
-    }
-
-    /// Hands a connection over that carries a control request or an NBD client instead of a data link. The control
-    /// thread decides about it; this event loop only reads the preamble.
-    fn hand_call_over(&mut self, key: Key, call: Call) {
-        let Some(link) = self.links.get(key) else {
-            return;
+        let (Some(secure), Incoming::Here { buffer, start, end }) =
+            (&mut link.tls, &mut link.incoming)
+        else {
+            return Opened::All;
         };
-        // The caller must wait for an answer before it sends more: bytes received here could not be handed over.
-        if !link.is_taken() || link.tls.is_some() {
-            static TOLD: LogRateLimiter = LogRateLimiter::new();
-            if TOLD.may_log_unknown_caller() {
-                tracing::warn!("a forwarded connection did not wait for the answer");
-            }
-            return self.drop_link(key);
+        if start == end {
+            return Opened::All;
         }
-        match link.socket.as_fd().try_clone_to_owned() {
-            Ok(stream) => {
-                // No operation is in flight on the socket, so nothing more happens to it here. It is not shut down:
-                // that would end the connection for its new owner, too.
-                self.links.remove(key);
-                self.sink
-                    .tell(ShardEvent::Call(IncomingCall { stream, call }));
-            }
+        let handshaking = secure.tls.is_handshaking();
+        // CPU time is limited only for connections from outside: this side has chosen itself whom it dials.
+        let is_limited = handshaking && secure.listens;
+        let begun = clock::now();
+        // The peer's addresses have a budget of their own, which nobody else can use up.
+        let budget = match link.of_peer {
+            true => &mut self.peer_budget,
+            false => &mut self.stranger_budget,
+        };
+        if is_limited && let Some(wait_until) = budget.wait_until(begun) {
+            let born = link.born;
+            io.set_timer(wait_until, LinkTimer::Handshake { born, link: key });
+            return Opened::Wait;
+        }
+        secure.begin_round();
+        // `Link::next` has moved everything decrypted so far into an incomplete payload, so what follows belongs there.
+        let partial = link.partial.as_mut().map(Partial::missing_mut);
+        let mut missing = partial.unwrap_or_default();
+        debug_assert!(missing.is_empty() || secure.plain.is_empty());
+        let wanted = missing.len();
+        let wire = &buffer.as_ref()[*start..*end];
+        let opened = secure.tls.open_into(wire, &mut missing, &mut secure.plain);
+        let filled = wanted - missing.len();
+        if let Some(partial) = &mut link.partial {
+            partial.note_filled(filled);
+        }
+        if is_limited {
+            budget.note_step(begun, clock::now());
+        }
+        match opened {
+            Ok(taken) => *start += taken,
             Err(error) => {
-                tracing::warn!(%error, "a forwarded connection is dropped");
-                self.drop_link(key);
+                static TOLD: LogRateLimiter = LogRateLimiter::new();
+                let due = TOLD.is_due(io.now(), TELL_INTERVAL);
+                if due && handshaking {
+                    tracing::warn!(%error, "the TLS handshake with the peer failed");
+                } else if due {
+                    tracing::warn!(%error, "the TLS connection to the peer broke");
+                }
+                // All that the other end still gets is an alert.
+                *start = *end;
+                let link_queue = &mut link.queue;
+                if link_queue.is_idle() {
+                    secure.tls.seal(|bytes| link_queue.push(bytes));
+                }
+                self.end_broken_link(io, resources, key);
+                return Opened::Wait;
             }
         }
+        if secure.tls.has_ended() && secure.plain.is_empty() && filled == 0 {
+            self.lose_link(io, resources, key, LinkEnd::Closed);
+            return Opened::Wait;
+        }
+        if handshaking && !secure.tls.is_handshaking() && secure.listens {
+            let peer = self.setup.node.peer();
+            let security = self.setup.security.as_ref();
+            let shown = secure.tls.peer_certificate();
+            if !security.is_some_and(|it| it.peers(peer).is_of(shown, peer.index())) {
+                static TOLD: LogRateLimiter = LogRateLimiter::new();
+                if TOLD.is_due(io.now(), TELL_INTERVAL) {
+                    tracing::warn!("the caller has the certificate of a node other than the peer");
+                }
+                self.drop_link(io, resources, key);
+                return Opened::Wait;
+            }
+        }
+        if handshaking {
+            self.note_dirty_link(key);
+        }
+        Opened::More
     }
 
-    fn judge(&self, preamble: &Preamble, within_tls: bool) -> (PreambleStatus, Option<Key>) {
-        if preamble
-            .versions
-            .newest_common(VersionRange::OURS)
-            .is_none()
-        {
-            return (PreambleStatus::Version, None);
-        }
-        if preamble.cluster != self.setup.cluster {
-            return (PreambleStatus::Cluster, None);
-        }
-        if !self.setup.node.is_data() || preamble.from != self.setup.node.peer() {
-            return (PreambleStatus::Node, None);
-        }
-        if !within_tls && self.secure_opening().is_some() {
-            return (PreambleStatus::Tls, None);
-        }
-        let Some(&key) = self.by_id.get(&preamble.resource) else {
-            return (PreambleStatus::Resource, None);
-        };
-        match self.resources.get(key) {
-            Some(resource) if resource.wants_link() => (PreambleStatus::Accepted, Some(key)),
-            _ => (PreambleStatus::Busy, None),
-        }
-    }
-
-    fn on_reply(&mut self, key: Key, reply: PreambleReply) {
+    /// Ends a link whose stream is broken. If it carried a session, the engine learns of it; otherwise what is
+    /// queued is still sent.
+    fn end_broken_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
         let Some(link) = self.links.get(key) else {
             return;
         };
-        let (session, resource) = match (link.phase, link.resource) {
-            _ if link.is_probe => return self.end_attempt(key, |it, path, _| it.note_probed(path)),
-            (LinkPhase::AwaitTls { session }, Some(_))
-                if reply.status == PreambleStatus::Accepted =>
-            {
-                return self.begin_dialled_tls(key, session);
-            }
-            (
-                LinkPhase::AwaitTls { session } | LinkPhase::AwaitReply { session },
-                Some(resource),
-            ) => (session, resource),
-            _ => return self.drop_link(key),
-        };
-        let reason = refusal_words(reply.status);
-        match reply.status {
-            PreambleStatus::Accepted => self.link_is_up(key, resource, session),
-            PreambleStatus::Busy | PreambleStatus::Resource => {
-                tracing::debug!(reason, "the peer does not accept the connection yet");
-                self.end_attempt(key, Dialer::note_refusal);
-            }
-            PreambleStatus::Tls => {
-                tracing::warn!("the peer refuses the connection: {reason}");
-                self.drop_link(key);
-            }
-            _ => {
-                let version = reply.version;
-                tracing::warn!(version, "the peer refuses the connection: {reason}");
-                self.drop_link(key);
-            }
+        if link.session().is_some() {
+            self.lose_link(io, resources, key, LinkEnd::Damaged);
+        } else {
+            self.close_link(io, resources, key);
         }
-    }
-
-    /// Drops a connection that has been answered, and tells the dialer what that shows of its path.
-    fn end_attempt(&mut self, key: Key, note: impl FnOnce(&mut Dialer, usize, Instant)) {
-        if let Some(link) = self.links.get(key)
-            && let Some(resource) = link.resource.and_then(|it| self.resources.get_mut(it))
-            && resource.dial.attempt.take_if(|it| *it == key).is_some()
-        {
-            note(&mut resource.dial.dialer, link.path, self.now);
-        }
-        self.drop_link(key);
-    }
-
-    fn link_is_up(&mut self, key: Key, resource_key: Key, session: SessionId) {
-        let Some(resource) = self.resources.get_mut(resource_key) else {
-            return self.drop_link(key);
-        };
-        let old = resource.link.replace(key);
-        if let Some(link) = self.links.get_mut(key) {
-            link.phase = LinkPhase::Up { session };
-            link.resource = Some(resource_key);
-            resource.begin_path(link.path, self.now);
-        }
-        // The peer dials again if it lost the old link and this side has not noticed yet, or for a better path.
-        if let Some(old) = old.filter(|&old| old != key) {
-            self.lose_link(old, LinkEnd::Replaced);
-        }
-        self.inputs
-            .push_back((resource_key, Input::LinkUp { session }));
     }
 
     /// Queues a message, if its session is still the connected one.
-    pub(super) fn send_message(&mut self, key: Key, session: SessionId, message: &Message) {
-        let Some(resource) = self.resources.get(key) else {
+    pub(super) fn send_message(
+        &mut self,
+        resources: &Resources,
+        key: Key,
+        session: SessionId,
+        message: &Message,
+    ) {
+        let Some(resource) = resources.get(key) else {
             return;
         };
-        let view = resource.view();
-        let Some(link_key) = resource.link else {
+        // The newest view that the engine knew at the last publication.
+        let view = resource.published().view;
+        let Some(link_key) = self.peerings.get(key).and_then(|it| it.link) else {
             return;
         };
         let Some(link) = self.links.get_mut(link_key) else {
             return;
         };
         if link.session() == Some(session) && !link.closing {
-            self.fresh_mirrored_writes += usize::from(matches!(message, Message::Data { .. }));
+            self.fresh_writes += usize::from(matches!(message, Message::Data { .. }));
             link.push(session, view, message);
             self.note_dirty_link(link_key);
         }
     }
 
     /// Closes a session for its engine; messages queued before are still sent.
-    pub(super) fn close_session(&mut self, key: Key, session: SessionId, reason: CloseReason) {
+    pub(super) fn close_session(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        session: SessionId,
+        reason: CloseReason,
+    ) {
         let of_session =
             |link: &Link| link.resource == Some(key) && link.session() == Some(session);
         for link in self.links.keys_where(of_session) {
             if reason == CloseReason::Timeout {
-                self.abort_link(link, LinkEnd::Stalled);
+                self.abort_link(io, resources, link, LinkEnd::Stalled);
             } else {
-                self.log_link_end(link, &close_words(reason), false);
-                self.close_link(link);
+                self.log_link_end(resources, link, &close_words(reason), false);
+                self.close_link(io, resources, link);
             }
             // A peer that is cut off does not notice this end, so it cannot be left to it.
-            self.drop_forwards_at_link_end(key);
+            self.ended.push(key);
         }
     }
 
     /// Closes a link after sending what is queued. Its resource has no link from here on.
-    pub(super) fn close_link(&mut self, key: Key) {
-        self.forget_link(key, None);
+    fn close_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
+        self.forget_link(io, resources, key, None);
         let Some(link) = self.links.get_mut(key) else {
             return;
         };
         if matches!(link.phase, LinkPhase::Connecting { .. }) {
-            return self.drop_link(key);
+            return self.drop_link(io, resources, key);
         }
         link.closing = true;
-        self.limit_link(key, CLOSE_TIMEOUT);
+        self.limit_link(io, key, CLOSE_TIMEOUT);
         self.note_dirty_link(key);
     }
 
     /// Drops a link whose stream has ended. If it carried a session, the engine learns that it is down.
-    pub(super) fn lose_link(&mut self, key: Key, end: LinkEnd) {
+    fn lose_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key, end: LinkEnd) {
         let link = self.links.get(key).filter(|link| !link.closing);
         let carried = link.and_then(|it| Some((it.session()?, it.resource?, it.heard_at)));
         let Some((session, resource, heard_at)) = carried else {
-            return self.drop_link(key);
+            return self.drop_link(io, resources, key);
         };
-        self.inputs
-            .push_back((resource, Input::LinkDown { session }));
-        self.drop_forwards_at_link_end(resource);
-        let timeout = self.resources.get(resource).map(|it| it.setup.peer_timeout);
-        let silence = self.now.since(heard_at);
-        self.abort_link(key, timeout.map_or(end, |it| end.after(silence, it)));
+        resources.push(resource, Input::LinkDown { session });
+        self.ended.push(resource);
+        let timeout = resources.get(resource).map(|it| it.setup().peer_timeout);
+        let silence = io.now().since(heard_at);
+        self.abort_link(
+            io,
+            resources,
+            key,
+            timeout.map_or(end, |it| end.after(silence, it)),
+        );
     }
 
     /// Drops the link of a session that is over. If its path may be at fault, the peer gets a reset: an orderly end
     /// would queue behind the data that are stuck, and the peer must try another path before it is removed.
-    fn abort_link(&mut self, key: Key, end: LinkEnd) {
+    fn abort_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key, end: LinkEnd) {
         let fault = end.fault();
-        self.log_link_end(key, &end, fault.is_some());
+        self.log_link_end(resources, key, &end, fault.is_some());
         if let Some(link) = self.links.get(key).filter(|_| fault.is_some()) {
             let at_once = nix::libc::linger {
                 l_onoff: 1,
@@ -580,31 +503,31 @@ impl Shard {
                 tracing::debug!(%errno, "SO_LINGER");
             }
         }
-        self.forget_link(key, fault);
-        self.drop_link(key);
+        self.forget_link(io, resources, key, fault);
+        self.drop_link(io, resources, key);
     }
 
-    fn log_link_end(&self, key: Key, reason: &dyn Display, is_fault: bool) {
+    fn log_link_end(&self, resources: &Resources, key: Key, reason: &dyn Display, is_fault: bool) {
         let Some(link) = self.links.get(key) else {
             return;
         };
-        let Some(resource) = link.resource.and_then(|it| self.resources.get(it)) else {
+        let Some(resource) = link.resource.and_then(|it| resources.get(it)) else {
             return;
         };
         let (own, theirs) = (&self.setup.caller.own, &self.setup.peer_addresses);
         let path = theirs.get(address_of_path(self.setup.node, own, theirs, link.path));
-        let (resource, path) = (&resource.setup.name, path.map(tracing::field::display));
+        let (resource, path) = (&resource.setup().name, path.map(tracing::field::display));
         match is_fault {
             true => tracing::warn!(%resource, path, "the connection to the peer is lost: {reason}"),
             false => tracing::info!(%resource, path, "the connection to the peer ends: {reason}"),
         }
     }
 
-    pub(super) fn drop_link(&mut self, key: Key) {
-        self.forget_link(key, None);
+    fn drop_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
+        self.forget_link(io, resources, key, None);
         if let Some(link) = self.links.remove(key) {
             if let LinkPhase::Connecting { operation, .. } = link.phase {
-                self.backend.cancel(operation);
+                io.cancel(operation);
             }
             link.socket.shutdown();
         }
@@ -612,68 +535,71 @@ impl Shard {
 
     /// Takes a link away from its resource; the dialling side tries again later. `fault`: what a session that it
     /// carried has shown of its path.
-    fn forget_link(&mut self, key: Key, fault: Option<PathFault>) {
+    fn forget_link(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        fault: Option<PathFault>,
+    ) {
         let Some(link) = self.links.get(key) else {
             return;
         };
-        let resource = link.resource.and_then(|key| self.resources.get_mut(key));
-        let Some(resource) = resource else {
+        let Some(peering) = link
+            .resource
+            .and_then(|key| self.peerings.get_mut(resources, key))
+        else {
             return;
         };
-        if resource.link.take_if(|link| *link == key).is_some() {
-            resource.dial.dialer.note_lost(fault, self.now);
+        if peering.link.take_if(|link| *link == key).is_some() {
+            peering.dialer.note_lost(fault, io.now());
             // Guests may be waiting now, and a probe that hangs would hold up the next connection.
             let is_probe = |key: &mut Key| self.links.get(*key).is_some_and(|it| it.is_probe);
-            if let Some(probe) = resource.dial.attempt.take_if(is_probe) {
-                self.drop_link(probe);
+            if let Some(probe) = peering.attempt.take_if(is_probe) {
+                self.drop_link(io, resources, probe);
             }
-        } else if resource.dial.attempt.take_if(|it| *it == key).is_some() {
+        } else if peering.attempt.take_if(|it| *it == key).is_some() {
             let fault = match link.phase {
                 LinkPhase::AwaitReply { .. } if link.is_probe => PathFault::LargePacketsLost,
                 _ => PathFault::NoConnection,
             };
-            resource
-                .dial
-                .dialer
-                .note_failure(link.path, fault, self.now);
+            peering.dialer.note_failure(link.path, fault, io.now());
         }
     }
 
     /// Drops links on paths where the peer has fallen silent while its beacons still arrive by another path: what
     /// is sent there is lost, and there is no need to wait for a timeout.
-    pub(super) fn look_at_paths(&mut self) {
+    pub(super) fn poll_paths(&mut self, io: &mut Reactor, resources: &mut Resources) {
         let heard = self.setup.silent_paths.load(Ordering::Acquire);
         if heard == self.silent_paths {
             return;
         }
         self.silent_paths = heard;
         let silent = self.silent_addresses();
-        for key in self.resources.keys_where(|_| true) {
-            if let Some(resource) = self.resources.get_mut(key) {
-                resource.dial.dialer.note_heard(silent, self.now);
+        for key in resources.keys_where(|_| true) {
+            if let Some(peering) = self.peerings.get_mut(resources, key) {
+                peering.dialer.note_heard(silent, io.now());
             }
         }
         let is_cut = |link: &Link| link.session().is_some() && silent >> link.path & 1 == 1;
         for key in self.links.keys_where(is_cut) {
-            self.lose_link(key, LinkEnd::Silent);
+            self.lose_link(io, resources, key, LinkEnd::Silent);
         }
-        self.work();
     }
 
     /// Drops all links while a drill isolates this node, so that it looks dead to the peer.
-    pub(super) fn look_at_isolation(&mut self) {
-        if !self.setup.isolation.holds(self.now) {
+    pub(super) fn poll_isolation(&mut self, io: &mut Reactor, resources: &mut Resources) {
+        if !self.setup.isolation.holds(io.now()) {
             return;
         }
         for key in self.links.keys_where(|_| true) {
-            self.lose_link(key, LinkEnd::Drill);
+            self.lose_link(io, resources, key, LinkEnd::Drill);
         }
-        self.work();
     }
 
     /// Bit n: the path that links call n is silent. Links of the dialling node count the peer's addresses, beacons
     /// count this node's own.
-    pub(super) fn silent_addresses(&self) -> u8 {
+    fn silent_addresses(&self) -> u8 {
         if self.setup.node != NodeId::B {
             return self.silent_paths;
         }
@@ -685,23 +611,31 @@ impl Shard {
         })
     }
 
-    /// Which of the peer's addresses the data of a resource go to.
-    pub(super) fn data_path(&self, key: Key) -> usize {
-        let link = self.resources.get(key).and_then(|it| it.link);
-        let path = link.and_then(|key| self.links.get(key));
-        let path = path.map_or(0, |link| link.path);
-        let own = &self.setup.caller.own;
-        address_of_path(self.setup.node, own, &self.setup.peer_addresses, path)
-    }
-
-    pub(super) fn note_dirty_link(&mut self, key: Key) {
-        if let Some(link) = self.links.get_mut(key).filter(|link| !link.dirty) {
-            link.dirty = true;
-            self.dirty_links.push(key);
+    /// Drops a link after `limit`, unless it carries a session by then. This replaces any earlier limit.
+    fn limit_link(&mut self, io: &mut Reactor, key: Key, limit: Duration) {
+        if let Some(link) = self.links.get_mut(key) {
+            link.deadline = io.now().plus(limit);
+            io.set_timer(link.deadline, LinkTimer::Deadline(key));
         }
     }
 
-    pub(super) fn flush_link(&mut self, key: Key) {
+    fn note_dirty_link(&mut self, key: Key) {
+        if let Some(link) = self.links.get_mut(key).filter(|link| !link.dirty) {
+            link.dirty = true;
+            self.dirty.push(key);
+        }
+    }
+
+    /// Sends everything queued, one send for each link.
+    pub(super) fn flush(&mut self, io: &mut Reactor, resources: &mut Resources) {
+        let count = self.dirty.len();
+        for nr in 0..count {
+            self.flush_link(io, resources, self.dirty[nr]);
+        }
+        self.dirty.drain(..count);
+    }
+
+    fn flush_link(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
         let Some(link) = self.links.get_mut(key) else {
             return;
         };
@@ -712,8 +646,8 @@ impl Shard {
             secure.tls.seal(|bytes| link.queue.push(bytes));
             if secure.tls.has_crashed() {
                 // The engine learns of it in the next turn.
-                self.queue.wake();
-                return self.lose_link(key, LinkEnd::Damaged);
+                io.wake();
+                return self.lose_link(io, resources, key, LinkEnd::Damaged);
             }
         }
         if let Some(batch) = link.queue.begin_send() {
@@ -721,13 +655,19 @@ impl Shard {
                 socket: link.socket.clone(),
                 batch,
             };
-            self.backend.submit(Owner::LinkSend(key).token(), send);
+            io.submit(LinkOp::Send(key), send);
         } else if link.closing && link.queue.is_idle() {
-            self.drop_link(key);
+            self.drop_link(io, resources, key);
         }
     }
 
-    pub(super) fn on_link_sent(&mut self, key: Key, completion: Completion) {
+    fn on_link_sent(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        completion: Completion,
+    ) {
         let count = completion.count();
         let Op::Send { batch, .. } = completion.op else {
             return;
@@ -737,63 +677,55 @@ impl Shard {
         };
         let len = batch.len();
         link.queue.end_send(batch);
-        let (resource, path, leaves) = (link.resource, link.path, link.departure.is_some());
-        if let Some(resource) = resource.and_then(|key| self.resources.get_mut(key)) {
-            resource.path_traffic(path).sent += count.unwrap_or(0) as u64;
+        let leaves = link.departure.is_some();
+        if let Some(traffic) = self.peerings.traffic_of(link) {
+            traffic.sent += count.unwrap_or(0) as u64;
         }
         if count == Ok(len) {
             self.note_dirty_link(key);
             if leaves {
-                self.hand_link_over(key);
+                self.hand_link_over(io, key);
             }
         } else {
             self.lose_link(
+                io,
+                resources,
                 key,
                 count.map_or_else(LinkEnd::of_error, |_| LinkEnd::Closed),
             );
         }
     }
 
-    pub(super) fn on_link_timer(&mut self, key: Key) {
+    fn on_link_timer(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
         let Some(link) = self.links.get(key) else {
             return;
         };
-        if link.deadline <= self.now && (link.closing || link.session().is_none()) {
-            self.drop_link(key);
+        if link.deadline <= io.now() && (link.closing || link.session().is_none()) {
+            self.drop_link(io, resources, key);
         }
     }
-}
 
-/// An id that this node never uses for another session: the high half is random for each process, the low half
-/// counts.
-fn session_id(incarnation: u128, nr: u32) -> SessionId {
-    let [a, b, c, d, ..] = incarnation.to_le_bytes();
-    SessionId(u64::from(u32::from_le_bytes([a, b, c, d])) << 32 | u64::from(nr))
-}
-
-fn fresh_socket(address: SocketAddr) -> Result<OwnedFd, Errno> {
-    let family = if address.is_ipv4() {
-        AddressFamily::Inet
-    } else {
-        AddressFamily::Inet6
-    };
-    socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)
-}
-
-/// Turns Nagle's algorithm off: frames are batched for a whole turn already.
-pub(super) fn send_at_once(socket: &Socket) {
-    if let Err(errno) = setsockopt(socket, sockopt::TcpNoDelay, &true) {
-        tracing::debug!(%errno, "TCP_NODELAY");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn two_processes_and_two_sessions_of_one_have_different_ids() {
-        assert_ne!(session_id(1, 1), session_id(1, 2));
-        assert_ne!(session_id(1, 1), session_id(2, 1));
+    pub(super) fn check_invariants(&self, resources: &Resources) {
+        assert!(
+            self.ended.is_empty(),
+            "forwarded clients have outlived their session"
+        );
+        for (key, link) in self.links.iter() {
+            assert_eq!(link.dirty, self.dirty.contains(&key));
+            let peering = link.resource.and_then(|it| self.peerings.get(it));
+            let is_current = peering.is_some_and(|it| it.link == Some(key));
+            assert_eq!(is_current, link.session().is_some() && !link.closing);
+        }
+        for (key, _) in resources.iter() {
+            let peering = self.peerings.get(key);
+            assert_eq!(peering.is_some(), resources.live(key).is_some());
+            for link in peering
+                .into_iter()
+                .flat_map(|it| [it.link, it.attempt])
+                .flatten()
+            {
+                assert_eq!(self.links.get(link).and_then(|it| it.resource), Some(key));
+            }
+        }
     }
 }

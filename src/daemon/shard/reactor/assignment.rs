@@ -1,7 +1,7 @@
 //! Which shard has which resource.
 //!
 //! Invariant: a resource stays on one shard from before it is added until nothing of it is left there, so that its
-//! commands arrive in order. It also stays while the shard keeps its socket (see [`super::idle_sockets`]), since only
+//! commands arrive in order. It also stays while the shard keeps its socket (see `nbd/listeners.rs`), since only
 //! that shard knows of the clients that wait in it.
 
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use replicator::io::Waker;
 
-use super::api::{SHARD_COMMANDS_MAX, ShardCommand, ShardHandle};
+use crate::daemon::shard::api::{SHARD_COMMANDS_MAX, ShardCommand, ShardHandle};
 
 /// The shard's bounded command queue and its wake-up.
 #[derive(Debug)]

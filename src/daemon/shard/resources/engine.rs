@@ -3,7 +3,7 @@
 use replicator::engine::{Engine, EngineConfig, HeldReason, Input, MarkRun, Outbox, Snapshot};
 use replicator::types::{BlockCount, BlockRange, Instant, Role, VolumeRow};
 
-use super::api::{ResourceSetup, ShardSetup};
+use crate::daemon::shard::api::{ResourceSetup, ShardSetup};
 
 /// The state machine of one resource, as the shard drives it.
 pub trait ReplicationEngine {
@@ -123,7 +123,7 @@ pub fn engines() -> EngineFactory {
     Box::new(|shard, resource| Box::new(Engine::new(config(shard, resource))))
 }
 
-pub(super) fn config(shard: &ShardSetup, resource: &ResourceSetup) -> EngineConfig {
+pub(crate) fn config(shard: &ShardSetup, resource: &ResourceSetup) -> EngineConfig {
     EngineConfig {
         node: shard.node,
         resource: resource.resource,

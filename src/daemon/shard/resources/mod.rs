@@ -1,80 +1,219 @@
-//! The resources of a shard, and which of them may have changed.
+//! The resources of a shard with their engines, the inputs that wait for those, and which resources may have changed.
 //!
 //! A turn handles only those and the ones with a deadline that has come, so its cost does not grow with the number
-//! of guests on the host.
+//! of guests on the host. The other parts keep what they have for a resource in tables of their own, by its key.
 //!
 //! Invariant: the next deadline of a resource may change whenever [`Resources::get_mut`] returns it, so it counts
 //! as stirred until [`Resources::settle`] has checked it.
 
-use std::collections::BTreeSet;
-use std::ops::Deref;
+pub(super) mod engine;
+mod lease;
+mod publication;
+mod resource;
 
-use replicator::types::Instant;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+
+use replicator::engine::Input;
 use replicator::types::slab::{Key, Slab};
+use replicator::types::time::earliest;
+use replicator::types::{Instant, ResourceId};
 
-use super::resource::Resource;
+use super::api::{ResourceSetup, ShardSetup};
+use super::reactor::Place;
+pub use engine::{EngineFactory, ReplicationEngine, engines};
+pub(super) use resource::Resource;
 
 /// The resources of a shard, by key.
 pub(super) struct Resources {
-    all: Slab<Resource>,
+    setup: Rc<ShardSetup>,
+    factory: EngineFactory,
+    all: Slab<Entry>,
+    by_id: BTreeMap<ResourceId, Key>,
+    /// Inputs that engines have yet to handle in this turn.
+    inputs: VecDeque<(Key, Input)>,
     stirred: Vec<Key>,
     /// When each resource is checked next: never later than its next deadline.
     looks: BTreeSet<(Instant, Key)>,
+    /// Value of [`ShardSetup::lease_changes`] when the leases were last checked; `None`: check them in any case,
+    /// since a resource was added or activated.
+    leases_seen: Option<u64>,
 }
 
-/// What [`Resources`] keeps in each resource.
-#[derive(Debug, Default)]
-pub(super) struct Watch {
-    stirred: bool,
+struct Entry {
+    resource: Resource,
+    /// It is in [`Resources::stirred`].
+    is_stirred: bool,
+    /// Its time in [`Resources::looks`].
     look_at: Option<Instant>,
 }
 
-/// Read access, which does not have to be noted.
-impl Deref for Resources {
-    type Target = Slab<Resource>;
-
-    fn deref(&self) -> &Slab<Resource> {
-        &self.all
-    }
-}
-
 impl Resources {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(setup: Rc<ShardSetup>, factory: EngineFactory) -> Self {
         Self {
+            setup,
+            factory,
             all: Slab::default(),
+            by_id: BTreeMap::new(),
+            inputs: VecDeque::new(),
             stirred: Vec::new(),
             looks: BTreeSet::new(),
+            leases_seen: None,
         }
     }
 
-    pub(super) fn insert(&mut self, resource: Resource) -> Key {
-        let key = self.all.insert(resource);
-        self.get_mut(key);
-        key
+    /// Adds a resource with a new engine.
+    pub(super) fn add(&mut self, setup: ResourceSetup, now: Instant) -> (Key, &ResourceSetup) {
+        let (id, engine) = (setup.resource, (self.factory)(&self.setup, &setup));
+        let key = self.all.insert(Entry {
+            resource: Resource::new(setup, engine, now),
+            is_stirred: false,
+            look_at: None,
+        });
+        self.by_id.insert(id, key);
+        self.leases_seen = None;
+        let resource = self.get_mut(key).expect("it was just inserted");
+        (key, resource.setup())
     }
 
     pub(super) fn remove(&mut self, key: Key) -> Option<Resource> {
-        let resource = self.all.remove(key)?;
-        if let Some(at) = resource.watch.look_at {
+        let entry = self.all.remove(key)?;
+        if let Some(at) = entry.look_at {
             self.looks.remove(&(at, key));
         }
-        Some(resource)
+        self.by_id.remove(&entry.resource.setup().resource);
+        Some(entry.resource)
+    }
+
+    pub(super) fn key_of(&self, id: ResourceId) -> Option<Key> {
+        self.by_id.get(&id).copied()
+    }
+
+    /// Like [`Self::key_of`], unless the resource is being removed.
+    pub(super) fn live_key_of(&self, id: ResourceId) -> Option<Key> {
+        self.key_of(id).filter(|key| self.live(*key).is_some())
+    }
+
+    /// The resource of a disk operation; `None` if that belongs to an earlier one in its place.
+    pub(super) fn key_at(&self, place: Place) -> Option<Key> {
+        self.all
+            .key_at(place.index)
+            .filter(|key| Place::of(*key) == place)
+    }
+
+    pub(super) fn get(&self, key: Key) -> Option<&Resource> {
+        self.all.get(key).map(|it| &it.resource)
+    }
+
+    /// Like [`Self::get`], unless the resource is being removed.
+    pub(super) fn live(&self, key: Key) -> Option<&Resource> {
+        self.get(key).filter(|it| !it.is_removing())
     }
 
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Resource> {
-        let resource = self.all.get_mut(key)?;
-        if !std::mem::replace(&mut resource.watch.stirred, true) {
+        let entry = self.all.get_mut(key)?;
+        if !std::mem::replace(&mut entry.is_stirred, true) {
             self.stirred.push(key);
         }
-        Some(resource)
+        Some(&mut entry.resource)
     }
 
-    /// A resource for which something may be due now; returns each only once until [`Self::settle`].
+    /// Notes that another part has changed a deadline of the resource.
+    pub(super) fn stir(&mut self, key: Key) {
+        self.get_mut(key);
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (Key, &Resource)> {
+        self.all.iter().map(|(key, it)| (key, &it.resource))
+    }
+
+    pub(super) fn keys_where(&self, is_wanted: impl Fn(&Resource) -> bool) -> Vec<Key> {
+        self.all.keys_where(|it| is_wanted(&it.resource))
+    }
+
+    /// Queues an input for a resource's engine, which handles it in this turn.
+    pub(super) fn push(&mut self, key: Key, input: Input) {
+        self.inputs.push_back((key, input));
+    }
+
+    pub(super) fn has_inputs(&self) -> bool {
+        !self.inputs.is_empty()
+    }
+
+    pub(super) fn next_input(&mut self) -> Option<(Key, Input)> {
+        self.inputs.pop_front()
+    }
+
+    /// Queues leases that have changed: returned after a lapse, prolonged, or revoked (R5).
+    pub(super) fn poll_leases(&mut self) {
+        let changes = self.setup.lease_changes.load(Ordering::Acquire);
+        if self.leases_seen.replace(changes) == Some(changes) {
+            return;
+        }
+        for key in self.keys_where(|it| it.lease().has_changed()) {
+            if let Some(resource) = self.get_mut(key) {
+                let until = resource.lease_mut().take();
+                self.push(key, Input::Lease { until });
+            }
+        }
+    }
+
+    /// Has the lease of a resource that is being activated queued again: see [`Lease::repeat`].
+    pub(super) fn repeat_lease(&mut self, key: Key) {
+        if let Some(resource) = self.get_mut(key) {
+            resource.lease_mut().repeat();
+            self.leases_seen = None;
+        }
+    }
+
+    /// Takes the leases from all engines: see [`Lease::void`].
+    pub(super) fn void_leases(&mut self) {
+        for key in self.all.keys() {
+            if let Some(resource) = self.get_mut(key) {
+                resource.lease_mut().void();
+            }
+            let until = Instant::ZERO;
+            self.push(key, Input::Lease { until });
+        }
+    }
+
+    /// Makes an engine check its lease against the time. Not a tick: that would end the session of a peer whose last
+    /// messages have not been read yet.
+    pub(super) fn recheck_lease(&mut self, key: Key) {
+        if let Some(resource) = self.get(key) {
+            let until = resource.lease().in_force();
+            self.push(key, Input::Lease { until });
+        }
+    }
+
+    /// Bytes of write payloads held by `suspend-io`, of all resources of this shard.
+    pub(super) fn suspended_bytes(&self) -> usize {
+        self.iter()
+            .map(|(_, it)| it.engine().suspended_bytes())
+            .sum()
+    }
+
+    /// Like [`Self::suspended_bytes`], but 0 if this resource holds none of them.
+    pub(super) fn suspended_bytes_beside(&self, key: Key) -> usize {
+        match self.get(key).map_or(0, |it| it.engine().suspended_bytes()) {
+            0 => 0,
+            _ => self.suspended_bytes(),
+        }
+    }
+
+    /// A resource for which something may be due now; returns each only once until [`Self::settle`]. Its engine's tick
+    /// is queued if that is due.
     pub(super) fn next_due(&mut self, now: Instant) -> Option<Key> {
         let &(_, key) = self.looks.first().filter(|(at, _)| *at <= now)?;
         self.looks.pop_first();
-        if let Some(resource) = self.get_mut(key) {
-            resource.watch.look_at = None;
+        self.stir(key);
+        if let Some(entry) = self.all.get_mut(key) {
+            entry.look_at = None;
+        }
+        let tick_at = self.live(key).and_then(|it| it.engine().next_deadline());
+        if tick_at.is_some_and(|at| at <= now) {
+            self.push(key, Input::Tick);
         }
         Some(key)
     }
@@ -84,25 +223,53 @@ impl Resources {
         self.stirred.get(nr).copied()
     }
 
-    /// The earliest deadline of all resources. Called last in a turn.
-    pub(super) fn settle(&mut self) -> Option<Instant> {
+    /// The earliest deadline of all resources. Called last in a turn. `dial_at`: when the peer is dialled for a
+    /// resource.
+    pub(super) fn settle(
+        &mut self,
+        dial_at: impl Fn(Key, &Resource) -> Option<Instant>,
+    ) -> Option<Instant> {
         for key in self.stirred.drain(..) {
-            let Some(resource) = self.all.get_mut(key) else {
+            let Some(entry) = self.all.get_mut(key) else {
                 continue;
             };
-            resource.watch.stirred = false;
-            let (noted, next) = (resource.watch.look_at, resource.next_deadline());
+            entry.is_stirred = false;
+            let next = earliest(
+                entry.resource.next_deadline(),
+                dial_at(key, &entry.resource),
+            );
             // A deadline that was put off, as all are while data flow, is corrected only when the old time comes.
             if let Some(next) = next
-                && noted.is_none_or(|noted| next < noted)
+                && entry.look_at.is_none_or(|noted| next < noted)
             {
-                if let Some(noted) = noted {
+                if let Some(noted) = entry.look_at.replace(next) {
                     self.looks.remove(&(noted, key));
                 }
                 self.looks.insert((next, key));
-                resource.watch.look_at = Some(next);
             }
         }
         self.looks.first().map(|&(at, _)| at)
+    }
+
+    /// `dial_at`: as for [`Self::settle`].
+    pub(super) fn check_invariants(&self, dial_at: impl Fn(Key, &Resource) -> Option<Instant>) {
+        assert_eq!(self.by_id.len(), self.all.len());
+        let watched = self.all.iter().filter(|(_, it)| it.look_at.is_some());
+        assert_eq!(watched.count(), self.looks.len());
+        for (key, entry) in self.all.iter() {
+            assert_eq!(self.key_of(entry.resource.setup().resource), Some(key));
+            assert_eq!(entry.is_stirred, self.stirred.contains(&key));
+            assert!(
+                entry
+                    .look_at
+                    .is_none_or(|at| self.looks.contains(&(at, key)))
+            );
+            let next = earliest(
+                entry.resource.next_deadline(),
+                dial_at(key, &entry.resource),
+            );
+            let is_watched = earliest(entry.look_at, next) == entry.look_at;
+            assert!(entry.is_stirred || is_watched, "a deadline would be missed");
+        }
     }
 }

@@ -17,7 +17,7 @@ use super::rig::{Guest, NBD_CONNECTIONS_MAX, Node, RESOURCE, Register, SIZE, bac
 use crate::config::NbdAllow;
 use crate::daemon::shard::Surroundings;
 use crate::daemon::shard::api::{AttachFailure, NbdAccess, ShardCommand, ShardEvent};
-use crate::daemon::shard::guest_buffers::SUSPENDED_BYTES_MAX;
+use crate::daemon::shard::buffers::SUSPENDED_BYTES_MAX;
 use crate::test_dir::TestDir;
 
 /// Runs the test on a node that serves alone, on each backend.

@@ -11,7 +11,7 @@ use replicator::io::{
 };
 
 use crate::daemon::shard::Surroundings;
-use crate::daemon::shard::token::Owner;
+use crate::daemon::shard::reactor::{NbdOp, Owner};
 
 /// What is wrong with the data disks.
 #[derive(Debug, Default)]
@@ -100,7 +100,7 @@ impl Backend for Faulty {
         self.inner.turn(wait, &mut ended)?;
         for mut completion in ended {
             let owner = Owner::of(completion.token);
-            let of_disk = matches!(owner, Some(Owner::Disk(_) | Owner::Extents(_)));
+            let of_disk = matches!(owner, Some(Owner::Disk(_) | Owner::Nbd(NbdOp::Extents(_))));
             if of_disk && self.faults.fails(&completion.op) {
                 completion.result = Err(Errno::EIO);
                 done.push(completion);

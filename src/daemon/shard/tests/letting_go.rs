@@ -95,9 +95,9 @@ impl ReplicationEngine for Hasty {
 }
 
 fn hasty(shard: &ShardSetup, resource: &ResourceSetup) -> Box<dyn ReplicationEngine> {
-    Box::new(Hasty(Engine::new(crate::daemon::shard::engine::config(
-        shard, resource,
-    ))))
+    Box::new(Hasty(Engine::new(
+        crate::daemon::shard::resources::engine::config(shard, resource),
+    )))
 }
 
 #[test]

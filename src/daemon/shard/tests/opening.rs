@@ -16,7 +16,7 @@ use replicator::types::DiskState;
 use super::rig::Node;
 use crate::config::MetaPlace;
 use crate::daemon::shard::api::ShardEvent;
-use crate::daemon::shard::attach::open_devices;
+use crate::daemon::shard::disk::open_devices;
 use crate::daemon::shard::{Surroundings, engines};
 use crate::test_dir::TestDir;
 

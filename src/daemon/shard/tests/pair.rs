@@ -21,7 +21,7 @@ use super::tap::Tap;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::shard::api::ShardCommand;
-use crate::daemon::shard::guest_buffers::GUEST_BYTES_MAX;
+use crate::daemon::shard::buffers::GUEST_BYTES_MAX;
 use crate::test_dir::TestDir;
 
 pub(super) struct Pair {

@@ -47,6 +47,8 @@ struct Sink {
 
 impl ShardSink for Sink {
     fn tell(&self, event: ShardEvent) {
+        // A violated invariant fails the test even if that has all its answers.
+        assert!(!matches!(event, ShardEvent::Fatal { .. }), "{event:?}");
         // Only the daemon has a use for these sockets.
         if !matches!(event, ShardEvent::Listening { .. }) {
             drop(self.events.send(event));

@@ -1,0 +1,404 @@
+//! The devices of a shard's resources: attaching them, their operations, and releasing them.
+
+mod attach;
+mod open;
+mod outside_writes;
+mod owner_check;
+mod replica;
+mod survey;
+
+use core::time::Duration;
+
+use replicator::engine::{AdminRequest, AttachRequest, DiskCommand, Event, Input, MetaRequest};
+use replicator::io::{BufferPool, Completion, Disk, Holes, Op, OpenError};
+use replicator::types::slab::Key;
+use replicator::types::{
+    ByteLen, DiskError, DiskState, Instant, OpId, ReplicaMark, ResourceId, VolumeRow,
+};
+
+use super::api::{AttachSetup, ShardSetup};
+use super::reactor::{KeyMap, Reactor, Timer};
+use super::resources::{Resource, Resources};
+use crate::disk_identity::Identified;
+use attach::Attacher;
+pub(super) use open::open_devices;
+use open::row_len;
+pub use open::{Devices, Opener};
+use replica::{DiskStatus, Replica};
+use survey::{AGAIN_AFTER, Surveyor};
+
+/// How often devices that free nothing on a trim are checked again.
+const UNMAPPING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The devices of all resources of a shard.
+pub(super) struct Disks {
+    replicas: KeyMap<Replica>,
+    attacher: Attacher,
+    surveyor: Surveyor,
+    /// Buffers for disk operations; bounded by the engines' own limits.
+    pool: BufferPool,
+    boot_id: u128,
+}
+
+impl Disks {
+    pub(super) fn new(setup: &ShardSetup, opener: Opener) -> Self {
+        Self {
+            replicas: KeyMap::default(),
+            attacher: Attacher::new(setup.node, opener),
+            surveyor: Surveyor::default(),
+            pool: BufferPool::new(),
+            boot_id: setup.boot_id,
+        }
+    }
+
+    /// Adds a resource, as yet without devices.
+    pub(super) fn add(&mut self, key: Key) {
+        self.replicas.insert(key, Replica::default());
+    }
+
+    /// Closes the devices of a resource and forgets it, unless operations may still land on them (R14). Returns
+    /// whether it has done so.
+    pub(super) fn try_remove(&mut self, key: Key) -> bool {
+        let is_idle = self.replicas.get(key).is_some_and(Replica::is_idle);
+        is_idle && self.replicas.remove(key).is_some()
+    }
+
+    pub(super) fn replica(&self, key: Key) -> Option<&Replica> {
+        self.replicas.get(key)
+    }
+
+    /// What a snapshot shows of a resource's devices. `disk`: their state according to its engine.
+    pub(super) fn status(&self, io: &Reactor, key: Key, disk: DiskState) -> Option<DiskStatus> {
+        let state = match disk {
+            DiskState::Diskless if self.attacher.is_pending(key) => DiskState::Attaching,
+            state => state,
+        };
+        Some(self.replicas.get(key)?.status(state, io.backend_kind()))
+    }
+
+    pub(super) fn attach(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        setup: AttachSetup,
+    ) {
+        self.attacher.begin(io.now(), key, setup);
+        self.try_attach(io, resources, key);
+    }
+
+    /// Ends an attach that waits for its devices.
+    pub(super) fn cancel_attach(&mut self, key: Key) {
+        self.attacher.cancel(key);
+    }
+
+    pub(super) fn on_attach_timer(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+    ) {
+        if self.attacher.is_due(key, io.now()) {
+            self.try_attach(io, resources, key);
+        }
+    }
+
+    fn try_attach(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
+        let replica = self
+            .replicas
+            .get_mut(key)
+            .filter(|_| self.attacher.is_pending(key));
+        let (Some(replica), Some(resource)) = (replica, resources.get_mut(key)) else {
+            return;
+        };
+        let closing = replica.is_letting_go() || resource.snapshot().disk == DiskState::Detaching;
+        if replica.is_open() && !closing {
+            // Opening the devices a second time would wait for this process's own lock.
+            tracing::error!(resource = resource.name(), "attach of an attached resource");
+            return self.attacher.cancel(key);
+        }
+        resource.note_change();
+        if let Err(error) = self.attacher.try_open(io, key, resource.setup(), closing) {
+            replica.fail_attach(io, resource, error);
+        }
+    }
+
+    /// Takes the result of the thread that opened a resource's devices, and offers them to its engine.
+    pub(super) fn on_opened(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        (id, order): (ResourceId, u64),
+        devices: Result<(Devices, Identified), OpenError>,
+    ) {
+        self.attacher.note_thread_ended(id);
+        let Some(key) = resources.key_of(id) else {
+            return;
+        };
+        let Some(attaching) = self.attacher.take(key, order) else {
+            // These were opened for an earlier attach; if there is a newer one, it makes its own try.
+            drop(devices);
+            return self.try_attach(io, resources, key);
+        };
+        let (Some(replica), Some(resource)) = (self.replicas.get_mut(key), resources.get_mut(key))
+        else {
+            return;
+        };
+        resource.note_change();
+        let setup = attaching.setup();
+        let measured = devices.and_then(|(devices, identified)| {
+            let len = row_len(&resource.setup().row, &setup.disks, &devices.0)?;
+            Ok((devices, identified, len))
+        });
+        let (devices, identified, device_len) = match measured {
+            Ok(measured) => measured,
+            Err(error) => {
+                if let Err(error) = self
+                    .attacher
+                    .retry(io, key, resource.setup(), attaching, error)
+                {
+                    replica.fail_attach(io, resource, error);
+                }
+                return;
+            }
+        };
+        let request = AttachRequest {
+            device_len,
+            devices: identified.devices,
+            reverting: identified.reverting,
+            filled: identified.filled,
+            meta_len: devices.1.len(),
+            options: setup.options,
+            boot_id: self.boot_id,
+            marked_failed: setup.stored.failed,
+            known: setup.stored.known,
+            seal: setup.stored.seal,
+        };
+        replica.open(key, resource.setup(), devices, &self.pool);
+        // Before the attach, since the handshake that follows it tells the peer.
+        self.tell_unmapping(io, resources, key);
+        resources.push(key, Input::Admin(AdminRequest::Attach(Box::new(request))));
+    }
+
+    /// Adds volumes behind those that the resource has, or removes some that have not joined yet. Returns whether that
+    /// was possible.
+    pub(super) fn take_volumes(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        row: VolumeRow,
+        disks: Vec<Disk>,
+    ) -> bool {
+        let (Some(replica), Some(resource)) = (self.replicas.get_mut(key), resources.get_mut(key))
+        else {
+            return false;
+        };
+        // Devices that are being opened or closed belong to the old row.
+        let busy = self.attacher.is_pending(key) || replica.is_letting_go();
+        let stay = resource.setup().row.count().min(row.count());
+        let fits = stay + disks.len() == row.count();
+        if busy
+            || !fits
+            || !resource.engine().may_take_row(&row)
+            || !replica.set_row(&row, stay, disks)
+        {
+            return false;
+        }
+        resource.set_row(row.clone());
+        let devices = replica.identities();
+        for request in [AdminRequest::Volumes(row), AdminRequest::Devices(devices)] {
+            resources.push(key, Input::Admin(request));
+        }
+        self.tell_unmapping(io, resources, key);
+        self.measure(resources, key, None);
+        true
+    }
+
+    /// Tells the engine how long its devices are now. `meta_len`: first make a metadata file at least this long.
+    pub(super) fn measure(&self, resources: &mut Resources, key: Key, meta_len: Option<ByteLen>) {
+        if let (Some(replica), Some(resource)) = (self.replicas.get(key), resources.get_mut(key))
+            && let Some((device, meta)) = replica.measure(&resource.setup().row, meta_len)
+        {
+            resource.note_change();
+            resources.push(key, Input::Admin(AdminRequest::Measured { device, meta }));
+        }
+    }
+
+    /// Begins an engine's operation on its data.
+    pub(super) fn begin_disk(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        op: OpId,
+        command: DiskCommand,
+    ) {
+        match self.replicas.get_mut(key).and_then(Replica::disk_in_use) {
+            Some(queue) => queue.begin(io.backend(), op, command),
+            None => {
+                let result = Err(DiskError::Gone);
+                resources.push(key, Input::DiskDone { op, result });
+            }
+        }
+    }
+
+    /// Begins an engine's operation on its metadata.
+    pub(super) fn begin_meta(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        op: OpId,
+        request: MetaRequest,
+    ) {
+        match self.replicas.get_mut(key).and_then(Replica::meta_in_use) {
+            Some(queue) => queue.begin(io.backend(), op, request),
+            None => {
+                let result = Err(DiskError::Gone);
+                resources.push(key, Input::MetaDone { op, result });
+            }
+        }
+    }
+
+    /// A read of whole blocks of the volume at `place` that bypasses the engine; `None` without a disk.
+    pub(super) fn direct_read(
+        &self,
+        key: Key,
+        place: usize,
+        offset: u64,
+        len: usize,
+    ) -> Option<Op> {
+        let file = self.replicas.get(key)?.queue()?.disk(place)?.file().clone();
+        let buf = self.pool.take(len);
+        Some(Op::Read { file, offset, buf })
+    }
+
+    pub(super) fn on_disk(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        completion: Completion,
+    ) {
+        let Some(replica) = self.replicas.get_mut(key) else {
+            return;
+        };
+        let refuses_to_unmap = replica.on_disk(io, completion, |input| resources.push(key, input));
+        if let Some(resource) = resources.get_mut(key) {
+            replica.close_when_idle(resource);
+        }
+        if refuses_to_unmap {
+            self.tell_unmapping(io, resources, key);
+        }
+    }
+
+    pub(super) fn on_meta(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        completion: Completion,
+    ) {
+        let Some(replica) = self.replicas.get_mut(key) else {
+            return;
+        };
+        replica.on_meta(io, completion, |input| resources.push(key, input));
+        if let Some(resource) = resources.get_mut(key) {
+            replica.close_when_idle(resource);
+        }
+    }
+
+    /// Place of the volume whose error `input` reports to the engine; `None` for any other input.
+    pub(super) fn take_blame(&mut self, key: Key, input: &Input) -> Option<usize> {
+        let Input::DiskDone { op, result: Err(_) } = input else {
+            return None;
+        };
+        self.replicas.get_mut(key)?.take_blame(*op)
+    }
+
+    /// Follows an event of a resource's engine. `blamed`: [`Self::take_blame`] for the input that caused it.
+    pub(super) fn on_event(
+        &mut self,
+        key: Key,
+        resource: &mut Resource,
+        event: &Event,
+        blamed: Option<usize>,
+    ) {
+        if let Some(replica) = self.replicas.get_mut(key) {
+            replica.on_event(resource, event, blamed);
+        }
+    }
+
+    /// Takes notice of a mark that an engine has the voter store record.
+    pub(super) fn note_mark(&mut self, key: Key, mark: ReplicaMark) {
+        if let Some(replica) = self.replicas.get_mut(key) {
+            replica.note_mark(mark);
+        }
+    }
+
+    /// Tells the engine whether unmapping frees anything on its devices. That may change while the daemon runs: a
+    /// logical volume frees nothing while it has a snapshot, nor after a move to disks that cannot. The engines on both
+    /// nodes then let trims do nothing, instead of writing zeroes.
+    fn tell_unmapping(&self, io: &mut Reactor, resources: &mut Resources, key: Key) {
+        let Some(queue) = self.replicas.get(key).and_then(Replica::open_queue) else {
+            return;
+        };
+        if queue.may_unmap_later() {
+            // Rounded up, so that all resources share one wake-up a minute.
+            let next = io.now().plus(Duration::from_nanos(1));
+            io.set_timer(next.rounded_up(UNMAPPING_INTERVAL), Timer::Unmapping(key));
+        }
+        resources.push(key, Input::Admin(AdminRequest::Unmaps(queue.unmaps())));
+    }
+
+    /// Checks again those devices of a resource that freed nothing.
+    pub(super) fn on_unmapping_timer(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+    ) {
+        if let Some(queue) = self.replicas.get_mut(key).and_then(Replica::open_queue_mut) {
+            queue.look_at_unmapping();
+            self.tell_unmapping(io, resources, key);
+        }
+    }
+
+    /// See [`Surveyor::survey_to_await`].
+    pub(super) fn survey_to_await(
+        &mut self,
+        io: &Reactor,
+        key: Key,
+        resource: &Resource,
+        place: usize,
+    ) -> Option<(u64, Instant)> {
+        let queue = self.replicas.get_mut(key)?.open_queue_mut()?;
+        self.surveyor
+            .survey_to_await(io, resource.name(), queue, place)
+    }
+
+    /// Takes the result of a survey.
+    pub(super) fn on_surveyed(&mut self, now: Instant, survey: u64, holes: Option<&Holes>) {
+        for queue in self
+            .replicas
+            .values_mut()
+            .filter_map(Replica::open_queue_mut)
+        {
+            queue.end_survey(survey, holes, now.plus(AGAIN_AFTER));
+        }
+    }
+
+    pub(super) fn check_invariants(&self, resources: &Resources) {
+        let keys = resources.iter().map(|(key, _)| key);
+        assert!(keys.eq(self.replicas.iter().map(|(key, _)| key)));
+        for (key, replica) in self.replicas.iter() {
+            replica.check_invariants();
+            assert!(
+                resources.live(key).is_some() || !replica.is_idle(),
+                "a removal has not ended"
+            );
+        }
+        self.attacher.check_invariants(resources);
+    }
+}

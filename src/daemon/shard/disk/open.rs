@@ -1,0 +1,163 @@
+//! Opens a resource's devices and checks them, on a thread that may block.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use nix::errno::Errno;
+use replicator::io::{Disk, OpenError};
+use replicator::meta::{Layout, MetaOptions, Superblock};
+use replicator::types::{BLOCK_LEN, ByteLen, NodeId, VolumeRow};
+
+use super::outside_writes::may_be_written;
+use super::owner_check::{Expected, is_filled};
+use crate::config::MetaPlace;
+use crate::daemon::shard::api::{AttachSetup, ResourceSetup};
+use crate::disk_identity;
+use crate::disk_identity::Identified;
+use crate::disk_users;
+
+/// The data device of each volume and the metadata area, open and locked.
+pub type Devices = (Vec<Disk>, Disk);
+
+/// Opens the data disks and the metadata area at these paths; may block.
+pub type Opener = Arc<dyn Fn(&[PathBuf], &MetaPlace) -> Result<Devices, OpenError> + Send + Sync>;
+
+pub(crate) fn open_devices(disks: &[PathBuf], meta: &MetaPlace) -> Result<Devices, OpenError> {
+    let opened: Result<Vec<_>, _> = disks.iter().map(|disk| Disk::open(disk)).collect();
+    let mut opened = opened?;
+    let area = match opened.first_mut().filter(|_| meta.is_internal()) {
+        Some(first) => first.split_off(meta.origin),
+        None => Disk::open(&meta.path)?,
+    };
+    check_no_writer(&[disks, std::slice::from_ref(&meta.path)].concat())?;
+    Ok((opened, area))
+}
+
+/// Refuses disks that a guest writes to directly, because its definition still names the disk and it was started with
+/// its host, for example; or that this host may have mounted through a loop device. Such writes would be marked
+/// nowhere. The lock keeps out everything else.
+fn check_no_writer(disks: &[PathBuf]) -> Result<(), OpenError> {
+    match disk_users::guest_or_loop(disks) {
+        Some((path, by)) => Err(OpenError::WrittenTo { path, by }),
+        None => Ok(()),
+    }
+}
+
+/// What the thread needs that opens the devices of an attach.
+pub(super) struct Opening {
+    opener: Opener,
+    disks: Vec<PathBuf>,
+    meta: MetaPlace,
+    options: MetaOptions,
+    /// The resource's NBD socket.
+    socket: PathBuf,
+    expected: Expected,
+}
+
+impl Opening {
+    pub(super) fn new(
+        opener: Opener,
+        node: NodeId,
+        resource: &ResourceSetup,
+        setup: &AttachSetup,
+    ) -> Self {
+        Self {
+            opener,
+            disks: setup.disks.clone(),
+            meta: setup.meta.clone(),
+            options: setup.options,
+            socket: resource.nbd_socket.clone(),
+            expected: Expected {
+                node,
+                resource: resource.resource,
+                neighbours: setup.neighbours.clone(),
+                known: setup.stored.known,
+                alone: setup.stored.alone,
+                row: resource.row.clone(),
+            },
+        }
+    }
+
+    /// Opens the devices, and checks that they belong to the resource. May block.
+    pub(super) fn open(&self) -> Result<Box<(Devices, Identified)>, OpenError> {
+        let (disks, meta) = (&self.disks, &self.meta);
+        let mut devices = (self.opener)(disks, meta)
+            .inspect_err(|error| self.expected.note_writer(error, disks, meta))?;
+        let mut identified = disk_identity::of_all(devices.0.iter().map(Disk::file));
+        let own = self
+            .expected
+            .check((disks, meta), &devices, &identified.devices)?;
+        if let Some(own) = &own {
+            self.expected
+                .note_past_writes(own, (disks, meta), &devices, &self.socket)?;
+            make_room(&mut devices.1, own, self.options);
+        }
+        identified.filled = own.is_some_and(|own| {
+            is_filled(&own, &devices.0) || may_be_written(&self.socket, &own, &devices.0)
+        });
+        Ok(Box::new((devices, identified)))
+    }
+}
+
+/// Makes a metadata file long enough for other options. If that fails, the engine reports that it has no room.
+fn make_room(meta: &mut Disk, own: &Superblock, options: MetaOptions) {
+    let layout = Layout::for_volume(own.size, options).filter(|_| options != own.options);
+    if let Some(Err(error)) = layout.map(|it| meta.grow_to(it.total())) {
+        tracing::warn!(%error, "a metadata file cannot be extended");
+    }
+}
+
+/// The path that errors about all devices of a resource name.
+pub(super) fn first_of(disks: &[PathBuf]) -> PathBuf {
+    disks.first().cloned().unwrap_or_default()
+}
+
+/// Usable length of the row of volumes on these devices. Each device but the last must hold all of its volume; the
+/// last one counts with the length that it has.
+pub(super) fn row_len(
+    row: &VolumeRow,
+    paths: &[PathBuf],
+    disks: &[Disk],
+) -> Result<ByteLen, OpenError> {
+    if disks.len() != row.count() {
+        // A bug, but no reason to end all resources.
+        let (path, errno) = (first_of(paths), Errno::EINVAL);
+        return Err(OpenError::Os { path, errno });
+    }
+    let last = row.last_place();
+    let mut len = ByteLen(0);
+    for (place, (disk, path)) in disks.iter().zip(paths).enumerate() {
+        let start = row.offset(place).0;
+        let own = whole_blocks(disk.len());
+        if place < last {
+            let needed = ByteLen(row.offset(place + 1).0 - start);
+            if own < needed {
+                return Err(OpenError::TooShort {
+                    path: path.clone(),
+                    len: disk.len(),
+                    needed,
+                });
+            }
+        }
+        len = ByteLen(start.saturating_add(own.0));
+    }
+    Ok(len)
+}
+
+pub(super) fn whole_blocks(device: ByteLen) -> ByteLen {
+    ByteLen(device.0 - device.0 % BLOCK_LEN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usable_length_is_whole_blocks() {
+        let usable = |device| whole_blocks(ByteLen(device)).0;
+        assert_eq!(
+            (usable(10_000), usable(8192), usable(4095)),
+            (8192, 8192, 0)
+        );
+    }
+}

@@ -1,0 +1,389 @@
+//! The devices of one resource, from their attach until no operation can land on them any more.
+
+use replicator::engine::{Event, Input};
+use replicator::io::disk::DiskKind;
+use replicator::io::{
+    BackendKind, BufferPool, Completion, Disk, DiskQueue, IoFile, KnownExtent, MetaQueue,
+    OpenError, Unmapping,
+};
+use replicator::types::slab::Key;
+use replicator::types::{
+    BLOCK_LEN, ByteLen, DeviceIdentity, DiskError, DiskState, OpId, ReplicaMark, VolumeRow,
+};
+
+use super::open::{Devices, whole_blocks};
+use super::outside_writes::LastRecord;
+use crate::config::size_text;
+use crate::daemon::shard::api::{AttachFailure, OpenDevices, ResourceSetup, ShardEvent};
+use crate::daemon::shard::reactor::{Owner, Place, Reactor};
+use crate::daemon::shard::resources::Resource;
+use crate::disk_identity;
+
+/// The data devices and the metadata area of a resource, and what went wrong with them.
+#[derive(Default)]
+pub(crate) struct Replica {
+    disk: Option<DiskQueue>,
+    meta: Option<MetaQueue>,
+    /// The engine has released its devices; they are closed after the last operation on them.
+    letting_go: bool,
+    /// Which record of its metadata is valid once the replica has ended.
+    last_record: LastRecord,
+    attach_error: Option<AttachFailure>,
+    /// Place of the volume whose disk failed.
+    failed_place: Option<usize>,
+    /// Why that disk, or a single one, failed.
+    disk_failure: Option<DiskError>,
+    /// Failed disk operations that the engine has not heard of yet, each with the place of its volume; bounded by
+    /// the engine's operations in flight.
+    errors: Vec<(OpId, usize)>,
+}
+
+/// The fields of a [`ShardSnapshot`](crate::daemon::shard::api::ShardSnapshot) that are about devices.
+pub(crate) struct DiskStatus {
+    pub(crate) state: DiskState,
+    pub(crate) io_backend: Option<&'static str>,
+    pub(crate) attach_error: Option<AttachFailure>,
+    pub(crate) failed_place: Option<usize>,
+    pub(crate) disk_failure: Option<DiskError>,
+    pub(crate) unfinished: bool,
+    pub(crate) devices: Option<OpenDevices>,
+}
+
+impl Replica {
+    /// Takes the devices of the resource `key` into use.
+    pub(super) fn open(
+        &mut self,
+        key: Key,
+        setup: &ResourceSetup,
+        (disks, meta): Devices,
+        pool: &BufferPool,
+    ) {
+        for (volume, disk) in setup.row.ids().zip(&disks) {
+            let freed = match disk.unmapping() {
+                Unmapping::Punch => "every trimmed block".to_owned(),
+                Unmapping::Thin { chunk_len } => {
+                    format!("whole chunks of {} in the thin pool", size_text(chunk_len))
+                }
+                Unmapping::Nothing => "nothing, since this disk cannot release space".to_owned(),
+            };
+            let (resource, volume) = (&setup.name, volume.0);
+            tracing::info!(
+                resource,
+                "what a trim frees here, in volume {volume}: {freed}"
+            );
+        }
+        let place = Place::of(key);
+        let (disk_tokens, meta_tokens) = (Owner::Disk(place).token(), Owner::Meta(place).token());
+        self.disk = Some(DiskQueue::new(
+            setup.row.clone(),
+            disks,
+            pool.clone(),
+            disk_tokens,
+        ));
+        let origin = meta.origin();
+        self.meta = Some(MetaQueue::new(meta, origin, pool.clone(), meta_tokens));
+    }
+
+    /// Reports that the devices cannot be opened.
+    pub(super) fn fail_attach(&mut self, io: &Reactor, resource: &Resource, error: OpenError) {
+        self.attach_error = Some(AttachFailure::Open(error.clone()));
+        let resource = resource.setup().resource;
+        io.tell(ShardEvent::OpenFailed { resource, error });
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.disk.is_some()
+    }
+
+    pub(super) fn is_letting_go(&self) -> bool {
+        self.letting_go
+    }
+
+    /// Whether no operation can land on its devices any more (R14).
+    pub(super) fn is_idle(&self) -> bool {
+        self.disk.as_ref().is_none_or(|it| it.in_flight() == 0)
+            && self.meta.as_ref().is_none_or(|it| it.in_flight() == 0)
+    }
+
+    /// The disk queue; `None` once the engine has released the devices.
+    pub(super) fn queue(&self) -> Option<&DiskQueue> {
+        self.disk.as_ref().filter(|_| !self.letting_go)
+    }
+
+    /// The disk queue, also while the devices are being released.
+    pub(super) fn open_queue(&self) -> Option<&DiskQueue> {
+        self.disk.as_ref()
+    }
+
+    pub(super) fn open_queue_mut(&mut self) -> Option<&mut DiskQueue> {
+        self.disk.as_mut()
+    }
+
+    /// The disk queue for new operations; `None` once the engine has released the device.
+    pub(super) fn disk_in_use(&mut self) -> Option<&mut DiskQueue> {
+        self.disk.as_mut().filter(|_| !self.letting_go)
+    }
+
+    /// Like [`Self::disk_in_use`], for the metadata area.
+    pub(super) fn meta_in_use(&mut self) -> Option<&mut MetaQueue> {
+        self.meta.as_mut().filter(|_| !self.letting_go)
+    }
+
+    /// Gives the result of a disk operation to `engine`, once it is complete. Returns whether a device has refused to
+    /// unmap.
+    pub(super) fn on_disk(
+        &mut self,
+        io: &mut Reactor,
+        completion: Completion,
+        engine: impl FnOnce(Input),
+    ) -> bool {
+        let Some(queue) = &mut self.disk else {
+            return false;
+        };
+        if let Some((op, result)) = queue.on_completion(io.backend(), completion) {
+            if let (Err(_), Some(failed)) = (&result, queue.failed()) {
+                self.errors.push((op, failed));
+            }
+            engine(Input::DiskDone { op, result });
+        }
+        queue.take_refusal()
+    }
+
+    /// Gives the results of the metadata operations that end with this completion to `engine`.
+    pub(super) fn on_meta(
+        &mut self,
+        io: &mut Reactor,
+        completion: Completion,
+        mut engine: impl FnMut(Input),
+    ) {
+        if let Some(queue) = &mut self.meta {
+            for (op, result) in queue.on_completion(io.backend(), completion) {
+                engine(Input::MetaDone { op, result });
+            }
+        }
+    }
+
+    /// Place of the volume on which `op` has failed.
+    pub(super) fn take_blame(&mut self, op: OpId) -> Option<usize> {
+        let nr = self.errors.iter().position(|(failed, _)| *failed == op)?;
+        Some(self.errors.swap_remove(nr).1)
+    }
+
+    pub(super) fn note_mark(&mut self, mark: ReplicaMark) {
+        self.last_record.note(mark);
+    }
+
+    pub(super) fn on_event(
+        &mut self,
+        resource: &mut Resource,
+        event: &Event,
+        blamed: Option<usize>,
+    ) {
+        match event {
+            Event::Attached(Ok(_)) => {
+                self.attach_error = None;
+                self.failed_place = None;
+                self.disk_failure = None;
+            }
+            Event::Attached(Err(error)) => {
+                self.attach_error = Some(AttachFailure::Engine(error.clone()));
+                self.let_go(resource);
+            }
+            // When the metadata area failed, no volume's disk is blamed.
+            Event::DiskFailed(error) => {
+                self.disk_failure = Some(*error);
+                self.failed_place = match error {
+                    DiskError::Timeout => self.disk.as_ref().and_then(DiskQueue::slowest),
+                    _ => blamed,
+                };
+            }
+            Event::Detached => self.let_go(resource),
+            event => log_finding(resource.name(), event),
+        }
+    }
+
+    /// Releases the devices. They stay open and locked until no operation can land on them any more (R14); only
+    /// then has the engine got all its completions.
+    fn let_go(&mut self, resource: &mut Resource) {
+        self.letting_go = true;
+        self.close_when_idle(resource);
+    }
+
+    pub(super) fn close_when_idle(&mut self, resource: &mut Resource) {
+        if self.letting_go && self.is_idle() {
+            self.letting_go = false;
+            if let Some(disks) = self.disk.take() {
+                self.last_record
+                    .keep(&resource.setup().nbd_socket, disks.disks());
+            }
+            self.meta = None;
+            resource.note_change();
+        }
+    }
+
+    /// Keeps the first `stay` disks and adds `disks`, which together are those of `row`. Returns `false` if a disk that
+    /// would leave is busy.
+    pub(super) fn set_row(&mut self, row: &VolumeRow, stay: usize, disks: Vec<Disk>) -> bool {
+        if let Some(queue) = &mut self.disk {
+            if !queue.leave(stay) {
+                return false;
+            }
+            queue.join(row.clone(), disks);
+        }
+        self.failed_place.take_if(|place| *place >= row.count());
+        true
+    }
+
+    /// What the system says that the data devices are.
+    pub(super) fn identities(&self) -> Vec<DeviceIdentity> {
+        let disks = self.disk.iter().flat_map(DiskQueue::disks);
+        disks.map(|disk| disk_identity::of(disk.file())).collect()
+    }
+
+    /// The usable lengths of the row of volumes and of the metadata area. `meta_len`: first make a metadata file at
+    /// least this long.
+    pub(super) fn measure(
+        &self,
+        row: &VolumeRow,
+        meta_len: Option<ByteLen>,
+    ) -> Option<(ByteLen, ByteLen)> {
+        let last = row.last_place();
+        let (disk, meta) = (self.disk.as_ref()?.disk(last)?, self.meta.as_ref()?.disk());
+        // A file that cannot get that space is reported as too short, whatever its length: the command that needs it is
+        // refused then, and nothing begins that would make this replica fail.
+        let most = meta_len.and_then(|len| {
+            let error = meta.lengthen(len).err()?;
+            tracing::warn!(%error, "a metadata file cannot be extended");
+            Some(ByteLen(len.0.saturating_sub(BLOCK_LEN)))
+        });
+        match (disk.measure(), meta.measure()) {
+            (Ok(device), Ok(meta)) => {
+                let device = ByteLen(row.offset(last).0.saturating_add(whole_blocks(device).0));
+                Some((device, most.map_or(meta, |most| meta.min(most))))
+            }
+            (Err(error), _) | (_, Err(error)) => {
+                tracing::warn!(%error, "the size of a device cannot be read");
+                None
+            }
+        }
+    }
+
+    /// Whether zeroing is faster than writing on the volume at `place`, both here and on the peer.
+    pub(crate) fn zeroes_are_fast(
+        &self,
+        resource: &Resource,
+        place: usize,
+        may_unmap: bool,
+    ) -> bool {
+        resource.engine().peer_unmaps(place)
+            && self
+                .queue()
+                .is_some_and(|it| it.zeroes_are_fast(place, may_unmap))
+    }
+
+    /// The file that guests of the volume at `place` read now; `None` if that is no file, or on the peer.
+    pub(crate) fn file_of_guests(&self, resource: &Resource, place: usize) -> Option<&IoFile> {
+        let disk = self.queue()?.disk(place)?;
+        let knows_holes = disk.kind() == DiskKind::File && believes_holes(resource);
+        knows_holes.then(|| disk.file())
+    }
+
+    /// Extents known to be zero on the block device that guests of the volume at `place` read now; empty if that is
+    /// no block device, or on the peer. Offset and length are within the volume.
+    pub(crate) fn known_extents(
+        &self,
+        resource: &Resource,
+        place: usize,
+        (offset, len): (u64, u64),
+        count_max: usize,
+    ) -> Vec<KnownExtent> {
+        let queue = self.queue().filter(|_| believes_holes(resource));
+        queue.map_or_else(Vec::new, |queue| {
+            queue.known_extents(place, offset, len, count_max)
+        })
+    }
+
+    pub(super) fn status(&self, state: DiskState, of_loop: BackendKind) -> DiskStatus {
+        let disks = self.queue();
+        let is_given_up = self.letting_go || state == DiskState::Failed;
+        DiskStatus {
+            state,
+            io_backend: disks
+                .and_then(|queue| queue.disk(0))
+                .map(|disk| disk.backend(of_loop).word()),
+            attach_error: self.attach_error.clone(),
+            failed_place: self.failed_place,
+            disk_failure: self.disk_failure,
+            unfinished: is_given_up && !self.is_idle(),
+            devices: disks
+                .zip(self.meta.as_ref())
+                .map(|(disks, meta)| OpenDevices {
+                    disks: disks.disks().map(Disk::number).collect(),
+                    meta: meta.disk().number(),
+                }),
+        }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        assert_eq!(self.disk.is_some(), self.meta.is_some());
+        assert!(
+            !(self.letting_go && self.is_idle()),
+            "released devices stay locked"
+        );
+    }
+}
+
+/// Whether guests may be told where the disk has holes. With an integrity map they must read there, too: a hole may
+/// be a write that the disk has lost.
+fn believes_holes(resource: &Resource) -> bool {
+    resource.engine().reads_are_local() && !resource.engine().checks_integrity()
+}
+
+/// Logs what an engine has found on the devices of the resource `name`.
+fn log_finding(name: &str, event: &Event) {
+    match event {
+        Event::OtherDevice(other) => {
+            let disk = other.place;
+            let (before, now) = (&other.expected, &other.found);
+            tracing::warn!(
+                resource = %name, disk, %before, %now,
+                "the disk is not the one that its metadata belongs to, so all of it is compared with the peer's"
+            );
+        }
+        Event::DeviceReverted => {
+            tracing::warn!(
+                resource = %name,
+                "LVM is restoring the volume from a snapshot, so the replica is invalid until it is copied from \
+                 the peer"
+            );
+        }
+        Event::PutBack => {
+            tracing::warn!(
+                resource = %name,
+                "its metadata is older than the one last used here, so it was restored from a backup or a \
+                 snapshot, and all of it is compared with the peer's"
+            );
+        }
+        Event::BlockRepaired(block) => {
+            let byte = block.0 * BLOCK_LEN;
+            tracing::warn!(resource = %name, byte, "a block that could not be read is written again");
+        }
+        Event::BlockCorrupt(block) => {
+            let byte = block.0 * BLOCK_LEN;
+            tracing::warn!(resource = %name, byte, "the disk returned other data than were written");
+        }
+        Event::NoRoomForOptions { needs } => {
+            let needs = needs.0;
+            tracing::warn!(resource = %name, needs, "its metadata is too small for the configured options");
+        }
+        Event::BlockUnreadable(block) => {
+            let byte = block.0 * BLOCK_LEN;
+            tracing::warn!(
+                resource = %name, byte,
+                "a block of the only up-to-date copy cannot be read: no resync can end until the guest writes it \
+                 again"
+            );
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,105 @@
+//! Everything that the event loop asks of all frontends, or of the one that serves a client.
+
+use replicator::engine::{GuestError, GuestReply};
+use replicator::types::slab::Key;
+
+use super::buffers::Pressure;
+use super::frontend::{Context, Frontend};
+use super::nbd::NbdServer;
+
+/// The frontends of a shard, with the parts that they work with.
+pub(super) struct Frontends<'a> {
+    pub(super) cx: Context<'a>,
+    pub(super) nbd: &'a mut NbdServer,
+}
+
+impl Frontends<'_> {
+    /// Brings the reply to a request to its client, if that is still there.
+    pub(super) fn reply(&mut self, request: Key, result: Result<GuestReply, GuestError>) {
+        let Some(requester) = self.cx.requests.end(request) else {
+            return;
+        };
+        match requester.frontend {
+            Frontend::Nbd => self.nbd.reply(&mut self.cx, requester, result),
+        }
+    }
+
+    /// Cuts every client of a resource off without an answer (R9): they reconnect to the node that serves.
+    pub(super) fn disconnect_all(&mut self, resource: Key) {
+        self.nbd.disconnect_all(&mut self.cx, resource);
+    }
+
+    /// Cuts off the clients that [`Clients::evict`](super::frontend::Clients::evict) has named.
+    pub(super) fn disconnect_evicted(&mut self) {
+        self.nbd.disconnect_evicted(&mut self.cx);
+    }
+
+    /// Cuts off the clients that this node forwards, since they may rely on writes that are lost.
+    pub(super) fn disconnect_forwarded(&mut self, resource: Key) {
+        self.nbd.disconnect_forwarded(&mut self.cx, resource);
+    }
+
+    /// Before held writes are released: cuts off clients that have left with requests waiting behind them.
+    pub(super) fn disconnect_departed(&mut self, resource: Key) {
+        self.nbd.disconnect_departed(&mut self.cx, resource);
+    }
+
+    /// Cuts off forwarded clients when the data link ends, on either node: nothing shows whether the other node is
+    /// still there. The Primary's engine still completes requests that it has begun.
+    pub(super) fn on_session_ended(&mut self, resource: Key) {
+        self.cx.clients.evict(resource, |it| it.identity.forwarded);
+        self.disconnect_evicted();
+        self.disconnect_forwarded(resource);
+    }
+
+    /// Disconnects the clients of a volume that is leaving. They came in the very turn in which it was closed, and must
+    /// not be there when another volume gets its blocks.
+    pub(super) fn on_volume_closed(&mut self, key: Key) {
+        if let Some(resource) = self.cx.resources.get(key) {
+            self.cx
+                .clients
+                .evict(key, |it| !resource.still_has(it.identity.place, 1));
+            self.disconnect_evicted();
+        }
+    }
+
+    /// Called before a change of a resource is reported: its role, size or clients.
+    pub(super) fn on_resource_changed(&self, resource: Key) {
+        self.nbd.update_offer(&self.cx, resource);
+    }
+
+    /// Ends the service for a resource whose removal has begun.
+    pub(super) fn remove_resource(&mut self, resource: Key) {
+        self.nbd.remove_resource(&mut self.cx, resource);
+    }
+
+    /// Called in each turn, before the engines' last inputs: goes on with clients that wait.
+    pub(super) fn resume_waiting(&mut self) {
+        self.nbd.resume_waiting(&mut self.cx);
+    }
+
+    /// Whether clients are queued for memory.
+    pub(super) fn has_starved(&self) -> bool {
+        self.nbd.has_starved()
+    }
+
+    /// How badly the clients need memory.
+    pub(super) fn poll_memory(&mut self) -> Pressure {
+        self.nbd.poll_memory(&mut self.cx)
+    }
+
+    /// Called in each turn, after the engines' last inputs.
+    pub(super) fn end_turn(&mut self) {
+        self.nbd.poll_forwarded(&mut self.cx);
+    }
+
+    /// Sends the replies of this turn. No reply reaches a client earlier, since the gate may have to be checked again.
+    pub(super) fn flush(&mut self) {
+        self.nbd.flush(&mut self.cx);
+    }
+
+    pub(super) fn check_invariants(&self) {
+        self.nbd.check_invariants(&self.cx);
+        self.cx.buffers.check_invariants(self.nbd.accounts());
+    }
+}

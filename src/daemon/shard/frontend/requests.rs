@@ -1,0 +1,100 @@
+//! The guest requests that are under way, and whom their replies go to.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use replicator::engine::{GuestError, GuestReply};
+use replicator::io::{Completion, Op};
+use replicator::types::slab::{Key, Slab};
+use replicator::types::{BLOCK_LEN, ByteLen, ByteOffset, DiskError};
+
+use super::clients::Clients;
+use super::{Frontend, Volume};
+use crate::daemon::shard::disk::Disks;
+use crate::daemon::shard::reactor::{Owner, Reactor};
+
+/// Who waits for the reply to a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Requester {
+    pub(crate) frontend: Frontend,
+    pub(crate) client: Key,
+    /// The frontend's own number for the request.
+    pub(crate) tag: u64,
+}
+
+/// The requests of all clients of a shard that have no reply yet. Engines know them by their keys.
+#[derive(Default)]
+pub(crate) struct Requests {
+    open: Slab<Requester>,
+    /// Reads under way for guests that are being migrated here, by their requests: which bytes of its blocks each wants.
+    peeks: BTreeMap<Key, Range<usize>>,
+}
+
+impl Requests {
+    pub(crate) fn begin(&mut self, requester: Requester) -> Key {
+        self.open.insert(requester)
+    }
+
+    /// Ends a request. `None`: its client is gone, or was dropped with everything in flight (R9).
+    pub(crate) fn end(&mut self, request: Key) -> Option<Requester> {
+        self.open.remove(request)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Begins a read from the replica here, without the engine, for a guest that is being migrated here. Returns
+    /// `false` if there is no disk.
+    pub(super) fn peek(
+        &mut self,
+        io: &mut Reactor,
+        disks: &Disks,
+        request: Key,
+        volume: Volume,
+        (offset, len): (ByteOffset, ByteLen),
+    ) -> bool {
+        let offset = offset.0 - volume.start.0;
+        let before = offset % BLOCK_LEN;
+        let blocks_len = (before + len.0).next_multiple_of(BLOCK_LEN).max(BLOCK_LEN);
+        let [start, end, blocks_len] = [before, before + len.0, blocks_len]
+            .map(|it| usize::try_from(it).expect("frontends limit the length of a read"));
+        let Some(read) =
+            disks.direct_read(volume.resource, volume.place, offset - before, blocks_len)
+        else {
+            return false;
+        };
+        self.peeks.insert(request, start..end);
+        io.submit(Owner::Peek(request), read);
+        true
+    }
+
+    /// The reply to a read that [`Self::peek`] has begun.
+    pub(crate) fn on_peeked(
+        &mut self,
+        request: Key,
+        completion: Completion,
+    ) -> Result<GuestReply, GuestError> {
+        match (
+            self.peeks.remove(&request),
+            completion.count(),
+            completion.op,
+        ) {
+            (Some(wanted), Ok(count), Op::Read { buf, .. }) if count >= wanted.end => Ok(
+                GuestReply::Data(buf.freeze().slice(wanted.start, wanted.end)),
+            ),
+            _ => Err(GuestError::Io(DiskError::Io)),
+        }
+    }
+
+    pub(crate) fn check_invariants(&self, clients: &Clients) {
+        for (_, requester) in self.open.iter() {
+            let frontend = clients.get(requester.client).map(|it| it.frontend);
+            assert_eq!(
+                frontend,
+                Some(requester.frontend),
+                "a request has outlived its client"
+            );
+        }
+    }
+}

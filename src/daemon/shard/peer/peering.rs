@@ -1,0 +1,107 @@
+//! What the links keep for each resource: its connection, when to dial, and the traffic of each path.
+
+use replicator::types::slab::Key;
+use replicator::types::{ConnectionState, Instant, PathFault, ReplicationState};
+
+use super::link::Link;
+use crate::daemon::shard::api::PathTraffic;
+use crate::daemon::shard::reactor::KeyMap;
+use crate::daemon::shard::resources::{Resource, Resources};
+use crate::dialer::{Attempt, Dialer};
+
+/// A resource's connection to the peer, and the attempts to make one.
+pub(super) struct Peering {
+    /// The link that carries its session.
+    pub(super) link: Option<Key>,
+    /// The connection that is being set up, or that probes a path.
+    pub(super) attempt: Option<Key>,
+    pub(super) dialer: Dialer,
+    /// Whether this node dials; the other one listens.
+    dials: bool,
+    /// Bytes sent and received, by path.
+    by_path: Vec<PathTraffic>,
+}
+
+/// The fields of a [`ShardSnapshot`](crate::daemon::shard::api::ShardSnapshot) that are about paths.
+pub(crate) struct PathStatus {
+    pub(crate) path: Option<usize>,
+    pub(crate) path_faults: Vec<Option<PathFault>>,
+    pub(crate) by_path: Vec<PathTraffic>,
+}
+
+impl Peering {
+    pub(super) fn new(dialer: Dialer, dials: bool) -> Self {
+        Self {
+            link: None,
+            attempt: None,
+            dialer,
+            dials,
+            by_path: Vec::new(),
+        }
+    }
+
+    /// What to dial next and when: for lack of a connection, or to move to a better path.
+    pub(super) fn next_dial(&self, resource: &Resource) -> Option<(Instant, Attempt)> {
+        if !self.dials || !wants_link(resource) || self.attempt.is_some() {
+            return None;
+        }
+        // A better path is not worth a new session, if that would end a verify, or would have to resync what a lagging
+        // peer lacks.
+        let state = resource.published();
+        let verifies = matches!(
+            state.replication,
+            ReplicationState::VerifyS | ReplicationState::VerifyT
+        );
+        let stays = self.link.is_some() && (verifies || state.lag_bytes > 0);
+        self.dialer.next_attempt().filter(|_| !stays)
+    }
+
+    pub(super) fn status(&self, now: Instant) -> PathStatus {
+        let path = self.dialer.path();
+        PathStatus {
+            path,
+            path_faults: (0..path.unwrap_or(0))
+                .map(|nr| self.dialer.fault(nr, now))
+                .collect(),
+            by_path: self.by_path.clone(),
+        }
+    }
+}
+
+/// Whether the engine wants a session with the peer.
+pub(super) fn wants_link(resource: &Resource) -> bool {
+    !resource.is_removing() && resource.published().connection != ConnectionState::StandAlone
+}
+
+/// The peerings of the resources that are not being removed.
+#[derive(Default)]
+pub(super) struct Peerings(KeyMap<Peering>);
+
+impl Peerings {
+    pub(super) fn add(&mut self, key: Key, peering: Peering) {
+        self.0.insert(key, peering);
+    }
+
+    pub(super) fn remove(&mut self, key: Key) -> Option<Peering> {
+        self.0.remove(key)
+    }
+
+    pub(super) fn get(&self, key: Key) -> Option<&Peering> {
+        self.0.get(key)
+    }
+
+    /// Stirs the resource, since any change may move the time of its next dial.
+    pub(super) fn get_mut(&mut self, resources: &mut Resources, key: Key) -> Option<&mut Peering> {
+        resources.stir(key);
+        self.0.get_mut(key)
+    }
+
+    /// The counters for what goes over a link; `None` while its resource is not known.
+    pub(super) fn traffic_of(&mut self, link: &Link) -> Option<&mut PathTraffic> {
+        let by_path = &mut self.0.get_mut(link.resource?)?.by_path;
+        if by_path.len() <= link.path {
+            by_path.resize(link.path + 1, PathTraffic::default());
+        }
+        by_path.get_mut(link.path)
+    }
+}

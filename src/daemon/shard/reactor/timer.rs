@@ -1,0 +1,64 @@
+//! The deadlines of a shard's parts, by owner. Those of engines, dialling and publication change too often for
+//! this: the table of resources keeps them.
+
+use replicator::types::slab::Key;
+
+/// Whose deadline has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Timer {
+    /// An attach of this resource is tried again, or given up.
+    Attach(Key),
+    /// Checks whether devices that free nothing on a trim do so by now.
+    Unmapping(Key),
+    /// Other shards may have released memory that clients here wait for.
+    Memory,
+    Link(LinkTimer),
+    Nbd(NbdTimer),
+}
+
+/// A deadline of the links to the peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LinkTimer {
+    /// Setting up or closing a link takes too long.
+    Deadline(Key),
+    /// A link's TLS handshake may continue after a pause; the oldest link comes first.
+    Handshake { born: u64, link: Key },
+    /// Accepting connections of the peer resumes after an error.
+    Accept { listener: u32 },
+}
+
+/// A deadline of the NBD server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum NbdTimer {
+    /// A client's handshake or the end of its connection takes too long, or a waiting client is checked again.
+    Client(Key),
+    /// Searching a file for holes takes too long.
+    Look(Key),
+    /// A client to be passed on has waited long enough for earlier clients that have left.
+    Forward(Key),
+    /// A client that a newcomer overtook may have acknowledged an answer by now.
+    Passed(Key),
+    /// A client's TLS handshake may continue after a pause; the oldest client comes first.
+    Handshake { born: u64, client: Key },
+    /// Accepting on the socket of this resource begins, or resumes after an error.
+    Accept(Key),
+    /// The same for the TCP listener.
+    TcpAccept,
+    /// Payloads whose memory other clients wait for may have stalled.
+    Payloads,
+    /// Clients of a socket whose resource is not up are closed from now on: it did not come up in time, or
+    /// accepting had failed.
+    IdleSocket(Key),
+}
+
+impl From<LinkTimer> for Timer {
+    fn from(timer: LinkTimer) -> Self {
+        Self::Link(timer)
+    }
+}
+
+impl From<NbdTimer> for Timer {
+    fn from(timer: NbdTimer) -> Self {
+        Self::Nbd(timer)
+    }
+}
