@@ -2,58 +2,48 @@
 //!
 //! Everything is level-triggered: a fact replaces the older one, then [`Guest::drive`] compares what
 //! is with what is wanted. What must not wait for a hypervisor (freeze, thaw, kill) never does.
+//!
+//! [`Guest`] is made of parts, each in a file of its own. This file has its inputs and what follows from them, `status`
+//! the questions that it answers.
+
+mod authority;
+mod downtime;
+mod memo;
+mod migration;
+mod orders;
+mod probe;
+mod process;
+mod starts;
+mod status;
+mod stopping;
 
 use core::time::Duration;
-use std::collections::VecDeque;
 
 use replicator::types::Instant;
 
 use super::facts::{
-    ActivationFacts, Blocked, DomainState, Fault, Fence, KillReason, Order, OrderId, PauseReason,
-    PrimaryChange, ProcessId, ResourceRole, Seen, Stop, StopStep,
+    ActivationFacts, Arrival, DomainState, Fault, Fence, KillReason, Order, OrderId, PrimaryChange,
+    ProcessId, ResourceRole, Seen, State, Stop, StopStep,
 };
-use super::stopping::Stopping;
 use super::timing::GuestTiming;
-
-mod checking;
-mod ending;
-mod fencing;
-mod memo;
-mod migrating;
-mod showing;
-mod starting;
-
-use ending::Late;
+use authority::Authority;
+use downtime::{Downtime, Exit};
 pub use memo::Memo;
-use migrating::{Migration, Reception};
-pub(super) use starting::Need;
-
-/// Failed starts after which a guest counts as blocked. The pauses between them add up to 15 s.
-pub const STARTS_MAX: u32 = 5;
-
-/// After more crashes than this within [`CRASH_WINDOW`], a guest is not started again: one more crash of the same kind
-/// would tell nobody anything new.
-pub const CRASHES_MAX: usize = 3;
-pub(super) const CRASH_WINDOW: Duration = Duration::from_secs(600);
+use migration::Migration;
+use orders::Orders;
+use probe::Probe;
+use process::{Origin, Process};
+pub(super) use starts::CRASH_WINDOW;
+use starts::Starts;
+pub use starts::{CRASHES_MAX, STARTS_MAX};
+pub(super) use status::Need;
+use stopping::{Action, Stopping};
 
 /// How often the hypervisor is asked about a guest on the Primary, where its process is watched anyway. The next two
 /// are for a node that does not serve, and for when a change is expected.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const LOOK_EVERY_AWAY: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-
-/// A process that still exists this long after it was killed is killed again, so that `status` stays current.
-const KILL_AGAIN: Duration = Duration::from_secs(1);
-
-/// A guest that stops again within this time after it was resumed from a disk error has met the same error. After
-/// `IO_TRIES` such tries, the pauses between them grow, up to `IO_PAUSE_MAX`.
-const GOES_ON_FOR: Duration = Duration::from_secs(10);
-const IO_TRIES: u32 = 3;
-const IO_PAUSE_MAX: Duration = Duration::from_secs(60);
-
-/// Checks after a guest's disk has connected again. The first may come before the hypervisor knows that the guest has
-/// stopped.
-const LOOKS_AFTER_RECONNECT: u8 = 2;
 
 /// The configuration of a guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,138 +58,39 @@ pub struct GuestSettings {
     pub timing: GuestTiming,
 }
 
-/// The guest's process.
-#[derive(Clone, Debug)]
-pub(super) struct Process {
-    pub(super) id: ProcessId,
-    /// Number of the activation in which it was started or found; 0: before this daemon started. `None`: somebody
-    /// started it while this node did not serve, so it is left alone.
-    born: Option<u64>,
-    run: DomainState,
-    /// It was created paused, or arrived so, and has never run here: nobody has paused it on purpose.
-    fresh: bool,
-    migration: Migration,
-    guarded: bool,
-    unguarded: Option<Fault>,
-    /// Whether it is frozen; `None`: the previous daemon process may have frozen it.
-    frozen: Option<bool>,
-    pub(super) killed: Option<(KillReason, Instant)>,
-    /// Back-off: the hypervisor gets no order for it before this time.
-    pause_until: Instant,
-    /// How many times in a row it was resumed after a disk error, and when last.
-    io_tries: (u32, Instant),
-    /// Which disk has which error, in the hypervisor's words.
-    disk_error: Option<String>,
-}
-
-/// The state machine of one guest on one node.
-#[derive(Clone, Debug)]
-pub struct Guest {
-    pub(super) settings: GuestSettings,
-    pub(super) now: Instant,
-    role: ResourceRole,
-    role_since: Instant,
-    /// End of the newest lease; `None` if the node needed none last.
-    lease_end: Option<Instant>,
-    /// When the last lease known here was last found to have been over for so long that guests are killed. It may have
-    /// been renewed. But if this daemon was stopped meanwhile, a guardian has killed the guest.
-    outlived_at: Option<Instant>,
-    fence_until: Instant,
-    fence: Fence,
-    pub(super) process: Option<Process>,
-    /// When its last process was last asked to shut down: if it ends soon after that, nobody else wanted it off.
-    pub(super) asked_to_go: Option<Instant>,
-    looked: bool,
-    /// The hypervisor has reported the guest's state at least once, or its process was seen.
-    answered: bool,
-    /// Since when it should run and does not.
-    idle_since: Option<Instant>,
-    /// The hypervisor answers, and knows the domain.
-    known_there: bool,
-    /// Checks in a row in which the hypervisor did not answer or did not know the domain.
-    misses: u32,
-    pub(super) look_at: Instant,
-    /// Checks that are due at once: see [`Self::handle_reconnect`].
-    doubts: u8,
+/// What the rest of the node has last said; each is set by the method of [`Guest`] with its name.
+#[derive(Clone, Copy, Debug, Default)]
+struct Conditions {
     /// The other node is Primary.
     elsewhere: bool,
-    /// The guest has not run here since its volume was on the other node, or was new. So how it once ended here does
-    /// not keep it off.
-    was_away: bool,
-    /// Memory of the guest that the hypervisor may have saved is older than the volume.
-    saved_is_stale: bool,
-    /// Why its disk is not the resource.
-    pub(super) astray: Option<Fault>,
-    /// The hypervisor did not answer the last check.
-    silent: bool,
-    /// When its process ended by itself, as long as the hypervisor has not said why.
-    unexplained_since: Option<Instant>,
-    by_hand: bool,
-    /// It ended by itself in this activation and was not created again since.
-    ended: bool,
-    /// An order ended its last process.
-    ordered_off: bool,
-    /// It ended after the order that had asked it to shut down had given up. It is started here again only after a
-    /// pause.
-    late: Option<Late>,
-    /// See [`Self::set_used`]; `used_since`: since when that keeps it from being started again.
+    /// A tool uses the volume.
     used: bool,
-    used_since: Option<Instant>,
-    /// Somebody used its volume for long enough to repair or restore it, so only people start it.
-    in_hand: bool,
     /// Other guests of this host have to be started first.
     waits: bool,
     /// Automation is frozen: a guest that ended stays off.
     still: bool,
     /// This node is in standby.
     standby: bool,
-    /// See [`Self::set_moves`].
+    /// This node is moving resources automatically.
     moves: bool,
-    reception: Reception,
-    /// twinblk has begun to migrate it away, and has not seen it run here since that ended.
-    departs: bool,
-    pub(super) stop: Stop,
-    pub(super) stopping: Stopping,
-    busy: Option<(OrderId, Order)>,
-    pub(super) orders: u64,
-    /// Number of the activation in which a guest was last created.
-    created_in: Option<u64>,
-    /// Number of the newest activation; 0 before the first one since the daemon started.
-    pub(super) newest: u64,
-    /// Number of the activation in which a guest was created without an answer: it may still appear. 0: the previous
-    /// daemon process was creating it.
-    late_create: Option<u64>,
-    starts: u32,
-    retry: Option<(Instant, Fault)>,
-    crashes: VecDeque<Instant>,
-    pub(super) blocked: Option<Blocked>,
 }
 
-impl Process {
-    /// How long it is left paused after another disk error.
-    fn io_pause(&self) -> Duration {
-        let doublings = self.io_tries.0.saturating_sub(IO_TRIES);
-        IO_PAUSE_MAX.min(LOOK_AGAIN * 2_u32.saturating_pow(doublings))
-    }
-
-    /// Whether its disk keeps returning errors although the resource is served.
-    fn fails_again(&self, now: Instant) -> bool {
-        let (tries, last) = self.io_tries;
-        let has_stopped = self.run == DomainState::Paused(PauseReason::IoError);
-        tries >= IO_TRIES && (has_stopped || now.since(last) < GOES_ON_FOR)
-    }
-
-    fn note_run(&mut self, run: DomainState) {
-        self.fresh &= run != DomainState::Running;
-        self.run = match run {
-            DomainState::Paused(PauseReason::Other | PauseReason::Migration) if self.fresh => {
-                DomainState::Paused(PauseReason::Starting)
-            }
-            // An answer from before the process existed, or after it had ended.
-            DomainState::Off(_) => return,
-            run => run,
-        };
-    }
+/// The state machine of one guest on one node.
+#[derive(Clone, Debug)]
+pub struct Guest {
+    pub(super) settings: GuestSettings,
+    now: Instant,
+    conditions: Conditions,
+    authority: Authority,
+    process: Option<Process>,
+    probe: Probe,
+    orders: Orders,
+    starts: Starts,
+    stopping: Stopping,
+    downtime: Downtime,
+    migration: Migration,
+    /// Since when it should run and does not.
+    idle_since: Option<Instant>,
 }
 
 impl Guest {
@@ -207,55 +98,27 @@ impl Guest {
     #[must_use]
     pub fn new(settings: GuestSettings, now: Instant) -> Self {
         Self {
-            settings,
             now,
-            role: ResourceRole::Secondary { superseded: false },
-            role_since: now,
-            lease_end: None,
-            outlived_at: None,
-            fence_until: now,
-            fence: Fence::Bound,
+            conditions: Conditions::default(),
+            authority: Authority::new(settings.timing, now),
             process: None,
-            asked_to_go: None,
-            looked: false,
-            answered: false,
+            probe: Probe::new(now),
+            orders: Orders::new(now),
+            starts: Starts::default(),
+            stopping: Stopping::default(),
+            downtime: Downtime::default(),
+            migration: Migration::default(),
             idle_since: None,
-            known_there: false,
-            misses: 0,
-            look_at: now,
-            doubts: 0,
-            elsewhere: false,
-            was_away: false,
-            saved_is_stale: false,
-            astray: None,
-            silent: false,
-            unexplained_since: None,
-            by_hand: false,
-            ended: false,
-            ordered_off: false,
-            late: None,
-            used: false,
-            used_since: None,
-            in_hand: false,
-            waits: false,
-            still: false,
-            standby: false,
-            moves: false,
-            reception: Reception::None,
-            departs: false,
-            stop: Stop::No,
-            stopping: Stopping::NOT,
-            busy: None,
-            // Higher than the numbers of a guest that this one replaces: its driver may still answer.
-            orders: now.0,
-            created_in: None,
-            newest: 0,
-            late_create: None,
-            starts: 0,
-            retry: None,
-            crashes: VecDeque::new(),
-            blocked: None,
+            settings,
         }
+    }
+
+    /// Takes what the previous daemon process knew. To be called before any other input.
+    pub fn recall(&mut self, memo: Memo) {
+        self.downtime.recall(&memo);
+        self.migration.recall(&memo, self.orders.last());
+        // It may still appear. If this guest is not started here any more, one that appears was migrated here.
+        self.starts.recall(memo.is_made && self.settings.starts);
     }
 
     // ---- inputs; each appends what follows from it ----
@@ -269,24 +132,8 @@ impl Guest {
         out: &mut Vec<(OrderId, Order)>,
     ) {
         self.now = self.now.max(now);
-        let before = core::mem::replace(&mut self.role, role);
-        match (before, role) {
-            (ResourceRole::Primary(old), ResourceRole::Primary(new))
-                if old.number == new.number =>
-            {
-                if self.is_outlived() {
-                    self.outlived_at = Some(self.now);
-                }
-            }
-            (_, ResourceRole::Primary(new)) => self.begin_activation(new),
-            (ResourceRole::Primary(_), ResourceRole::Secondary { .. }) => {
-                self.role_since = self.now
-            }
-            (ResourceRole::Secondary { .. }, ResourceRole::Secondary { .. }) => {}
-        }
-        if let ResourceRole::Primary(activation) = role {
-            self.lease_end = activation.lease;
-            self.follow_fence();
+        if let Some(activation) = self.authority.set_role(self.now, role) {
+            self.begin_activation(activation);
         }
         self.drive(out);
     }
@@ -301,15 +148,16 @@ impl Guest {
         out: &mut Vec<(OrderId, Order)>,
     ) {
         self.now = self.now.max(now);
-        let Some((_, what)) = self.busy.take_if(|(id, _)| *id == order) else {
+        let Some(what) = self.orders.finish(order) else {
             return;
         };
         self.stopping.note_look(order);
         self.note_seen(seen, what);
-        self.note_look_at_migration(order);
+        let runs = self.probe.has_seen_domain() && self.process.as_ref().is_some_and(Process::runs);
+        let stays = runs && self.stopping.has_looked() && self.stopping.stop() != Stop::Migrates;
+        self.migration.note_look(order, stays);
         if what == Order::Create && result == Err(Fault::TimedOut) {
-            // A process that exists already cannot appear late.
-            self.late_create = self.created_in.filter(|_| self.process.is_none());
+            self.starts.note_create_timeout(self.process.is_some());
         }
         self.note_result(what, result);
         self.drive(out);
@@ -323,7 +171,7 @@ impl Guest {
         out: &mut Vec<(OrderId, Order)>,
     ) {
         self.now = self.now.max(now);
-        if self.process.as_ref().is_some_and(|it| it.id == process) {
+        if self.process.as_ref().is_some_and(|it| it.id() == process) {
             self.note_gone();
         }
         self.drive(out);
@@ -334,16 +182,54 @@ impl Guest {
     pub fn handle_reconnect(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
         self.now = self.now.max(now);
         if self.process.is_some() {
-            self.doubts = LOOKS_AFTER_RECONNECT;
+            self.probe.note_reconnect();
             self.drive(out);
         }
+    }
+
+    /// Sets how the guest has to be stopped.
+    pub fn handle_stop(&mut self, now: Instant, stop: Stop, out: &mut Vec<(OrderId, Order)>) {
+        self.now = self.now.max(now);
+        if stop == Stop::Migrates {
+            self.migration.begin_departure();
+        }
+        if self.stopping.set(stop, self.orders.last()) {
+            self.probe.look_at(self.now);
+        }
+        self.drive(out);
+    }
+
+    /// Like [`Self::handle_stop`], for a request after another one that has ended: nothing is started between the two.
+    pub fn handle_next_stop(&mut self, now: Instant, stop: Stop, out: &mut Vec<(OrderId, Order)>) {
+        self.stopping.end();
+        self.handle_stop(now, stop, out);
+    }
+
+    /// Takes how far a migration to this node has come. It may be called again with the same.
+    pub fn handle_arrival(
+        &mut self,
+        now: Instant,
+        arrival: Arrival,
+        out: &mut Vec<(OrderId, Order)>,
+    ) {
+        self.now = self.now.max(now);
+        if self.migration.set_arrival(arrival, self.orders.last()) {
+            self.look_for_incoming();
+            self.drive(out);
+        }
+    }
+
+    /// Acts on deadlines that have come.
+    pub fn handle_tick(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
+        self.now = self.now.max(now);
+        self.drive(out);
     }
 
     /// Makes the next check due now, if the guest is configured to be started and the last check says that it cannot be.
     /// Takes effect with the next [`Self::handle_role`].
     pub fn recheck(&mut self) {
         if self.settings.starts && !self.can_start() {
-            self.look_at = self.look_at.min(self.now);
+            self.probe.look_by(self.now);
         }
     }
 
@@ -355,11 +241,11 @@ impl Guest {
     /// Sets whether the newest known view names the other node as Primary. Takes effect with the next
     /// [`Self::handle_role`].
     pub fn set_elsewhere(&mut self, elsewhere: bool) {
-        if elsewhere && !self.elsewhere {
-            self.saved_is_stale = true;
-            self.look_at = self.look_at.min(self.now.plus(LOOK_AGAIN));
+        if elsewhere && !self.conditions.elsewhere {
+            self.probe.note_saved_is_stale();
+            self.probe.look_by(self.now.plus(LOOK_AGAIN));
         }
-        self.elsewhere = elsewhere;
+        self.conditions.elsewhere = elsewhere;
         if elsewhere {
             self.note_away();
         }
@@ -368,350 +254,394 @@ impl Guest {
     /// Sets whether automation is frozen here. Takes effect with the next [`Self::handle_role`], since the known
     /// role may be outdated.
     pub fn set_still(&mut self, still: bool) {
-        self.still = still;
+        self.conditions.still = still;
     }
 
     /// Sets whether this node is in standby. Takes effect with the next [`Self::handle_role`].
     pub fn set_standby(&mut self, standby: bool) {
-        self.standby = standby;
+        self.conditions.standby = standby;
     }
 
     /// Sets whether this node is moving resources automatically. It moves one after the other, first those whose
     /// guests shut down late. Takes effect with the next [`Self::handle_role`].
     pub fn set_moves(&mut self, moves: bool) {
-        self.moves = moves;
+        self.conditions.moves = moves;
     }
 
     /// Sets whether its volume is used by a client that came after the guest had ended: a tool. Takes effect with the
     /// next [`Self::handle_role`].
     pub fn set_used(&mut self, used: bool) {
-        self.used = used;
+        self.conditions.used = used;
     }
 
     /// Sets whether guests that go first are still being started here. Takes effect with the next
     /// [`Self::handle_role`].
     pub fn set_waits(&mut self, waits: bool) {
-        self.waits = waits;
+        self.conditions.waits = waits;
     }
 
-    /// Acts on deadlines that have come.
-    pub fn handle_tick(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
-        self.now = self.now.max(now);
-        self.drive(out);
+    /// Sets what is known about the guest on the other host. Takes effect with the next [`Self::handle_role`], and
+    /// must be about the activation that is given there.
+    pub fn set_fence(&mut self, fence: &Fence) {
+        self.authority.set_fence(fence);
     }
 
-    // ---- questions ----
-
-    /// When [`Self::handle_tick`] is due even if nothing else happens.
-    #[must_use]
-    pub fn next_deadline(&self) -> Option<Instant> {
-        let timing = &self.settings.timing;
-        let shut = self.shut_since();
-        let process = self.process.as_ref();
-        let times = [
-            shut.map(|at| at.plus(timing.freeze_after)),
-            self.lease_end.map(|at| at.plus(timing.kill_after)),
-            process.and_then(|it| Some(it.killed?.1.plus(KILL_AGAIN))),
-            process.map(|it| it.pause_until),
-            self.busy.is_none().then_some(self.look_at),
-            self.retry.as_ref().map(|(at, _)| *at),
-            self.late_until(),
-            self.waits.then(|| self.turn_at()),
-            Some(self.fence_until),
-            self.stopping.until,
-            self.stopping.again,
-        ];
-        times
-            .into_iter()
-            .flatten()
-            .filter(|at| *at > self.now)
-            .min()
-    }
-
-    /// Whether the result of this order is still to come. If not, the order was given for a guest that this one
-    /// replaces, and what was seen is that guest.
-    #[must_use]
-    pub fn awaits(&self, order: OrderId) -> bool {
-        matches!(self.busy, Some((id, _)) if id == order)
-    }
-
-    /// Whether it does not run here, and twinblk is not about to start it.
-    #[must_use]
-    pub fn is_stopped(&self) -> bool {
-        let creating = matches!(self.busy, Some((_, Order::Create)));
-        let ours = self.process.as_ref().is_some_and(|it| !self.is_foreign(it));
-        // A check made before the order to stop does not count: somebody may have started the guest since.
-        let looked = self.looked && (self.stop == Stop::No || self.stopping.looked);
-        looked && !creating && !ours
-    }
-
-    /// Whether it could be started here, according to the last check: it is configured to be started, the hypervisor
-    /// answers and knows the domain, and its disk is the resource. A disk that is not on this host does not count,
-    /// since a hook of the hypervisor may bring it.
-    #[must_use]
-    pub fn can_start(&self) -> bool {
-        let astray = self.astray.as_ref();
-        let is_its_own = astray.is_none_or(|it| matches!(it, Fault::NotHere { .. }));
-        self.settings.starts && self.known_there && is_its_own
-    }
-
-    /// Why its disk is not the resource, or would not be.
-    #[must_use]
-    pub fn astray(&self) -> Option<&Fault> {
-        self.astray.as_ref()
-    }
-
-    /// Its process, if it is watched.
-    #[must_use]
-    pub fn process(&self) -> Option<ProcessId> {
-        self.process.as_ref().map(|it| it.id)
+    /// Ends the pause before its next try. Takes effect with the next [`Self::handle_role`].
+    pub(super) fn note_room(&mut self) {
+        self.starts.note_room();
     }
 
     // ---- facts ----
 
     fn begin_activation(&mut self, activation: ActivationFacts) {
-        self.newest = activation.number;
-        self.role_since = self.now;
-        self.fence_until = match activation.change {
-            PrimaryChange::Planned => self.now,
-            PrimaryChange::None | PrimaryChange::Unplanned => {
-                self.now.plus(self.settings.timing.start_after)
-            }
-        };
         // A guest may have been paused because it was without its disk for a moment.
-        self.look_at = self.look_at.min(self.now.plus(LOOK_AGAIN));
+        self.probe.look_by(self.now.plus(LOOK_AGAIN));
         self.look_for_incoming();
-        // An order had stopped it: one that failed, or `secondary`. One that was given up before had not run.
-        let by_order = self.stop != Stop::No || self.ordered_off;
-        let was_stopped = by_order && !self.ended && self.blocked.is_none();
-        self.starts = 0;
-        self.retry = None;
-        self.blocked = None;
+        let (has_stop, was_given_up) = (
+            self.stopping.stop() != Stop::No,
+            self.starts.blocked().is_some(),
+        );
+        self.downtime.begin_activation(
+            activation.change,
+            self.conditions.still,
+            has_stop,
+            was_given_up,
+        );
+        self.starts.begin_activation();
         // If this node merely steps down and returns, a guest that somebody switched off or works on stays off.
         if activation.change != PrimaryChange::None {
             self.note_away();
-            self.late = None;
-            // Only then: why it has just ended may still turn out to be that somebody switched it off.
-            self.unexplained_since = None;
         }
-        // Nobody ordered this activation, so with frozen automation a guest that is off now stays off. But if it was
-        // stopped by an order, it starts again.
-        self.ended = self.still && activation.change == PrimaryChange::None && !was_stopped;
-        self.saved_is_stale |= activation.lossy;
+        if activation.lossy {
+            self.probe.note_saved_is_stale();
+        }
         if let Some(process) = &mut self.process {
-            // This guest has used the volume through the other node. After a loss of writes it counts as older than
-            // this activation, and is killed.
-            let born = activation.number - u64::from(activation.lossy);
-            process.born.get_or_insert(born);
+            process.begin_activation(activation);
         }
+    }
+
+    /// Notes that the other node has, or has had, the volume.
+    fn note_away(&mut self) {
+        self.downtime.note_away(self.process.is_some());
+        self.migration.end_departure();
+    }
+
+    /// Has the guest checked at once if the target of a migration was not found yet: a small guest arrives between
+    /// two checks, and is paused until it is found.
+    fn look_for_incoming(&mut self) {
+        if self.migration.is_receiving() && self.process.is_none() || self.migration.is_abandoned()
+        {
+            self.probe.look_at(self.now);
+        }
+    }
+
+    /// Takes the result of a check that was made after the order `after`.
+    fn note_seen(&mut self, seen: Seen, after: Order) {
+        let is_first_look = !self.probe.has_looked();
+        let is_first_answer = self.probe.note_seen(&seen);
+        if let Some(process) = &mut self.process {
+            process.note_disk_error(seen.disk_error);
+        }
+        match (seen.process, &mut self.process) {
+            (Some(id), Some(known)) if known.id() == id => {
+                known.note_same(self.now, seen.domain.ok(), seen.guarded);
+            }
+            (Some(id), _) => self.adopt(id, seen.domain.ok(), is_first_look, after),
+            (None, _) => self.note_no_process(&seen.domain, is_first_answer),
+        }
+        self.probe.look_at(self.now.plus(self.look_pause()));
+    }
+
+    /// Begins to watch a process that was not known yet; `run`: what the hypervisor says, if it has answered.
+    fn adopt(
+        &mut self,
+        id: ProcessId,
+        run: Option<DomainState>,
+        is_first_look: bool,
+        after: Order,
+    ) {
+        let created_in = self.starts.note_process(after == Order::Create);
+        let is_fresh = after == Order::Create || created_in.is_some();
+        let born = match self.authority.activation() {
+            _ if is_fresh => created_in,
+            _ if is_first_look => Some(0),
+            None if self.settings.forwards => None,
+            // A guest does not start without its disk: so on a Secondary, this one had it while this node still served.
+            Some(_) | None => Some(self.authority.newest()),
+        };
+        let origin = match self.migration.is_receiving() {
+            true => Origin::Incoming,
+            false => Origin::Local,
+        };
+        self.process = Some(Process::new(self.now, id, origin, born, is_fresh, run));
+        self.downtime.note_process(is_first_look);
+    }
+
+    /// Notes that the guest does not run; `is_first_answer`: the hypervisor has answered for the first time.
+    fn note_no_process(&mut self, domain: &Result<DomainState, Fault>, is_first_answer: bool) {
+        self.note_gone();
+        if let Ok(DomainState::Off(how)) = *domain
+            && is_first_answer
+            && how.is_meant()
+            && !self.migration.has_ended_it(how)
+        {
+            let stays = self
+                .authority
+                .activation()
+                .is_none_or(|it| it.change == PrimaryChange::None);
+            self.downtime
+                .note_earlier_end(self.now, how, stays, self.conditions.standby);
+        }
+        if self
+            .downtime
+            .explain(self.now, domain, &self.migration, &self.authority)
+        {
+            self.starts.note_crash(self.now);
+        }
+    }
+
+    /// Handles the end of the process, if there was one; the reason for it decides what becomes of the guest.
+    fn note_gone(&mut self) {
+        let Some(process) = self.process.take() else {
+            return;
+        };
+        self.probe.look_at(self.now);
+        self.probe.end_doubts();
+        if process.is_incoming() {
+            // It has never been this node's guest.
+            return;
+        }
+        let exit = if self.stopping.awaits_end() {
+            Exit::Ordered
+        } else if process.killed().is_some() || self.authority.is_outlived(self.now) {
+            Exit::Killed
+        } else {
+            Exit::Unexpected {
+                // With frozen automation and no order that waits for its end, the guest stays off: somebody may be
+                // working on its disk.
+                stays_off: self.conditions.still && self.stopping.stop() == Stop::No,
+                was_shutting_down: process.run() == DomainState::ShuttingDown,
+            }
+        };
+        self.downtime
+            .note_exit(self.now, exit, self.conditions.standby);
     }
 
     fn note_result(&mut self, what: Order, result: Result<(), Fault>) {
         let now = self.now;
         match (what, result, &mut self.process) {
-            (Order::Forget, Ok(()), _) => self.saved_is_stale = false,
+            (Order::Forget, Ok(()), _) => self.probe.note_forgotten(),
             // The hypervisor reports the guest's state, but not what its disk is.
-            (Order::Inspect, Err(_), Some(_)) if self.misses == 0 => self.stopping.failed = true,
-            (Order::Forget, Err(_), _) => self.look_at = now.plus(LOOK_EVERY_AWAY),
+            (Order::Inspect, Err(_), Some(_)) if self.probe.has_seen_domain() => {
+                self.stopping.fail()
+            }
+            (Order::Forget, Err(_), _) => self.probe.look_at(now.plus(LOOK_EVERY_AWAY)),
             (Order::Create, result, None) => {
-                self.start_failed(result.err().unwrap_or(Fault::OtherDisk))
+                let fault = result.err().unwrap_or(Fault::OtherDisk);
+                self.starts.fail(now, fault, self.probe.is_silent());
             }
-            (Order::Guard(id), Ok(()), Some(process)) if process.id == id => {
-                process.guarded = true;
-                process.unguarded = None;
-                // A guest that was created paused and is guarded now may run at once.
-                process.pause_until = now;
-            }
-            (Order::Guard(id), Err(fault), Some(process)) if process.id == id => {
-                process.unguarded = Some(fault);
-                process.pause_until = now.plus(LOOK_EVERY);
+            (Order::Guard(id), result, Some(process)) if process.id() == id => {
+                process.note_guard(now, result)
             }
             (Order::Resume, result, Some(process)) => {
-                process.pause_until = now.plus(LOOK_AGAIN);
-                if result.is_ok() && process.run == DomainState::Running {
-                    self.starts = 0;
+                process.note_resume(now);
+                if result.is_ok() && process.runs() {
+                    self.starts.succeed();
                 }
             }
             (Order::Shutdown, result, Some(_)) => self.stopping.note_asked(now, result.is_ok()),
             // The hypervisor failed: end this step now, so that the process is killed.
-            (Order::Destroy, Err(_), Some(_)) => self.stopping.until = Some(now),
+            (Order::Destroy, Err(_), Some(_)) => self.stopping.end_step(now),
             _ => {}
+        }
+    }
+
+    fn look_pause(&self) -> Duration {
+        let changing = self.process.as_ref().is_some_and(|it| !it.runs());
+        match self.authority.activation() {
+            // An order to stop waits for a check that is made after it.
+            _ if self.stopping.awaits_look() => Duration::ZERO,
+            // So does the start of a guest after a migration that was given up.
+            _ if self.migration.is_abandoned() => Duration::ZERO,
+            _ if self.migration.is_receiving() => LOOK_AGAIN,
+            _ if changing || self.downtime.is_unexplained() => LOOK_AGAIN,
+            // Somebody may start the guest with its old saved memory.
+            _ if self.probe.must_forget() => LOOK_AGAIN,
+            Some(_) => LOOK_EVERY,
+            None if self.probe.has_missed_once() => LOOK_EVERY,
+            None => LOOK_EVERY_AWAY,
         }
     }
 
     // ---- what follows ----
 
-    pub(super) fn drive(&mut self, out: &mut Vec<(OrderId, Order)>) {
-        self.note_idle();
-        self.note_hand();
-        self.hold_late();
+    fn drive(&mut self, out: &mut Vec<(OrderId, Order)>) {
+        // On a node that does not serve, it may be migrating in, and is paused until all of it is there.
+        let is_idle = self.authority.is_primary()
+            && matches!(
+                self.state(),
+                State::Paused(_) | State::Starting | State::WaitingForDisk
+            );
+        self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(self.now));
+        // A guest that is being created has its disk open, too.
+        let is_used = self.conditions.used && !self.is_made() && self.process.is_none();
+        self.downtime
+            .note_use(self.now, is_used, self.starts.blocked().is_some());
+        if self.conditions.moves {
+            self.downtime.put_off_restart(self.now);
+        }
         self.take_over_incoming();
         self.drive_signals(out);
-        if self.busy.is_some() {
-            return;
+        if self.orders.is_idle() {
+            match self.stopping.stop() {
+                Stop::No => self.drive_run(out),
+                // It needs its guardian for as long as it runs here.
+                Stop::Migrates if self.process.is_some() => self.drive_run(out),
+                _ => self.drive_stop(out),
+            }
         }
-        match self.stop {
-            Stop::No => self.drive_run(out),
-            // It needs its guardian for as long as it runs here.
-            Stop::Migrates if self.process.is_some() => self.drive_run(out),
-            _ => self.drive_stop(out),
+        if self.orders.is_idle() {
+            self.drive_looks(out);
         }
-        if self.busy.is_none() && self.doubts > 0 {
-            self.doubts -= 1;
-            self.ask(Order::Look, out);
+        if cfg!(debug_assertions) {
+            self.check_invariants();
         }
-        if self.busy.is_none() && (!self.looked || self.now >= self.look_at) {
-            let forgets = self.saved_is_stale && self.known_there && self.process.is_none();
-            let order = match self.is_settled() {
-                _ if forgets => Order::Forget,
-                true => Order::Glance,
-                false => Order::Look,
-            };
-            self.ask(order, out);
+    }
+
+    /// Makes a process that was released this node's guest.
+    fn take_over_incoming(&mut self) {
+        if let Some(activation) = self.authority.activation()
+            && self.migration.is_released_for(activation)
+            && self
+                .process
+                .as_mut()
+                .is_some_and(|it| it.arrive(activation.number))
+        {
+            self.migration.end_reception();
+            // Its predecessor is known to have ended.
+            self.authority.lift_fence(self.now);
         }
     }
 
     /// Kills, freezes and thaws: these never wait for the hypervisor.
     fn drive_signals(&mut self, out: &mut Vec<(OrderId, Order)>) {
-        let why = self.process.as_ref().and_then(|it| self.must_die(it));
-        if let Some(why) = why {
+        if let Some(why) = self.process.as_ref().and_then(|it| self.must_die(it)) {
             self.kill(why, out);
         }
-        let wanted = self.process.as_ref().map(|it| self.must_freeze(it));
-        let (Some(frozen), Some(process)) = (wanted, &mut self.process) else {
-            return;
-        };
-        if process.frozen != Some(frozen) && process.killed.is_none() {
-            process.frozen = Some(frozen);
-            let id = process.id;
-            let order = if frozen {
-                Order::Freeze(id)
-            } else {
-                Order::Thaw(id)
-            };
-            self.signal(order, out);
+        if let Some(process) = &mut self.process {
+            let must_freeze = self.authority.must_freeze(self.now) && !process.is_foreign();
+            if let Some(order) = process.set_frozen(must_freeze) {
+                self.orders.signal(order, out);
+            }
         }
     }
 
     fn must_die(&self, process: &Process) -> Option<KillReason> {
-        if process.migration == Migration::Incoming {
-            return self.is_abandoned(process).then_some(KillReason::Abandoned);
+        if process.is_incoming() {
+            // If it runs, somebody has started or resumed it by hand.
+            let is_abandoned =
+                !self.migration.is_awaited() || process.runs() || process.killed().is_some();
+            return is_abandoned.then_some(KillReason::Abandoned);
         }
-        let born = process.born?;
-        let superseded = match self.role {
-            ResourceRole::Secondary { superseded } => superseded,
-            ResourceRole::Primary(activation) => born < activation.taken,
-        };
-        match (superseded, self.is_outlived()) {
-            (true, _) => Some(KillReason::Superseded),
-            (false, true) => Some(KillReason::LeaseOver),
-            (false, false) => (self.stop == Stop::Forced).then_some(KillReason::Forced),
+        let by_lease = self.authority.kill_reason(self.now, process.born()?);
+        by_lease.or((self.stopping.stop() == Stop::Forced).then_some(KillReason::Forced))
+    }
+
+    fn kill(&mut self, why: KillReason, out: &mut Vec<(OrderId, Order)>) {
+        if let Some(order) = self.process.as_mut().and_then(|it| it.kill(self.now, why)) {
+            self.orders.signal(order, out);
         }
-    }
-
-    /// Whether the newest known lease has been over for so long that guests are killed.
-    fn is_outlived(&self) -> bool {
-        let kill_after = self.settings.timing.kill_after;
-        self.lease_end
-            .is_some_and(|at| self.now >= at.plus(kill_after))
-    }
-
-    fn must_freeze(&self, process: &Process) -> bool {
-        let freeze_after = self.settings.timing.freeze_after;
-        let shut = self
-            .shut_since()
-            .is_some_and(|at| self.now >= at.plus(freeze_after));
-        shut && !self.is_foreign(process)
-    }
-
-    pub(super) fn is_foreign(&self, process: &Process) -> bool {
-        process.born.is_none()
-    }
-
-    /// From when on clients are not served: the end of the lease or of the activation.
-    fn shut_since(&self) -> Option<Instant> {
-        match self.role {
-            ResourceRole::Primary(activation) => activation.lease,
-            ResourceRole::Secondary { .. } => Some(self.role_since),
-        }
-    }
-
-    fn gate_is_open(&self) -> bool {
-        match self.role {
-            ResourceRole::Secondary { .. } => false,
-            ResourceRole::Primary(activation) => {
-                activation.serves && activation.lease.is_none_or(|end| self.now < end)
-            }
-        }
-    }
-
-    pub(super) fn kill(&mut self, why: KillReason, out: &mut Vec<(OrderId, Order)>) {
-        let now = self.now;
-        let Some(process) = &mut self.process else {
-            return;
-        };
-        if process
-            .killed
-            .is_some_and(|(_, at)| now < at.plus(KILL_AGAIN))
-        {
-            return;
-        }
-        process.killed = Some((why, now));
-        let order = Order::Kill(process.id);
-        self.signal(order, out);
     }
 
     fn drive_run(&mut self, out: &mut Vec<(OrderId, Order)>) {
-        let ResourceRole::Primary(activation) = self.role else {
+        let Some(activation) = self.authority.activation() else {
             return;
         };
-        let may_run = self.gate_is_open() && self.now >= self.fence_until;
+        let (now, may_run) = (self.now, self.authority.may_run(self.now));
         match &mut self.process {
-            Some(process) if process.killed.is_some() || self.now < process.pause_until => {}
-            Some(process) if !process.guarded => {
-                let order = Order::Guard(process.id);
-                self.ask(order, out);
+            Some(process) if !process.takes_orders(now) => {}
+            Some(process) if !process.is_guarded() => {
+                self.orders.ask(Order::Guard(process.id()), out)
             }
-            Some(process) if process.migration == Migration::Incoming => {}
+            Some(process) if process.is_incoming() => {}
             // If it went on after its last page was sent, the target's memory would be outdated.
-            Some(_) if self.stop == Stop::Migrates => {}
+            Some(_) if self.stopping.stop() == Stop::Migrates => {}
             Some(process) => {
-                let fails = process.run == DomainState::Paused(PauseReason::IoError);
-                let paused = match process.run {
-                    DomainState::Paused(PauseReason::Starting) => {
-                        self.settings.starts || process.migration == Migration::Arrived
-                    }
-                    // The migration failed in its last moment. The hypervisor cannot know that the target never ran.
-                    DomainState::Paused(PauseReason::Migration) => self.departs,
-                    // Its disk was away, and is back.
-                    DomainState::Paused(PauseReason::IoError) => {
-                        let (tries, last) = process.io_tries;
-                        tries == 0 || self.now >= last.plus(process.io_pause())
-                    }
-                    _ => false,
-                };
-                if paused && may_run && process.frozen == Some(false) {
-                    self.doubts = 0;
-                    if fails {
-                        process.io_tries = (process.io_tries.0 + 1, self.now);
-                    }
-                    self.ask(Order::Resume, out);
+                let (starts, departs) = (self.settings.starts, self.migration.departs());
+                if may_run && process.begin_resume(now, starts, departs) {
+                    self.probe.end_doubts();
+                    self.orders.ask(Order::Resume, out);
                 }
             }
-            None => self.drive_start(activation, may_run, out),
+            None if may_run => self.drive_start(activation, out),
+            None => {}
         }
     }
 
-    pub(super) fn ask(&mut self, order: Order, out: &mut Vec<(OrderId, Order)>) {
-        debug_assert!(self.busy.is_none(), "{order:?} beside {:?}", self.busy);
-        let id = self.signal(order, out);
-        self.busy = Some((id, order));
+    /// Starts a guest that is off on the Primary and may run, if that is due.
+    fn drive_start(&mut self, activation: ActivationFacts, out: &mut Vec<(OrderId, Order)>) {
+        let waits = self.starts.pauses(self.now) || self.downtime.holds_back(self.now);
+        let is_its_turn = !self.conditions.waits || self.now >= self.turn_at();
+        let wanted = self.settings.starts
+            && !self.is_left_off()
+            && !self.may_have_incoming()
+            && !self.authority.is_fence_owed()
+            && is_its_turn
+            && (self.starts.blocked().is_none() || self.is_tried_on());
+        // Somebody may have switched it off before this daemon started, which only the hypervisor knows.
+        let known = self.probe.has_answer() || activation.change != PrimaryChange::None;
+        if known && self.probe.has_looked() && wanted && !waits {
+            self.downtime.note_start();
+            self.starts.begin(activation.number);
+            self.orders.ask(Order::Create, out);
+        }
     }
 
-    fn signal(&mut self, order: Order, out: &mut Vec<(OrderId, Order)>) -> OrderId {
-        self.orders += 1;
-        let id = OrderId(self.orders);
-        out.push((id, order));
-        id
+    fn drive_stop(&mut self, out: &mut Vec<(OrderId, Order)>) {
+        let is_ours = |it: &Process| !it.is_foreign() && it.killed().is_none();
+        if !self.process.as_ref().is_some_and(is_ours) {
+            return;
+        }
+        let is_astray = self.probe.astray().is_some();
+        match self
+            .stopping
+            .next_action(self.now, &self.settings.on_demote, is_astray)
+        {
+            Some(Action::Inspect) => self.orders.ask(Order::Inspect, out),
+            Some(Action::Shutdown) => {
+                self.downtime.note_asked_to_go(self.now);
+                self.orders.ask(Order::Shutdown, out);
+            }
+            Some(Action::Destroy) => self.orders.ask(Order::Destroy, out),
+            Some(Action::Kill) => self.kill(KillReason::Forced, out),
+            None => {}
+        }
+    }
+
+    fn drive_looks(&mut self, out: &mut Vec<(OrderId, Order)>) {
+        if self.probe.take_doubt() {
+            self.orders.ask(Order::Look, out);
+        } else if self.probe.is_due(self.now) {
+            let order = match self.is_settled() {
+                _ if self.probe.must_forget() && self.process.is_none() => Order::Forget,
+                true => Order::Glance,
+                false => Order::Look,
+            };
+            self.orders.ask(order, out);
+        }
+    }
+
+    fn check_invariants(&self) {
+        self.authority.check_invariants();
+        self.probe.check_invariants();
+        self.orders.check_invariants();
+        self.starts.check_invariants();
+        self.downtime.check_invariants(self.process.is_some());
+        if let Some(process) = &self.process {
+            process.check_invariants();
+            assert!(self.probe.has_answer());
+            let is_spared = self.must_die(process).is_some() && process.killed().is_none();
+            assert!(!is_spared, "a guest may run on two hosts");
+        }
     }
 }

@@ -16,7 +16,7 @@
 //!
 //! The holder's half is also kept by a guardian process, which knows only E and the guest's process, so that it holds
 //! when the daemon hangs or dies. So a guest is created *paused*, given its guardian, and only then allowed to run. A
-//! guest that is migrated live arrives paused, too, and runs only when its volume has followed (`machine/migrating.rs`).
+//! guest that is migrated live arrives paused, too, and runs only when its volume has followed (`machine/migration.rs`).
 
 pub mod definition;
 mod facts;
@@ -26,7 +26,6 @@ mod pair;
 mod room;
 #[cfg(test)]
 mod scenarios;
-mod stopping;
 mod timing;
 mod watchdog;
 mod way_back;

@@ -9,8 +9,7 @@
 
 use core::time::Duration;
 
-use super::facts::Blocked;
-use super::machine::{CRASH_WINDOW, Guest};
+use super::machine::CRASH_WINDOW;
 
 /// A guest that has run for this long has settled: one that is given up for its crashes never ran that long.
 pub const SETTLED: Duration = CRASH_WINDOW;
@@ -157,20 +156,6 @@ impl Obstacle {
     #[must_use]
     pub fn passes(&self) -> bool {
         matches!(self, Self::PeerNotReady | Self::Paused | Self::Unasked)
-    }
-}
-
-impl Guest {
-    /// Why it is not started any more in [`Self::activation`]; also while orders keep it off.
-    #[must_use]
-    pub fn given_up(&self) -> Option<&Blocked> {
-        self.blocked.as_ref()
-    }
-
-    /// Number of the newest known activation; 0 before the first.
-    #[must_use]
-    pub fn activation(&self) -> u64 {
-        self.newest
     }
 }
 
