@@ -408,6 +408,45 @@ fn the_folders_of_the_daemon_use_each_other_one_way() {
     assert_none(&found, "move what both folders need into a lower one");
 }
 
+/// So `frontend` cannot come to depend on NBD, and no part on the event loop.
+#[test]
+fn the_folders_of_the_shard_use_only_those_before_them() {
+    let order = [
+        "api",
+        "offline_metadata",
+        "reactor",
+        "net",
+        "buffers",
+        "resources",
+        "disk",
+        "peer",
+        "frontend",
+        "nbd",
+    ];
+    let mut found = Vec::new();
+    for source in sources() {
+        let inner = source.path.strip_prefix("src/daemon/shard/");
+        let inner = inner.and_then(|it| it.split_once('/'));
+        let Some((folder, rest)) = inner.filter(|(folder, _)| *folder != "tests") else {
+            continue;
+        };
+        let Some(row) = order.iter().position(|it| *it == folder) else {
+            found.push(format!("{}: its folder is not listed", source.path));
+            continue;
+        };
+        let depth = rest.split('/').filter(|it| *it != "mod.rs").count();
+        let relative = vec!["super"; depth + 1].join("::");
+        for root in ["crate::daemon::shard", &relative] {
+            for used in used_modules(&source.production(), root) {
+                if !order[..=row].contains(&used.as_str()) {
+                    found.push(format!("{}: {used}", source.path));
+                }
+            }
+        }
+    }
+    assert_none(&found, "move what both folders need into an earlier one");
+}
+
 #[test]
 fn bincode_stays_in_its_one_file() {
     let found: Vec<String> = sources()
