@@ -16,6 +16,20 @@ pub mod board {
         ActivationBoard, Board, BoardState, GuestBoard, GuestShown, Incoming, PlacementShown,
         Presence, RateMeter, ResourceBoard, WayBackShown,
     };
+
+    use crate::controller::{Done, OrderId, OrderRefusal};
+
+    impl BoardState {
+        /// Records how an order ended.
+        pub fn note_outcome(&mut self, order: OrderId, result: Result<Done, OrderRefusal>) {
+            self.outcomes.push(order, result);
+        }
+
+        /// Takes the outcome of an order, if it ended.
+        pub fn take_outcome(&mut self, order: OrderId) -> Option<Result<Done, OrderRefusal>> {
+            self.outcomes.take(order)
+        }
+    }
 }
 
 #[doc(hidden)]

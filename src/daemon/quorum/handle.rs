@@ -1,9 +1,9 @@
 //! How other threads reach the controller and the voter store.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -11,9 +11,11 @@ use replicator::types::{Instant, NodeId, OpId, ResourceId};
 
 use super::store::{STORE_REQUESTS_MAX, StoreRequest};
 use crate::config::ResourceConfig;
-use crate::controller::{self, Fate, Input, NodeSnapshot, Order, OrderId, VotersSnapshot, Why};
+use crate::controller::{
+    Done, Fate, Input, NodeSnapshot, Order, OrderId, OrderRefusal, VotersSnapshot, Why,
+};
 use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::state::board::Board;
+use crate::daemon::state::outcomes::Outcomes;
 use crate::daemon::state::shutdown::Shutdown;
 
 /// How many inputs may wait for the controller. It empties its mailbox many times a second: if this many wait, its
@@ -71,22 +73,24 @@ impl OrderUnderWay {
     }
 }
 
-/// The queues of the controller's thread and of the voter store's.
+/// The queues of the controller's thread and of the voter store's, and the controller's replies.
 pub(crate) struct QuorumHandle {
     requests: Mailbox<ControllerRequest>,
     store: Arc<Mailbox<StoreRequest>>,
     next_order: AtomicU64,
-    board: Board,
+    outcomes: Mutex<Outcomes>,
+    has_outcome: Condvar,
     shutdown: Arc<Shutdown>,
 }
 
 impl QuorumHandle {
-    pub(crate) fn new(board: &Board, shutdown: &Arc<Shutdown>) -> io::Result<Self> {
+    pub(crate) fn new(shutdown: &Arc<Shutdown>) -> io::Result<Self> {
         Ok(Self {
             requests: Mailbox::new(CONTROLLER_INPUTS_MAX)?,
             store: Arc::new(Mailbox::new(STORE_REQUESTS_MAX)?),
             next_order: AtomicU64::new(1),
-            board: board.clone(),
+            outcomes: Mutex::default(),
+            has_outcome: Condvar::new(),
             shutdown: Arc::clone(shutdown),
         })
     }
@@ -134,7 +138,7 @@ impl QuorumHandle {
         what: Order,
         timeout: Duration,
         goes_on: impl FnMut() -> bool,
-    ) -> Option<Result<controller::Done, controller::OrderRefusal>> {
+    ) -> Option<Result<Done, OrderRefusal>> {
         let order = self.begin_order(resource, what, timeout);
         self.end_order(order, goes_on)
     }
@@ -172,18 +176,42 @@ impl QuorumHandle {
         &self,
         under_way: OrderUnderWay,
         mut goes_on: impl FnMut() -> bool,
-    ) -> Option<Result<controller::Done, controller::OrderRefusal>> {
+    ) -> Option<Result<Done, OrderRefusal>> {
         const GRACE: Duration = Duration::from_millis(500);
         const LOOK: Duration = Duration::from_millis(500);
         let OrderUnderWay { order, deadline } = under_way;
         loop {
             let left = deadline.plus(GRACE).since(clock::now());
-            let outcome = self
-                .board
-                .wait(left.min(LOOK), |state| state.take_outcome(order));
+            let outcome = self.take_outcome(order, left.min(LOOK));
             if outcome.is_some() || left.is_zero() || !goes_on() {
                 return outcome;
             }
         }
+    }
+
+    /// Hands the controller's reply to the thread that waits for it.
+    pub(crate) fn reply(&self, order: OrderId, result: Result<Done, OrderRefusal>) {
+        self.outcomes().push(order, result);
+        self.has_outcome.notify_all();
+    }
+
+    fn take_outcome(
+        &self,
+        order: OrderId,
+        timeout: Duration,
+    ) -> Option<Result<Done, OrderRefusal>> {
+        let mut outcome = None;
+        let waited = self
+            .has_outcome
+            .wait_timeout_while(self.outcomes(), timeout, |all| {
+                outcome = all.take(order);
+                outcome.is_none()
+            });
+        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        outcome
+    }
+
+    fn outcomes(&self) -> MutexGuard<'_, Outcomes> {
+        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

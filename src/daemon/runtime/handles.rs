@@ -87,7 +87,7 @@ impl Handles {
         let settings = Arc::new(Settings::new(invocation, controller.node, config));
         let board = Board::default();
         let shutdown = Arc::new(Shutdown::new(&board)?);
-        let quorum = Arc::new(QuorumHandle::new(&board, &shutdown)?);
+        let quorum = Arc::new(QuorumHandle::new(&shutdown)?);
         let (shards, isolation) = (Arc::default(), Arc::default());
         let peers = Arc::new(PeerClient::new(
             &settings,

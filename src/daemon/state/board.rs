@@ -15,6 +15,7 @@ use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewN
 use super::counters::Tally;
 use super::hook_state::HookBoard;
 use super::lease_margin::LeaseMargin;
+use super::outcomes::Outcomes;
 use super::passage::Passage;
 use super::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
 use super::snapshots::{Kept, Question};
@@ -22,12 +23,9 @@ use super::times::StateTimes;
 use crate::config::ResourceConfig;
 use crate::controller::placement::PlacementState;
 use crate::controller::reach::Target;
-use crate::controller::{self, Automation, Done, NodeSnapshot, OrderId, OrderRefusal};
+use crate::controller::{self, Automation, NodeSnapshot};
 use crate::guests::definition::Build;
 use crate::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};
-
-/// Most outcomes of orders that are kept. Some are never fetched, because the client has left.
-const OUTCOMES_MAX: usize = 256;
 
 /// Most samples of a resync's progress: two a second for [`RATE_WINDOW`], with some reserve.
 const RATE_SAMPLES_MAX: usize = 128;
@@ -96,8 +94,8 @@ pub struct BoardState {
     pub again: bool,
     /// Why the process must end, if it must.
     pub fatal: Option<String>,
-    /// Outcomes of orders that no client has fetched yet, oldest first.
-    outcomes: VecDeque<(OrderId, Result<Done, OrderRefusal>)>,
+    /// Only for the released methods in `compat`: the daemon's replies go through the quorum's handle.
+    pub(crate) outcomes: Outcomes,
 }
 
 /// Whether the shard has a resource.
@@ -373,20 +371,6 @@ impl BoardState {
     /// The shard's newest snapshot of a resource.
     pub fn shard_state(&self, resource: ResourceId) -> Option<&ShardSnapshot> {
         self.resources.get(&resource)?.shard.as_ref()
-    }
-
-    /// Records how an order ended.
-    pub fn note_outcome(&mut self, order: OrderId, result: Result<Done, OrderRefusal>) {
-        if self.outcomes.len() == OUTCOMES_MAX {
-            self.outcomes.pop_front();
-        }
-        self.outcomes.push_back((order, result));
-    }
-
-    /// Takes the outcome of an order, if it ended.
-    pub fn take_outcome(&mut self, order: OrderId) -> Option<Result<Done, OrderRefusal>> {
-        let index = self.outcomes.iter().position(|(id, _)| *id == order)?;
-        self.outcomes.remove(index).map(|(_, result)| result)
     }
 }
 
@@ -703,17 +687,6 @@ mod tests {
             meter.note(Instant(nano), Some((Instant::ZERO, nano)));
         }
         assert!(meter.samples.len() <= RATE_SAMPLES_MAX);
-    }
-
-    #[test]
-    fn an_outcome_is_fetched_once_and_forgotten_ones_do_not_pile_up() {
-        let mut state = BoardState::default();
-        for order in 0..1000 {
-            state.note_outcome(OrderId(order), Err(OrderRefusal::Busy));
-        }
-        assert_eq!(state.outcomes.len(), OUTCOMES_MAX);
-        assert!(state.take_outcome(OrderId(999)).is_some());
-        assert!(state.take_outcome(OrderId(999)).is_none());
     }
 
     #[test]

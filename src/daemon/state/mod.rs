@@ -11,6 +11,7 @@ pub(crate) mod history_file;
 pub(crate) mod hook_state;
 pub(crate) mod lease_margin;
 pub(crate) mod newer_there;
+pub(crate) mod outcomes;
 pub(crate) mod passage;
 pub(crate) mod placement;
 pub(crate) mod replicas;

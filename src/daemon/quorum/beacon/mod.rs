@@ -504,11 +504,7 @@ impl Beacon {
                 });
             }
             Action::Engine { resource, command } => self.command(resource, command),
-            Action::OrderDone { order, result } => {
-                self.handles
-                    .board
-                    .update(|board| board.note_outcome(order, result));
-            }
+            Action::OrderDone { order, result } => self.handles.quorum.reply(order, result),
             Action::Event(event) => {
                 if let ControllerEvent::NodeSeen { .. } | ControllerEvent::NodeLost { .. } = event {
                     self.published = None;
