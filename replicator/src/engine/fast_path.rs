@@ -81,13 +81,13 @@ impl Engine {
                 Phase::SyncTarget(target) => target.pulling,
                 _ => false,
             });
-        let serves = match &self.active {
-            Some(active) => active.serving && (!self.strict() || self.peer_is_equal()),
-            None => self.writes.is_empty(),
+        let serves = match self.authority.is_active() {
+            true => self.authority.is_serving() && (!self.strict() || self.peer_is_equal()),
+            false => self.writes.is_empty(),
         };
-        let orders = self.quiesce.is_some()
-            || self.give_up.is_some()
-            || self.draining.is_some()
+        let orders = self.quiesce.holds_guests()
+            || self.leave.gives_up_disk()
+            || self.authority.is_draining()
             || self.recording
             || !self.next_round.is_empty()
             || self.is_suspended()

@@ -69,8 +69,8 @@ use self::resync::source::SourceRead;
 use self::resync::target::{TargetRequest, TargetWrite};
 use self::resync::target_snapshot::BeforeResync;
 use self::resync::throttle::Throttle;
-use self::role::activation::Active;
-use self::role::leave::GiveUp;
+use self::role::authority::Authority;
+use self::role::leave::Leave;
 use self::role::quiesce::Quiesce;
 use self::verify::primary::Verify;
 use self::verify::repair::Repair;
@@ -78,9 +78,8 @@ use self::verify::secondary::Digesting;
 use crate::protocol::Refusal;
 use crate::types::slab::{Key, Slab};
 use crate::types::{
-    AddId, AheadTerms, DiskError, Instant, NodeId, OpId, Payload, QuiesceId, ReplicaId,
-    ReplicationProtocol, ResourceId, ResyncRate, SessionId, View, ViewNumber, VolumeId, VolumeRow,
-    WriteEpoch,
+    AheadTerms, DiskError, Instant, NodeId, OpId, Payload, ReplicaId, ReplicationProtocol,
+    ResourceId, ResyncRate, VolumeId, VolumeRow, WriteEpoch,
 };
 
 pub use disk::device_identity::OtherDevice;
@@ -196,24 +195,8 @@ pub struct Engine {
     /// A failure during the detach was recorded, or is being recorded.
     detach_failed: bool,
 
-    active: Option<Active>,
-    view: Option<View>,
-    lease_until: Instant,
     /// When the engine found the lease over; see `no_quorum`.
     lease_lost_at: Option<Instant>,
-    seal: ViewNumber,
-    draining: Option<ViewNumber>,
-    /// This replica was the only one that counted when this node last stopped serving, and no Add can have followed.
-    served_alone: bool,
-    /// Session and view of the Leave that the peer was last asked to prepare.
-    leave_asked: Option<(SessionId, ViewNumber)>,
-    /// An operator takes the disk from this Primary, which waits until the peer has every acknowledged write.
-    give_up: Option<GiveUp>,
-    /// The latest attempt at an Add that the controller has begun.
-    add_attempt: AddId,
-    quiesce: Option<Quiesce>,
-    /// The latest order for which `quiesce` runs.
-    quiesce_order: QuiesceId,
     peer_lost_reported: bool,
     /// Since when this Primary has had marks: the peer lacks acknowledged writes.
     marked_since: Option<Instant>,
@@ -288,6 +271,9 @@ pub struct Engine {
     calm_until: Instant,
     unmapping: Unmapping,
 
+    authority: Authority,
+    quiesce: Quiesce,
+    leave: Leave,
     counters: Counters,
     waits: Box<Waits>,
 }
@@ -360,7 +346,6 @@ impl Engine {
     pub fn new(config: EngineConfig) -> Self {
         let stall = Stall::new(config.row.count());
         Self {
-            config,
             now: Instant::ZERO,
             is_tick: false,
             ops: Slab::default(),
@@ -382,18 +367,7 @@ impl Engine {
             coarse: false,
             detach_flushing: false,
             detach_failed: false,
-            active: None,
-            view: None,
-            lease_until: Instant::ZERO,
             lease_lost_at: None,
-            seal: ViewNumber::NONE,
-            draining: None,
-            served_alone: false,
-            leave_asked: None,
-            give_up: None,
-            add_attempt: AddId::default(),
-            quiesce: None,
-            quiesce_order: QuiesceId::default(),
             peer_lost_reported: false,
             marked_since: None,
             facts_reported: None,
@@ -448,8 +422,12 @@ impl Engine {
             digesting: Slab::default(),
             calm_until: Instant::ZERO,
             unmapping: Unmapping::default(),
+            authority: Authority::new(config.node),
+            quiesce: Quiesce::default(),
+            leave: Leave::default(),
             counters: Counters::default(),
             waits: Box::default(),
+            config,
         }
     }
 
@@ -476,9 +454,7 @@ impl Engine {
             Input::LinkUp { session } => self.handle_link_up(session, out),
             Input::Received { session, message } => self.handle_received(session, message, out),
             Input::LinkDown { session } => self.handle_link_down(session, out),
-            // Zero revokes the lease (R2). Any other time extends it and never shortens it.
-            Input::Lease { until } if until == Instant::ZERO => self.lease_until = until,
-            Input::Lease { until } => self.lease_until = self.lease_until.max(until),
+            Input::Lease { until } => self.authority.renew_lease(until),
             Input::Committed(committed) => self.committed(&committed, out),
             Input::Learned(view) => self.learned(*view, out),
             Input::Activate(activation) => self.activate(&activation, out),
@@ -492,16 +468,19 @@ impl Engine {
         if streams && self.stays_calm(&out[before..]) {
             #[cfg(test)]
             self.assert_calm();
-            return;
+        } else {
+            self.pump(out);
+            self.note_calm();
         }
-        self.pump(out);
-        self.note_calm();
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
     }
 
     /// When `Input::Tick` is needed, if no other input comes before.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let closes = self.closes_when_idle() && self.round.is_none() && self.active.is_some();
+        let closes = self.closes_when_idle() && self.round.is_none() && self.authority.is_active();
         let deadlines = [
             closes.then(|| self.last_write.plus(Self::IDLE_ROUND_AFTER)),
             self.equality_awaited_until().filter(|at| *at > self.now),
@@ -710,7 +689,7 @@ impl Engine {
     /// One that needs a resync as a stranger is lost even while connected, because only a Remove and an Add can make
     /// it a replica again.
     fn report_lost_peer(&mut self, out: &mut Outbox) {
-        let serving = self.active.as_ref().is_some_and(|active| active.serving);
+        let serving = self.authority.is_serving();
         let awaited = self.equality_awaited_until();
         let equalising = awaited.is_some_and(|until| self.now < until);
         // A new session may be waiting for this side's own disk. That is no reason to do without the replica that may
@@ -724,6 +703,13 @@ impl Engine {
             out.push(Action::Event(Event::PeerBack));
         }
         self.peer_lost_reported = lost;
+    }
+
+    /// Panics if a part contradicts itself or another one. Builds with debug assertions call this after every input.
+    fn check_invariants(&self) {
+        self.authority.check_invariants();
+        let is_active = self.authority.is_active();
+        assert!(is_active || !self.quiesce.holds_guests());
     }
 }
 

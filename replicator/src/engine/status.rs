@@ -14,17 +14,16 @@ impl Engine {
     /// Role of this node: Primary only while it serves guests. Cheap, unlike a whole snapshot.
     #[must_use]
     pub fn role(&self) -> Role {
-        match &self.active {
-            Some(active) if active.serving => Role::Primary,
-            _ => Role::Secondary,
+        match self.authority.is_serving() {
+            true => Role::Primary,
+            false => Role::Secondary,
         }
     }
 
     /// The newest view that this node has heard of. Cheap, unlike a whole snapshot.
     #[must_use]
     pub fn view_number(&self) -> ViewNumber {
-        let view = self.view.as_ref();
-        view.map_or(ViewNumber::NONE, |view| view.number)
+        self.authority.view_number()
     }
 
     /// The whole state, for status and metrics.
@@ -106,7 +105,7 @@ impl Engine {
 
     /// Keeps `marked_since` up to date. The first mark, and the end of the last one, always lead to a call at once.
     pub(super) fn note_marks(&mut self) {
-        let behind = self.active.is_some() && self.dirty_blocks() > 0;
+        let behind = self.authority.is_active() && self.dirty_blocks() > 0;
         let since = self.marked_since.or(Some(self.now));
         self.marked_since = since.filter(|_| behind);
     }
@@ -142,8 +141,8 @@ impl Engine {
             failed_new: superblock.state == ReplicaState::Failed && superblock.is_new(),
             protected: superblock.is_protected(),
             stranger: self
-                .view
-                .as_ref()
+                .authority
+                .view()
                 .is_some_and(|view| is_stranger(view, self.config.node, superblock)),
             lost_volatile: replica.lost_volatile,
             unclean: !replica.bitmap.is_empty(),
@@ -159,7 +158,7 @@ impl Engine {
     /// Whether guests read the local replica, so that it can be asked what the volume holds.
     #[must_use]
     pub fn reads_are_local(&self) -> bool {
-        self.active.is_some() && self.local_usable()
+        self.authority.is_active() && self.local_usable()
     }
 
     /// Splits `range` into alternating runs of marked and unmarked blocks, at most `count_max`. Marked: the peer
@@ -202,8 +201,8 @@ impl Engine {
     pub fn volume_blocks(&self) -> BlockCount {
         let own = self.replica.as_ref().map(|_| self.replica_blocks().0);
         let agreed = self
-            .view
-            .as_ref()
+            .authority
+            .view()
             .map(|view| view.size_blocks)
             .filter(|size| *size > 0);
         BlockCount(match (agreed, own) {
@@ -234,7 +233,7 @@ impl Engine {
     }
 
     fn attached_state(&self) -> DiskState {
-        let named = self.view_names(self.config.node);
+        let named = self.authority.view_names(self.config.node);
         match self.replica_state() {
             _ if self.is_doubted() => DiskState::Inconsistent,
             Some(ReplicaState::InSync { .. }) => match named {
@@ -258,7 +257,7 @@ impl Engine {
         let claim = hello.replica.as_ref();
         let is_whole = claim.is_none_or(|it| !it.blank && !it.inconsistent)
             || session.is_some_and(Session::is_equal);
-        if self.view_names(hello.node) == Some(true)
+        if self.authority.view_names(hello.node) == Some(true)
             && (hello.replica.is_some() || hello.active.is_some())
             && is_whole
         {
@@ -268,13 +267,9 @@ impl Engine {
             None => DiskState::Diskless,
             Some(claim) if claim.blank || claim.inconsistent => DiskState::Inconsistent,
             Some(_) if self.is_copying_to_peer() => DiskState::Inconsistent,
-            Some(_) if self.view.is_none() => DiskState::Consistent,
+            Some(_) if self.authority.view().is_none() => DiskState::Consistent,
             Some(_) => DiskState::Outdated,
         }
-    }
-
-    fn view_names(&self, node: NodeId) -> Option<bool> {
-        self.view.as_ref().map(|view| view.in_sync.contains(node))
     }
 
     fn connection_state(&self) -> ConnectionState {
@@ -328,11 +323,11 @@ impl Engine {
             None | Some(Phase::Greeting) if self.waits_for_snapshot() => {
                 ReplicationState::WFBitMapT
             }
-            Some(Phase::Idle) if self.awaits_turn() && self.active.is_some() => {
+            Some(Phase::Idle) if self.awaits_turn() && self.authority.is_active() => {
                 ReplicationState::PausedSyncS
             }
             Some(Phase::Idle) if self.awaits_turn() => ReplicationState::PausedSyncT,
-            Some(Phase::Idle) if self.is_left_behind() && self.active.is_some() => {
+            Some(Phase::Idle) if self.is_left_behind() && self.authority.is_active() => {
                 ReplicationState::Ahead
             }
             Some(Phase::Idle) if self.is_left_behind() => ReplicationState::Behind,

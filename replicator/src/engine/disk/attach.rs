@@ -123,7 +123,7 @@ impl Engine {
         ) {
             return;
         }
-        if self.own_in_sync() || self.adds_own() {
+        if self.authority.own_in_sync() || self.authority.adds_own() {
             // The view counts on the replica that failed, or may soon: this one must not be taken for it.
             out.push(Action::Event(Event::Attached(Err(AttachError::Serving))));
             return;
@@ -134,12 +134,12 @@ impl Engine {
             out.push(Action::Event(Event::Attached(Err(error))));
             return;
         }
-        if self.active.is_none() {
+        if !self.authority.is_active() {
             self.end_session(CloseReason::DiskChanged, out);
         }
         self.forget_replica();
         self.integrity = None;
-        self.seal = self.seal.max(request.seal);
+        self.authority.raise_seal(request.seal);
         let recorded = request.known.last.filter(|_| request.known.cache_lost);
         crate::rare!(
             "only this process knows of a lost cache (R17)",
@@ -406,7 +406,8 @@ impl Engine {
     /// What the hello says about this replica. `None` if it cannot be used, or if this node serves from the peer's
     /// replica because the view leaves its own out, unless everything is being copied to it.
     pub(crate) fn claim(&self) -> Option<ReplicaClaim> {
-        let left = self.active.is_some() && !self.own_in_sync() && !self.resyncs_own();
+        let left =
+            self.authority.is_active() && !self.authority.own_in_sync() && !self.resyncs_own();
         if self.local != LocalDisk::Attached || left {
             return None;
         }
@@ -420,7 +421,7 @@ impl Engine {
             data_generation: superblock.data_generation,
             // A Primary reports the size of the volume, any other node what it has room for: it may not know yet of
             // the view that made the volume larger.
-            size_blocks: if self.active.is_some() {
+            size_blocks: if self.authority.is_active() {
                 self.volume_blocks().0
             } else {
                 self.replica_blocks().0
@@ -493,7 +494,8 @@ impl Engine {
         let view = self.peer_hello().map_or(ViewNumber::NONE, |peer| peer.view);
         let node = self.config.node;
         let is_left_out = self
-            .view
+            .authority
+            .view()
             .is_some_and(|it| it.number > view && !it.in_sync.contains(node));
         if is_left_out {
             // The source went on alone before its hello, or its last blocks, arrived over a stalled connection.
@@ -619,8 +621,8 @@ impl Engine {
         // that were not flushed may be lost, as after a power cut: the boot id is cleared, so the next activation
         // counts as lossy (R17). The same holds for a replica that alone has some acknowledged writes (protocol A),
         // until the peer has them, too (`pump_leave`).
-        let only_for_peer = self.active.is_none() && self.is_only_for_peer();
-        if self.is_only_in_sync() || only_for_peer || self.alone_has_answered() {
+        let only_for_peer = !self.authority.is_active() && self.is_only_for_peer();
+        if self.authority.is_only_in_sync() || only_for_peer || self.alone_has_answered() {
             crate::rare!("the disk of the only replica fails (R17)");
             // In the voter store, too: the metadata may fail for the same reason (R23).
             self.record_in_store(ReplicaMark::LostCache, out);
@@ -640,7 +642,7 @@ impl Engine {
     /// until it is attached again, but is not recorded as failed: two disks of one size run full at the same write,
     /// and if both were, neither could ever serve again.
     pub(crate) fn fail_peers_write(&mut self, error: DiskError, out: &mut Outbox) {
-        let attached = self.local == LocalDisk::Attached && self.active.is_none();
+        let attached = self.local == LocalDisk::Attached && !self.authority.is_active();
         if !attached || error != DiskError::NoSpace {
             return self.fail_local_disk(error, out);
         }
@@ -659,17 +661,17 @@ impl Engine {
         self.end_verify(VerifyEnd::DiskFailed, out);
         self.end_grow(GrowEnd::DiskFailed(error), out);
         // An activation that this replica could not record yet goes on with the peer's.
-        if let Some(view) = self.active.as_ref().map(|active| active.began) {
+        if let Some(view) = self.authority.activation() {
             self.on_activation_recorded(view, out);
         }
         // A Primary leaves (`pump_leave`), also once the Add is decided that makes the peer count. The only replica can
         // flush nothing, so no mark may be cleared for the peer: it is no resync source any more. A replica that was
         // still copied to is not there any more, which the peer learns from the next hello. A Secondary reports the
         // failure.
-        let is_only = self.is_primary_alone_in_sync() && !self.peer_may_count();
-        if self.active.is_some() && (is_only || was_copied_to) {
+        let is_only = self.authority.is_primary_alone_in_sync() && !self.peer_may_count();
+        if self.authority.is_active() && (is_only || was_copied_to) {
             self.end_session(CloseReason::DiskChanged, out);
-        } else if self.active.is_none() && self.session.is_some() {
+        } else if !self.authority.is_active() && self.session.is_some() {
             self.send(
                 Message::NegAck {
                     write: WriteId(0),
@@ -691,7 +693,7 @@ impl Engine {
     /// Lets go of the device: flushed and marked closed, so that the next attach is a clean one.
     pub(crate) fn detach(&mut self, out: &mut Outbox) {
         match self.local {
-            LocalDisk::Attached if self.active.is_none() => {
+            LocalDisk::Attached if !self.authority.is_active() => {
                 // Before the replica is recorded as closed: a node without its disk must not say that the disk lost its
                 // cache if it was closed in order.
                 self.record_in_store(ReplicaMark::Closing, out);
@@ -747,7 +749,7 @@ impl Engine {
         // This flush does not bring back writes that an earlier boot lost, or an earlier flush of this detach.
         let cached = self.replica.as_ref().is_some_and(|it| !it.lost_volatile);
         let whole = cached && !self.detach_failed;
-        let only = self.is_only_in_sync() || self.alone_has_answered();
+        let only = self.authority.is_only_in_sync() || self.alone_has_answered();
         if !clean {
             // In the voter store, too: the metadata may be on the same disk (R23).
             let mark = match only {

@@ -29,7 +29,7 @@ use crate::engine::{
 };
 use crate::meta::superblock::{SuperblockWriter, trim_devices};
 use crate::meta::{Recovered, ReplicaState, Superblock};
-use crate::types::{BlockCount, DeviceIdentity, View, ViewNumber};
+use crate::types::{BlockCount, DeviceIdentity, View};
 
 /// A disk that is not the one the metadata know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,7 +190,7 @@ impl Engine {
         if self.local != LocalDisk::Attached {
             return;
         }
-        if self.is_doubted() && self.is_only_in_sync() {
+        if self.is_doubted() && self.authority.is_only_in_sync() {
             // The peer's disk failed, and this node died before it heard that its own is the only one left.
             crate::rare!("a doubted replica hears that no other one counts");
             // An attach that knew no view has also doubted the disks of volumes that turn out not to have joined.
@@ -207,7 +207,7 @@ impl Engine {
             return;
         };
         let blank = self.replica_state() == Some(ReplicaState::Blank);
-        if blank || self.is_only_in_sync() {
+        if blank || self.authority.is_only_in_sync() {
             return self.give_back(AttachError::OtherDevice { device, blank }, out);
         }
         crate::rare!("the disk of a volume that has joined is another one");
@@ -278,7 +278,7 @@ impl Engine {
     /// after all, with data on its disk, and the configuration may lack it by mistake.
     pub(crate) fn forget_devices(&mut self, out: &mut Outbox) {
         let count = self.config.row.count();
-        let known = self.view.map_or(ViewNumber::NONE, |view| view.number);
+        let known = self.authority.view_number();
         let attached = self.local == LocalDisk::Attached;
         let Some(replica) = self.replica.as_mut().filter(|_| attached) else {
             return;

@@ -212,9 +212,7 @@ impl Engine {
 
     /// Whether pages may be closed now. Not during a takeover, which waits for every operation.
     fn may_close_pages(&self) -> bool {
-        let takes_over =
-            self.draining.is_some() || self.active.as_ref().is_some_and(|it| !it.serving);
-        self.local == LocalDisk::Attached && !takes_over
+        self.local == LocalDisk::Attached && !self.authority.is_taking_over()
     }
 
     pub(crate) fn integrity_deadline(&self) -> Option<Instant> {

@@ -358,12 +358,12 @@ impl Engine {
         if self.local != LocalDisk::Attached {
             // The replica has failed or is being closed. Guests of the only replica still wait for it.
             crate::rare!("a failed disk still hangs");
-            if !self.is_primary_alone_in_sync() {
+            if !self.authority.is_primary_alone_in_sync() {
                 self.give_up_disk_ops(out);
             }
-        } else if self.active.is_some() {
+        } else if self.authority.is_active() {
             // No guest needs a disk that the view leaves out.
-            if !self.own_in_sync() || self.can_go_on_without_disk() {
+            if !self.authority.own_in_sync() || self.can_go_on_without_disk() {
                 crate::rare!("a Primary leaves its hanging disk (R18)");
                 self.fail_local_disk(DiskError::Timeout, out);
                 self.give_up_disk_ops(out);
@@ -389,7 +389,7 @@ impl Engine {
         let works = self.owed_acks == 0 && !self.owes_barrier() && self.peer_disk_answers();
         // Acknowledged writes that only this disk has cannot be served from anywhere else (R18).
         let good = self.peer_is_equal() || (whole && !self.ahead_lost);
-        self.peer_in_sync() && self.peer_is_recorded() && good && works
+        self.authority.peer_in_sync() && self.peer_is_recorded() && good && works
     }
 
     /// Whether the peer's disk has completed something since this disk fell silent. A peer that is greeting has
@@ -403,7 +403,7 @@ impl Engine {
 
     /// Makes the peer show whether its disk works, before this disk is late: a peer that owes nothing proves nothing.
     fn try_peer_disk(&mut self, out: &mut Outbox) {
-        let is_needed = self.active.is_some()
+        let is_needed = self.authority.is_active()
             && self.disk_is_doubtful()
             && self.peer_is_equal()
             && !self.peer_disk_answers();
@@ -457,7 +457,10 @@ impl Engine {
     /// Whether a Primary may be waiting for this Secondary's disk although it could go on without it.
     fn holds_up_primary(&self) -> bool {
         let only = InSync::only(self.config.node);
-        let needed = self.view.is_some_and(|view| view.in_sync == only);
+        let needed = self
+            .authority
+            .view()
+            .is_some_and(|view| view.in_sync == only);
         let phase = self.session.as_ref().map(|session| &session.phase);
         // During a resync, too: guests wait once too many of their writes wait for this disk.
         let waited_for = matches!(phase, Some(Phase::MirrorTarget | Phase::SyncTarget(_)));

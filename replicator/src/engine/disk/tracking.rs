@@ -249,7 +249,7 @@ impl Engine {
     /// Whether only this disk may have some acknowledged writes (protocol A): they are on their way to the peer, or
     /// were lost with their session.
     pub(super) fn alone_has_answered(&self) -> bool {
-        if self.active.is_none() {
+        if !self.authority.is_active() {
             return self.left_peer_behind();
         }
         let mut submitted = self.writes.iter().filter_map(|(_, write)| write.submitted);
@@ -263,7 +263,7 @@ impl Engine {
         let is_last = |view: &View| view.primary == node && view.in_sync == InSync::BOTH;
         let is_whole = matches!(self.replica_state(), Some(ReplicaState::InSync { .. }));
         let has_more = self.says_ahead() && self.dirty_blocks() > 0;
-        self.view.as_ref().is_some_and(is_last) && is_whole && has_more
+        self.authority.view().is_some_and(is_last) && is_whole && has_more
     }
 
     // --- Activity log ----------------------------------------------------------------------
@@ -394,7 +394,7 @@ impl Engine {
     /// Empties a Secondary's activity log. What an earlier activation left there becomes marks, so that the next
     /// start does not mark whole extents again.
     pub(crate) fn tidy_secondary(&mut self, out: &mut Outbox) {
-        let quiet = self.active.is_none()
+        let quiet = !self.authority.is_active()
             && self.local == LocalDisk::Attached
             && self.writes.is_empty()
             && self.round.is_none()

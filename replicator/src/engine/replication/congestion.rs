@@ -191,7 +191,7 @@ impl Engine {
         terms.beyond != CongestionPolicy::Block
             && self.congestion.leaving != session
             && self.protocol_now() == ReplicationProtocol::A
-            && self.peer_in_sync()
+            && self.authority.peer_in_sync()
             && (self.ahead_bytes >= terms.bytes || self.congestion.is_old || self.lacks_many())
     }
 
@@ -201,7 +201,7 @@ impl Engine {
         let session = self.session.as_ref().map(|it| it.id);
         session.is_some()
             && self.congestion.leaving == session
-            && self.peer_in_sync()
+            && self.authority.peer_in_sync()
             && self.ahead_bytes <= self.ahead_terms().bytes / 2
             && !self.congestion.is_old
             && !self.lacks_many()
@@ -311,16 +311,16 @@ impl Engine {
 
     /// Whether this Primary's hello has the peer stay behind for now.
     pub(super) fn leaves_behind(&self) -> bool {
-        self.active.is_some() && self.congestion.since.is_some()
+        self.authority.is_active() && self.congestion.since.is_some()
     }
 
     fn end_pause(&mut self, out: &mut Outbox) {
         let until = self.congestion.until(self.last_write);
-        if until.is_some_and(|until| self.now >= until) || self.active.is_none() {
+        if until.is_some_and(|until| self.now >= until) || !self.authority.is_active() {
             self.catch_up();
         }
         // This side's hello may have been sent before the pause was over, and answered after it.
-        let over = self.active.is_some() && self.congestion.since.is_none();
+        let over = self.authority.is_active() && self.congestion.since.is_none();
         if over && self.is_left_behind() {
             self.end_session(CloseReason::LeftBehind, out);
         }

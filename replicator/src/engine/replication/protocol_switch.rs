@@ -104,7 +104,7 @@ impl Engine {
     }
 
     pub(crate) fn pump_switch(&mut self, out: &mut Outbox) {
-        if self.active.is_none() {
+        if !self.authority.is_active() {
             self.tell_configured(out);
         } else if self.may_switch() {
             self.begin_switch(out);
@@ -136,9 +136,9 @@ impl Engine {
                 && !session.stranger
                 && session.switch == Switch::None
         };
-        let serving = self.active.as_ref().is_some_and(|active| active.serving);
+        let serving = self.authority.is_serving();
         serving
-            && self.peer_in_sync()
+            && self.authority.peer_in_sync()
             && self.local_usable()
             && self.session.as_ref().is_some_and(idle)
     }

@@ -351,7 +351,7 @@ impl Engine {
                 out,
             );
         }
-        let is_only = work.only_here || self.is_only_in_sync();
+        let is_only = work.only_here || self.authority.is_only_in_sync();
         if is_only && matches!(failed, Failed::Write(_)) {
             // The guest gets the error, and everything else goes on.
             crate::rare!("the last copy refuses a write of a diskless Primary");

@@ -201,7 +201,7 @@ impl Engine {
 
     /// Whether this side accepts a session at all.
     fn may_connect(&self) -> bool {
-        self.connect_wanted && self.draining.is_none()
+        self.connect_wanted && !self.authority.is_draining()
     }
 
     /// Sends this side's hello as soon as no earlier operation can reach the disk any more (R14), the state of the
@@ -232,7 +232,8 @@ impl Engine {
     /// Until when a Primary does not greet over a stalled link. It does not wait if it may need the peer's disk.
     fn greeting_delayed_until(&self) -> Option<Instant> {
         let until = self.link_health.retry_at(self.strict())?;
-        let serves_from_own = self.own_in_sync() && self.local_usable() && !self.disk_is_doubtful();
+        let serves_from_own =
+            self.authority.own_in_sync() && self.local_usable() && !self.disk_is_doubtful();
         (serves_from_own && self.now < until).then_some(until)
     }
 
@@ -241,7 +242,7 @@ impl Engine {
     /// those from before the connection count. Any other node waits until nothing is under way; if it is Primary,
     /// its guests are held and submit nothing. Not for a disk that the session does not touch.
     fn is_drained(&self) -> bool {
-        if self.active.is_some() && !self.strict() {
+        if self.authority.is_active() && !self.strict() {
             self.old_ops == 0
         } else {
             (self.disk_is_quiet() || self.leaves_own_aside()) && self.peer_work.is_empty()
@@ -250,15 +251,14 @@ impl Engine {
 
     fn role_and_disk_are_settled(&self) -> bool {
         let changes = matches!(self.local, LocalDisk::Attaching | LocalDisk::Detaching);
-        (!changes || self.leaves_own_aside())
-            && self.active.as_ref().is_none_or(|active| active.serving)
+        (!changes || self.leaves_own_aside()) && !self.authority.is_starting()
     }
 
     /// The newest view that this side knows, from its controller or its superblock. After a start it may not have
     /// heard again of the view that it served in. What it decided alone must not outrank others that it follows: then
     /// they would refuse it for ever, and no operator could choose one of the two histories.
     pub(crate) fn known_view(&self) -> ViewNumber {
-        let told = self.view.map_or(ViewNumber::NONE, |view| view.number);
+        let told = self.authority.view_number();
         let recorded = self.replica.as_ref().map_or(ViewNumber::NONE, |replica| {
             replica.superblock.current().last_view
         });
@@ -280,7 +280,11 @@ impl Engine {
 
     fn hello(&self) -> Hello {
         let replica = self.claim();
-        let mut in_sync = self.view.map(|view| view.in_sync).unwrap_or_default();
+        let mut in_sync = self
+            .authority
+            .view()
+            .map(|view| view.in_sync)
+            .unwrap_or_default();
         if replica.is_none() && self.ahead_lost {
             // Acknowledged writes that only the failed disk has cannot be served from the peer. The peer must not count
             // itself as whole either: it would serve without them, and nobody would know.
@@ -293,8 +297,8 @@ impl Engine {
             replica,
             view: self.known_view(),
             in_sync,
-            active: self.active.as_ref().map(|active| active.view.number),
-            seal: self.seal,
+            active: self.authority.active_view().map(|view| view.number),
+            seal: self.authority.seal(),
             boot_id: self.config.boot_id,
             incarnation: self.config.incarnation,
             protocol: self.acknowledged_under(),
@@ -307,7 +311,7 @@ impl Engine {
     /// peer may still lack writes that an earlier activation acknowledged under A.
     pub(super) fn acknowledged_under(&self) -> ReplicationProtocol {
         let record = self.replica.as_ref().map(|it| it.superblock.current());
-        if self.active.is_some() && record.is_some_and(|it| it.may_be_ahead) {
+        if self.authority.is_active() && record.is_some_and(|it| it.may_be_ahead) {
             ReplicationProtocol::A
         } else {
             self.config.protocol
@@ -446,7 +450,7 @@ impl Engine {
             SyncDecision::Idle => {
                 self.report_lost_writes(rule, out);
                 self.report_unprepared(rule, out);
-                if self.waits_for_remove() && self.active.is_some() {
+                if self.waits_for_remove() && self.authority.is_active() {
                     out.push(Action::Event(Event::PeerBehind));
                 }
                 self.enter(Phase::Idle, out);
@@ -500,8 +504,8 @@ impl Engine {
             .peer_claim()
             .filter(|claim| !claim.blank && !claim.inconsistent)
             .is_some_and(|claim| claim.lost_volatile || self.ahead_lost);
-        let diskless = rule == Rule::PrimaryDiskless && self.active.is_some();
-        if diskless && lost && self.peer_is_recorded() && self.peer_in_sync() {
+        let diskless = rule == Rule::PrimaryDiskless && self.authority.is_active();
+        if diskless && lost && self.peer_is_recorded() && self.authority.peer_in_sync() {
             out.push(Action::Event(Event::PeerLostWrites));
         }
     }
@@ -512,7 +516,11 @@ impl Engine {
         let partial = self
             .peer_claim()
             .is_some_and(|claim| claim.blank || claim.inconsistent);
-        if rule == Rule::PrimaryDiskless && self.leaving() && partial && self.peer_in_sync() {
+        if rule == Rule::PrimaryDiskless
+            && self.leaving()
+            && partial
+            && self.authority.peer_in_sync()
+        {
             out.push(Action::Event(Event::PeerUnprepared));
         }
     }
@@ -521,8 +529,8 @@ impl Engine {
     /// one that is.
     pub(crate) fn peer_is_recorded(&self) -> bool {
         let peer = self.session.as_ref().and_then(Session::peer_replica);
-        self.active.as_ref().is_some_and(|active| {
-            let recorded = active.view.replicas[self.config.node.peer().index()];
+        self.authority.active_view().is_some_and(|view| {
+            let recorded = view.replicas[self.config.node.peer().index()];
             recorded.is_none() || recorded == peer
         })
     }

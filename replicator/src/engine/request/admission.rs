@@ -39,7 +39,7 @@ pub(crate) enum Asks {
 impl Engine {
     pub(crate) fn handle_guest(&mut self, guest: GuestRequest, out: &mut Outbox) {
         // A node that is not Primary must not even tell whether the range is valid.
-        if self.active.is_none() {
+        if !self.authority.is_active() {
             out.push(Action::DropClients);
             return;
         }

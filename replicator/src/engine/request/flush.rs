@@ -229,7 +229,7 @@ impl Engine {
             round.peer = Leg::Done;
             if round.equal {
                 // Not at the end of the round: the disk that is given up may be one that hangs in its flush.
-                self.note_peer_flushed(epoch);
+                self.leave.note_peer_flushed(epoch);
             }
             self.note_peer_disk();
             self.note_debts_paid();
@@ -338,7 +338,7 @@ impl Engine {
             return;
         }
         let strict = self.strict();
-        let mine_counts = self.own_in_sync();
+        let mine_counts = self.authority.own_in_sync();
         let Some(round) = &mut self.round else { return };
         let local_durable = match round.local {
             Leg::Done => true,
@@ -373,7 +373,7 @@ impl Engine {
         // Allowed: a guest's FLUSH ends an epoch at any time, too.
         let may_end = self.round.is_none() && self.unretired_len() > 0;
         let early = may_end && crate::buggify!("an epoch ends early");
-        if (due || early) && self.round.is_none() && self.active.is_some() {
+        if (due || early) && self.round.is_none() && self.authority.is_active() {
             self.want_round(out);
         }
     }

@@ -3,7 +3,7 @@
 
 use crate::engine::replication::session::Session;
 use crate::engine::{Engine, HeldReason, LocalDisk};
-use crate::types::{InSync, ReplicationProtocol};
+use crate::types::ReplicationProtocol;
 
 /// Why a request is not admitted now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,59 +17,19 @@ pub(crate) enum Closed {
 }
 
 impl Engine {
-    /// Whether every write needs the peer: it is in `in_sync`, or an Add that would make it so may
-    /// have been committed without this node knowing (R4).
+    /// Whether every write needs the peer, and every answer a lease (R2, R4).
     pub(crate) fn strict(&self) -> bool {
-        self.active.as_ref().is_some_and(|active| {
-            active.view.in_sync.contains(self.config.node.peer()) || active.add.is_some()
-        })
-    }
-
-    /// Whether the view of this activation names this node's replica in `in_sync`.
-    pub(crate) fn own_in_sync(&self) -> bool {
-        self.active
-            .as_ref()
-            .is_some_and(|active| active.view.in_sync.contains(self.config.node))
-    }
-
-    /// Whether the view of this activation names the peer's replica in `in_sync`.
-    pub(crate) fn peer_in_sync(&self) -> bool {
-        self.active
-            .as_ref()
-            .is_some_and(|active| active.view.in_sync.contains(self.config.node.peer()))
-    }
-
-    /// Whether this node is Primary, at least of record, and the view counts on its replica alone. No other node can
-    /// have changed such a view since.
-    pub(crate) fn is_primary_alone_in_sync(&self) -> bool {
-        let node = self.config.node;
-        let is_primary = self.view.as_ref().is_some_and(|view| view.primary == node);
-        is_primary && self.is_only_in_sync()
-    }
-
-    /// Whether this Primary's replica is the only one that counts, and no view can be on its way that counts on the
-    /// peer's, too. An Add that is only being prepared can still be given up.
-    pub(super) fn counts_alone(&self) -> bool {
-        self.active.as_ref().is_some_and(|active| {
-            let is_undecided = active.add.is_some_and(|add| add.may_be_decided);
-            active.view.in_sync == InSync::only(self.config.node) && !is_undecided
-        })
-    }
-
-    /// Whether the view counts on this node's replica alone, whichever node is Primary. Its disk may have failed.
-    pub(crate) fn is_only_in_sync(&self) -> bool {
-        let only = InSync::only(self.config.node);
-        self.view.as_ref().is_some_and(|view| view.in_sync == only)
+        self.authority.needs_peer()
     }
 
     /// Whether the lease is valid now, or none is needed.
     pub(super) fn lease_holds(&self) -> bool {
-        !self.strict() || self.now < self.lease_until
+        !self.strict() || self.now < self.authority.lease_end()
     }
 
     /// The gate before an answer: whether guests are served and the lease is valid.
     pub(crate) fn may_reply(&self) -> bool {
-        self.active.as_ref().is_some_and(|active| active.serving) && self.lease_holds()
+        self.authority.is_serving() && self.lease_holds()
     }
 
     /// Whether the peer in the session holds what this replica holds, apart from writes in flight.
@@ -79,10 +39,11 @@ impl Engine {
 
     /// The gate at admission: whether a request may begin now, or why not.
     pub(crate) fn may_admit(&self) -> Result<(), Closed> {
-        let Some(active) = &self.active else {
+        if !self.authority.is_active() {
             return Err(Closed::NotPrimary);
-        };
-        if self.quiesce.is_some() || !active.serving || self.adds_own() {
+        }
+        if self.quiesce.holds_guests() || !self.authority.is_serving() || self.authority.adds_own()
+        {
             return Err(Closed::Held(HeldReason::Quiesce));
         }
         if !self.lease_holds() {
@@ -130,7 +91,8 @@ impl Engine {
     /// Whether the local replica can serve reads and take writes. One attached after the Leave does not belong to
     /// this view, even if it holds everything (promise 3).
     pub(crate) fn local_usable(&self) -> bool {
-        self.local == LocalDisk::Attached && (self.active.is_none() || self.own_in_sync())
+        self.local == LocalDisk::Attached
+            && (!self.authority.is_active() || self.authority.own_in_sync())
     }
 
     /// Whether the peer serves reads and takes writes for this Primary, which has no usable disk.
@@ -140,6 +102,6 @@ impl Engine {
 
     /// Whether the local disk failed in this activation and the Leave is not committed yet.
     pub(crate) fn leaving(&self) -> bool {
-        self.own_in_sync() && !self.local_usable()
+        self.authority.own_in_sync() && !self.local_usable()
     }
 }

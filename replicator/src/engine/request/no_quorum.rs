@@ -21,14 +21,14 @@ impl Engine {
     /// Notes since when the lease is over that this activation had and needs. Before the first one guests wait, since
     /// the peer that grants it was only just asked.
     fn note_lost_lease(&mut self) {
-        let had_one = self.lease_until != Instant::ZERO;
+        let had_one = self.authority.lease_end() != Instant::ZERO;
         let lost = self.config.error_without_quorum && had_one && !self.lease_holds();
         self.lease_lost_at = lost.then(|| self.lease_lost_at.unwrap_or(self.now));
     }
 
     /// Whether guests' requests fail now.
     fn fails_guests(&self) -> bool {
-        let serving = self.active.as_ref().is_some_and(|active| active.serving);
+        let serving = self.authority.is_serving();
         let lost = self.lease_lost_at;
         serving && lost.is_some_and(|at| self.now >= at.plus(Self::NO_QUORUM_GRACE))
     }
@@ -37,7 +37,7 @@ impl Engine {
     pub(crate) fn no_quorum_deadline(&self) -> Option<Instant> {
         let waits = !(self.requests.is_empty() && self.queues.held.is_empty());
         let due = match self.lease_lost_at {
-            None => self.lease_until,
+            None => self.authority.lease_end(),
             Some(at) if waits => at.plus(Self::NO_QUORUM_GRACE),
             Some(_) => return None,
         };

@@ -129,7 +129,7 @@ impl Engine {
 
     /// Whether this Primary has no disk that counts.
     fn waits_for_a_disk(&self) -> bool {
-        self.active.is_some() && !self.local_usable()
+        self.authority.is_active() && !self.local_usable()
     }
 
     fn ask_peer(&mut self, parked: ParkedRead, out: &mut Outbox) {

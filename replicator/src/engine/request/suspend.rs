@@ -48,7 +48,7 @@ impl Suspend {
 
 impl Engine {
     pub(crate) fn begin_suspend(&mut self, out: &mut Outbox) {
-        if self.active.is_some() && self.suspend.stage.is_none() {
+        if self.authority.is_active() && self.suspend.stage.is_none() {
             self.suspend.stage = Some(Stage::Writes);
             out.push(Action::Event(Event::Changed));
         }

@@ -27,7 +27,7 @@ use crate::engine::{CloseReason, DiskCommand, Engine, Outbox};
 use crate::protocol::{DataKind, Message, WriteId, WriteTerms};
 use crate::types::slab::Key;
 use crate::types::{
-    BlockCount, BlockIndex, BlockRange, DiskError, InSync, Instant, Payload, ReplicationProtocol,
+    BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload, ReplicationProtocol,
     WriteEpoch,
 };
 
@@ -397,7 +397,7 @@ impl Engine {
         self.end_local_leg(key, result);
         match result {
             Ok(()) => {}
-            Err(_) if self.counts_alone() => self.note_refused_write(key, out),
+            Err(_) if self.authority.counts_alone() => self.note_refused_write(key, out),
             Err(error) => self.fail_local_disk(error, out),
         }
         self.settle_write(key, out);
@@ -479,7 +479,7 @@ impl Engine {
     pub(crate) fn on_neg_ack(&mut self, id: WriteId, error: DiskError, out: &mut Outbox) {
         let key = Key::from_u64(id.0);
         // A write that timed out may still land, so no error may say that it did not.
-        let reports_error = self.peer_is_only_in_sync() && error != DiskError::Timeout;
+        let reports_error = self.authority.peer_is_only_in_sync() && error != DiskError::Timeout;
         match self.submitted_mut(key).filter(|_| reports_error) {
             Some(submitted) if submitted.peer == Leg::Pending => {
                 submitted.peer = Leg::Failed(error);
@@ -490,13 +490,6 @@ impl Engine {
             }
             _ => self.on_peer_disk_failed(out),
         }
-    }
-
-    /// Whether the view counts only on the peer's replica, because this Primary's has left it.
-    fn peer_is_only_in_sync(&self) -> bool {
-        let peer = InSync::only(self.config.node.peer());
-        let active = self.active.as_ref();
-        active.is_some_and(|active| active.view.in_sync == peer)
     }
 
     /// Protocol B: the peer has received the write, and will write it to its disk even if the session ends.
@@ -520,7 +513,7 @@ impl Engine {
     /// The protocol for a write that is submitted now. C without `strict`, since nothing is promised on the
     /// peer's behalf, and without a local disk, or soon without one, since the peer's is then the only one.
     pub(crate) fn protocol_now(&self) -> ReplicationProtocol {
-        let stays = self.local_usable() && self.give_up.is_none();
+        let stays = self.local_usable() && !self.leave.gives_up_disk();
         let ahead = self.strict() && stays && self.peer_is_equal();
         let session = self.session.as_ref().filter(|_| ahead);
         session.map_or(ReplicationProtocol::C, |it| self.protocol_of(it))
@@ -631,7 +624,7 @@ impl Engine {
 
     /// The completion policy (R3, R4): what the guest may be answered; `None`: nothing yet.
     fn write_result(&self, submitted: Submitted) -> Option<Result<(), DiskError>> {
-        self.active.as_ref()?;
+        self.authority.active_view()?;
         if !self.strict() {
             return match (submitted.local, submitted.peer) {
                 // Nothing can be recalled from a peer that still works on the write.
@@ -655,7 +648,7 @@ impl Engine {
         }
         if let Leg::Failed(error) = submitted.peer
             && submitted.local != Leg::Pending
-            && self.peer_is_only_in_sync()
+            && self.authority.peer_is_only_in_sync()
         {
             return Some(Err(error));
         }
@@ -666,7 +659,7 @@ impl Engine {
         }
         // A write that this disk lacks is answered only after the Leave is committed (promise 5). If the disk has
         // failed since it took the write, it may have lost it.
-        let mine_counts = self.own_in_sync();
+        let mine_counts = self.authority.own_in_sync();
         let mine = submitted.local == Leg::Done && self.local_usable();
         (mine || !mine_counts).then_some(Ok(()))
     }

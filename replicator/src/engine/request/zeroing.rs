@@ -156,7 +156,7 @@ impl Zeroing {
 
     /// Forgets everything that has not begun, and returns the reads and data writes among it. Parts under way end by
     /// themselves.
-    pub(super) fn forget(&mut self) -> Vec<RequestId> {
+    pub(crate) fn forget(&mut self) -> Vec<RequestId> {
         crate::rare!("zeroes that have not begun are dropped", if !self.queue.is_empty());
         let other = |it: Waiting| match it.asked {
             Asked::Zeroes(_) => None,
@@ -247,7 +247,7 @@ impl Engine {
         let has_room = self.queues.waiting_parts.is_empty()
             && self.writes.len() < Self::WRITES_MAX
             && self.reads.len() < Self::READS_MAX;
-        let is_held = self.quiesce.is_some() || self.adds_own();
+        let is_held = self.quiesce.holds_guests() || self.authority.adds_own();
         if self.queues.zeroing.is_empty() || !has_room || is_held {
             return None;
         }
@@ -258,7 +258,7 @@ impl Engine {
     /// Whether no further zeroes begin for now. Guests are held until a snapshot is taken or the role has moved, and
     /// that must not take as long as zeroes over a whole disk.
     pub(crate) fn holds_zeroes(&self) -> bool {
-        self.quiesce.is_some() || self.is_suspended()
+        self.quiesce.holds_guests() || self.is_suspended()
     }
 
     /// Forgets a request whose client is gone, if it waits here during a suspension. The next client would have to wait

@@ -167,9 +167,13 @@ impl Engine {
         // The last volume's disk has no length: it was pulled out, for example. Guests keep the whole volume, because
         // the peer has it. One that only became shorter stays: that may have been done on both nodes by mistake.
         let is_empty = blocks.0 <= row.start(row.last_place()).0 && blocks < self.volume_blocks();
-        let is_spare = match self.active {
-            Some(_) => self.strict() && self.peer_is_equal(),
-            None => self.view.is_some() && !self.is_only_in_sync() && !self.is_only_for_peer(),
+        let is_spare = match self.authority.is_active() {
+            true => self.strict() && self.peer_is_equal(),
+            false => {
+                self.authority.view().is_some()
+                    && !self.authority.is_only_in_sync()
+                    && !self.is_only_for_peer()
+            }
         };
         let is_gone = is_empty && is_spare;
         let Some(replica) = &mut self.replica else {
@@ -242,7 +246,10 @@ impl Engine {
         }
         // After a promotion by force the replica may have less than the view says: guests would see new blocks before
         // the peer has them.
-        let whole = self.view.is_some_and(|view| view.size_blocks == from.0);
+        let whole = self
+            .authority
+            .view()
+            .is_some_and(|view| view.size_blocks == from.0);
         if !whole || !self.has_room(range.end()) {
             return self.end_report(GrowEnd::NoRoom, out);
         }
@@ -262,9 +269,10 @@ impl Engine {
 
     /// The view of this Primary, if both replicas are in sync and equal.
     pub(super) fn mirrored_view(&self) -> Option<ViewNumber> {
-        let (active, mirrors) = (self.active.as_ref()?, self.is_mirroring());
-        let both = active.view.in_sync == InSync::BOTH && active.add.is_none();
-        (active.serving && mirrors && both && self.local_usable()).then_some(active.view.number)
+        let view = self.authority.active_view()?;
+        let both = view.in_sync == InSync::BOTH && !self.authority.is_adding();
+        (self.authority.is_serving() && self.is_mirroring() && both && self.local_usable())
+            .then_some(view.number)
     }
 
     pub(super) fn is_mirroring(&self) -> bool {
@@ -402,11 +410,12 @@ impl Engine {
 
     /// How far the next view may reach, as far as this node knows; `None` while a growth is under way.
     pub(super) fn next_view_reaches(&self) -> Option<BlockCount> {
-        let known = self.view.map_or(ViewNumber::NONE, |view| view.number);
+        let known = self.authority.view_number();
         let granted = self.grow.granted.filter(|(view, _)| *view >= known);
         let granted = granted.map_or(0, |(_, end)| end.0);
         let blocks = self
-            .view
+            .authority
+            .view()
             .map_or(self.volume_blocks().0, |view| view.size_blocks);
         (!self.grow_runs()).then_some(BlockCount(blocks.max(granted)))
     }

@@ -88,7 +88,7 @@ impl Engine {
     /// may name further volumes, which never joined.
     pub(crate) fn resource_id_for_peer(&self) -> ResourceId {
         let (row, resource) = (&self.config.row, self.config.resource);
-        match (&self.view, &self.replica) {
+        match (self.authority.view(), &self.replica) {
             (Some(view), _) if view.size_blocks > 0 => {
                 row.up_to(BlockCount(view.size_blocks)).identity(resource)
             }

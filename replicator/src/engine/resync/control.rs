@@ -110,7 +110,7 @@ impl Engine {
 
     /// Target: begins the resync that has waited for its turn, unless it still has to.
     pub(crate) fn begin_in_turn(&mut self, out: &mut Outbox) {
-        if self.active.is_none() && !self.resync_orders.waits {
+        if !self.authority.is_active() && !self.resync_orders.waits {
             self.begin_awaited(out);
         }
     }
@@ -178,7 +178,7 @@ impl Engine {
             self.begin_pace();
         }
         out.push(Action::Event(Event::Changed));
-        if self.active.is_some() && !waits {
+        if self.authority.is_active() && !waits {
             self.begin_awaited(out);
         }
         self.pull(out);
@@ -211,7 +211,7 @@ impl Engine {
 
     /// Whether resyncs into this node wait for their turn.
     fn sync_waits_here(&self) -> bool {
-        self.resync_orders.waits && self.active.is_none()
+        self.resync_orders.waits && !self.authority.is_active()
     }
 
     /// Whether the peer, as the target, lets resyncs of other resources go first.

@@ -69,7 +69,7 @@ impl Engine {
         if !self.invalidate.wanted {
             return;
         }
-        if self.active.is_some() || self.local != LocalDisk::Attached {
+        if self.authority.is_active() || self.local != LocalDisk::Attached {
             // Guests read this replica, or there is none.
             self.invalidate.wanted = false;
         } else if !self.is_left_out() {
@@ -94,7 +94,10 @@ impl Engine {
     /// that needs a record by this very replica first (R19): it has none for a newer view.
     fn is_left_out(&self) -> bool {
         let node = self.config.node;
-        let known = self.view.as_ref().map(|view| (view.number, view.in_sync));
+        let known = self
+            .authority
+            .view()
+            .map(|view| (view.number, view.in_sync));
         let told = self
             .peer_hello()
             .and_then(|peer| Some((peer.active?, peer.in_sync)));
@@ -116,7 +119,7 @@ impl Engine {
     }
 
     fn ask_to_be_left_out(&mut self, out: &mut Outbox) {
-        let known = self.view.as_ref().map_or(ViewNumber::NONE, |it| it.number);
+        let known = self.authority.view_number();
         let Some(session) = &self.session else { return };
         let asked = (session.id, known);
         if self.invalidate.asked != Some(asked) && session.is_replica() && !self.recording {
@@ -168,7 +171,7 @@ impl Engine {
     pub(crate) fn leave_peer_out(&mut self, out: &mut Outbox) {
         // A Secondary that the view leaves out already will hear of that. A Primary whose own disk failed has no
         // other replica, and cannot propose a Remove (R18).
-        if self.peer_in_sync() && self.local_usable() {
+        if self.authority.peer_in_sync() && self.local_usable() {
             out.push(Action::Event(Event::PeerGivesUpData));
         }
     }

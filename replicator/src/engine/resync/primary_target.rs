@@ -103,14 +103,7 @@ impl Engine {
     /// Whether this Primary serves from its peer's disk, and nothing is copied to its own one. No session needs the own
     /// disk then, so guests do not wait for it, even if it hangs while it is attached, or after it has failed.
     pub(crate) fn leaves_own_aside(&self) -> bool {
-        self.active.is_some() && !self.own_in_sync() && !self.resyncs_own()
-    }
-
-    /// Whether this Primary's own replica is about to return to the view. Guests' requests wait until that is decided:
-    /// otherwise the view could name a replica that lacks one of their writes.
-    pub(crate) fn adds_own(&self) -> bool {
-        let active = self.active.as_ref();
-        active.is_some_and(|active| active.add.is_some()) && !self.own_in_sync()
+        self.authority.is_active() && !self.authority.own_in_sync() && !self.resyncs_own()
     }
 
     /// Blocks that are still to be copied to this Primary's own disk, without the marked ones.
@@ -156,17 +149,17 @@ impl Engine {
         superblock: &Superblock,
         request: &AttachRequest,
     ) -> Result<(), AttachError> {
-        let Some(active) = &self.active else {
+        let Some(view) = self.authority.active_view() else {
             return Ok(());
         };
         let room = BlockCount::whole_blocks_in(request.device_len).min(superblock.size);
-        if room.0 < active.view.size_blocks {
+        if room.0 < view.size_blocks {
             return Err(AttachError::DeviceTooSmall);
         }
         // Found to hold data, or declared to hold the same as the peer's disk.
         let claims_data = superblock.is_new() && superblock.bitmap_base.is_some();
         let lineage = superblock.data_generation;
-        let has_other_history = lineage.is_some_and(|it| it != active.view.data_generation)
+        let has_other_history = lineage.is_some_and(|it| it != view.data_generation)
             || superblock.only_copy_in.is_some();
         match claims_data || has_other_history {
             true => Err(AttachError::Serving),
@@ -176,7 +169,7 @@ impl Engine {
 
     /// A replica was attached. If this node serves from its peer's, everything will be copied to it.
     pub(crate) fn want_own_resync(&mut self) {
-        if self.active.is_some() {
+        if self.authority.is_active() {
             self.own_resync.restart(Stage::Attached);
         }
     }
@@ -247,7 +240,7 @@ impl Engine {
 
     /// Copies more blocks, as far as the window and the pace allow, and reports when none is left.
     pub(crate) fn pump_own_resync(&mut self, out: &mut Outbox) {
-        if !self.peer_is_equal() || self.adds_own() {
+        if !self.peer_is_equal() || self.authority.adds_own() {
             return;
         }
         match self.own_resync.stage {
@@ -430,8 +423,10 @@ impl Engine {
             replica.lost_volatile = false;
         }
         let boot_id = self.config.boot_id;
-        let active = self.active.as_ref();
-        let lineage = active.map(|active| active.view.data_generation);
+        let lineage = self
+            .authority
+            .active_view()
+            .map(|view| view.data_generation);
         // Otherwise a restart after the Add would find the replica marked as failed.
         self.record_in_store(ReplicaMark::Clean, out);
         self.begin_writeback(out);

@@ -114,7 +114,7 @@ impl Engine {
 
     pub(crate) fn begin_source(&mut self, sync: Sync, out: &mut Outbox) {
         // The view counts on the peer's replica, which says itself that it is not whole.
-        let stranger = self.peer_in_sync() && !sync.equalise;
+        let stranger = self.authority.peer_in_sync() && !sync.equalise;
         if let Some(session) = &mut self.session {
             session.stranger = stranger;
         }

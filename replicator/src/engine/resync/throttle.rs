@@ -366,7 +366,7 @@ impl Engine {
     pub(super) fn advice(&self) -> Advice {
         if self.resync_rate() == ResyncRate::Unlimited {
             Advice::NONE
-        } else if self.active.is_some() {
+        } else if self.authority.is_active() {
             self.throttle.advice()
         } else {
             let session = self.session.as_ref().filter(|_| self.resync_copies());
@@ -420,7 +420,7 @@ impl Engine {
 
     /// Whether guests are served here while something is copied or compared that they do not wait for.
     fn guests_come_first(&self) -> bool {
-        let served = self.active.as_ref().is_some_and(|active| active.serving);
+        let served = self.authority.is_serving();
         let wanted = self.resync_rate() != ResyncRate::Unlimited;
         served && wanted && (self.resync_copies() || self.is_verifying())
     }

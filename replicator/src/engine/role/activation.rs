@@ -1,6 +1,5 @@
 //! Role and view: activation, step-down, committed views, drain before a takeover.
 
-use super::add::Add;
 use crate::engine::disk::attach::MetaThen;
 use crate::engine::request::flush::NextRound;
 use crate::engine::{
@@ -8,25 +7,8 @@ use crate::engine::{
 };
 use crate::meta::ReplicaState;
 use crate::types::{
-    Activation, CommittedView, InSync, Instant, ReplicationProtocol, View, ViewCause, ViewNumber,
+    Activation, CommittedView, QuiesceId, ReplicationProtocol, View, ViewCause, ViewNumber,
 };
-
-/// State of an activated Primary.
-#[derive(Clone, Debug)]
-pub(crate) struct Active {
-    /// The view that the activation began with.
-    pub(crate) began: ViewNumber,
-    /// The newest view this activation committed.
-    pub(crate) view: View,
-    /// The replica's superblock has recorded the activation.
-    recorded: bool,
-    /// The activation is recorded and no earlier operation can still reach the disk, so guests are served.
-    pub(crate) serving: bool,
-    /// The replica was new, and the voter store has not been told yet that it is used.
-    is_first: bool,
-    /// An Add that was started, until a view shows how it ended (R4).
-    pub(crate) add: Option<Add>,
-}
 
 impl Engine {
     pub(crate) fn activate(&mut self, activation: &Activation, out: &mut Outbox) {
@@ -48,9 +30,7 @@ impl Engine {
         self.missed = None;
         self.era += 1;
         self.old_ops = self.ops_that_count();
-        self.lease_until = Instant::ZERO;
-        self.draining = None;
-        self.quiesce = None;
+        self.quiesce.forget();
         // The peer may still lack writes that an earlier activation acknowledged ahead of it.
         let beside_peer = view.in_sync.contains(self.config.node.peer());
         let tail = beside_peer && self.dirty_blocks() > 0;
@@ -63,15 +43,7 @@ impl Engine {
             if self.ahead_lost
         );
         self.peer_lost_reported = false;
-        self.view = Some(view);
-        self.active = Some(Active {
-            began: view.number,
-            view,
-            recorded: false,
-            serving: false,
-            is_first,
-            add: None,
-        });
+        self.authority.activate(view, is_first);
         // Guests see the loss when they are served (`note_loss_shown`). If this process dies before that, the next
         // activation must be lossy, too (R17): no boot id is recorded until then.
         if let Some(replica) = &mut self.replica {
@@ -83,7 +55,7 @@ impl Engine {
         let under_a = self.config.protocol == ReplicationProtocol::A;
         // What only this disk has from an earlier activation does not matter once the peer has left the view.
         let ahead = under_a || (was_ahead && beside_peer);
-        let only_copy_in = self.only_copy_in(&view);
+        let only_copy_in = self.authority.only_copy_in(&view);
         // Guests are served only after this is recorded.
         self.ahead_record.change(ahead);
         self.record(
@@ -129,14 +101,9 @@ impl Engine {
     }
 
     pub(crate) fn on_activation_recorded(&mut self, view: ViewNumber, out: &mut Outbox) {
-        if let Some(active) = &mut self.active
-            && active.began == view
-        {
-            active.recorded = true;
-            if core::mem::take(&mut active.is_first) {
-                // From now on a backup of the new replica is older than the voter store remembers.
-                self.note_written(out);
-            }
+        if self.authority.note_recorded(view) {
+            // From now on a backup of the new replica is older than the voter store remembers.
+            self.note_written(out);
         }
         self.pump_serving(out);
     }
@@ -146,17 +113,8 @@ impl Engine {
     /// not cover it. Before a takeover the disk was drained, before this node's own view is renewed it was not.
     pub(crate) fn pump_serving(&mut self, out: &mut Outbox) {
         let drained = (self.old_ops == 0 && self.peer_work.is_empty()) || !self.local_usable();
-        crate::rare!(
-            "serving waits for operations of before (R14)",
-            if !drained && self.active.as_ref().is_some_and(|it| it.recorded)
-        );
-        if let Some(active) = &mut self.active
-            && active.recorded
-            && drained
-            && !active.serving
-        {
-            active.serving = true;
-            let lossy = active.view.lossy;
+        if let Some(view) = self.authority.begin_serving(drained) {
+            let lossy = view.lossy;
             out.push(Action::Event(Event::Serving));
             out.push(Action::Event(Event::Changed));
             if lossy && self.local == LocalDisk::Attached {
@@ -182,10 +140,9 @@ impl Engine {
 
     /// Ends the activation. Everything in flight fails for ever, and its blocks stay marked (R9).
     pub(crate) fn step_down(&mut self, out: &mut Outbox) {
-        let Some(active) = self.active.take() else {
+        if !self.authority.step_down() {
             return;
-        };
-        self.note_served_alone(&active);
+        }
         self.drop_guests(out);
         // This comes first, or these writes would get the locks that a verify or a resync releases.
         self.drop_waiting_writes(out);
@@ -201,48 +158,36 @@ impl Engine {
         self.drop_waiting_writes(out);
         self.drop_waiting_reads(out);
         self.next_round = NextRound::default();
-        self.quiesce = None;
-        self.lease_until = Instant::ZERO;
+        self.quiesce.forget();
         out.push(Action::Event(Event::NotServing));
         out.push(Action::Event(Event::Changed));
     }
 
     pub(crate) fn committed(&mut self, committed: &CommittedView, out: &mut Outbox) {
         let view = *committed.view();
-        let node = self.config.node;
-        if !self.is_news(&view) {
+
+        if !self.authority.is_news(&view) {
             return;
         }
-        let Some(active) = &mut self.active else {
+        if !self.authority.is_active() {
             return self.learned(view, out);
-        };
-        if view.primary != node {
-            // The controller will step down; nothing here may depend on this view.
-            return;
         }
-        self.view = Some(view);
-        // Whether the views before and now count on the peer.
-        let peer = node.peer();
-        let counted = active.view.in_sync.contains(peer);
-        let counts = view.in_sync.contains(peer);
-        let own_returns = view.in_sync.contains(node) && !active.view.in_sync.contains(node);
-        let add = active.add.take().map(|add| add.view);
-        let overtaken = add.filter(|add| *add != view.number || view.in_sync != InSync::BOTH);
-        let needed = counted || add.is_some();
-        let added = counts && !counted;
-        active.view = view;
+        let Some(change) = self.authority.commit(view) else {
+            return;
+        };
+        let (added, counts) = (change.peer_added, self.authority.peer_in_sync());
         self.note_view_of_growth(&view, out);
         self.note_view_of_shortening(&view, out);
-        if overtaken.is_some() {
+        if change.add_overtaken {
             self.forget_add_round();
             self.void_own_return(out);
-            self.tell_add_aborted(out);
+            self.authority.tell_add_aborted(out);
         }
-        if needed && !counts {
+        if change.peer_removed {
             self.note_removed();
             self.end_session(CloseReason::Removed, out);
         }
-        if self.is_primary_alone_in_sync() && self.local == LocalDisk::Failed {
+        if self.authority.is_primary_alone_in_sync() && self.local == LocalDisk::Failed {
             self.record_only(view.number, out);
         }
         if added && self.leaving() && !self.peer_is_equal() {
@@ -262,7 +207,7 @@ impl Engine {
         if !under_a && !counts {
             self.ahead_record.change(false);
         }
-        let only_copy_in = self.only_copy_in(&view);
+        let only_copy_in = self.authority.only_copy_in(&view);
         self.record(
             |superblock| {
                 superblock.last_view = view.number;
@@ -272,7 +217,7 @@ impl Engine {
             MetaThen::Nothing,
             out,
         );
-        if own_returns {
+        if change.own_returns {
             self.end_own_resync(&view, out);
         }
         out.push(Action::Event(Event::Changed));
@@ -280,11 +225,11 @@ impl Engine {
 
     /// Takes note of a committed view that was heard by gossip. A Secondary brings its own record in line.
     pub(crate) fn learned(&mut self, view: View, out: &mut Outbox) {
-        if !self.is_news(&view) || self.active.is_some() {
+        if !self.authority.is_news(&view) || self.authority.is_active() {
             return;
         }
-        let has_other_history = self.has_other_history(&view);
-        self.view = Some(view);
+        let has_other_history = self.authority.has_other_history(&view);
+        self.authority.learn(view);
         out.push(Action::Event(Event::Changed));
         self.leave_superseded(&view, out);
         // First: a crash after the record that it is outdated alone would hide this.
@@ -296,7 +241,12 @@ impl Engine {
 
     /// Brings a Secondary's own record in line with the newest view, after either of them has become known.
     pub(crate) fn align_with_view(&mut self, out: &mut Outbox) {
-        let Some(view) = self.view.filter(|_| self.active.is_none()) else {
+        let Some(view) = self
+            .authority
+            .view()
+            .copied()
+            .filter(|_| !self.authority.is_active())
+        else {
             return;
         };
         if self.local == LocalDisk::Attached
@@ -344,7 +294,7 @@ impl Engine {
             }
             // Not a replica that was already failed when it was attached: its data may be old.
             ReplicaState::Failed
-                if newer && self.local == LocalDisk::Failed && self.is_only_in_sync() =>
+                if newer && self.local == LocalDisk::Failed && self.authority.is_only_in_sync() =>
             {
                 crate::rare!("a failed replica hears that it is the last");
                 self.record_only(view.number, out);
@@ -368,46 +318,89 @@ impl Engine {
     /// The controller reports that the Add or Leave prepared here, or the takeover that this engine drains for, will
     /// never become a view.
     pub(crate) fn on_proposal_aborted(&mut self, out: &mut Outbox) {
-        self.draining = None;
-        if let Some(active) = &mut self.active
-            && active.add.take().is_some()
-        {
+        if self.authority.abort_proposal() {
             crate::rare!("an add is given up by the controller (R19)");
             self.forget_add_round();
             self.void_own_return(out);
-            self.tell_add_aborted(out);
+            self.authority.tell_add_aborted(out);
             if self.leaving() && !self.strict() {
                 // Only this Add could have let the peer serve for the failed disk (`stop_local_disk`).
                 self.end_session(CloseReason::DiskChanged, out);
             }
         }
         // `pump_leave` prepares another Leave.
-        self.leave_asked = None;
+        self.leave.forget_request();
     }
 
     // --- Drain before a takeover -----------------------------------------------------------
 
     /// Prepares a takeover (R13): ends the session and waits until nothing that was submitted can land later.
     pub(crate) fn drain(&mut self, seal: ViewNumber, out: &mut Outbox) {
-        self.seal = self.seal.max(seal);
-        self.draining = Some(seal);
+        self.authority.begin_drain(seal);
         self.end_session(CloseReason::Drained, out);
     }
 
     pub(crate) fn pump_drain(&mut self, out: &mut Outbox) {
         crate::rare!(
             "a takeover waits for what was submitted (R13)",
-            if self.draining.is_some() && !self.disk_is_quiet()
+            if self.authority.is_draining() && !self.disk_is_quiet()
         );
-        if let Some(seal) = self.draining
-            && self.disk_is_quiet()
-            && self.peer_work.is_empty()
-        {
-            self.draining = None;
+        let is_drained = self.disk_is_quiet() && self.peer_work.is_empty();
+        if is_drained && let Some(seal) = self.authority.end_drain() {
             out.push(Action::Event(Event::Drained {
                 seal,
                 ok: self.eligible(),
             }));
+        }
+    }
+
+    // --- An orderly end of writing (R20) ----------------------------------------------------
+
+    pub(crate) fn begin_quiesce(&mut self, order: QuiesceId, out: &mut Outbox) {
+        if !self.authority.is_active() {
+            out.push(Action::Event(Event::Quiesced(order)));
+        } else if self.quiesce.begin(order, out)
+            && let Some(round) = &mut self.round
+        {
+            crate::rare!("a flush is for an order that was taken back", if round.quiesce);
+            // It may run for an order that was taken back, and guests may have written since it began.
+            round.quiesce = false;
+        }
+    }
+
+    /// The order is given up. A later one still holds guests' requests.
+    pub(crate) fn end_quiesce(&mut self, order: QuiesceId) {
+        if self.quiesce.cancel(order) {
+            self.next_round.quiesce = false;
+        }
+    }
+
+    pub(crate) fn pump_quiesce(&mut self, out: &mut Outbox) {
+        // The rest of long zeroes waits, like the requests at the gate.
+        let ended = self.requests.len() == self.queues.zeroing.unfinished_len();
+        let idle = ended && self.writes.is_empty() && self.reads.is_empty();
+        if idle && self.quiesce.begin_flush() {
+            crate::rare!("a demotion leaves the rest of long zeroes", if !self.requests.is_empty());
+
+            self.next_round.quiesce = true;
+            self.pump_round(out);
+        }
+        // A replica that has left the view has no activity log to close.
+        if self.quiesce.awaits_activity_log()
+            && (!self.local_usable() || self.reset_activity_log(out))
+        {
+            self.quiesce.finish(out);
+        }
+    }
+
+    /// The closing round has ended; it began after the last request was answered. If it retired nothing, the
+    /// activity log is still pinned, and another round must follow.
+    pub(crate) fn on_quiesce_round(&mut self, retired: bool, with_peer: bool, out: &mut Outbox) {
+        if self
+            .quiesce
+            .end_flush(retired && (with_peer || !self.strict()))
+        {
+            self.pump_quiesce(out);
         }
     }
 }

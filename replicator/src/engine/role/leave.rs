@@ -9,11 +9,39 @@ use crate::engine::{Action, CloseReason, Engine, Event, LocalDisk, Outbox, Repli
 use crate::meta::recovery::note_lost_cache;
 use crate::meta::{ReplicaState, Superblock};
 use crate::protocol::Message;
-use crate::types::{DiskError, ReplicationProtocol, ViewNumber, WriteEpoch};
+use crate::types::{DiskError, ReplicationProtocol, SessionId, ViewNumber, WriteEpoch};
+
+/// How far this Primary's replica is on its way out of the view.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Leave {
+    /// Session and view of the Leave that the peer was last asked to prepare.
+    asked: Option<(SessionId, ViewNumber)>,
+    /// An operator takes the disk from this Primary, which waits until the peer has every acknowledged write.
+    give_up: Option<GiveUp>,
+}
+
+impl Leave {
+    /// Whether a working disk is about to be given up.
+    pub(crate) fn gives_up_disk(&self) -> bool {
+        self.give_up.is_some()
+    }
+
+    /// The Leave that the peer was asked to prepare will never become a view.
+    pub(super) fn forget_request(&mut self) {
+        self.asked = None;
+    }
+
+    /// An equal peer has made the writes up to `epoch` durable. A round that began before the order does not count.
+    pub(crate) fn note_peer_flushed(&mut self, epoch: WriteEpoch) {
+        if matches!(self.give_up, Some(GiveUp::PeerFlush(awaited)) if awaited <= epoch) {
+            self.give_up = Some(GiveUp::PeerWrites);
+        }
+    }
+}
 
 /// What a Primary waits for before it gives up a working disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GiveUp {
+enum GiveUp {
     /// The peer must flush the writes up to this epoch: with `flush-sync = false` guests may have flushed them here
     /// alone.
     PeerFlush(WriteEpoch),
@@ -65,28 +93,22 @@ impl Engine {
     /// until the Leave is decided, so the peer must be there and have everything, apart from writes in flight.
     pub(crate) fn begin_leave(&mut self, out: &mut Outbox) {
         if !self.has_spare_disk() {
-            self.give_up = None;
+            self.leave.give_up = None;
         } else if self.says_ahead() {
             // Not only if `flush-sync` is off now: it may have been a moment ago, and so may protocol A.
-            self.give_up = Some(GiveUp::PeerFlush(self.epoch));
+            self.leave.give_up = Some(GiveUp::PeerFlush(self.epoch));
             self.want_round(out);
         } else {
-            self.give_up = Some(GiveUp::PeerWrites);
-        }
-    }
-
-    /// An equal peer has made the writes up to `epoch` durable. A round that began before the order does not count.
-    pub(crate) fn note_peer_flushed(&mut self, epoch: WriteEpoch) {
-        if matches!(self.give_up, Some(GiveUp::PeerFlush(awaited)) if awaited <= epoch) {
-            self.give_up = Some(GiveUp::PeerWrites);
+            self.leave.give_up = Some(GiveUp::PeerWrites);
         }
     }
 
     /// Whether this Primary's guests could use the peer's disk instead of the one here.
     fn has_spare_disk(&self) -> bool {
-        let is_calm = self.quiesce.is_none() && self.draining.is_none();
-        let serves = self.active.as_ref().is_some_and(|active| active.serving);
-        let is_spare = self.own_in_sync() && self.peer_in_sync() && self.peer_is_equal();
+        let is_calm = !self.quiesce.holds_guests() && !self.authority.is_draining();
+        let serves = self.authority.is_serving();
+        let is_spare =
+            self.authority.own_in_sync() && self.authority.peer_in_sync() && self.peer_is_equal();
         serves && is_calm && is_spare && self.local == LocalDisk::Attached
     }
 
@@ -94,9 +116,9 @@ impl Engine {
     /// the connection broke or the peer lost power before that, it would have to serve without some of them, although
     /// this disk has them. Meanwhile new writes and flushes follow protocol C (`protocol_now`), so this ends.
     pub(crate) fn pump_give_up(&mut self, out: &mut Outbox) {
-        self.give_up = self.give_up.filter(|_| self.has_spare_disk());
-        if self.give_up == Some(GiveUp::PeerWrites) && self.ahead_bytes == 0 {
-            self.give_up = None;
+        self.leave.give_up = self.leave.give_up.filter(|_| self.has_spare_disk());
+        if self.leave.give_up == Some(GiveUp::PeerWrites) && self.ahead_bytes == 0 {
+            self.leave.give_up = None;
             self.begin_missed();
             self.stop_local_disk(DiskError::Gone, out);
         }
@@ -121,14 +143,14 @@ impl Engine {
             return;
         }
         let peer = self.config.node.peer();
-        let (Some(active), Some(session)) = (&self.active, &self.session) else {
+        let (Some(view), Some(session)) = (self.authority.active_view(), &self.session) else {
             return;
         };
-        let asked = (session.id, active.view.number.next());
-        if self.leave_asked == Some(asked) || !active.view.in_sync.contains(peer) {
+        let asked = (session.id, view.number.next());
+        if self.leave.asked == Some(asked) || !view.in_sync.contains(peer) {
             return;
         }
-        self.leave_asked = Some(asked);
+        self.leave.asked = Some(asked);
         // Not before: had the link broken with acknowledged writes on their way, this disk alone would have them.
         if self
             .replica_state()
@@ -148,7 +170,7 @@ impl Engine {
     /// a working disk taken out of the view.
     pub(crate) fn on_leave_ready(&self, view: ViewNumber, out: &mut Outbox) {
         let answered = self.session.as_ref().map(|session| (session.id, view));
-        if answered == self.leave_asked {
+        if answered == self.leave.asked {
             out.push(Action::Event(Event::LeavePrepared { view }));
         }
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod activation;
 pub(super) mod add;
+pub(super) mod authority;
 pub(super) mod leave;
 pub(super) mod quiesce;
 pub(super) mod split_brain;

@@ -13,27 +13,13 @@
 //! noticed: an Add had begun and failed while this node served alone, and this process has started since; or it has
 //! started with one copy of the superblock damaged, or with a new voter store.
 
-use super::activation::Active;
 use crate::engine::disk::attach::MetaThen;
 use crate::engine::{CloseReason, Engine, LocalDisk, Outbox};
 use crate::meta::{ReplicaState, Superblock};
 use crate::protocol::Hello;
-use crate::types::{InSync, View, ViewNumber};
+use crate::types::{View, ViewNumber};
 
 impl Engine {
-    /// Notes whether this replica is the only one that counts when an activation ends.
-    pub(super) fn note_served_alone(&mut self, active: &Active) {
-        // The voters may still decide on an Add whose accept may have left.
-        let undecided = active.add.is_some_and(|add| add.may_be_decided);
-        let alone = active.view.in_sync == InSync::only(self.config.node);
-        self.served_alone = alone && !undecided;
-    }
-
-    /// What the superblock of a Primary records as `only_copy_in` when `view` is decided.
-    pub(super) fn only_copy_in(&self, view: &View) -> Option<ViewNumber> {
-        (view.in_sync == InSync::only(self.config.node)).then_some(view.number)
-    }
-
     /// Whether `view`, which was decided, cannot have come about as it should, because of what this replica records.
     pub(super) fn record_rules_out(&self, view: &View) -> bool {
         let replica = self.replica.as_ref();
@@ -55,24 +41,12 @@ impl Engine {
         })
     }
 
-    /// Whether `view`, which was decided, is not known here. It may also replace another view of its number: the voters
-    /// hold this one now, and only with it can an operator give this replica's data up. Likewise it may replace a later
-    /// one that this node decided alone, by force: while it does not serve, it follows others that went on without it.
-    pub(super) fn is_news(&self, view: &View) -> bool {
-        self.view.is_none_or(|known| {
-            let replaces = known.number == view.number && known.primary != view.primary;
-            let was_alone = known.primary == self.config.node && known.voters.needed() == 1;
-            let went_on = was_alone && view.number.era() < known.number.era();
-            known.number < view.number || ((replaces || went_on) && self.active.is_none())
-        })
-    }
-
     /// Whether this replica records a view that a node decided alone, by force, and this node now follows others that
     /// went on without it. Their views have lower numbers.
     pub(crate) fn follows_others(&self) -> bool {
         let replica = self.replica.as_ref();
         let recorded = replica.map(|it| it.superblock.current().last_view);
-        let known = self.view.map(|view| view.number);
+        let known = self.authority.view().map(|view| view.number);
         known
             .zip(recorded)
             .is_some_and(|(known, recorded)| known.era() < recorded.era())
@@ -88,21 +62,6 @@ impl Engine {
             .is_some_and(|(active, recorded)| active.era() < recorded.era())
     }
 
-    /// Whether `view`, which is news, cannot follow the newest view that is known here: that one counts on this replica
-    /// alone, and `view` does without it. Only an Add in between could explain that, and only a Primary adds its peer.
-    /// This node would know if it had, or no number is left for that view.
-    pub(super) fn has_other_history(&self, view: &View) -> bool {
-        let node = self.config.node;
-        self.view.is_some_and(|known| {
-            let never_added =
-                (known.primary == node && self.served_alone) || known.number.next() >= view.number;
-            known.data_generation == view.data_generation
-                && known.in_sync == InSync::only(node)
-                && !view.in_sync.contains(node)
-                && never_added
-        })
-    }
-
     /// Whether the peer serves in a view that this node knows differently, and in which this replica counts, or in a
     /// later one that cannot follow. Views that were decided as they should be never share a number.
     ///
@@ -110,15 +69,15 @@ impl Engine {
     /// record has to show it.
     pub(crate) fn serves_in_other_view(&self, peer: &Hello) -> bool {
         let node = self.config.node;
-        let differs = |view: View| {
+        let differs = |view: &View| {
             peer.active == Some(view.number)
                 && view.primary != peer.node
                 && view.in_sync.contains(node)
         };
         let cannot_follow = peer.active.is_some_and(|it| self.was_only_copy_by(it));
         let leaves_out = peer.replica.is_some() && !peer.in_sync.contains(node);
-        let takes_part = self.local == LocalDisk::Attached && self.active.is_none();
-        takes_part && (self.view.is_some_and(differs) || (cannot_follow && leaves_out))
+        let takes_part = self.local == LocalDisk::Attached && !self.authority.is_active();
+        takes_part && (self.authority.view().is_some_and(differs) || (cannot_follow && leaves_out))
     }
 
     /// Records a lineage that no other replica has: neither is copied over the other before an operator has decided.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::pair::block;
-use crate::engine::*;
+use super::*;
 use crate::meta::page::{PAGE_LEN, PageBytes, ZERO_PAGE};
 use crate::types::{ByteLen, ByteOffset};
 

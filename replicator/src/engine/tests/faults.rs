@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::disk::Disk;
 use super::pair::*;
-use crate::engine::*;
+use super::*;
 use crate::meta::Superblock;
 use crate::meta::layout::SUPERBLOCK_OFFSETS;
 use crate::protocol::Message;

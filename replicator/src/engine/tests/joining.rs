@@ -249,7 +249,7 @@ fn a_replica_is_not_attached_as_one_of_other_volumes() {
         // The voter store was out of date: the replica is given back once the newer view is known.
         if second == 2 || second == 0 {
             pair.state(B).events.clear();
-            pair.state(B).engine.view = None;
+            pair.state(B).engine.authority.forget_view();
             start(&mut pair, B, FIRST);
             assert!(!pair.saw(B, |event| *event == refused), "{second}@{at}");
             let view = pair.view.unwrap();

@@ -161,7 +161,7 @@ impl World {
     }
 
     fn is_active(&self, node: NodeId) -> bool {
-        self.engine(node).active.is_some()
+        self.engine(node).authority.is_active()
     }
 
     /// Whether the node was last refused, or refused its peer, because there are two histories.
@@ -469,7 +469,7 @@ impl World {
             let state = &self.pair.nodes[node.index()];
             let found = self.pair.recovered(node);
             let block = found.superblock.current();
-            let known = state.engine.view.map_or(0, |view| view.number.0);
+            let known = state.engine.view_number().0;
             let facts = self.pair.facts(node);
             name += &format!(
                 "\n{} {} {} {facts:?} {:?} {:?} {:?} {} {} {} {} {} {:?}",

@@ -50,9 +50,16 @@ mod verifying;
 mod waits;
 mod zeroing;
 
+use core::time::Duration;
+
 use self::pair::{Pair, block};
 use super::*;
-use crate::types::{ByteLen, ByteOffset, DiskState, ReplicationState, Role};
+use crate::protocol::Refusal;
+use crate::types::{
+    ByteLen, ByteOffset, DiskError, DiskState, Instant, NodeId, OpId, Payload, QuiesceId,
+    ReplicationProtocol, ReplicationState, ResourceId, ResyncRate, Role, SessionId, View,
+    ViewNumber, VolumeId, VolumeRow, WriteEpoch,
+};
 
 const A: NodeId = NodeId::A;
 const B: NodeId = NodeId::B;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::disk::{Area, Disk};
-use crate::engine::*;
+use super::*;
 use crate::meta::{Granularity, MetaOptions, NewReplica, Superblock, format};
 use crate::protocol::Message;
 use crate::types::{

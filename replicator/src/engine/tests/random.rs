@@ -133,7 +133,7 @@ impl World {
     // --- The guest ---------------------------------------------------------------------------
 
     fn is_active(&self, node: NodeId) -> bool {
-        self.pair.nodes[node.index()].engine.active.is_some()
+        self.pair.nodes[node.index()].engine.authority.is_active()
     }
 
     /// The node that serves, according to the register.
@@ -531,8 +531,7 @@ impl World {
         let engine = &self.pair.nodes[node.index()].engine;
         let equal = engine.peer_is_equal();
         let strict = engine.strict();
-        let add = engine.active.as_ref().and_then(|active| active.add);
-        let add = add.map(|add| add.view);
+        let add = engine.authority.add_view();
         let prepared = add.filter(|number| {
             self.pair.saw(
                 node,

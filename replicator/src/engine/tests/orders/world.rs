@@ -90,7 +90,7 @@ impl World {
 
     fn primary(&self) -> Option<&Engine> {
         let engine = &self.pair.nodes[self.view().primary.index()].engine;
-        Some(engine).filter(|it| it.active.is_some())
+        Some(engine).filter(|it| it.authority.is_active())
     }
 
     /// Whether a replica holds every acknowledged write, according to the view and to its own facts.
