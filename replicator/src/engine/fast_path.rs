@@ -12,7 +12,7 @@
 use core::time::Duration;
 
 use super::replication::session::Phase;
-use super::{Action, Engine, GuestKind, Input, LocalDisk};
+use super::{Action, Engine, GuestKind, Input};
 use crate::protocol::Message;
 use crate::types::Instant;
 use crate::types::time::earliest;
@@ -51,7 +51,7 @@ impl Engine {
     pub(super) fn note_calm(&mut self) {
         let calm = self.nobody_waits() && self.nothing_goes_on();
         self.calm_until = if calm {
-            let asked = earliest(self.next_deadline(), self.prompt_until());
+            let asked = earliest(self.next_deadline(), self.disk.prompt_until(&self.config));
             let until = self.now.plus(Self::CALM_TIME);
             asked.map_or(until, |deadline| deadline.min(until))
         } else {
@@ -64,7 +64,7 @@ impl Engine {
         let repairs = self.repair_waits();
         let rounds = self.round.is_none() && !self.starved && !self.unretired_is_long();
         // The first mark must be reported to the controller.
-        let marks = self.replica.as_ref().map(|it| !it.bitmap.is_empty());
+        let marks = self.disk.replica().map(|it| !it.bitmap.is_empty());
         let told = self.facts_reported.map(|facts| facts.unclean) == marks;
         let lag = !self.lag_is_due() && self.congestion.waiting.is_empty();
         self.queues.is_empty() && !repairs && rounds && told && lag
@@ -94,8 +94,9 @@ impl Engine {
             || self.invalidate_is_pending()
             || self.grow_runs()
             || self.is_shortening();
-        let compares = self.is_verifying() || self.comparing_ops > 0 || self.owes_digests();
-        let disk = self.local == LocalDisk::Attached && !self.disk_is_late();
-        replicates && serves && disk && !orders && !compares && self.meta_ops == 0
+        let compares =
+            self.is_verifying() || self.disk.ops().comparing_ops() > 0 || self.owes_digests();
+        let disk = self.disk.is_attached() && !self.disk.is_late();
+        replicates && serves && disk && !orders && !compares && self.disk.ops().meta_ops() == 0
     }
 }

@@ -57,7 +57,7 @@ impl Engine {
             deferred: session.map_or(0, |it| it.deferred.len()),
             resync_requests: self.target_requests.len().max(self.own_copies()),
             resync_reads: self.source_reads.len(),
-            map_pages: self.map_pages(),
+            map_pages: self.disk.map_pages(),
             ..Memory::default()
         };
         let held = self.queues.held.iter().chain(self.queues.zeroing.held());

@@ -14,6 +14,7 @@
 //! | `disk` | attach and detach, operations under way, stalls, bitmap and activity log, checksums |
 //! | `role` | activation, views, Add and Leave, drain |
 //! | `resize` | a larger volume, a further one, one less |
+//! | `limits` | bounds of queues, and times |
 //! | `fast_path` | what makes the steady state cheap |
 //! | `status`, `memory` | the state as users see it; what is held in memory |
 //!
@@ -23,6 +24,7 @@
 mod disk;
 mod fast_path;
 pub mod input;
+mod limits;
 mod memory;
 pub mod output;
 mod replication;
@@ -39,12 +41,8 @@ mod tests;
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use self::disk::attach::Attaching;
-use self::disk::integrity::Integrity;
-use self::disk::ops::{DiskOp, Op};
-use self::disk::shared_flush::SharedFlush;
-use self::disk::stall::Stall;
-use self::disk::tracking::{Replica, Unretired};
+use self::disk::LocalDisk;
+use self::disk::tracking::Unretired;
 use self::replication::congestion::Congestion;
 use self::replication::link_health::LinkHealth;
 use self::replication::protocol_switch::AheadRecord;
@@ -78,8 +76,8 @@ use self::verify::secondary::Digesting;
 use crate::protocol::Refusal;
 use crate::types::slab::{Key, Slab};
 use crate::types::{
-    AheadTerms, DiskError, Instant, NodeId, OpId, Payload, ReplicaId, ReplicationProtocol,
-    ResourceId, ResyncRate, VolumeId, VolumeRow, WriteEpoch,
+    AheadTerms, Instant, NodeId, ReplicationProtocol, ResourceId, ResyncRate, VolumeId, VolumeRow,
+    WriteEpoch,
 };
 
 pub use disk::device_identity::OtherDevice;
@@ -140,20 +138,6 @@ pub struct EngineConfig {
     pub incarnation: u128,
 }
 
-/// State of the local backing device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LocalDisk {
-    Diskless,
-    Attaching,
-    Attached,
-    Failed,
-    /// Being flushed and closed in order.
-    Detaching,
-    /// Not used any more. `Event::Detached` follows once none of its operations is under way (R14): the executor then
-    /// forgets the device, and completions would get lost.
-    LettingGo,
-}
-
 /// The state machine of one resource on one node.
 #[derive(Clone, Debug)]
 pub struct Engine {
@@ -162,38 +146,8 @@ pub struct Engine {
     now: Instant,
     /// Whether that input is `Input::Tick`.
     is_tick: bool,
-    ops: Slab<Op>,
-    /// Disk operations under way. A new session or activation waits for earlier ones (R14).
-    disk_ops: usize,
-    /// How many of `disk_ops` are reads for an online verify.
-    comparing_ops: usize,
     /// Since when a read for an online verify has been overdue.
     comparing_late_since: Option<Instant>,
-    meta_ops: usize,
-    /// Metadata writes that failed. Those dropped because of a failed one do not count.
-    meta_failures: u64,
-    /// Grows with each session and each activation.
-    era: u64,
-    /// Operations begun in an earlier `era` that have not ended, without reads for a verify.
-    old_ops: usize,
-    shared_flush: SharedFlush,
-    stall: Stall,
-
-    local: LocalDisk,
-    attaching: Option<Attaching>,
-    replica: Option<Replica>,
-    /// It outlives its replica until the next attach, since operations under way use it.
-    integrity: Option<Box<Integrity>>,
-    /// The replica whose disk may have lost its cache, until it is attached again. The metadata and the voter store may
-    /// both have been unable to record that yet.
-    lost_cache: Option<ReplicaId>,
-    /// Whether a replica counts as failed, as the voter store was last told. It may not have recorded that yet.
-    marked_failed: Option<(ReplicaId, bool)>,
-    /// Marked blocks may be equal: the next resync compares digests first.
-    coarse: bool,
-    detach_flushing: bool,
-    /// A failure during the detach was recorded, or is being recorded.
-    detach_failed: bool,
 
     /// When the engine found the lease over; see `no_quorum`.
     lease_lost_at: Option<Instant>,
@@ -274,99 +228,19 @@ pub struct Engine {
     authority: Authority,
     quiesce: Quiesce,
     leave: Leave,
+    disk: LocalDisk,
     counters: Counters,
     waits: Box<Waits>,
 }
 
 impl Engine {
-    /// Parts of guests' writes in progress; more wait at the gate. This bounds the memory for payloads if the peer is
-    /// slow: 1,024 parts of at most 1 MiB, and NBD's own limit is far lower.
-    pub const WRITES_MAX: usize = 1024;
-    /// Bytes acknowledged to guests before the peer has them on its disk (protocols A and B); more wait at the gate.
-    /// This limits what the loss of a Primary may cost, and what a slow link may hold in memory.
-    pub const AHEAD_BYTES_MAX: u64 = AheadTerms::BYTES_MAX;
-    /// Payloads of acknowledged writes that a peer may lack while it catches up. Beyond this guests go at its pace;
-    /// otherwise one slow disk would take the memory of all guests of the host. Zeroes have no payload, and
-    /// [`Self::ZERO_BLOCKS_MAX`] limits them.
-    pub const TRAILING_BYTES_MAX: u64 = 32 << 20;
-    /// Guest reads in progress; more wait at the gate, like writes.
-    pub const READS_MAX: usize = 1024;
-    /// If a peer answers pings but nothing that it owes for this long, its disk hangs, and it is lost. A healthy disk
-    /// writes back its whole cache in less.
-    pub const PEER_STALLED_AFTER: Duration = Duration::from_secs(20);
-    /// How many disk timeouts a flush may take, or an operation that others overtake on the same disk.
-    pub const SLOW_DISK_TIMEOUTS: u32 = 4;
-    /// A trim that makes progress, and what waits behind it, may take this many times as long as a flush.
-    pub const TRIM_TIMEOUTS: u32 = 10;
-    /// If this disk answers nothing for the disk timeout divided by this, it is in doubt, and the peer is not removed
-    /// from the view any more: it may have to serve. A flush that alone lasts raises no doubt before the whole timeout.
-    pub const DISK_DOUBT_PARTS: u32 = 5;
-    /// After a SIGSTOP the answers to finished operations may still be unread: overdue ones get this much longer
-    /// before they count as hung.
-    pub const LATE_GRACE: Duration = Duration::from_millis(100);
-    /// Writes between two barriers. This bounds memory, and the marks after a lost session.
-    pub const UNRETIRED_MAX: usize = 4096;
-    /// Blocks of the writes between two barriers: 128 MiB. After a short cut of the link guests wait until these are
-    /// equal again, so this is about a second of what a disk writes, not the gigabytes that large writes add up to.
-    /// With twice as many, writes wait at the gate.
-    pub const UNRETIRED_BLOCKS_MAX: u64 = 1 << 15;
-    /// How long guests wait for a peer that is made equal after a crash, about as long as a takeover takes. Then it
-    /// leaves the view, and gets the rest while guests go on.
-    pub const EQUALISE_TIME: Duration = Duration::from_secs(3);
-    /// A round closes the last epoch after this much idle time, so that the activity log is not pinned for ever
-    /// (interleavings F19).
-    pub const IDLE_ROUND_AFTER: Duration = Duration::from_secs(1);
-    /// Requests from the peer in progress: its window is `WRITES_MAX` writes and as many reads.
-    pub const PEER_WORK_MAX: usize = 2 * Self::WRITES_MAX + 64;
-    /// Barriers from the peer that are not acknowledged. It has only one under way at a time.
-    pub const PEER_EPOCHS_MAX: usize = 16;
-    /// Messages kept while a record is made durable: a window of writes, and some for control.
-    pub const DEFERRED_MAX: usize = 2 * Self::WRITES_MAX + 64;
-    /// Blocks in one resync request: 512 KiB, large enough for any disk, small enough that guest
-    /// writes do not wait long behind its lock.
-    pub const RESYNC_REQUEST_BLOCKS: u64 = 128;
-    /// A target requests blocks that the source could not read again after this time: short enough that a passing
-    /// fault does not show, long enough not to hammer a bad sector.
-    pub const RESYNC_RETRY_AFTER: Duration = Duration::from_secs(1);
-    /// Resync requests a target keeps under way: 8 MiB in flight.
-    pub const RESYNC_WINDOW: usize = 16;
-    /// Resync requests that a source serves at once; a target that sends more is broken.
-    pub const RESYNC_REQUESTS_MAX: usize = 64;
-    /// A source writes the cleared marks of a resync to disk after this many blocks, 1 GiB, or after
-    /// [`Self::SETTLE_EVERY`]. The target does so with the next round only, so an interruption costs the copying of
-    /// two such steps.
-    pub const SETTLE_EVERY_BLOCKS: u64 = 1 << 18;
-    /// Time after which a resync writes its cleared marks to disk; see [`Self::SETTLE_EVERY_BLOCKS`].
-    pub const SETTLE_EVERY: Duration = Duration::from_secs(5);
-    /// Pages in one metadata request: 1 MiB.
-    pub const META_PAGES_MAX: usize = 256;
-
     /// An engine with no disk, no session and no role.
     #[must_use]
     pub fn new(config: EngineConfig) -> Self {
-        let stall = Stall::new(config.row.count());
         Self {
             now: Instant::ZERO,
             is_tick: false,
-            ops: Slab::default(),
-            disk_ops: 0,
-            comparing_ops: 0,
             comparing_late_since: None,
-            meta_ops: 0,
-            meta_failures: 0,
-            era: 0,
-            old_ops: 0,
-            shared_flush: SharedFlush::default(),
-            stall,
-            local: LocalDisk::Diskless,
-            attaching: None,
-            replica: None,
-            integrity: None,
-            lost_cache: None,
-            marked_failed: None,
-            coarse: false,
-            detach_flushing: false,
-            detach_failed: false,
             lease_lost_at: None,
             peer_lost_reported: false,
             marked_since: None,
@@ -425,6 +299,7 @@ impl Engine {
             authority: Authority::new(config.node),
             quiesce: Quiesce::default(),
             leave: Leave::default(),
+            disk: LocalDisk::new(config.row.count()),
             counters: Counters::default(),
             waits: Box::default(),
             config,
@@ -450,7 +325,7 @@ impl Engine {
                 self.prove_shared_flush(ended, out);
             }
             // Nothing here depends on the result: the superblock holds the same record.
-            Input::MarkDone { op, result: _ } => self.end_mark(Key::from_u64(op.0)),
+            Input::MarkDone { op, result: _ } => self.disk.end_mark(Key::from_u64(op.0)),
             Input::LinkUp { session } => self.handle_link_up(session, out),
             Input::Received { session, message } => self.handle_received(session, message, out),
             Input::LinkDown { session } => self.handle_link_down(session, out),
@@ -492,8 +367,9 @@ impl Engine {
             self.throttle_deadline(),
             self.no_quorum_deadline(),
             self.congestion_deadline(),
-            self.stall_deadline(),
-            self.integrity_deadline(),
+            self.disk.stall_deadline(self.now, &self.config),
+            self.disk
+                .integrity_deadline(self.authority.is_taking_over()),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -523,12 +399,12 @@ impl Engine {
             AdminRequest::SnapshotDone { asked } => self.on_snapshot_done(asked, out),
             AdminRequest::Invalidate => self.begin_invalidate(out),
             AdminRequest::KeepData => self.end_invalidate(out),
-            AdminRequest::GiveWay => self.give_way(out),
+            AdminRequest::GiveWay => self.disk.give_way(self.now, out),
             AdminRequest::Measured { device, meta } => self.note_room(device, meta, out),
             AdminRequest::Grow { to, joins } => self.begin_grow(to, joins, out),
             AdminRequest::Shorten { to, view } => self.begin_shorten(to, view, out),
             AdminRequest::Volumes(row) => self.set_row(row, out),
-            AdminRequest::Devices(devices) => self.note_devices(&devices),
+            AdminRequest::Devices(devices) => self.disk.note_devices(&devices),
             AdminRequest::Unmaps(places) => self.unmapping.set_own(places),
             AdminRequest::AheadTerms(terms) => self.set_ahead_terms(terms),
             AdminRequest::Protocol(protocol) => self.set_protocol(protocol, out),
@@ -537,86 +413,6 @@ impl Engine {
             AdminRequest::Hurry(hurried) => self.hurry(hurried),
             AdminRequest::Quiesce(order) => self.begin_quiesce(order, out),
             AdminRequest::Unquiesce(order) => self.end_quiesce(order),
-        }
-    }
-
-    fn handle_disk_done(
-        &mut self,
-        op: OpId,
-        result: Result<DiskReply, DiskError>,
-        out: &mut Outbox,
-    ) {
-        let op = Key::from_u64(op.0);
-        if self.shared_flush.is(op) {
-            self.on_shared_flush(result, out);
-        } else {
-            self.end_disk_op(op, result, out);
-        }
-    }
-
-    fn end_disk_op(&mut self, op: Key, result: Result<DiskReply, DiskError>, out: &mut Outbox) {
-        let Some(Op::Disk { what, era, on }) = self.ops.remove(op) else {
-            return;
-        };
-        self.disk_ops -= 1;
-        let result = self.checked(op, result, out);
-        if what.only_compares() {
-            self.comparing_ops -= 1;
-        } else {
-            self.note_op_ended(era);
-        }
-        self.note_disk_answer(what, on);
-        if what.resyncs() {
-            // The resync may end now, or wait for its pace: `fast_path` must not skip the check.
-            self.calm_until = Instant::ZERO;
-        }
-        self.route_disk_result(what, result, out);
-    }
-
-    fn route_disk_result(
-        &mut self,
-        what: DiskOp,
-        result: Result<DiskReply, DiskError>,
-        out: &mut Outbox,
-    ) {
-        match what {
-            DiskOp::Late => {}
-            DiskOp::Write(key) => self.on_local_write(key, done(result), out),
-            DiskOp::WriteFlush(key) => self.on_write_flush(key, done(result), out),
-            DiskOp::Edge { .. } | DiskOp::Read(_) => match data(result) {
-                // A replica that has failed meanwhile may have lost acknowledged writes: its data are not used.
-                Ok(_) if !self.local_usable() => {
-                    self.on_local_read_error(what, DiskError::Gone, out);
-                }
-                Ok(data) => self.on_guest_blocks(what, Ok(data), out),
-                // These are no bad sectors. A device that is too short ends before the volume does: a write would
-                // make it longer again, with zeroes where data were. One that is gone would go unnoticed while
-                // guests only read, since the peer answers, and the healthy peer could be removed in its favour.
-                Err(error @ (DiskError::Short | DiskError::Gone))
-                    if self.strict() && self.peer_is_equal() =>
-                {
-                    self.fail_local_disk(error, out);
-                    self.on_local_read_error(what, error, out);
-                }
-                Err(error) => self.on_local_read_error(what, error, out),
-            },
-            DiskOp::GuestFlush(request) => self.on_guest_flush(request, done(result), out),
-            DiskOp::RoundFlush(epoch) => self.on_round_flush(epoch, done(result), out),
-            DiskOp::PeerWrite(key) => self.on_peer_write(key, done(result), out),
-            DiskOp::PeerWriteFlush(key) => self.on_peer_write_flush(key, done(result), out),
-            DiskOp::PeerFlush => self.on_peer_flush(done(result), out),
-            DiskOp::PeerRead(key) => self.on_peer_read(key, data(result), out),
-            DiskOp::SourceRead(key) => self.on_source_read(key, data(result), out),
-            DiskOp::TargetDigest(key) => self.on_target_digest(key, data(result), out),
-            DiskOp::TargetWrite(key) => self.on_target_write(key, done(result), out),
-            DiskOp::OwnRead(key) => self.on_own_copy_read(key, data(result), out),
-            DiskOp::OwnWrite(key) => self.on_own_copy_written(key, done(result), out),
-            DiskOp::VerifyRead(key) => self.on_verify_read(key, data(result), out),
-            DiskOp::DigestRead(key) => self.on_digest_read(key, data(result), out),
-            DiskOp::GrowZeroes(run) => self.on_grow_zeroes(run, done(result), out),
-            DiskOp::GrowFlush(run) => self.on_grow_flush(run, done(result), out),
-            DiskOp::MapFlush => self.on_map_flush(done(result), out),
-            DiskOp::DetachFlush => self.on_detach_flush(done(result), out),
         }
     }
 
@@ -649,7 +445,8 @@ impl Engine {
         self.pump_throttle(out);
         self.pump_verify(out);
         self.pump_repair(out);
-        self.tick_integrity(out);
+        self.disk
+            .tick_integrity(self.now, &self.config, self.authority.is_taking_over(), out);
         self.tick_session(out);
         self.pump_exchange(out);
         self.tick_target(out);
@@ -694,7 +491,7 @@ impl Engine {
         let equalising = awaited.is_some_and(|until| self.now < until);
         // A new session may be waiting for this side's own disk. That is no reason to do without the replica that may
         // answer.
-        let own_fault = !self.replicating() && !self.session_is_source() && !self.disk_is_quiet();
+        let own_fault = !self.replicating() && !self.session_is_source() && !self.disk.is_quiet();
         let lost = serving && self.strict() && !self.peer_is_equal() && !equalising && !own_fault;
         if lost && !self.peer_lost_reported {
             out.push(Action::Event(Event::PeerLost));
@@ -708,18 +505,8 @@ impl Engine {
     /// Panics if a part contradicts itself or another one. Builds with debug assertions call this after every input.
     fn check_invariants(&self) {
         self.authority.check_invariants();
+        self.disk.check_invariants();
         let is_active = self.authority.is_active();
         assert!(is_active || !self.quiesce.holds_guests());
-    }
-}
-
-fn done(result: Result<DiskReply, DiskError>) -> Result<(), DiskError> {
-    result.map(|_| ())
-}
-
-fn data(result: Result<DiskReply, DiskError>) -> Result<Payload, DiskError> {
-    match result? {
-        DiskReply::Data(data) => Ok(data),
-        DiskReply::Done => Err(DiskError::Short),
     }
 }

@@ -1,8 +1,9 @@
 //! The engine's state as users and the controller see it.
 
+use super::disk::AttachState;
 use super::replication::handshake::Rule;
 use super::replication::session::{Phase, Session};
-use super::{Engine, LocalDisk, MarkRun, Progress, ReplicaFacts, Snapshot};
+use super::{Engine, MarkRun, Progress, ReplicaFacts, Snapshot};
 use crate::meta::{ReplicaState, Superblock};
 use crate::protocol::Refusal;
 use crate::types::{
@@ -48,7 +49,7 @@ impl Engine {
             },
             peer_disk: self.peer_disk_state(),
             view: self.view_number(),
-            out_of_sync_blocks: self.dirty_blocks() + self.own_resync_left(),
+            out_of_sync_blocks: self.disk.dirty_blocks() + self.own_resync_left(),
             resync: self.awaited_resync().or(self.progress),
             sync_paused: self.sync_is_paused_here(),
             peer_sync_paused: self.sync_is_paused_there(),
@@ -57,13 +58,10 @@ impl Engine {
             resync_pace: self.told_pace(),
             throttled: self.throttled(),
             outside_writes: self
-                .replica
-                .as_ref()
-                .is_some_and(|it| it.superblock.current().has_outside_writes()),
-            blank: self
-                .replica
-                .as_ref()
-                .is_some_and(|it| it.superblock.current().is_new()),
+                .disk
+                .superblock()
+                .is_some_and(|it| it.has_outside_writes()),
+            blank: self.disk.superblock().is_some_and(|it| it.is_new()),
             invalidate_pending: self.invalidate_is_pending(),
             invalidations: self.invalidations(),
             snapshot_accepted: self.snapshot_accepted(),
@@ -87,7 +85,7 @@ impl Engine {
                 + self.queues.held.len()
                 + self.suspended_len()
                 + self.queues.zeroing.held().count(),
-            counters: self.counters,
+            counters: self.disk.complete_counters(self.counters),
             waits: self.waits.clone(),
         }
     }
@@ -105,7 +103,7 @@ impl Engine {
 
     /// Keeps `marked_since` up to date. The first mark, and the end of the last one, always lead to a call at once.
     pub(super) fn note_marks(&mut self) {
-        let behind = self.authority.is_active() && self.dirty_blocks() > 0;
+        let behind = self.authority.is_active() && self.disk.dirty_blocks() > 0;
         let since = self.marked_since.or(Some(self.now));
         self.marked_since = since.filter(|_| behind);
     }
@@ -113,10 +111,10 @@ impl Engine {
     /// What the controller must know of the local replica; `None` while none is attached.
     #[must_use]
     pub fn replica_facts(&self) -> Option<ReplicaFacts> {
-        if self.local != LocalDisk::Attached {
+        if !self.disk.is_attached() {
             return None;
         }
-        let replica = self.replica.as_ref()?;
+        let replica = self.disk.replica()?;
         let superblock = replica.superblock.current();
         let own = replica.bitmap.size().0;
         let theirs = self.peer_claim().map(|claim| claim.size_blocks);
@@ -135,7 +133,7 @@ impl Engine {
         Some(ReplicaFacts {
             replica: superblock.replica,
             data_generation: superblock.data_generation,
-            eligible: self.eligible(),
+            eligible: self.disk.eligible(),
             size_blocks,
             blank: superblock.state == ReplicaState::Blank,
             failed_new: superblock.state == ReplicaState::Failed && superblock.is_new(),
@@ -148,7 +146,7 @@ impl Engine {
             unclean: !replica.bitmap.is_empty(),
             other_device: replica.doubted,
             outside_writes: superblock.has_outside_writes(),
-            doubtful: self.disk_is_doubtful(),
+            doubtful: self.disk.is_doubtful(self.now, &self.config),
             behind: superblock.may_be_behind,
             ahead: superblock.may_be_ahead,
             unvouched: (is_in_sync && superblock.bitmap_base.is_none()).then_some(served_in),
@@ -167,7 +165,7 @@ impl Engine {
     #[must_use]
     pub fn marks(&self, range: BlockRange, count_max: usize) -> Option<Vec<MarkRun>> {
         // While everything is copied to this disk, it is not the peer that lacks something.
-        let replica = self.replica.as_ref().filter(|_| !self.resyncs_own());
+        let replica = self.disk.replica().filter(|_| !self.resyncs_own());
         let bitmap = &replica?.bitmap;
         let mut runs = Vec::new();
         let mut at = range.start();
@@ -191,7 +189,7 @@ impl Engine {
     /// own disk; 0 without a local replica.
     #[must_use]
     pub fn marked_blocks(&self, range: BlockRange) -> BlockCount {
-        let replica = self.replica.as_ref();
+        let replica = self.disk.replica();
         let marked = replica.map_or(0, |replica| replica.bitmap.count_in(range).0);
         BlockCount((marked + self.own_resync_left_in(range)).min(range.count().0))
     }
@@ -199,7 +197,7 @@ impl Engine {
     /// Size of all volumes together: as the view says, but never more than the replica has.
     #[must_use]
     pub fn volume_blocks(&self) -> BlockCount {
-        let own = self.replica.as_ref().map(|_| self.replica_blocks().0);
+        let own = self.disk.replica().map(|_| self.disk.replica_blocks().0);
         let agreed = self
             .authority
             .view()
@@ -212,30 +210,23 @@ impl Engine {
         })
     }
 
-    /// Blocks that the replica has durably, at least those of the volumes. A Primary that already knows a view
-    /// with larger volumes writes only to these.
-    pub(super) fn replica_blocks(&self) -> BlockCount {
-        let replica = self.replica.as_ref();
-        replica.map_or(BlockCount(0), |it| it.bitmap.size().min(it.device))
-    }
-
     /// State of the local replica. Cheap, unlike a whole snapshot.
     #[must_use]
     pub fn disk_state(&self) -> DiskState {
-        match self.local {
-            LocalDisk::Diskless => DiskState::Diskless,
-            LocalDisk::Attaching => DiskState::Attaching,
-            LocalDisk::Failed => DiskState::Failed,
+        match self.disk.state() {
+            AttachState::Diskless => DiskState::Diskless,
+            AttachState::Attaching => DiskState::Attaching,
+            AttachState::Failed => DiskState::Failed,
             // Callers that wait for `Diskless` rely on the last write having ended.
-            LocalDisk::Detaching | LocalDisk::LettingGo => DiskState::Detaching,
-            LocalDisk::Attached => self.attached_state(),
+            AttachState::Detaching | AttachState::LettingGo => DiskState::Detaching,
+            AttachState::Attached => self.attached_state(),
         }
     }
 
     fn attached_state(&self) -> DiskState {
         let named = self.authority.view_names(self.config.node);
-        match self.replica_state() {
-            _ if self.is_doubted() => DiskState::Inconsistent,
+        match self.disk.replica_state() {
+            _ if self.disk.is_doubted() => DiskState::Inconsistent,
             Some(ReplicaState::InSync { .. }) => match named {
                 Some(true) => DiskState::UpToDate,
                 Some(false) => DiskState::Outdated,
@@ -348,6 +339,12 @@ impl Engine {
             Some(Phase::MirrorTarget) if self.peer_verifies() => ReplicationState::VerifyT,
             Some(_) => ReplicationState::Established,
         }
+    }
+
+    /// Whether reads of the attached replica are checked against a map.
+    #[must_use]
+    pub fn checks_integrity(&self) -> bool {
+        self.disk.has_integrity_map()
     }
 }
 

@@ -23,13 +23,13 @@
 //! doubted like one with another disk. If the root disk is new or was put back, too, nothing is remembered: then the
 //! replica may serve if the view counts on it, but all its blocks are compared when it meets its peer.
 
-use super::attach::MetaThen;
-use crate::engine::{
-    Action, AttachError, AttachRequest, CloseReason, Engine, Event, LocalDisk, Outbox, ReplicaMark,
-};
-use crate::meta::superblock::{SuperblockWriter, trim_devices};
+use super::LocalDisk;
+use super::ops::MetaThen;
+use crate::engine::resize::volumes::{has_all, row_of_replica};
+use crate::engine::{AttachError, AttachRequest, EngineConfig, Outbox, ReplicaMark};
+use crate::meta::superblock::trim_devices;
 use crate::meta::{Recovered, ReplicaState, Superblock};
-use crate::types::{BlockCount, DeviceIdentity, View};
+use crate::types::{BlockCount, DeviceIdentity, Instant, View, ViewNumber};
 
 /// A disk that is not the one the metadata know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,7 +130,7 @@ pub(super) fn devices_of(
 
 /// The disks to remember for `count` volumes. A disk that has no identity today, as early in a boot, counts as the
 /// known one.
-pub(crate) fn remembered(
+pub(super) fn remembered(
     known: &[DeviceIdentity],
     found: &[DeviceIdentity],
     count: usize,
@@ -162,99 +162,30 @@ pub(super) fn recorded(
     recorded
 }
 
-impl Engine {
+impl LocalDisk {
     /// Whether the attached replica is doubted: a disk is not the one its metadata know, or was put back with them.
     pub(crate) fn is_doubted(&self) -> bool {
         self.replica.as_ref().is_some_and(|it| it.doubted)
     }
 
-    /// A disk of `view` that is not the one the metadata know, unless the replica is doubted already.
-    pub(crate) fn exchanged_in(&self, view: &View) -> Option<OtherDevice> {
-        match self.is_doubted() {
-            true => None,
-            false => self.device_unknown_up_to(BlockCount(view.size_blocks)),
-        }
-    }
-
     /// A disk of the volumes that begin before block `reaches` that is not the one the metadata know.
-    fn device_unknown_up_to(&self, reaches: BlockCount) -> Option<OtherDevice> {
+    pub(super) fn device_unknown_up_to(
+        &self,
+        config: &EngineConfig,
+        reaches: BlockCount,
+    ) -> Option<OtherDevice> {
         let replica = self.replica.as_ref()?;
-        let volumes = self.config.row.up_to(reaches).count();
+        let volumes = config.row.up_to(reaches).count();
         let known = &replica.superblock.current().devices;
         exchanged(known, &replica.devices, volumes)
     }
 
-    /// Checks the disks again when this node hears of a view that may include a further volume, or count on no other
-    /// copy any more, with the same consequences as at an attach.
-    pub(crate) fn look_at_devices(&mut self, view: &View, out: &mut Outbox) {
-        if self.local != LocalDisk::Attached {
-            return;
+    /// A disk of `view` that is not the one the metadata know, unless the replica is doubted already.
+    pub(crate) fn exchanged_in(&self, config: &EngineConfig, view: &View) -> Option<OtherDevice> {
+        match self.is_doubted() {
+            true => None,
+            false => self.device_unknown_up_to(config, BlockCount(view.size_blocks)),
         }
-        if self.is_doubted() && self.authority.is_only_in_sync() {
-            // The peer's disk failed, and this node died before it heard that its own is the only one left.
-            crate::rare!("a doubted replica hears that no other one counts");
-            // An attach that knew no view has also doubted the disks of volumes that turn out not to have joined.
-            let judged = self.replica.as_ref().map_or(0, |it| it.reaches.0);
-            let error = self
-                .device_unknown_up_to(BlockCount(judged.max(view.size_blocks)))
-                .map_or(AttachError::PutBack, |device| AttachError::OtherDevice {
-                    device,
-                    blank: false,
-                });
-            return self.give_back(error, out);
-        }
-        let Some(device) = self.exchanged_in(view) else {
-            return;
-        };
-        let blank = self.replica_state() == Some(ReplicaState::Blank);
-        if blank || self.authority.is_only_in_sync() {
-            return self.give_back(AttachError::OtherDevice { device, blank }, out);
-        }
-        crate::rare!("the disk of a volume that has joined is another one");
-        self.end_session(CloseReason::DiskChanged, out);
-        self.coarse = true;
-        if let Some(replica) = &mut self.replica {
-            replica.doubted = true;
-        }
-        out.push(Action::Event(Event::OtherDevice(device)));
-        out.push(Action::Event(Event::Changed));
-    }
-
-    /// Refuses the only copy because it was put back to older data: no other node could supply what was written
-    /// since. Only an administrator knows whether it should be served as it is, so this is recorded first, for
-    /// `repair-md` to ask about.
-    pub(super) fn refuse_put_back(
-        &mut self,
-        mut found: SuperblockWriter,
-        written: u64,
-        out: &mut Outbox,
-    ) {
-        crate::rare!("the only copy was put back to older data");
-        if found.current().put_back {
-            return self.refuse_attach(AttachError::PutBack, out);
-        }
-        let page = found.next_write(|superblock| {
-            superblock.put_back = true;
-            superblock.sequence = superblock.sequence.max(written);
-        });
-        self.meta_write(vec![page], MetaThen::PutBack, out);
-    }
-
-    pub(super) fn on_put_back_recorded(&mut self, out: &mut Outbox) {
-        if self.local == LocalDisk::Attaching {
-            self.refuse_attach(AttachError::PutBack, out);
-        }
-    }
-
-    /// Has the voter store remember how often the superblock was written, unless the replica is doubted.
-    pub(crate) fn note_written(&mut self, out: &mut Outbox) {
-        self.note_age(ReplicaMark::Written, out);
-    }
-
-    /// Like [`Self::note_written`], after an attach or when everything is about to be copied to the disk: the voter
-    /// store also remembers that the disk is in use.
-    pub(crate) fn note_opened(&mut self, out: &mut Outbox) {
-        self.note_age(ReplicaMark::Opened, out);
     }
 
     fn note_age(&mut self, mark: impl FnOnce(u64) -> ReplicaMark, out: &mut Outbox) {
@@ -264,32 +195,21 @@ impl Engine {
         }
     }
 
+    /// Has the voter store remember how often the superblock was written, unless the replica is doubted.
+    pub(crate) fn note_written(&mut self, out: &mut Outbox) {
+        self.note_age(ReplicaMark::Written, out);
+    }
+
+    /// Like [`Engine::note_written`], after an attach or when everything is about to be copied to the disk: the voter
+    /// store also remembers that the disk is in use.
+    pub(crate) fn note_opened(&mut self, out: &mut Outbox) {
+        self.note_age(ReplicaMark::Opened, out);
+    }
+
     /// Takes note of the disks of further volumes, which wait to join.
     pub(crate) fn note_devices(&mut self, devices: &[DeviceIdentity]) {
         if let Some(replica) = &mut self.replica {
             replica.devices = remembered(&replica.devices, devices, devices.len());
-        }
-    }
-
-    /// Removes from the metadata the disks of volumes that neither the view nor the configuration has. Others may use
-    /// them, and are refused a disk that some metadata know.
-    ///
-    /// After a start this waits for a view that the metadata had not heard of. Until then the volume may have joined
-    /// after all, with data on its disk, and the configuration may lack it by mistake.
-    pub(crate) fn forget_devices(&mut self, out: &mut Outbox) {
-        let count = self.config.row.count();
-        let known = self.authority.view_number();
-        let attached = self.local == LocalDisk::Attached;
-        let Some(replica) = self.replica.as_mut().filter(|_| attached) else {
-            return;
-        };
-        replica.devices.truncate(count);
-        if known > replica.heard_of && replica.superblock.current().devices.len() > count {
-            let change = |superblock: &mut Superblock| {
-                superblock.devices.truncate(count);
-                trim_devices(&mut superblock.devices);
-            };
-            self.record(change, MetaThen::Nothing, out);
         }
     }
 
@@ -301,6 +221,46 @@ impl Engine {
         };
         replica.doubted = false;
         replica.devices.clone()
+    }
+
+    /// Removes from the metadata the disks of volumes that neither the view nor the configuration has. Others may use
+    /// them, and are refused a disk that some metadata know.
+    ///
+    /// After a start this waits for a view that the metadata had not heard of. Until then the volume may have joined
+    /// after all, with data on its disk, and the configuration may lack it by mistake.
+    pub(crate) fn forget_devices(
+        &mut self,
+        now: Instant,
+        config: &EngineConfig,
+        known: ViewNumber,
+        out: &mut Outbox,
+    ) {
+        let count = config.row.count();
+
+        let attached = self.is_attached();
+        let Some(replica) = self.replica.as_mut().filter(|_| attached) else {
+            return;
+        };
+        replica.devices.truncate(count);
+        if known > replica.heard_of && replica.superblock.current().devices.len() > count {
+            let change = |superblock: &mut Superblock| {
+                superblock.devices.truncate(count);
+                trim_devices(&mut superblock.devices);
+            };
+            self.record(now, change, MetaThen::Nothing, out);
+        }
+    }
+
+    /// Why the attached replica cannot belong to `view`: its volumes do not start where the configuration says,
+    /// or its device has become too short. The attach may have missed this, if the voter store was out of date.
+    pub(crate) fn unfit_for(&self, config: &EngineConfig, view: &View) -> Option<AttachError> {
+        let blocks = BlockCount(view.size_blocks);
+        let replica = self.replica.as_ref()?;
+        let superblock = replica.superblock.current();
+        if row_of_replica(config, superblock, blocks).is_none() {
+            return Some(AttachError::Foreign);
+        }
+        (!has_all(superblock, replica.device, blocks)).then_some(AttachError::DeviceTooSmall)
     }
 }
 

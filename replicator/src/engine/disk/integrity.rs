@@ -10,10 +10,10 @@ mod map;
 use core::time::Duration;
 
 use self::map::IntegrityMap;
-use super::attach::MetaThen;
-use super::ops::{DiskOp, Op};
+use super::ops::{DiskOp, MetaThen};
+use super::{AttachState, LocalDisk};
 use crate::engine::{
-    Action, DiskCommand, DiskReply, Engine, Event, LocalDisk, MetaRequest, Outbox,
+    Action, DiskCommand, DiskReply, Engine, EngineConfig, Event, MetaRequest, Outbox,
 };
 use crate::meta::Layout;
 use crate::meta::integrity::MapOwner;
@@ -21,6 +21,15 @@ use crate::types::slab::Key;
 use crate::types::{BlockCount, BlockIndex, DiskError, Instant};
 
 pub(super) use self::map::Run;
+
+/// Reads of the map under way. The activity log waits behind them.
+const MAP_READS_MAX: usize = 16;
+
+/// Pages that are closed at a time. Other metadata, and the guests that need them, wait for no more than these.
+const MAP_WRITES_MAX: usize = 32;
+
+/// Longest zeroes that a peer may ask for: their pages are in memory together. It asks for 4 MiB at a time.
+pub(crate) const MAP_ZEROES_MAX: BlockCount = BlockCount(1 << 14);
 
 /// The map of the replica that was attached last, and what is under way for it.
 #[derive(Clone, Debug)]
@@ -36,22 +45,45 @@ pub(crate) struct Integrity {
     told: Option<BlockIndex>,
 }
 
-impl Engine {
-    /// Pages of the map in memory: 32 MiB, for 31.5 GiB of volume. Beyond them there are only those that operations
-    /// under way use.
-    pub const MAP_PAGES_MAX: usize = 8192;
-    /// Reads of the map under way. The activity log waits behind them.
-    const MAP_READS_MAX: usize = 16;
-    /// Pages that are closed at a time. Other metadata, and the guests that need them, wait for no more than these.
-    const MAP_WRITES_MAX: usize = 32;
-    /// Longest zeroes that a peer may ask for: their pages are in memory together. It asks for 4 MiB at a time.
-    pub(crate) const MAP_ZEROES_MAX: BlockCount = BlockCount(1 << 14);
-    /// A page is closed when it has not changed for this long, or for twice as long. The next write to one of its
-    /// blocks then waits for the metadata.
-    pub const MAP_REST: Duration = Duration::from_secs(5);
+impl Integrity {
+    pub(super) fn end_read(&mut self, run: Run, reply: DiskReply) {
+        self.reading -= 1;
+        match reply {
+            DiskReply::Data(bytes) => self.map.on_read(run, Some(&bytes)),
+            DiskReply::Done => self.map.on_read(run, None),
+        }
+    }
+
+    /// The write that opens pages has ended. Returns the writes that fail with it.
+    pub(super) fn end_opening(&mut self, is_ok: bool) -> Vec<Key> {
+        self.map.on_opened(is_ok);
+        match is_ok {
+            true => Vec::new(),
+            false => self.map.take_waiting_writes(),
+        }
+    }
+
+    /// The operations that have waited for the map, and may go to the disk now.
+    pub(super) fn take_ready(&mut self) -> Vec<(Key, DiskCommand)> {
+        self.map.take_ready()
+    }
+}
+
+impl LocalDisk {
+    /// Whether an operation on data waits for the metadata.
+    pub(super) fn waits_for_map(&self) -> bool {
+        self.integrity
+            .as_ref()
+            .is_some_and(|it| it.map.has_waiting())
+    }
+
+    /// Pages of the map in memory.
+    pub(crate) fn map_pages(&self) -> usize {
+        self.integrity.as_ref().map_or(0, |it| it.map.len())
+    }
 
     /// Begins to use the map of the replica whose attach is recorded now, if it has one.
-    pub(super) fn begin_integrity(&mut self) {
+    pub(super) fn begin_integrity(&mut self, config: &EngineConfig) {
         let superblock = self.replica.as_ref().map(|it| it.superblock.current());
         self.integrity = superblock.filter(|it| it.options.integrity).and_then(|it| {
             let owner = MapOwner {
@@ -59,7 +91,7 @@ impl Engine {
                 era: it.map_era,
             };
             Some(Box::new(Integrity {
-                map: IntegrityMap::new(it.layout()?, owner, self.config.map_pages_max),
+                map: IntegrityMap::new(it.layout()?, owner, config.map_pages_max),
                 reading: 0,
                 due: None,
                 closing: None,
@@ -68,28 +100,101 @@ impl Engine {
         });
     }
 
-    pub(crate) fn grow_integrity(&mut self, layout: Layout) {
+    pub(super) fn grow_integrity(&mut self, layout: Layout) {
         if let Some(integrity) = &mut self.integrity {
             integrity.map.grow(layout);
         }
     }
 
-    /// Whether reads of the attached replica are checked against a map.
-    #[must_use]
-    pub fn checks_integrity(&self) -> bool {
-        self.integrity.is_some() && self.replica.is_some()
+    /// Whether pages may be closed now. Not during a takeover, which waits for every operation.
+    fn may_close_pages(&self, takes_over: bool) -> bool {
+        self.is_attached() && !takes_over
     }
 
-    /// Pages of the map in memory.
-    pub(crate) fn map_pages(&self) -> usize {
-        self.integrity.as_ref().map_or(0, |it| it.map.len())
+    pub(crate) fn integrity_deadline(&self, takes_over: bool) -> Option<Instant> {
+        let integrity = self.integrity.as_ref()?;
+        integrity
+            .due
+            .filter(|_| integrity.closing.is_none() && self.may_close_pages(takes_over))
     }
 
-    // --- Operations on data ------------------------------------------------------------------
+    /// Flushes for the pages that last changed before `time`.
+    fn begin_closing(
+        &mut self,
+        now: Instant,
+        config: &EngineConfig,
+        takes_over: bool,
+        time: Instant,
+        out: &mut Outbox,
+    ) {
+        let time = time.min(now);
+        if self.may_close_pages(takes_over)
+            && let Some(integrity) = &mut self.integrity
+            && integrity.map.has_changes_before(time)
+        {
+            integrity.closing = Some(time);
+            self.flush(now, config, DiskOp::MapFlush, out);
+        }
+    }
+
+    /// Begins to close the pages that rest.
+    pub(crate) fn tick_integrity(
+        &mut self,
+        now: Instant,
+        config: &EngineConfig,
+        takes_over: bool,
+        out: &mut Outbox,
+    ) {
+        if self
+            .integrity_deadline(takes_over)
+            .is_some_and(|due| due <= now)
+            && let Some(integrity) = &mut self.integrity
+        {
+            integrity.due = (integrity.map.has_changes()).then(|| now.plus(Engine::MAP_REST));
+            let age = now.since(Instant::ZERO.plus(Engine::MAP_REST));
+            self.begin_closing(
+                now,
+                config,
+                takes_over,
+                Instant::ZERO.plus(age + Duration::from_nanos(1)),
+                out,
+            );
+        }
+    }
+
+    pub(super) fn request_pages(
+        &mut self,
+        now: Instant,
+        config: &EngineConfig,
+        takes_over: bool,
+        out: &mut Outbox,
+    ) {
+        if let Some(pages) = self.integrity.as_mut().and_then(|it| it.map.next_opening()) {
+            crate::rare!("a write waits until its checksums are off the disk");
+            self.counters.integrity_writes += pages.len() as u64;
+            self.meta_write(now, pages, MetaThen::MapOpened, out);
+        }
+        while let Some(integrity) = &mut self.integrity
+            && integrity.reading < MAP_READS_MAX
+            && let Some((run, offset, len)) = integrity.map.next_read()
+        {
+            integrity.reading += 1;
+            let request = MetaRequest::Read { offset, len };
+            self.meta(now, request, MetaThen::MapRead(run), out);
+        }
+        // Pages come into memory here, so here room is made for them. That never holds up the ones that wait.
+        let may_close = self.integrity.as_ref().filter(|it| it.closing.is_none());
+        if let Some(time) = may_close.and_then(|it| it.map.crowded_until()) {
+            self.begin_closing(now, config, takes_over, time, out);
+        }
+    }
 
     /// Returns the read or write if it may go to the disk now. Otherwise it does as soon as the map is ready for it.
     pub(super) fn admit_to_map(
         &mut self,
+        now: Instant,
+        config: &EngineConfig,
+        takes_over: bool,
         op: Key,
         command: DiskCommand,
         out: &mut Outbox,
@@ -104,21 +209,15 @@ impl Engine {
         }
         let ready = integrity.map.admit(op, command);
         if ready.is_none() {
-            self.request_pages(out);
+            self.request_pages(now, config, takes_over, out);
         }
         ready
     }
 
-    /// Whether an operation on data waits for the metadata.
-    pub(super) fn waits_for_map(&self) -> bool {
-        self.integrity
-            .as_ref()
-            .is_some_and(|it| it.map.has_waiting())
-    }
-
     /// The result of an operation after the map has seen it.
-    pub(crate) fn checked(
+    pub(super) fn checked(
         &mut self,
+        now: Instant,
         op: Key,
         result: Result<DiskReply, DiskError>,
         out: &mut Outbox,
@@ -130,154 +229,47 @@ impl Engine {
             DiskReply::Data(data) => &data[..],
             DiskReply::Done => &[],
         });
-        let corrupt = integrity.map.end(op, bytes, self.now);
+        let corrupt = integrity.map.end(op, bytes, now);
         if integrity.map.has_changes() {
-            integrity.due.get_or_insert(self.now.plus(Self::MAP_REST));
+            integrity.due.get_or_insert(now.plus(Engine::MAP_REST));
         }
         let Some(block) = corrupt else {
             return result;
         };
         // Of a disk that has failed this is no news: it may have lost its cache.
-        if self.local == LocalDisk::Attached && integrity.told.replace(block) != Some(block) {
+        if self.state == AttachState::Attached && integrity.told.replace(block) != Some(block) {
             self.counters.checksum_errors += 1;
             out.push(Action::Event(Event::BlockCorrupt(block)));
         }
         Err(DiskError::Corrupt)
     }
 
-    // --- Pages of the map --------------------------------------------------------------------
-
-    fn request_pages(&mut self, out: &mut Outbox) {
-        if let Some(pages) = self.integrity.as_mut().and_then(|it| it.map.next_opening()) {
-            crate::rare!("a write waits until its checksums are off the disk");
-            self.counters.integrity_writes += pages.len() as u64;
-            self.meta_write(pages, MetaThen::MapOpened, out);
-        }
-        while let Some(integrity) = &mut self.integrity
-            && integrity.reading < Self::MAP_READS_MAX
-            && let Some((run, offset, len)) = integrity.map.next_read()
-        {
-            integrity.reading += 1;
-            let request = MetaRequest::Read { offset, len };
-            self.meta(request, MetaThen::MapRead(run), out);
-        }
-        // Pages come into memory here, so here room is made for them. That never holds up the ones that wait.
-        let may_close = self.integrity.as_ref().filter(|it| it.closing.is_none());
-        if let Some(time) = may_close.and_then(|it| it.map.crowded_until()) {
-            self.begin_closing(time, out);
-        }
-    }
-
-    /// A read of the map has ended. Without data it failed, and the checksums are lost: their pages are written again.
-    pub(super) fn on_map_read(&mut self, run: Run, reply: DiskReply, out: &mut Outbox) {
-        if let Some(integrity) = &mut self.integrity {
-            integrity.reading -= 1;
-            match reply {
-                DiskReply::Data(bytes) => integrity.map.on_read(run, Some(&bytes)),
-                DiskReply::Done => integrity.map.on_read(run, None),
-            }
-        }
-        self.submit_ready(out);
-    }
-
-    /// The write that opens pages has ended. If it failed, so has the replica.
-    pub(super) fn on_map_opened(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
-        let Some(integrity) = &mut self.integrity else {
-            return;
-        };
-        integrity.map.on_opened(result.is_ok());
-        if let Err(error) = result {
-            for op in integrity.map.take_waiting_writes() {
-                self.end_disk_op(op, Err(error), out);
-            }
-        }
-        self.submit_ready(out);
-    }
-
-    fn submit_ready(&mut self, out: &mut Outbox) {
-        let ready = self.integrity.as_mut().map(|it| it.map.take_ready());
-        for (op, command) in ready.into_iter().flatten() {
-            match self.ops.get(op) {
-                Some(&Op::Disk { what, on, .. }) if what != DiskOp::Late => {
-                    self.submit(op, (what, on), command, out)
-                }
-                // It was given up, so its blocks are not locked any more.
-                _ => self.end_disk_op(op, Err(DiskError::Timeout), out),
-            }
-        }
-        self.request_pages(out);
-    }
-
-    // --- Checksums go back to the disk -------------------------------------------------------
-
-    /// Whether pages may be closed now. Not during a takeover, which waits for every operation.
-    fn may_close_pages(&self) -> bool {
-        self.local == LocalDisk::Attached && !self.authority.is_taking_over()
-    }
-
-    pub(crate) fn integrity_deadline(&self) -> Option<Instant> {
-        let integrity = self.integrity.as_ref()?;
-        integrity
-            .due
-            .filter(|_| integrity.closing.is_none() && self.may_close_pages())
-    }
-
-    /// Begins to close the pages that rest.
-    pub(crate) fn tick_integrity(&mut self, out: &mut Outbox) {
-        let now = self.now;
-        if self.integrity_deadline().is_some_and(|due| due <= now)
-            && let Some(integrity) = &mut self.integrity
-        {
-            integrity.due = (integrity.map.has_changes()).then(|| now.plus(Self::MAP_REST));
-            let age = now.since(Instant::ZERO.plus(Self::MAP_REST));
-            self.begin_closing(Instant::ZERO.plus(age + Duration::from_nanos(1)), out);
-        }
-    }
-
-    /// Flushes for the pages that last changed before `time`.
-    fn begin_closing(&mut self, time: Instant, out: &mut Outbox) {
-        let time = time.min(self.now);
-        if self.may_close_pages()
-            && let Some(integrity) = &mut self.integrity
-            && integrity.map.has_changes_before(time)
-        {
-            integrity.closing = Some(time);
-            self.disk(DiskOp::MapFlush, DiskCommand::Flush, out);
-        }
-    }
-
-    pub(crate) fn on_map_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
-        if let Err(error) = result {
-            // The disk tells only this flush that it has lost its cache (promise 6).
-            self.fail_local_disk(error, out);
-        }
-        self.close_next_pages(out);
-    }
-
     /// Writes some more of the pages that the last flush was for, or ends that.
-    pub(super) fn close_next_pages(&mut self, out: &mut Outbox) {
-        let may_close = self.may_close_pages();
+    pub(super) fn close_next_pages(&mut self, now: Instant, takes_over: bool, out: &mut Outbox) {
+        let may_close = self.may_close_pages(takes_over);
         let Some(integrity) = &mut self.integrity else {
             return;
         };
         let time = integrity.closing.filter(|_| may_close);
-        let pages = time.map_or_else(Vec::new, |time| {
-            integrity.map.close(time, Self::MAP_WRITES_MAX)
-        });
+        let pages = time.map_or_else(Vec::new, |time| integrity.map.close(time, MAP_WRITES_MAX));
         if pages.is_empty() {
             integrity.closing = None;
         } else {
             self.counters.integrity_writes += pages.len() as u64;
-            self.meta_write(pages, MetaThen::MapClosed, out);
+            self.meta_write(now, pages, MetaThen::MapClosed, out);
         }
     }
 
     /// Writes all pages, after the last flush of a detach has succeeded.
-    pub(super) fn close_all_pages(&mut self, out: &mut Outbox) {
+    pub(super) fn close_all_pages(&mut self, now: Instant, out: &mut Outbox) {
         let pages = (self.integrity.as_mut()).map(|it| it.map.close(Instant::NEVER, usize::MAX));
         if let Some(pages) = pages.filter(|it| !it.is_empty()) {
             self.counters.integrity_writes += pages.len() as u64;
-            self.meta_write(pages, MetaThen::Nothing, out);
+            self.meta_write(now, pages, MetaThen::Nothing, out);
         }
+    }
+
+    pub(crate) fn has_integrity_map(&self) -> bool {
+        self.integrity.is_some() && self.replica.is_some()
     }
 }

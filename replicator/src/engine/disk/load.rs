@@ -3,20 +3,21 @@
 //! `judge` decides and changes nothing; after it the replica is taken over and recorded. Invariant: nothing is written
 //! to metadata that are refused, except that they were put back to an older state.
 
-use super::attach::{AttachStage, Attaching, MetaThen};
+use super::attach::{AttachStage, Attaching};
 use super::device_identity::{
     are_recognised, devices_of, exchanged, is_put_back, is_reverted, is_unvouched,
     keep_age_visible, recorded,
 };
-use super::replica_identity::{Arrival, attach_error};
-use super::tracking::Replica;
+use super::ops::MetaThen;
+use super::replica_identity::{Arrival, attach_error, check_identity};
 use super::writeback::{Writeback, surplus};
+use super::{AttachState, LocalDisk, Replica};
 use crate::engine::resize::volumes::recorded_row;
 use crate::engine::{
-    Action, AttachError, AttachRequest, Engine, Event, MetaPage, OtherDevice, Outbox,
+    Action, AttachError, AttachRequest, Engine, EngineConfig, Event, MetaPage, OtherDevice, Outbox,
 };
-use crate::meta::{Conversion, MetaError, Recovered, ReplicaState, Superblock};
-use crate::types::{BlockCount, DeviceIdentity, VolumeRow};
+use crate::meta::{Conversion, MetaError, Recovered, ReplicaState, Superblock, SuperblockWriter};
+use crate::types::{BlockCount, DeviceIdentity, Instant, VolumeRow};
 
 /// What the metadata and disks of an attach turned out to be.
 struct Judgement {
@@ -56,7 +57,7 @@ impl Engine {
     /// Every block may count as marked now, which takes 330 MiB of bitmap pages for a volume of 10 TiB. So this writes
     /// one request of them at a time, and is called again after each until the rest fits into one.
     pub(super) fn finish_load(&mut self, out: &mut Outbox) {
-        let Some(Attaching { request, stage }) = self.attaching.take() else {
+        let Some(Attaching { request, stage }) = self.disk.attaching.take() else {
             return;
         };
         let (mut found, conversion) = match stage {
@@ -85,41 +86,31 @@ impl Engine {
         }
         if let Some(mut conversion) = conversion.filter(|_| is_plain) {
             if let Some(page) = conversion.next_page(&mut found) {
-                self.counters.superblock_writes += 1;
-                self.meta_write(vec![page], MetaThen::LoadedMarks, out);
+                self.disk.counters.superblock_writes += 1;
+                self.disk
+                    .meta_write(self.now, vec![page], MetaThen::LoadedMarks, out);
                 let stage = AttachStage::Converting(found, conversion);
-                self.attaching = Some(Attaching { request, stage });
+                self.disk.attaching = Some(Attaching { request, stage });
                 return;
             }
             crate::rare!("metadata get other options");
             conversion.finish(&mut found);
         }
-        if let Some(pages) = self.early_pages(&mut found, judged.put_back) {
-            self.meta_write(pages, MetaThen::LoadedMarks, out);
+        if let Some(pages) = self.disk.early_pages(&mut found, judged.put_back) {
+            self.disk
+                .meta_write(self.now, pages, MetaThen::LoadedMarks, out);
             let stage = AttachStage::Marking(found);
-            self.attaching = Some(Attaching { request, stage });
+            self.disk.attaching = Some(Attaching { request, stage });
             return;
         }
         self.install_replica(*found, &request, &judged, out);
-        self.record_attach(&request, judged, out);
-    }
-
-    /// Pages to make durable before the replica is taken over; `None` if the rest fits into one request.
-    fn early_pages(&mut self, found: &mut Recovered, put_back: bool) -> Option<Vec<MetaPage>> {
-        // That metadata were put back shows in their sequence, which this raises: so it is recorded, too.
-        if let Some(page) = found.expect_all_pages(|superblock| superblock.put_back |= put_back) {
-            self.counters.superblock_writes += 1;
-            return Some(vec![page]);
-        }
-        let marked = surplus(&found.bitmap)?;
-        self.counters.bitmap_writes += marked.len() as u64;
-        let pages = marked.into_iter().map(|it| found.bitmap.write_page(it));
-        Some(pages.collect())
+        self.disk
+            .record_attach(self.now, &self.config, &request, judged, out);
     }
 
     fn judge(&self, found: &Recovered, request: &AttachRequest) -> Result<Judgement, AttachError> {
         let superblock = found.superblock.current();
-        let arrival = self.check_identity(superblock, request)?;
+        let arrival = check_identity(&self.config, superblock, request)?;
         self.check_own_resync(superblock, request)?;
         let is_longer = |agreed: u64| agreed > superblock.size.0;
         if found.copy_unreadable && request.known.blocks.is_some_and(is_longer) {
@@ -174,11 +165,11 @@ impl Engine {
         self.note_back(superblock, is_same && !is_doubtful);
         let was_closed = judged.unvouched && !superblock.open;
         // Most likely the disk holds the same data: if it was only moved, comparing costs reads, not writes.
-        self.coarse = superblock.bits_coarse || doubted || judged.reverted || judged.unvouched;
+        self.disk.coarse = superblock.bits_coarse || doubted || judged.reverted || judged.unvouched;
         let heard_of = superblock
             .last_view
             .max(superblock.in_sync_from.unwrap_or_default());
-        self.replica = Some(Replica {
+        self.disk.replica = Some(Replica {
             superblock: found.superblock,
             activity_log: found.activity_log,
             bitmap: found.bitmap,
@@ -190,7 +181,7 @@ impl Engine {
             doubted,
             reaches: judged.reaches,
             heard_of,
-            meta_failures: self.meta_failures,
+            meta_failures: self.disk.ops.meta_failures(),
         });
         let unusual = [
             judged.other.clone().map(Event::OtherDevice),
@@ -198,11 +189,49 @@ impl Engine {
             judged.reverted.then_some(Event::DeviceReverted),
         ];
         out.extend(unusual.into_iter().flatten().map(Action::Event));
-        self.persist_bitmap(out);
+        self.disk.persist_bitmap(self.now, out);
         if let Some(repair) = found.activity_log_repair {
-            self.meta_write(repair, MetaThen::Nothing, out);
+            self.disk
+                .meta_write(self.now, repair, MetaThen::Nothing, out);
         }
-        self.reset_activity_log(out);
+        self.disk.reset_activity_log(self.now, out);
+    }
+
+    /// Refuses the only copy because it was put back to older data: no other node could supply what was written
+    /// since. Only an administrator knows whether it should be served as it is, so this is recorded first, for
+    /// `repair-md` to ask about.
+    fn refuse_put_back(&mut self, mut found: SuperblockWriter, written: u64, out: &mut Outbox) {
+        crate::rare!("the only copy was put back to older data");
+        if found.current().put_back {
+            return self.refuse_attach(AttachError::PutBack, out);
+        }
+        let page = found.next_write(|superblock| {
+            superblock.put_back = true;
+            superblock.sequence = superblock.sequence.max(written);
+        });
+        self.disk
+            .meta_write(self.now, vec![page], MetaThen::PutBack, out);
+    }
+
+    pub(super) fn on_put_back_recorded(&mut self, out: &mut Outbox) {
+        if self.disk.state == AttachState::Attaching {
+            self.refuse_attach(AttachError::PutBack, out);
+        }
+    }
+}
+
+impl LocalDisk {
+    /// Pages to make durable before the replica is taken over; `None` if the rest fits into one request.
+    fn early_pages(&mut self, found: &mut Recovered, put_back: bool) -> Option<Vec<MetaPage>> {
+        // That metadata were put back shows in their sequence, which this raises: so it is recorded, too.
+        if let Some(page) = found.expect_all_pages(|superblock| superblock.put_back |= put_back) {
+            self.counters.superblock_writes += 1;
+            return Some(vec![page]);
+        }
+        let marked = surplus(&found.bitmap)?;
+        self.counters.bitmap_writes += marked.len() as u64;
+        let pages = marked.into_iter().map(|it| found.bitmap.write_page(it));
+        Some(pages.collect())
     }
 
     /// Whether the replica counts as failed, whatever its metadata say. What this process last told the voter store is
@@ -215,7 +244,14 @@ impl Engine {
     }
 
     /// Records that the replica is in use, and what is no longer believed of it.
-    fn record_attach(&mut self, request: &AttachRequest, judged: Judgement, out: &mut Outbox) {
+    fn record_attach(
+        &mut self,
+        now: Instant,
+        config: &EngineConfig,
+        request: &AttachRequest,
+        judged: Judgement,
+        out: &mut Outbox,
+    ) {
         let doubted = judged.is_doubted();
         let failed = match judged.arrival {
             Arrival::Known => self.is_marked_failed(request) || judged.reverted,
@@ -223,12 +259,13 @@ impl Engine {
             Arrival::Returned => true,
         };
         let may_differ = doubted || judged.unvouched || request.filled || request.reverting;
-        let incarnation = self.config.incarnation;
+        let incarnation = config.incarnation;
         let then = match judged.one_copy {
             true => MetaThen::Nothing,
             false => MetaThen::Attached,
         };
         self.record(
+            now,
             |superblock| {
                 superblock.open = true;
                 superblock.zero_proven &= !request.filled;
@@ -266,7 +303,7 @@ impl Engine {
         if judged.one_copy {
             // The other copy, too, before this node remembers the age. A lone copy is believed if it is one write older
             // than remembered (`is_put_back`), and a backup of the one found here must be older than that.
-            self.record(|_| {}, MetaThen::Attached, out);
+            self.record(now, |_| {}, MetaThen::Attached, out);
         }
     }
 }

@@ -1,11 +1,13 @@
 //! The operations that the engine asks the executor for, and the purpose of each.
 
-use super::attach::MetaThen;
+use super::LocalDisk;
+use super::integrity::Run;
 use super::stall::Devices;
-use crate::engine::{Action, DiskCommand, Engine, MetaPage, MetaRequest, Outbox};
-use crate::protocol::Message;
-use crate::types::slab::Key;
-use crate::types::{OpId, WriteEpoch};
+use crate::engine::{Action, DiskCommand, DiskReply, Engine, MetaPage, MetaRequest, Outbox};
+use crate::types::slab::{Key, Slab};
+use crate::types::{
+    DiskError, Instant, OpId, ReplicationProtocol, SessionId, ViewNumber, WriteEpoch,
+};
 
 /// The purpose of a disk operation. Its completion is routed by this, never by its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,12 +61,12 @@ pub(crate) enum DiskOp {
 impl DiskOp {
     /// Whether this is a read of an online verify. It changes nothing, and no guest, resync or takeover waits for
     /// it, so a sector that takes very long to read does not delay any of them.
-    pub(crate) fn only_compares(self) -> bool {
+    fn only_compares(self) -> bool {
         matches!(self, Self::VerifyRead(_) | Self::DigestRead(_))
     }
 
     /// Whether this is a step of a resync.
-    pub(crate) fn resyncs(self) -> bool {
+    pub(super) fn resyncs(self) -> bool {
         matches!(
             self,
             Self::SourceRead(_) | Self::TargetDigest(_) | Self::TargetWrite(_) | Self::OwnWrite(_)
@@ -87,16 +89,228 @@ impl DiskOp {
     }
 }
 
+/// The operations that the executor has not answered yet, by the key that it knows them by.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PendingOps {
+    table: Slab<Op>,
+    /// Disk operations under way. A new session or activation waits for earlier ones (R14).
+    disk_ops: usize,
+    /// How many of `disk_ops` are reads for an online verify.
+    comparing_ops: usize,
+    meta_ops: usize,
+    /// Metadata writes that failed. Those dropped because of a failed one do not count.
+    meta_failures: u64,
+    /// Grows with each session and each activation.
+    era: u64,
+    /// Operations begun in an earlier `era` that have not ended, without reads for a verify.
+    old_ops: usize,
+    /// How many of `disk_ops` were given up.
+    given_up: usize,
+}
+
+impl PendingOps {
+    pub(super) fn begin_disk(&mut self, what: DiskOp, on: Devices) -> Key {
+        self.disk_ops += 1;
+        self.comparing_ops += usize::from(what.only_compares());
+        self.table.insert(Op::Disk {
+            what,
+            era: self.era,
+            on,
+        })
+    }
+
+    fn end_disk(&mut self, key: Key) -> Option<(DiskOp, Devices)> {
+        let Op::Disk { what, era, on } = self.table.remove(key)? else {
+            return None;
+        };
+        self.disk_ops -= 1;
+        self.given_up -= usize::from(what == DiskOp::Late);
+        if what.only_compares() {
+            self.comparing_ops -= 1;
+        } else {
+            self.old_ops -= usize::from(era < self.era);
+        }
+        Some((what, on))
+    }
+
+    fn begin_meta(&mut self, request: &MetaRequest, then: MetaThen) -> Key {
+        self.meta_ops += 1;
+        self.table.insert(Op::Meta {
+            then,
+            era: self.era,
+            failures: self.meta_failures,
+            superblock: request.writes_superblock(),
+        })
+    }
+
+    pub(super) fn end_meta(&mut self, key: Key) -> Option<EndedMeta> {
+        let Op::Meta {
+            then,
+            era,
+            failures,
+            superblock,
+        } = self.table.remove(key)?
+        else {
+            return None;
+        };
+        self.meta_ops -= 1;
+        self.old_ops -= usize::from(era < self.era);
+        Some(EndedMeta {
+            then,
+            superblock,
+            was_dropped: failures < self.meta_failures,
+        })
+    }
+
+    /// A metadata write has failed, and all that are queued behind it are dropped.
+    pub(super) fn note_meta_failure(&mut self) {
+        self.meta_failures += 1;
+    }
+
+    pub(super) fn meta_failures(&self) -> u64 {
+        self.meta_failures
+    }
+
+    pub(super) fn begin_mark(&mut self) -> Key {
+        self.table.insert(Op::Mark)
+    }
+
+    /// Forgets a mark that ended. A late answer to a previous engine may carry the key of another operation.
+    pub(crate) fn end_mark(&mut self, key: Key) {
+        if matches!(self.table.get(key), Some(Op::Mark)) {
+            self.table.remove(key);
+        }
+    }
+
+    pub(crate) fn begin_era(&mut self) {
+        self.era += 1;
+        self.old_ops = self.awaited();
+    }
+
+    /// Gives up the operations under way, and returns the purposes of those on data. They count until they end (R14).
+    pub(super) fn give_up(&mut self) -> Vec<DiskOp> {
+        let mut waiting = Vec::new();
+        for key in self.table.keys() {
+            match self.table.get_mut(key) {
+                Some(Op::Disk { what, .. }) if *what != DiskOp::Late && !what.only_compares() => {
+                    waiting.push(core::mem::replace(what, DiskOp::Late));
+                }
+                Some(Op::Meta { then, .. }) if then.may_be_given_up() => {
+                    *then = MetaThen::Nothing;
+                }
+                Some(_) | None => {}
+            }
+        }
+        self.given_up += waiting.len();
+        waiting
+    }
+
+    /// Notes that an operation which has waited uses these devices.
+    pub(super) fn set_devices(&mut self, key: Key, devices: Devices) {
+        if let Some(Op::Disk { on, .. }) = self.table.get_mut(key) {
+            *on = devices;
+        }
+    }
+
+    pub(crate) fn contains(&self, key: Key) -> bool {
+        self.table.get(key).is_some()
+    }
+
+    /// Purpose and devices of an operation on data.
+    pub(super) fn disk_op(&self, key: Key) -> Option<(DiskOp, Devices)> {
+        match self.table.get(key)? {
+            Op::Disk { what, on, .. } => Some((*what, *on)),
+            Op::Meta { .. } | Op::Mark => None,
+        }
+    }
+
+    pub(crate) fn disk_ops(&self) -> usize {
+        self.disk_ops
+    }
+
+    pub(crate) fn comparing_ops(&self) -> usize {
+        self.comparing_ops
+    }
+
+    pub(crate) fn meta_ops(&self) -> usize {
+        self.meta_ops
+    }
+
+    /// Whether nothing is under way on data or metadata.
+    pub(super) fn is_idle(&self) -> bool {
+        self.disk_ops == 0 && self.meta_ops == 0
+    }
+
+    /// Whether an operation of an earlier session or activation may still reach the disk.
+    pub(crate) fn has_old(&self) -> bool {
+        self.old_ops > 0
+    }
+
+    /// Whether every operation on data was given up, or is a read of a verify.
+    pub(super) fn all_given_up(&self) -> bool {
+        self.disk_ops - self.comparing_ops == self.given_up
+    }
+
+    /// Number of operations under way, without the reads of an online verify: those change nothing, and only the
+    /// verify waits for them.
+    pub(super) fn awaited(&self) -> usize {
+        self.disk_ops - self.comparing_ops + self.meta_ops
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        let (mut disk, mut comparing, mut given_up, mut meta, mut old) = (0, 0, 0, 0, 0);
+        for (_, op) in self.table.iter().take(self.table.len()) {
+            match op {
+                Op::Disk { what, era, .. } => {
+                    disk += 1;
+                    comparing += usize::from(what.only_compares());
+                    given_up += usize::from(*what == DiskOp::Late);
+                    old += usize::from(*era < self.era && !what.only_compares());
+                }
+                Op::Meta { era, .. } => {
+                    meta += 1;
+                    old += usize::from(*era < self.era);
+                }
+                Op::Mark => {}
+            }
+        }
+        assert_eq!(
+            (self.disk_ops, self.comparing_ops, self.given_up),
+            (disk, comparing, given_up)
+        );
+        assert_eq!((self.meta_ops, self.old_ops), (meta, old));
+    }
+
+    /// Forgets which keys were used, if no operation is under way. Returns whether that is so.
+    #[cfg(test)]
+    pub(super) fn forget_keys(&mut self) -> bool {
+        let is_empty = self.table.is_empty();
+        if is_empty {
+            self.table = Slab::default();
+        }
+        is_empty
+    }
+}
+
+/// A metadata operation that has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EndedMeta {
+    pub(super) then: MetaThen,
+    pub(super) superblock: bool,
+    /// It was queued behind a write that failed, and was not carried out.
+    pub(super) was_dropped: bool,
+}
+
 /// An operation in flight.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Op {
-    /// An operation on the data devices in places `on`. `era`: value of `Engine::era` when it began.
+enum Op {
+    /// An operation on the data devices in places `on`. `era`: value of `PendingOps::era` when it began.
     Disk {
         what: DiskOp,
         era: u64,
         on: Devices,
     },
-    /// An operation on the metadata area. `failures`: value of `Engine::meta_failures` when it was requested.
+    /// An operation on the metadata area. `failures`: value of `PendingOps::meta_failures` when it was requested.
     Meta {
         then: MetaThen,
         era: u64,
@@ -106,83 +320,131 @@ pub(crate) enum Op {
     Mark,
 }
 
-impl Engine {
-    pub(crate) fn disk(&mut self, what: DiskOp, command: DiskCommand, out: &mut Outbox) {
-        let era = self.era;
-        let on = self.devices_of(&command);
-        let key = self.ops.insert(Op::Disk { what, era, on });
-        self.disk_ops += 1;
-        if matches!(command, DiskCommand::Flush) {
-            return self.flush_disk(key, out);
-        }
-        self.comparing_ops += usize::from(what.only_compares());
-        if let Some(command) = self.admit_to_map(key, command, out) {
-            self.submit(key, (what, on), command, out);
-        }
+impl LocalDisk {
+    /// Ends an operation on data, and returns its purpose and its result after the integrity map has seen it.
+    pub(super) fn end_op(
+        &mut self,
+        now: Instant,
+        op: Key,
+        result: Result<DiskReply, DiskError>,
+        out: &mut Outbox,
+    ) -> Option<(DiskOp, Result<DiskReply, DiskError>)> {
+        let (what, on) = self.ops.end_disk(op)?;
+        self.stall.note_disk_answer(now, &self.ops, what, on);
+        Some((what, self.checked(now, op, result, out)))
     }
 
-    /// Gives a read or write to the disk, whose time for it begins now.
-    pub(super) fn submit(
+    pub(crate) fn meta(
         &mut self,
-        key: Key,
-        (what, on): (DiskOp, Devices),
-        command: DiskCommand,
+        now: Instant,
+        request: MetaRequest,
+        then: MetaThen,
         out: &mut Outbox,
     ) {
-        if !what.only_compares() {
-            self.watch_disk_op(key, &command, on);
-        }
-        let op = OpId(key.to_u64());
-        out.push(Action::Disk { op, command });
-    }
-
-    /// Number of operations under way, without the reads of an online verify: those change nothing, and only the
-    /// verify waits for them.
-    pub(crate) fn ops_that_count(&self) -> usize {
-        self.disk_ops - self.comparing_ops + self.meta_ops
-    }
-
-    /// An operation begun in `era` has ended. Not called for reads of an online verify.
-    pub(crate) fn note_op_ended(&mut self, era: u64) {
-        if era < self.era {
-            self.old_ops -= 1;
-        }
-    }
-
-    /// Writes pages durably, in requests of at most [`Self::META_PAGES_MAX`] pages. `then` happens after the last one.
-    pub(crate) fn meta_write(&mut self, pages: Vec<MetaPage>, then: MetaThen, out: &mut Outbox) {
-        let mut rest = pages;
-        while rest.len() > Self::META_PAGES_MAX {
-            let tail = rest.split_off(Self::META_PAGES_MAX);
-            self.meta(MetaRequest::Write(rest), MetaThen::Nothing, out);
-            rest = tail;
-        }
-        self.meta(MetaRequest::Write(rest), then, out);
-    }
-
-    pub(crate) fn meta(&mut self, request: MetaRequest, then: MetaThen, out: &mut Outbox) {
-        let era = self.era;
-        let key = self.ops.insert(Op::Meta {
-            then,
-            era,
-            failures: self.meta_failures,
-            superblock: request.writes_superblock(),
-        });
-        self.meta_ops += 1;
-        self.watch_meta_op(key);
+        let key = self.ops.begin_meta(&request, then);
+        self.stall.watch_meta_op(now, key);
         out.push(Action::Meta {
             op: OpId(key.to_u64()),
             request,
         });
     }
 
-    /// Sends in the current session, if there is one.
-    pub(crate) fn send(&mut self, message: Message, out: &mut Outbox) {
-        if let Some(session) = &self.session {
-            out.push(Action::Send {
-                session: session.id,
-                message,
-            });
+    /// Writes pages durably, in requests of at most [`Engine::META_PAGES_MAX`] pages. `then` happens after the last
+    /// one.
+    pub(super) fn meta_write(
+        &mut self,
+        now: Instant,
+        pages: Vec<MetaPage>,
+        then: MetaThen,
+        out: &mut Outbox,
+    ) {
+        let mut rest = pages;
+        while rest.len() > Engine::META_PAGES_MAX {
+            let tail = rest.split_off(Engine::META_PAGES_MAX);
+            self.meta(now, MetaRequest::Write(rest), MetaThen::Nothing, out);
+            rest = tail;
         }
+        self.meta(now, MetaRequest::Write(rest), then, out);
+    }
+
+    /// Gives a read or write to the disk, whose time for it begins now.
+    pub(super) fn submit(
+        &mut self,
+        now: Instant,
+        key: Key,
+        (what, on): (DiskOp, Devices),
+        command: DiskCommand,
+        out: &mut Outbox,
+    ) {
+        if !what.only_compares() {
+            self.stall.watch_disk_op(now, key, &command, on);
+        }
+        let op = OpId(key.to_u64());
+        out.push(Action::Disk { op, command });
+    }
+}
+
+/// What follows when a metadata operation has succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MetaThen {
+    /// Nothing waits for the operation.
+    Nothing,
+    /// What an earlier process wrote to the metadata is durable: they can be read for an attach.
+    EarlierWrites,
+    /// A part of the metadata was read during an attach: pass it to the loader.
+    Load,
+    /// Pages that an attach writes before it takes the replica over are durable.
+    LoadedMarks,
+    /// The attach is recorded.
+    Attached,
+    /// It is recorded that the metadata were put back to an older state, for `repair-md` to ask about.
+    PutBack,
+    /// The activation is recorded: guests may be served.
+    Activated(ViewNumber),
+    /// An activity-log transaction is durable.
+    ActivityLog,
+    /// The state "resync target" is recorded.
+    TargetRecorded(SessionId),
+    /// Pages of the bitmap are durable.
+    BitmapPages,
+    /// It is recorded that this replica lacks nothing any more.
+    WholeRecorded(SessionId),
+    /// The Primary's replica has recorded that this Add begins (R19).
+    AddBegun(ViewNumber),
+    /// "In sync from this view on" is recorded (R19).
+    AddRecorded(ViewNumber, SessionId),
+    /// It is recorded that the Primary's replica needs everything when it returns (R18).
+    LeaveRecorded(ViewNumber, SessionId),
+    /// This Primary's own replica is recorded as a resync target (`resync/primary_target.rs`).
+    OwnTargetRecorded,
+    /// "In sync from this view on" is recorded of this Primary's own replica.
+    OwnReturnRecorded(ViewNumber),
+    /// The protocol that this replica answers for is recorded.
+    ProtocolRecorded(ReplicationProtocol, SessionId),
+    /// "Only this disk may have some acknowledged writes" is recorded, by the change with this number.
+    AheadRecorded(u64),
+    /// It is recorded that this replica's data are given up.
+    Invalidated,
+    /// Some pages of the larger bitmap are written, for the growth with this number.
+    GrowPages(u64),
+    /// One superblock copy records the larger volume, for the growth with this number.
+    Grown(u64),
+    /// The second superblock copy records the larger volume, too, for the growth with this number.
+    GrownTwice(u64),
+    /// The replica is recorded as closed.
+    Closed,
+    /// Pages of the integrity map were read.
+    MapRead(Run),
+    /// Pages of the integrity map are zeroed: their blocks may be written.
+    MapOpened,
+    /// Pages of the integrity map have their checksums back.
+    MapClosed,
+}
+
+impl MetaThen {
+    /// Whether it need not follow once the disk is given up. Operations on data that wait for the map still count (R14),
+    /// and end only with it.
+    fn may_be_given_up(self) -> bool {
+        !matches!(self, Self::Invalidated | Self::MapRead(_) | Self::MapOpened)
     }
 }

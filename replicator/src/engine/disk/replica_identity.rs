@@ -5,8 +5,8 @@
 //! out, and everything is copied to it (`replication/handshake.rs`). Invariant: attaching a replica never hides that
 //! another one alone holds acknowledged writes.
 
-use crate::engine::resize::volumes::has_all;
-use crate::engine::{AttachError, AttachRequest, Engine};
+use crate::engine::resize::volumes::{has_all, row_of_replica};
+use crate::engine::{AttachError, AttachRequest, EngineConfig};
 use crate::meta::{MetaError, ReplicaState, Superblock};
 use crate::types::{BlockCount, DiskError, InSync, NodeId, ReplicaId, View};
 
@@ -81,29 +81,6 @@ impl KnownReplicas {
     }
 }
 
-impl Engine {
-    /// Checks that the metadata are of a replica of this node that may be attached, and says how it arrives.
-    pub(super) fn check_identity(
-        &self,
-        superblock: &Superblock,
-        request: &AttachRequest,
-    ) -> Result<Arrival, AttachError> {
-        let blocks = request.known.blocks.map_or(superblock.size, BlockCount);
-        let same_volumes = self.row_of_replica(superblock, blocks).is_some();
-        let own = superblock.volume == self.config.volume && superblock.node == self.config.node;
-        if !own || !same_volumes {
-            return Err(AttachError::Foreign);
-        }
-        let blank = superblock.state == ReplicaState::Blank;
-        let arrival = request.known.arrival(superblock.replica, blank)?;
-        let device = BlockCount::whole_blocks_in(request.device_len);
-        if !has_all(superblock, device, blocks) {
-            return Err(AttachError::DeviceTooSmall);
-        }
-        Ok(arrival)
-    }
-}
-
 /// The reason to refuse an attach whose metadata cannot be opened.
 pub(super) fn attach_error(error: MetaError) -> AttachError {
     match error {
@@ -114,6 +91,27 @@ pub(super) fn attach_error(error: MetaError) -> AttachError {
         MetaError::TooNew { .. } => AttachError::TooNew,
         _ => AttachError::Damaged,
     }
+}
+
+/// Checks that the metadata are of a replica of this node that may be attached, and says how it arrives.
+pub(super) fn check_identity(
+    config: &EngineConfig,
+    superblock: &Superblock,
+    request: &AttachRequest,
+) -> Result<Arrival, AttachError> {
+    let blocks = request.known.blocks.map_or(superblock.size, BlockCount);
+    let same_volumes = row_of_replica(config, superblock, blocks).is_some();
+    let own = superblock.volume == config.volume && superblock.node == config.node;
+    if !own || !same_volumes {
+        return Err(AttachError::Foreign);
+    }
+    let blank = superblock.state == ReplicaState::Blank;
+    let arrival = request.known.arrival(superblock.replica, blank)?;
+    let device = BlockCount::whole_blocks_in(request.device_len);
+    if !has_all(superblock, device, blocks) {
+        return Err(AttachError::DeviceTooSmall);
+    }
+    Ok(arrival)
 }
 
 #[cfg(test)]

@@ -12,10 +12,12 @@
 //! guests' writes may wait for them. So a flush is believed only after the metadata write beside it has ended
 //! well. Another good copy does not help: it may be lost before the write is answered.
 
-use super::ops::{DiskOp, Op};
-use crate::engine::{Action, DiskCommand, DiskReply, Engine, Outbox};
+use super::LocalDisk;
+use super::ops::{DiskOp, PendingOps};
+use super::stall::Devices;
+use crate::engine::{Action, DiskCommand, EngineConfig, Outbox};
 use crate::types::slab::Key;
-use crate::types::{DiskError, OpId};
+use crate::types::{Instant, OpId};
 
 /// The flush under way, and the operations that wait for it or for the next one.
 #[derive(Clone, Debug, Default)]
@@ -31,19 +33,59 @@ pub(crate) struct SharedFlush {
 }
 
 impl SharedFlush {
-    pub(crate) fn is(&self, op: Key) -> bool {
+    pub(super) fn is(&self, op: Key) -> bool {
         self.under_way == Some(op)
+    }
+
+    /// The flush has ended well, but is not believed before the metadata write beside it has.
+    pub(super) fn await_proof(&mut self) {
+        crate::rare!("a flush waits for what the metadata write beside it says");
+        self.unproven = true;
+    }
+
+    /// Whether a flush has waited for the metadata operation that ends now.
+    pub(super) fn take_unproven(&mut self) -> bool {
+        core::mem::take(&mut self.unproven)
+    }
+
+    /// The operations that end with the flush under way. No other flush begins before [`Self::finish`].
+    pub(super) fn take_ended(&mut self, failed: bool, ops: &PendingOps) -> Vec<Key> {
+        let mut ended = core::mem::take(&mut self.riders);
+        // After a failure, operations that wait fail as well: the next flush would not report it again. Operations that
+        // were given up need no flush.
+        self.waiting.retain(|&op| {
+            let over = failed || matches!(ops.disk_op(op), Some((DiskOp::Late, _)));
+            if over {
+                ended.push(op);
+            }
+            !over
+        });
+        ended
+    }
+
+    /// Lets the next flush begin. Takes the emptied list back, so that a flush allocates nothing.
+    pub(crate) fn finish(&mut self, emptied: Vec<Key>) {
+        self.riders = emptied;
+        self.under_way = None;
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        assert_eq!(self.under_way, self.riders.first().copied());
+        let waits = self.unproven || !self.waiting.is_empty();
+        assert!(
+            self.under_way.is_some() || !waits,
+            "no flush runs for those who wait"
+        );
     }
 }
 
-impl Engine {
-    /// Flushes for `op`, now or right after the flush that is under way.
-    pub(super) fn flush_disk(&mut self, op: Key, out: &mut Outbox) {
-        self.shared_flush.waiting.push(op);
-        self.begin_shared_flush(out);
-    }
-
-    fn begin_shared_flush(&mut self, out: &mut Outbox) {
+impl LocalDisk {
+    pub(super) fn begin_shared_flush(
+        &mut self,
+        now: Instant,
+        config: &EngineConfig,
+        out: &mut Outbox,
+    ) {
         let shared = &mut self.shared_flush;
         if shared.under_way.is_some() {
             return;
@@ -55,74 +97,29 @@ impl Engine {
         shared.under_way = Some(op);
         let command = DiskCommand::Flush;
         // A volume may have been added since the flush was requested.
-        let now_on = self.devices_of(&command);
+        let now_on = Devices::of(&config.row, &command);
         for rider in &self.shared_flush.riders {
-            if let Some(Op::Disk { on, .. }) = self.ops.get_mut(*rider) {
-                *on = now_on;
-            }
+            self.ops.set_devices(*rider, now_on);
         }
-        self.watch_disk_op(op, &command, now_on);
+        self.stall.watch_disk_op(now, op, &command, now_on);
         out.push(Action::Disk {
             op: OpId(op.to_u64()),
             command,
         });
     }
 
-    /// The flush under way ended.
-    pub(crate) fn on_shared_flush(
+    /// Flushes for `what`, now or right after the flush that is under way.
+    pub(crate) fn flush(
         &mut self,
-        result: Result<DiskReply, DiskError>,
+        now: Instant,
+        config: &EngineConfig,
+        what: DiskOp,
         out: &mut Outbox,
     ) {
-        if result.is_ok() && self.meta_ops > 0 {
-            crate::rare!("a flush waits for what the metadata write beside it says");
-            self.shared_flush.unproven = true;
-        } else {
-            self.end_shared_flush(result, out);
-        }
+        let on = Devices::of(&config.row, &DiskCommand::Flush);
+        self.shared_flush
+            .waiting
+            .push(self.ops.begin_disk(what, on));
+        self.begin_shared_flush(now, config, out);
     }
-
-    /// A metadata operation has ended. These run one after the other, so no later one ran beside the flush.
-    pub(crate) fn prove_shared_flush(&mut self, ended: Result<(), DiskError>, out: &mut Outbox) {
-        if core::mem::take(&mut self.shared_flush.unproven) {
-            self.end_shared_flush(ended.map(|()| DiskReply::Done), out);
-        }
-    }
-
-    /// Ends the flush for all operations that share it.
-    fn end_shared_flush(&mut self, result: Result<DiskReply, DiskError>, out: &mut Outbox) {
-        let shared = &mut self.shared_flush;
-        let mut ended = core::mem::take(&mut shared.riders);
-        // After a failure, operations that wait fail as well: the next flush would not report it again.
-        // Operations that were given up need no flush.
-        let ops = &self.ops;
-        shared.waiting.retain(|&op| {
-            let over = result.is_err() || was_given_up(ops.get(op));
-            if over {
-                ended.push(op);
-            }
-            !over
-        });
-        // Flushes requested because of these results wait for the next one.
-        for op in ended.drain(..) {
-            let result = match &result {
-                Ok(_) => Ok(DiskReply::Done),
-                Err(error) => Err(*error),
-            };
-            self.end_disk_op(op, result, out);
-        }
-        self.shared_flush.riders = ended;
-        self.shared_flush.under_way = None;
-        self.begin_shared_flush(out);
-    }
-}
-
-fn was_given_up(op: Option<&Op>) -> bool {
-    matches!(
-        op,
-        Some(Op::Disk {
-            what: DiskOp::Late,
-            ..
-        })
-    )
 }

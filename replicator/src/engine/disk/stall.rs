@@ -22,14 +22,12 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use super::attach::MetaThen;
-use super::ops::{DiskOp, Op};
-use crate::engine::replication::session::Phase;
-use crate::engine::{Action, CloseReason, DiskCommand, Engine, Event, LocalDisk, Outbox};
-use crate::protocol::{Message, WriteId};
+use super::ops::{DiskOp, PendingOps};
+use super::{AttachState, LocalDisk};
+use crate::engine::{Action, DiskCommand, Engine, EngineConfig, Event, Outbox};
 use crate::types::slab::Key;
 use crate::types::time::earliest;
-use crate::types::{BlockCount, BlockIndex, BlockRange, DiskError, InSync, Instant, SessionId};
+use crate::types::{BlockIndex, Instant, SessionId, VolumeRow};
 
 /// Operations of one kind on one device: when those under way began, and when the last one ended.
 #[derive(Clone, Debug, Default)]
@@ -96,6 +94,30 @@ pub(crate) struct Devices {
     zeroes: bool,
 }
 
+impl Devices {
+    /// The data devices that a command uses: all of them for a flush.
+    pub(crate) fn of(row: &VolumeRow, command: &DiskCommand) -> Devices {
+        match command {
+            DiskCommand::Flush => Devices {
+                first: 0,
+                last: row.last_place(),
+                zeroes: false,
+            },
+            DiskCommand::Read(range)
+            | DiskCommand::Write { range, .. }
+            | DiskCommand::Zeroes { range, .. } => {
+                let end = BlockIndex(range.end().0.saturating_sub(1));
+                let first = row.place_of(range.start());
+                Devices {
+                    first,
+                    last: row.place_of(end).max(first),
+                    zeroes: matches!(command, DiskCommand::Zeroes { .. }),
+                }
+            }
+        }
+    }
+}
+
 /// Operations on one data device, by kind.
 #[derive(Clone, Debug, Default)]
 struct DeviceWatch {
@@ -141,8 +163,7 @@ pub(crate) struct Stall {
     /// One for each volume.
     devices: Vec<DeviceWatch>,
     meta: Watch,
-    /// Number of data operations that were given up and have not ended.
-    given_up: usize,
+
     /// Since when an operation has been late.
     late_since: Option<Instant>,
     /// An operation is still late after its grace time, and nothing can be done but wait.
@@ -155,7 +176,7 @@ impl Stall {
         Self {
             devices: vec![DeviceWatch::default(); devices],
             meta: Watch::default(),
-            given_up: 0,
+
             late_since: None,
             silent: false,
             signs: None,
@@ -173,108 +194,128 @@ impl Stall {
     fn earliest_of(&self, of: impl Fn(&DeviceWatch) -> Option<Instant>) -> Option<Instant> {
         self.devices.iter().filter_map(of).min()
     }
-}
 
-impl Engine {
-    /// The data devices that a command uses: all of them for a flush.
-    pub(super) fn devices_of(&self, command: &DiskCommand) -> Devices {
-        let row = &self.config.row;
-        match command {
-            DiskCommand::Flush => Devices {
-                first: 0,
-                last: row.last_place(),
-                zeroes: false,
-            },
-            DiskCommand::Read(range)
-            | DiskCommand::Write { range, .. }
-            | DiskCommand::Zeroes { range, .. } => {
-                let end = BlockIndex(range.end().0.saturating_sub(1));
-                let first = row.place_of(range.start());
-                Devices {
-                    first,
-                    last: row.place_of(end).max(first),
-                    zeroes: matches!(command, DiskCommand::Zeroes { .. }),
-                }
-            }
-        }
-    }
-
-    pub(super) fn watch_disk_op(&mut self, op: Key, command: &DiskCommand, on: Devices) {
-        for device in &mut self.stall.devices[on.first..=on.last] {
+    pub(super) fn watch_disk_op(
+        &mut self,
+        now: Instant,
+        op: Key,
+        command: &DiskCommand,
+        on: Devices,
+    ) {
+        for device in &mut self.devices[on.first..=on.last] {
             let watch = match command {
                 DiskCommand::Flush => &mut device.flushes,
                 DiskCommand::Zeroes { .. } => &mut device.zeroes,
                 _ => &mut device.data,
             };
-            watch.begin(self.now, op);
+            watch.begin(now, op);
         }
     }
 
-    pub(super) fn watch_meta_op(&mut self, op: Key) {
-        self.stall.meta.begin(self.now, op);
+    pub(super) fn watch_meta_op(&mut self, now: Instant, op: Key) {
+        self.meta.begin(now, op);
     }
 
-    pub(crate) fn note_disk_answer(&mut self, what: DiskOp, on: Devices) {
-        if what == DiskOp::Late {
-            self.stall.given_up -= 1;
-        }
+    pub(super) fn note_disk_answer(
+        &mut self,
+        now: Instant,
+        ops: &PendingOps,
+        what: DiskOp,
+        on: Devices,
+    ) {
         let flushed = what.flushes();
-        let (now, under_way, ops) = (self.now, self.disk_ops, &self.ops);
-        for device in &mut self.stall.devices[on.first..=on.last] {
+        let (now, under_way) = (now, ops.disk_ops());
+        for device in &mut self.devices[on.first..=on.last] {
             let is_data = !flushed && !on.zeroes;
             for (watch, mine) in [
                 (&mut device.data, is_data),
                 (&mut device.zeroes, on.zeroes),
                 (&mut device.flushes, flushed),
             ] {
-                watch.end(now, mine, under_way, |op| ops.get(op).is_some());
+                watch.end(now, mine, under_way, |op| ops.contains(op));
             }
         }
     }
 
-    pub(super) fn note_meta_answer(&mut self) {
-        let (now, under_way, ops) = (self.now, self.meta_ops, &self.ops);
-        let watch = &mut self.stall.meta;
-        watch.end(now, true, under_way, |op| ops.get(op).is_some());
+    pub(super) fn note_meta_answer(&mut self, now: Instant, ops: &PendingOps) {
+        self.meta
+            .end(now, true, ops.meta_ops(), |op| ops.contains(op));
     }
 
-    /// Whether nothing can reach the disk any more that matters to a session. On a failed replica, operations
-    /// that were given up do not matter: no session uses it before it is attached again, and that waits for all
-    /// of them (R14).
-    pub(crate) fn disk_is_quiet(&self) -> bool {
-        if matches!(self.local, LocalDisk::Failed | LocalDisk::LettingGo) {
-            self.disk_ops - self.comparing_ops == self.stall.given_up
-        } else {
-            self.ops_that_count() == 0
+    pub(super) fn oldest_op_began(&self) -> Option<Instant> {
+        let of_data = self.earliest_of(DeviceWatch::oldest);
+        earliest(of_data, self.meta.oldest())
+    }
+
+    /// Notes whether an operation is `late` now, and returns whether its grace time is over.
+    pub(crate) fn note_late(&mut self, now: Instant, late: bool) -> bool {
+        self.late_since = late.then(|| self.late_since.unwrap_or(now));
+        self.is_past_grace(now)
+    }
+
+    fn is_past_grace(&self, now: Instant) -> bool {
+        self.late_since
+            .is_some_and(|since| now >= since.plus(Engine::LATE_GRACE))
+    }
+
+    /// Reports when waiting for a late operation begins or ends.
+    pub(super) fn report_silence(&mut self, now: Instant, out: &mut Outbox) {
+        let silent = self.is_past_grace(now);
+        if core::mem::replace(&mut self.silent, silent) != silent {
+            out.push(Action::Event(Event::Changed));
         }
     }
 
-    /// Whether the disk has been silent for so long that its operations may soon be late. The peer must not be
-    /// removed now, since it may have to serve.
-    pub(crate) fn disk_is_doubtful(&self) -> bool {
-        self.doubtful_at().is_some_and(|at| at <= self.now)
+    /// Stops watching the operations under way, which are given up.
+    pub(super) fn forget_ops(&mut self) {
+        for device in &mut self.devices {
+            device.data.begun.clear();
+            device.zeroes.begun.clear();
+            device.flushes.begun.clear();
+        }
+        self.meta.begun.clear();
+        self.late_since = None;
     }
 
-    /// Whether an operation is late.
-    pub(crate) fn disk_is_late(&self) -> bool {
-        self.stall.late_since.is_some() || self.stall.silent
+    /// Whether the peer was asked for signs of life in `session`, not before `since`.
+    pub(super) fn has_asked(&self, session: SessionId, since: Instant) -> bool {
+        self.signs
+            .is_some_and(|signs| signs.session == session && signs.asked >= since)
     }
 
-    /// Until this time, no operation that is under way or begins from now on can be late or make the disk
-    /// doubtful, in any order of their ends.
-    pub(crate) fn prompt_until(&self) -> Option<Instant> {
-        let patience = self.config.disk_timeout? / Self::DISK_DOUBT_PARTS;
-        Some(self.oldest_op_began()?.plus(patience))
+    /// Expects `count` signs of life, and returns the id of their reads.
+    pub(super) fn ask_signs(&mut self, now: Instant, session: SessionId, count: usize) -> u32 {
+        let id = self.signs.map_or(0, |it| it.id.wrapping_add(1));
+        self.signs = Some(SignsOfLife {
+            session,
+            asked: now,
+            id,
+            missing: count,
+        });
+        id
     }
 
-    fn oldest_op_began(&self) -> Option<Instant> {
-        let of_data = self.stall.earliest_of(DeviceWatch::oldest);
-        earliest(of_data, self.stall.meta.oldest())
+    /// Takes the answer to read `id`, and returns whether all of the peer's disks have answered now.
+    pub(super) fn take_sign(&mut self, id: u32) -> bool {
+        self.signs.as_mut().is_some_and(|signs| signs.take(id))
+    }
+}
+
+impl LocalDisk {
+    /// Whether nothing can reach the disk any more that matters to a session. On a failed replica, operations
+    /// that were given up do not matter: no session uses it before it is attached again, and that waits for all
+    /// of them (R14).
+    pub(crate) fn is_quiet(&self) -> bool {
+        if self.is_abandoned() {
+            self.ops.all_given_up()
+        } else {
+            self.ops.awaited() == 0
+        }
     }
 
-    fn doubtful_at(&self) -> Option<Instant> {
-        let timeout = self.config.disk_timeout?;
-        let patience = timeout / Self::DISK_DOUBT_PARTS;
+    fn doubtful_at(&self, config: &EngineConfig) -> Option<Instant> {
+        let timeout = config.disk_timeout?;
+        let patience = timeout / Engine::DISK_DOUBT_PARTS;
         let stall = &self.stall;
         let of_data = stall.earliest_of(|device| {
             let zeroes = device.zeroes.stuck_at(timeout);
@@ -282,25 +323,43 @@ impl Engine {
             earliest(device.data.silent_at(patience), slow)
         });
         let at = earliest(of_data, stall.meta.silent_at(patience));
-        at.filter(|_| self.local == LocalDisk::Attached)
+        at.filter(|_| self.is_attached())
+    }
+
+    /// Whether the disk has been silent for so long that its operations may soon be late. The peer must not be
+    /// removed now, since it may have to serve.
+    pub(crate) fn is_doubtful(&self, now: Instant, config: &EngineConfig) -> bool {
+        self.doubtful_at(config).is_some_and(|at| at <= now)
+    }
+
+    /// Whether an operation is late.
+    pub(crate) fn is_late(&self) -> bool {
+        self.stall.late_since.is_some() || self.stall.silent
+    }
+
+    /// Until this time, no operation that is under way or begins from now on can be late or make the disk
+    /// doubtful, in any order of their ends.
+    pub(crate) fn prompt_until(&self, config: &EngineConfig) -> Option<Instant> {
+        let patience = config.disk_timeout? / Engine::DISK_DOUBT_PARTS;
+        Some(self.stall.oldest_op_began()?.plus(patience))
     }
 
     /// Whether an operation is late and was not given up. On a Primary this means that no other replica can serve
     /// instead.
-    pub(crate) fn disk_is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.stall.silent
     }
 
     /// When the oldest operation will be late, if anything may wait for it.
-    fn late_at(&self) -> Option<Instant> {
-        let short = self.config.disk_timeout?;
-        let long = short * Self::SLOW_DISK_TIMEOUTS;
+    pub(super) fn late_at(&self, config: &EngineConfig) -> Option<Instant> {
+        let short = config.disk_timeout?;
+        let long = short * Engine::SLOW_DISK_TIMEOUTS;
         let of_data = self.stall.earliest_of(|device| {
             let data = &device.data;
             // A write may wait behind a long trim of the same file: it gets more time while the trim makes
             // progress, up to a limit.
             let trimmed = device.zeroes.last_own_end;
-            let bound = long * Self::TRIM_TIMEOUTS;
+            let bound = long * Engine::TRIM_TIMEOUTS;
             let slow = data
                 .oldest_overtaken()
                 .map(|began| began.max(trimmed).plus(long).min(began.plus(bound)));
@@ -311,188 +370,32 @@ impl Engine {
             earliest(hung, earliest(flushes, zeroes))
         });
         let meta = &self.stall.meta;
-        match self.local {
-            LocalDisk::Attached => earliest(of_data, meta.silent_at(long)),
-            LocalDisk::Failed | LocalDisk::LettingGo if self.waits_for_map() => {
+        match self.state {
+            AttachState::Attached => earliest(of_data, meta.silent_at(long)),
+            AttachState::Failed | AttachState::LettingGo if self.waits_for_map() => {
                 earliest(of_data, meta.silent_at(short))
             }
-            LocalDisk::Failed | LocalDisk::LettingGo => of_data,
-            LocalDisk::Diskless | LocalDisk::Attaching | LocalDisk::Detaching => None,
+            AttachState::Failed | AttachState::LettingGo => of_data,
+            AttachState::Diskless | AttachState::Attaching | AttachState::Detaching => None,
         }
     }
 
-    pub(crate) fn stall_deadline(&self) -> Option<Instant> {
-        let doubtful = self.doubtful_at().filter(|at| *at > self.now);
-        earliest(doubtful, self.late_deadline())
-    }
-
-    fn late_deadline(&self) -> Option<Instant> {
+    fn late_deadline(&self, now: Instant, config: &EngineConfig) -> Option<Instant> {
         match self.stall.late_since {
-            None => self.late_at(),
+            None => self.late_at(config),
             // After that only other inputs can change anything, and each of them leads to a check.
-            Some(since) => Some(since.plus(Self::LATE_GRACE)).filter(|at| *at > self.now),
+            Some(since) => Some(since.plus(Engine::LATE_GRACE)).filter(|at| *at > now),
         }
     }
 
-    /// Acts on late operations, after a short grace time. After a process was stopped, everything seems late
-    /// while the answers are still unread: they are handled first.
-    pub(crate) fn tick_disk(&mut self, out: &mut Outbox) {
-        self.try_peer_disk(out);
-        let late = self.late_at().is_some_and(|at| at <= self.now);
-        let since = late.then(|| self.stall.late_since.unwrap_or(self.now));
-        self.stall.late_since = since;
-        if since.is_some_and(|since| self.now >= since.plus(Self::LATE_GRACE)) {
-            self.act_on_late_ops(out);
-        }
-        let silent = self
-            .stall
-            .late_since
-            .is_some_and(|since| self.now >= since.plus(Self::LATE_GRACE));
-        if silent != self.stall.silent {
-            self.stall.silent = silent;
-            out.push(Action::Event(Event::Changed));
-        }
+    pub(crate) fn stall_deadline(&self, now: Instant, config: &EngineConfig) -> Option<Instant> {
+        let doubtful = self.doubtful_at(config).filter(|at| *at > now);
+        earliest(doubtful, self.late_deadline(now, config))
     }
 
-    fn act_on_late_ops(&mut self, out: &mut Outbox) {
-        if self.local != LocalDisk::Attached {
-            // The replica has failed or is being closed. Guests of the only replica still wait for it.
-            crate::rare!("a failed disk still hangs");
-            if !self.authority.is_primary_alone_in_sync() {
-                self.give_up_disk_ops(out);
-            }
-        } else if self.authority.is_active() {
-            // No guest needs a disk that the view leaves out.
-            if !self.authority.own_in_sync() || self.can_go_on_without_disk() {
-                crate::rare!("a Primary leaves its hanging disk (R18)");
-                self.fail_local_disk(DiskError::Timeout, out);
-                self.give_up_disk_ops(out);
-            }
-        } else if self.holds_up_primary() {
-            crate::rare!("a Secondary says that its disk hangs");
-            let error = DiskError::Timeout.into();
-            let write = WriteId(0);
-            self.send(Message::NegAck { write, error }, out);
-            self.end_session(CloseReason::DiskChanged, out);
-        }
-    }
-
-    /// Whether the peer's replica is as good as this one, and the peer can serve from it now.
-    fn can_go_on_without_disk(&self) -> bool {
-        let is_stranger = self.session.as_ref().is_some_and(|it| it.stranger);
-        let whole = !is_stranger
-            && self
-                .peer_claim()
-                .is_some_and(|claim| !claim.blank && !claim.inconsistent && !claim.lost_volatile);
-        // The same cause may have stopped the peer's disk, and whichever node gives up its own disk first would
-        // then lose. So the peer's disk must first have shown that it works.
-        let works = self.owed_acks == 0 && !self.owes_barrier() && self.peer_disk_answers();
-        // Acknowledged writes that only this disk has cannot be served from anywhere else (R18).
-        let good = self.peer_is_equal() || (whole && !self.ahead_lost);
-        self.authority.peer_in_sync() && self.peer_is_recorded() && good && works
-    }
-
-    /// Whether the peer's disk has completed something since this disk fell silent. A peer that is greeting has
-    /// nothing to answer yet, and is trusted.
-    fn peer_disk_answers(&self) -> bool {
-        let since = self.oldest_op_began();
-        let greeting = !self.replicating();
-        let seen = self.session.as_ref().map(|session| session.disk_seen);
-        greeting || seen.zip(since).is_some_and(|(seen, since)| seen > since)
-    }
-
-    /// Makes the peer show whether its disk works, before this disk is late: a peer that owes nothing proves nothing.
-    fn try_peer_disk(&mut self, out: &mut Outbox) {
-        let is_needed = self.authority.is_active()
-            && self.disk_is_doubtful()
-            && self.peer_is_equal()
-            && !self.peer_disk_answers();
-        if is_needed && self.round.is_none() {
-            self.want_round(out);
-            crate::rare!("the peer's disk is asked for a sign of life");
-        } else if is_needed && !self.owes_disk() {
-            self.ask_for_signs_of_life(out);
-        }
-    }
-
-    /// Asks the peer to read the first block of each volume. It has answered the barrier of the present round, but
-    /// before this disk fell silent, and the next barrier would say that this disk has flushed, too (promise 4).
-    fn ask_for_signs_of_life(&mut self, out: &mut Outbox) {
-        let session = self.session.as_ref().map(|session| session.id);
-        let (Some(session), Some(since)) = (session, self.oldest_op_began()) else {
-            return;
-        };
-        let is_asked = |signs: SignsOfLife| signs.session == session && signs.asked >= since;
-        if self.stall.signs.is_some_and(is_asked) {
-            return;
-        }
-        crate::rare!("the peer is asked to read for a sign of life");
-        let row = self.config.row.up_to(self.volume_blocks());
-        let id = self.stall.signs.map_or(0, |it| it.id.wrapping_add(1));
-        self.stall.signs = Some(SignsOfLife {
-            session,
-            asked: self.now,
-            id,
-            missing: row.count(),
-        });
-        for (_, start) in row.starts() {
-            let read = WriteId(id.into());
-            let range = BlockRange::new(*start, BlockCount(1));
-            self.send(Message::ReadRequest { read, range }, out);
-        }
-    }
-
-    /// Takes the answer to a read, if that only asked for a sign of life.
-    pub(crate) fn takes_sign_of_life(&mut self, read: WriteId, is_ok: bool) -> bool {
-        let Ok(id) = u32::try_from(read.0) else {
-            return false;
-        };
-        let signs = self.stall.signs.as_mut().filter(|_| is_ok);
-        if signs.is_some_and(|signs| signs.take(id)) {
-            self.note_peer_disk();
-        }
-        true
-    }
-
-    /// Whether a Primary may be waiting for this Secondary's disk although it could go on without it.
-    fn holds_up_primary(&self) -> bool {
-        let only = InSync::only(self.config.node);
-        let needed = self
-            .authority
-            .view()
-            .is_some_and(|view| view.in_sync == only);
-        let phase = self.session.as_ref().map(|session| &session.phase);
-        // During a resync, too: guests wait once too many of their writes wait for this disk.
-        let waited_for = matches!(phase, Some(Phase::MirrorTarget | Phase::SyncTarget(_)));
-        !needed && waited_for
-    }
-
-    /// Gives up all disk operations under way. Everything that waits for them gets a timeout error; when they
-    /// really end, they are only counted.
-    fn give_up_disk_ops(&mut self, out: &mut Outbox) {
-        for device in &mut self.stall.devices {
-            device.data.begun.clear();
-            device.zeroes.begun.clear();
-            device.flushes.begun.clear();
-        }
-        self.stall.meta.begun.clear();
-        self.stall.late_since = None;
-        let mut waiting = Vec::new();
-        for key in self.ops.keys() {
-            match self.ops.get_mut(key) {
-                Some(Op::Disk { what, .. }) if *what != DiskOp::Late && !what.only_compares() => {
-                    waiting.push(core::mem::replace(what, DiskOp::Late));
-                }
-                Some(Op::Meta { then, .. }) if then.may_be_given_up() => {
-                    *then = MetaThen::Nothing;
-                }
-                Some(_) | None => {}
-            }
-        }
-        self.stall.given_up += waiting.len();
-        for what in waiting {
-            self.route_disk_result(what, Err(DiskError::Timeout), out);
-        }
+    /// The row has `count` volumes now.
+    pub(crate) fn watch_devices(&mut self, count: usize) {
+        self.stall.watch_devices(count);
     }
 }
 

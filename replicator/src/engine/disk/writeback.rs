@@ -11,10 +11,11 @@
 
 use std::collections::BTreeSet;
 
-use super::attach::MetaThen;
-use crate::engine::replication::session::Phase;
-use crate::engine::{Engine, LocalDisk, Outbox};
+use super::LocalDisk;
+use super::ops::MetaThen;
+use crate::engine::{Engine, Outbox};
 use crate::meta::{Bitmap, BitmapPageNr};
+use crate::types::Instant;
 
 /// Runs of neighbouring pages in a slice. Each is a write of its own, and on a rotating disk a seek.
 const SLICE_RUNS_MAX: usize = 32;
@@ -61,24 +62,40 @@ pub(super) fn surplus(bitmap: &Bitmap) -> Option<Vec<BitmapPageNr>> {
     dirty.next().map(|_| pages)
 }
 
-impl Engine {
+impl LocalDisk {
+    pub(super) fn write_bitmap_pages(
+        &mut self,
+        now: Instant,
+        pages: Vec<BitmapPageNr>,
+        out: &mut Outbox,
+    ) {
+        let Some(replica) = self.replica.as_mut().filter(|_| !pages.is_empty()) else {
+            return;
+        };
+        replica.writeback.requests += 1;
+        self.counters.bitmap_writes += pages.len() as u64;
+        let pages = pages.into_iter().map(|it| replica.bitmap.write_page(it));
+        let pages = pages.collect();
+        self.meta_write(now, pages, MetaThen::BitmapPages, out);
+    }
+
     /// Writes all dirty pages at once. There must be no [`surplus`].
-    pub(super) fn persist_bitmap(&mut self, out: &mut Outbox) {
+    pub(super) fn persist_bitmap(&mut self, now: Instant, out: &mut Outbox) {
         if let Some(replica) = &self.replica {
-            self.write_bitmap_pages(replica.bitmap.dirty_pages().collect(), out);
+            self.write_bitmap_pages(now, replica.bitmap.dirty_pages().collect(), out);
         }
     }
 
     /// Writes the [`surplus`]. Returns whether there was one.
-    pub(super) fn write_surplus_pages(&mut self, out: &mut Outbox) -> bool {
+    pub(super) fn write_surplus_pages(&mut self, now: Instant, out: &mut Outbox) -> bool {
         let pages = self.replica.as_ref().and_then(|it| surplus(&it.bitmap));
         let Some(pages) = pages else { return false };
-        self.write_bitmap_pages(pages, out);
+        self.write_bitmap_pages(now, pages, out);
         true
     }
 
     /// Begins to write the dirty pages, unless that is under way.
-    pub(crate) fn begin_writeback(&mut self, out: &mut Outbox) {
+    pub(crate) fn begin_writeback(&mut self, now: Instant, out: &mut Outbox) {
         let Some(replica) = self.replica.as_mut() else {
             return;
         };
@@ -91,32 +108,12 @@ impl Engine {
             return;
         }
         let slice = replica.writeback.take_slice(&replica.bitmap);
-        self.write_bitmap_pages(slice, out);
-    }
-
-    /// Writes the next slice when the last one is durable. Only within a session: a greeting, a takeover and a detach
-    /// wait until no operation is under way.
-    pub(crate) fn pump_writeback(&mut self, out: &mut Outbox) {
-        let phase = self.session.as_ref().map(|session| &session.phase);
-        let is_greeted = phase.is_some_and(|phase| !matches!(phase, Phase::Greeting));
-        let may_write = is_greeted && self.local == LocalDisk::Attached;
-        let replica = self.replica.as_mut();
-        let Some(replica) = replica.filter(|it| may_write && it.writeback.requests == 0) else {
-            return;
-        };
-        let has_all_marks = replica.bitmap.grown_pages().next().is_none();
-        if replica.writeback.next.is_some() {
-            let slice = replica.writeback.take_slice(&replica.bitmap);
-            self.write_bitmap_pages(slice, out);
-        }
-        if has_all_marks {
-            self.name_base(out);
-        }
+        self.write_bitmap_pages(now, slice, out);
     }
 
     /// Whether the marks of the extents in the activity log are too many to be written with the transaction that empties
     /// it. If so, one slice of them is written.
-    pub(super) fn writes_logged_marks(&mut self, out: &mut Outbox) -> bool {
+    pub(super) fn writes_logged_marks(&mut self, now: Instant, out: &mut Outbox) -> bool {
         let Some(replica) = &self.replica else {
             return false;
         };
@@ -126,26 +123,30 @@ impl Engine {
         let are_many = grown.any(|page| slice.insert(page) && slice.len() == SLICE_RUNS_MAX);
         drop(grown);
         if are_many && replica.writeback.requests == 0 {
-            self.write_bitmap_pages(slice.into_iter().collect(), out);
+            self.write_bitmap_pages(now, slice.into_iter().collect(), out);
         }
         are_many
     }
 
-    pub(super) fn write_bitmap_pages(&mut self, pages: Vec<BitmapPageNr>, out: &mut Outbox) {
-        let Some(replica) = self.replica.as_mut().filter(|_| !pages.is_empty()) else {
-            return;
-        };
-        replica.writeback.requests += 1;
-        self.counters.bitmap_writes += pages.len() as u64;
-        let pages = pages.into_iter().map(|it| replica.bitmap.write_page(it));
-        let pages = pages.collect();
-        self.meta_write(pages, MetaThen::BitmapPages, out);
-    }
-
-    /// A request of [`Self::write_bitmap_pages`] is durable.
+    /// A request of [`Engine::write_bitmap_pages`] is durable.
     pub(super) fn on_bitmap_pages_written(&mut self) {
         if let Some(replica) = &mut self.replica {
             replica.writeback.requests -= 1;
         }
+    }
+
+    /// Writes the next slice, if the last one is durable. Returns whether the disk already has every mark.
+    pub(super) fn write_next_slice(&mut self, now: Instant, out: &mut Outbox) -> bool {
+        let may_write = self.is_attached();
+        let replica = self.replica.as_mut();
+        let Some(replica) = replica.filter(|it| may_write && it.writeback.requests == 0) else {
+            return false;
+        };
+        let has_all_marks = replica.bitmap.grown_pages().next().is_none();
+        if replica.writeback.next.is_some() {
+            let slice = replica.writeback.take_slice(&replica.bitmap);
+            self.write_bitmap_pages(now, slice, out);
+        }
+        has_all_marks
     }
 }

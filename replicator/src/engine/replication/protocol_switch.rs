@@ -15,7 +15,7 @@
 
 use super::handshake::Rule;
 use super::session::{Phase, Session};
-use crate::engine::disk::attach::MetaThen;
+use crate::engine::disk::ops::MetaThen;
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
 use crate::protocol::Message;
 use crate::types::{Instant, Places, ReplicationProtocol, SessionId};
@@ -74,7 +74,7 @@ impl Engine {
     pub(crate) fn protocol_in_force(&self) -> ReplicationProtocol {
         let session = self.session.as_ref();
         let met = session.filter(|it| !matches!(it.phase, Phase::Greeting | Phase::Idle));
-        let record = self.replica.as_ref().map(|it| it.superblock.current());
+        let record = self.disk.superblock();
         match met {
             // A Primary without a disk writes to the only disk there is.
             Some(session) if session.rule == Some(Rule::PrimaryDiskless) => ReplicationProtocol::C,
@@ -146,7 +146,7 @@ impl Engine {
     fn begin_switch(&mut self, out: &mut Outbox) {
         let Some(session) = &self.session else { return };
         let (wanted, agreed) = (self.wanted_protocol(session), session.agreed);
-        let ahead = self.says_ahead();
+        let ahead = self.disk.says_ahead();
         if wanted == ReplicationProtocol::A && !ahead {
             self.record_ahead(true, out);
         }
@@ -179,7 +179,7 @@ impl Engine {
         }
         let Some(session) = &self.session else { return };
         let (wanted, agreed) = (self.wanted_protocol(session), session.agreed);
-        if self.says_ahead() && wanted != ReplicationProtocol::A {
+        if self.disk.says_ahead() && wanted != ReplicationProtocol::A {
             self.record_ahead(false, out);
         }
         if wanted != agreed {
@@ -201,19 +201,15 @@ impl Engine {
     /// Clears the record that only this disk may have some writes, once the view does without the peer.
     fn forget_tail(&mut self, out: &mut Outbox) {
         let alone = !self.strict();
-        if alone && self.config.protocol != ReplicationProtocol::A && self.says_ahead() {
+        if alone && self.config.protocol != ReplicationProtocol::A && self.disk.says_ahead() {
             self.record_ahead(false, out);
         }
     }
 
-    pub(crate) fn says_ahead(&self) -> bool {
-        let replica = self.replica.as_ref();
-        replica.is_some_and(|it| it.superblock.current().may_be_ahead)
-    }
-
     fn record_ahead(&mut self, ahead: bool, out: &mut Outbox) {
         let change = self.ahead_record.change(false);
-        self.record(
+        self.disk.record(
+            self.now,
             |superblock| superblock.may_be_ahead = ahead,
             if ahead {
                 MetaThen::AheadRecorded(change)
@@ -257,8 +253,9 @@ impl Engine {
         let id = session.id;
         let (boot_id, behind) = (self.volatile_scope_id(), self.takes_under_a());
         // Writes that an earlier boot lost are still missing after this record.
-        let whole = self.replica.as_ref().is_some_and(|it| !it.lost_volatile);
-        self.record(
+        let whole = self.disk.kept_volatile();
+        self.disk.record(
+            self.now,
             |superblock| {
                 if whole {
                     superblock.boot_id = boot_id;

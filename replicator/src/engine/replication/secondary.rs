@@ -12,11 +12,12 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::session::Phase;
+use crate::engine::disk::integrity::MAP_ZEROES_MAX;
 use crate::engine::disk::ops::DiskOp;
 use crate::engine::request::alignment::PART_LEN_MAX;
 use crate::engine::request::overlap::{Access, LockOwner, Ticket};
 use crate::engine::request::write::disk_command;
-use crate::engine::{CloseReason, DiskCommand, Engine, LocalDisk, Memory, Outbox};
+use crate::engine::{CloseReason, DiskCommand, Engine, Memory, Outbox};
 use crate::protocol::{DataKind, Message, WriteId, WriteTerms};
 use crate::types::slab::Key;
 use crate::types::{
@@ -137,11 +138,9 @@ impl Engine {
     ) {
         let fits = match &kind {
             DataKind::Write(payload) => payload.len() as u64 == range.len().0,
-            DataKind::Zeroes { .. } => {
-                range.count() <= Self::MAP_ZEROES_MAX || !self.checks_integrity()
-            }
+            DataKind::Zeroes { .. } => range.count() <= MAP_ZEROES_MAX || !self.checks_integrity(),
         };
-        let inside = !range.is_empty() && range.end().0 <= self.replica_blocks().0;
+        let inside = !range.is_empty() && range.end().0 <= self.disk.replica_blocks().0;
         if !fits || !inside || self.peer_work.len() >= Self::PEER_WORK_MAX {
             self.end_session(CloseReason::Protocol, out);
             return;
@@ -165,7 +164,7 @@ impl Engine {
     pub(super) fn on_read_request(&mut self, id: WriteId, range: BlockRange, out: &mut Outbox) {
         let fits = !range.is_empty()
             && range.len().0 <= PART_LEN_MAX
-            && range.end().0 <= self.replica_blocks().0;
+            && range.end().0 <= self.disk.replica_blocks().0;
         // A resync target serves nothing (promise 8).
         let whole = self
             .session
@@ -240,10 +239,10 @@ impl Engine {
         work.stage = Stage::Disk;
         let range = work.range;
         match &work.kind {
-            PeerKind::Read => self.disk(DiskOp::PeerRead(key), DiskCommand::Read(range), out),
+            PeerKind::Read => self.submit_io(DiskOp::PeerRead(key), DiskCommand::Read(range), out),
             PeerKind::Write { kind, .. } => {
                 let command = disk_command(range, kind.clone());
-                self.disk(DiskOp::PeerWrite(key), command, out);
+                self.submit_io(DiskOp::PeerWrite(key), command, out);
             }
         }
     }
@@ -276,7 +275,7 @@ impl Engine {
         let waits = work.is_some_and(|it| is_durable(&it.kind) && self.is_of_session(it));
         if result.is_ok() && waits {
             // The write is acknowledged after this flush.
-            self.disk(DiskOp::PeerWriteFlush(key), DiskCommand::Flush, out);
+            self.submit_io(DiskOp::PeerWriteFlush(key), DiskCommand::Flush, out);
             return;
         }
         self.end_peer_write(key, result.map_err(Failed::Write), out);
@@ -420,7 +419,7 @@ impl Engine {
         self.peer_epochs.epochs.push_back(PeerEpoch::default());
         // The source sends a barrier only after the previous round has ended on both sides. So marks that were
         // cleared before the flush of that round are settled.
-        self.end_settle(out);
+        self.disk.end_settle(self.now, out);
         self.pump_peer_flush(out);
     }
 
@@ -435,8 +434,8 @@ impl Engine {
             .is_some_and(|epoch| epoch.pending == 0 && epoch.barrier.is_some());
         if ready {
             self.peer_epochs.flushing = true;
-            self.begin_settle();
-            self.disk(DiskOp::PeerFlush, DiskCommand::Flush, out);
+            self.disk.begin_settle();
+            self.submit_io(DiskOp::PeerFlush, DiskCommand::Flush, out);
         }
     }
 
@@ -470,7 +469,7 @@ impl Engine {
     /// While the peer adds this replica to the view, writes of both kinds are under way. Then the writes under C
     /// that came before the others are carried out as well, since the replica would otherwise be no prefix.
     pub(super) fn drop_peer_work(&mut self, out: &mut Outbox) {
-        let attached = self.local == LocalDisk::Attached;
+        let attached = self.disk.is_attached();
         let is_write = |work: &PeerWork| matches!(work.kind, PeerKind::Write { .. });
         let works = self.peer_work.iter().map(|(_, work)| work);
         let last = works

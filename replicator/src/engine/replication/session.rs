@@ -7,9 +7,10 @@
 use super::handshake;
 use super::handshake::{Rule, Sync, SyncDecision};
 use super::protocol_switch::Switch;
+use crate::engine::disk::AttachState;
 use crate::engine::resync::source::{SourceSync, TargetSync};
 use crate::engine::resync::throttle::Advice;
-use crate::engine::{Action, CloseReason, Engine, Event, LocalDisk, Outbox};
+use crate::engine::{Action, CloseReason, Engine, Event, Outbox, VerifyEnd};
 use crate::protocol::{Hello, Message, Refusal, ReplicaClaim};
 use crate::types::time::earliest;
 use crate::types::{
@@ -193,8 +194,7 @@ impl Engine {
         }
         self.session = Some(Session::new(id, self.now));
         self.link_health.begin_session();
-        self.era += 1;
-        self.old_ops = self.ops_that_count();
+        self.disk.begin_era();
         out.push(Action::Event(Event::Changed));
         self.pump_greeting(out);
     }
@@ -232,8 +232,9 @@ impl Engine {
     /// Until when a Primary does not greet over a stalled link. It does not wait if it may need the peer's disk.
     fn greeting_delayed_until(&self) -> Option<Instant> {
         let until = self.link_health.retry_at(self.strict())?;
-        let serves_from_own =
-            self.authority.own_in_sync() && self.local_usable() && !self.disk_is_doubtful();
+        let serves_from_own = self.authority.own_in_sync()
+            && self.local_usable()
+            && !self.disk.is_doubtful(self.now, &self.config);
         (serves_from_own && self.now < until).then_some(until)
     }
 
@@ -243,14 +244,17 @@ impl Engine {
     /// its guests are held and submit nothing. Not for a disk that the session does not touch.
     fn is_drained(&self) -> bool {
         if self.authority.is_active() && !self.strict() {
-            self.old_ops == 0
+            !self.disk.ops().has_old()
         } else {
-            (self.disk_is_quiet() || self.leaves_own_aside()) && self.peer_work.is_empty()
+            (self.disk.is_quiet() || self.leaves_own_aside()) && self.peer_work.is_empty()
         }
     }
 
     fn role_and_disk_are_settled(&self) -> bool {
-        let changes = matches!(self.local, LocalDisk::Attaching | LocalDisk::Detaching);
+        let changes = matches!(
+            self.disk.state(),
+            AttachState::Attaching | AttachState::Detaching
+        );
         (!changes || self.leaves_own_aside()) && !self.authority.is_starting()
     }
 
@@ -259,7 +263,7 @@ impl Engine {
     /// they would refuse it for ever, and no operator could choose one of the two histories.
     pub(crate) fn known_view(&self) -> ViewNumber {
         let told = self.authority.view_number();
-        let recorded = self.replica.as_ref().map_or(ViewNumber::NONE, |replica| {
+        let recorded = self.disk.replica().map_or(ViewNumber::NONE, |replica| {
             replica.superblock.current().last_view
         });
         match self.follows_others() {
@@ -310,7 +314,7 @@ impl Engine {
     /// The protocol that counts for what this node has acknowledged. After a restart with another protocol, the
     /// peer may still lack writes that an earlier activation acknowledged under A.
     pub(super) fn acknowledged_under(&self) -> ReplicationProtocol {
-        let record = self.replica.as_ref().map(|it| it.superblock.current());
+        let record = self.disk.superblock();
         if self.authority.is_active() && record.is_some_and(|it| it.may_be_ahead) {
             ReplicationProtocol::A
         } else {
@@ -434,7 +438,7 @@ impl Engine {
             decision,
             SyncDecision::MirrorSource | SyncDecision::MirrorTarget
         );
-        if mirror && self.dirty_blocks() > 0 {
+        if mirror && self.disk.dirty_blocks() > 0 {
             // Blocks were marked after the hello was sent, so the decision does not hold.
             self.end_session(CloseReason::DiskChanged, out);
             return;
@@ -888,5 +892,55 @@ impl Engine {
             Phase::SyncTarget(target) => Some(target.sync),
             _ => None,
         }
+    }
+
+    /// Sends in the current session, if there is one.
+    pub(crate) fn send(&mut self, message: Message, out: &mut Outbox) {
+        if let Some(session) = &self.session {
+            out.push(Action::Send {
+                session: session.id,
+                message,
+            });
+        }
+    }
+
+    /// What the hello says about this replica. `None` if it cannot be used, or if this node serves from the peer's
+    /// replica because the view leaves its own out, unless everything is being copied to it.
+    pub(crate) fn claim(&self) -> Option<ReplicaClaim> {
+        // A Primary reports the size of the volume, any other node what it has room for: it may not know yet of the
+        // view that made the volume larger.
+        let size = match self.authority.is_active() {
+            true => self.volume_blocks(),
+            false => self.disk.replica_blocks(),
+        };
+        self.disk.claim(size).filter(|_| !self.leaves_own_aside())
+    }
+
+    /// What to record as the superblock's `boot_id`: the boot whose end loses writes that this replica acknowledges in
+    /// the present session without a flush. Under protocol C they are at least in the host's memory. Under A and B
+    /// they may be only in this process's: the id is 0 then, so that any start except after an orderly end finds them
+    /// lost (R16), whichever protocol is configured.
+    pub(crate) fn volatile_scope_id(&self) -> u128 {
+        let session = self.session.as_ref();
+        // A Primary without a disk sends its writes under protocol C.
+        let forwarded = session.is_some_and(|it| matches!(it.phase, Phase::ForwardTarget));
+        match session.map(|it| it.agreed) {
+            Some(ReplicationProtocol::A | ReplicationProtocol::B) if !forwarded => 0,
+            _ => self.config.boot_id,
+        }
+    }
+
+    /// Whether the Primary of the present session may acknowledge writes to guests before they arrive here.
+    pub(crate) fn takes_under_a(&self) -> bool {
+        let session = self.session.as_ref();
+        let forwarded = session.is_some_and(|it| matches!(it.phase, Phase::ForwardTarget));
+        !forwarded && session.is_some_and(|it| it.agreed == ReplicationProtocol::A)
+    }
+
+    /// The peer reported that its disk failed, so it acknowledges nothing any more.
+    pub(crate) fn on_peer_disk_failed(&mut self, out: &mut Outbox) {
+        out.push(Action::Event(Event::PeerDiskFailed));
+        self.end_verify(VerifyEnd::DiskFailed, out);
+        self.end_session(CloseReason::DiskChanged, out);
     }
 }

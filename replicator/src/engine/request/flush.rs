@@ -67,7 +67,7 @@ impl Engine {
         let request = self.begin_request(id, Asks::Flush, 1);
         if self.flushes_here_only() || (self.replicating() && self.needs_no_peer()) {
             // Every acknowledged write has completed on this disk.
-            self.disk(DiskOp::GuestFlush(request), DiskCommand::Flush, out);
+            self.submit_io(DiskOp::GuestFlush(request), DiskCommand::Flush, out);
             return;
         }
         self.next_round.guests.push(request);
@@ -122,7 +122,7 @@ impl Engine {
             // Allowed: a page of the bitmap may be written at any moment.
             && crate::buggify!("marks are written before they must be")
         {
-            self.begin_writeback(out);
+            self.disk.begin_writeback(self.now, out);
         }
         let (can_answer, can_close) = (self.round_can_answer(), self.round_can_close());
         let next = &mut self.next_round;
@@ -169,7 +169,7 @@ impl Engine {
         });
         if replicating {
             self.peer_round_began = self.now;
-            self.begin_settle();
+            self.disk.begin_settle();
             self.send(Message::Barrier { epoch }, out);
         }
         self.advance_round(out);
@@ -192,7 +192,7 @@ impl Engine {
         if round.local == Leg::Pending && !round.local_started && round.writes == 0 {
             round.local_started = true;
             let epoch = round.epoch;
-            self.disk(DiskOp::RoundFlush(epoch), DiskCommand::Flush, out);
+            self.submit_io(DiskOp::RoundFlush(epoch), DiskCommand::Flush, out);
         }
         self.settle_round(out);
     }
@@ -376,5 +376,63 @@ impl Engine {
         if (due || early) && self.round.is_none() && self.authority.is_active() {
             self.want_round(out);
         }
+    }
+
+    /// A round has ended: everything up to `epoch` is durable here and, if `with_peer`, on the peer.
+    fn retire(&mut self, epoch: WriteEpoch, with_peer: bool, out: &mut Outbox) {
+        while let Some(range) = self.unretired.pop_up_to(epoch) {
+            if !with_peer {
+                // A round without the peer begins before anything is sent to it, so this cannot happen. The
+                // blocks are marked all the same.
+                debug_assert!(false, "{range:?} is the last session's, and was not marked");
+                self.disk.mark_dirty(range);
+            }
+        }
+        self.disk.retire_extents(epoch);
+        if with_peer {
+            self.disk.end_settle(self.now, out);
+        }
+        let idle = self.now >= self.last_write.plus(Self::IDLE_ROUND_AFTER);
+        // Allowed: extents that are still needed stay, and the marks of the others are written first.
+        let early = self.local_usable() && crate::buggify!("extents leave a log that has room");
+        if (self.activity_log_is_long() && idle) || early {
+            self.disk.reset_activity_log(self.now, out);
+        }
+        self.pump_activity_log(out);
+    }
+
+    /// Whether the activity log must be emptied in the next idle moment. After a crash guests wait until every
+    /// extent in it is compared, which must not take longer than after a lost link.
+    fn activity_log_is_long(&self) -> bool {
+        self.disk.has_long_log() && self.local_usable()
+    }
+
+    /// Whether slots are short, so that a round must retire some. Returns `true` once for each shortage.
+    fn activity_log_is_short(&mut self) -> bool {
+        core::mem::take(&mut self.starved)
+    }
+
+    /// Empties a Secondary's activity log. What an earlier activation left there becomes marks, so that the next
+    /// start does not mark whole extents again.
+    pub(crate) fn tidy_secondary(&mut self, out: &mut Outbox) {
+        let quiet = !self.authority.is_active()
+            && self.disk.is_attached()
+            && self.writes.is_empty()
+            && self.round.is_none()
+            && self.disk.ops().meta_ops() == 0;
+        let unclean = self
+            .disk
+            .replica()
+            .is_some_and(|r| !r.activity_log.is_clean());
+        if !quiet || !unclean {
+            return;
+        }
+        // Every block of a failed or unretired write is marked. Once the marks are durable, the log is not needed.
+        self.disk.begin_writeback(self.now, out);
+        let epoch = self.epoch;
+        // Writes of a later activation are not durable yet, and must not count as retired together with these.
+        self.epoch = WriteEpoch(epoch.0 + 1);
+        self.disk.retire_extents(epoch);
+        self.disk.reset_activity_log(self.now, out);
     }
 }

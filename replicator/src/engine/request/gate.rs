@@ -2,7 +2,7 @@
 //! (R2), from the activation, the lease and the state of the session. No clock is read here.
 
 use crate::engine::replication::session::Session;
-use crate::engine::{Engine, HeldReason, LocalDisk};
+use crate::engine::{Engine, HeldReason};
 use crate::types::ReplicationProtocol;
 
 /// Why a request is not admitted now.
@@ -82,7 +82,7 @@ impl Engine {
     pub fn held_reason(&self) -> Option<HeldReason> {
         match self.may_admit() {
             Err(Closed::Held(reason)) => Some(reason),
-            Ok(()) | Err(_) if self.disk_is_silent() => Some(HeldReason::Disk),
+            Ok(()) | Err(_) if self.disk.is_silent() => Some(HeldReason::Disk),
             Ok(()) | Err(Closed::Busy) if self.is_suspended() => Some(HeldReason::User),
             Ok(()) | Err(Closed::NotPrimary | Closed::Busy) => None,
         }
@@ -91,8 +91,7 @@ impl Engine {
     /// Whether the local replica can serve reads and take writes. One attached after the Leave does not belong to
     /// this view, even if it holds everything (promise 3).
     pub(crate) fn local_usable(&self) -> bool {
-        self.local == LocalDisk::Attached
-            && (!self.authority.is_active() || self.authority.own_in_sync())
+        self.disk.is_attached() && (!self.authority.is_active() || self.authority.own_in_sync())
     }
 
     /// Whether the peer serves reads and takes writes for this Primary, which has no usable disk.

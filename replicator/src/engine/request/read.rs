@@ -93,7 +93,7 @@ impl Engine {
     /// Reads blocks for a guest: from the local disk, or from the peer when there is none.
     pub(super) fn read_blocks(&mut self, what: DiskOp, range: BlockRange, out: &mut Outbox) {
         if self.local_usable() {
-            self.disk(what, DiskCommand::Read(range), out);
+            self.submit_io(what, DiskCommand::Read(range), out);
         } else {
             self.read_from_peer(what, range, DiskError::Gone, out);
         }

@@ -318,7 +318,7 @@ impl Engine {
     }
 
     /// Submits the write to both replicas in one step. Its extents are in the activity log, or there is no local disk.
-    pub(crate) fn submit_write(&mut self, key: Key, logged: bool, out: &mut Outbox) {
+    fn submit_write(&mut self, key: Key, logged: bool, out: &mut Outbox) {
         let goes_here = self.local_usable() || self.resyncs_own();
         let replicating = self.replicating();
         let protocol = self.protocol_now();
@@ -364,12 +364,12 @@ impl Engine {
             };
             self.send(message, out);
         } else {
-            self.mark_dirty(range);
+            self.disk.mark_dirty(range);
             self.send_late_marks(range, out);
         }
         if goes_here {
             let command = disk_command(range, kind);
-            self.disk(DiskOp::Write(key), command, out);
+            self.submit_io(DiskOp::Write(key), command, out);
         } else {
             self.note_missed(range);
         }
@@ -391,7 +391,7 @@ impl Engine {
         let fua = self.writes.get(key).is_some_and(|write| write.fua);
         if result.is_ok() && fua && self.local_usable() {
             // The local leg ends with this flush.
-            self.disk(DiskOp::WriteFlush(key), DiskCommand::Flush, out);
+            self.submit_io(DiskOp::WriteFlush(key), DiskCommand::Flush, out);
             return;
         }
         self.end_local_leg(key, result);
@@ -450,7 +450,7 @@ impl Engine {
         );
         self.counters.io_errors += 1;
         if let Some(range) = self.writes.get(key).map(|write| write.range) {
-            self.mark_dirty(range);
+            self.disk.mark_dirty(range);
         }
         self.end_session(CloseReason::DiskChanged, out);
     }
@@ -568,7 +568,7 @@ impl Engine {
         let (ticket, range, repair) = (write.ticket, write.range, write.repair);
         let payload_len = write.content.payload_len();
         if submitted.logged {
-            self.release_extents(range, submitted.epoch);
+            self.disk.release_extents(range, submitted.epoch);
         }
         let len = range.len().0;
         match submitted.answered_early {
@@ -744,6 +744,57 @@ impl Engine {
                 );
             }
         }
+    }
+
+    // --- Writes that wait for the activity log -----------------------------------------------
+
+    /// Submits a write whose blocks are complete, as soon as its extents are in the activity log.
+    fn queue_for_activity_log(&mut self, key: Key, out: &mut Outbox) {
+        if !self.local_usable() && !self.leaving() {
+            self.submit_write(key, false, out);
+            return;
+        }
+        if self.queues.cold.is_empty() && self.try_hot(key) {
+            self.submit_write(key, true, out);
+            return;
+        }
+        self.queues.cold.push_back(key);
+        self.pump_activity_log(out);
+    }
+
+    fn try_hot(&mut self, key: Key) -> bool {
+        let write = self.writes.get(key);
+        write.is_none_or(|write| self.disk.acquire_extents(write.range))
+    }
+
+    /// Submits waiting writes in order of arrival: none can overtake a large one for ever (interleavings F19).
+    pub(crate) fn pump_activity_log(&mut self, out: &mut Outbox) {
+        // The activity log cannot list the write, and the peer keeps marks for this replica only once the Leave is
+        // prepared. If it were sent now, the write could be there and not here, without any record (promise 4).
+        if self.leaving() {
+            return;
+        }
+        while let Some(key) = self.queues.cold.front().copied() {
+            let logged = self.writes.get(key).is_some() && self.local_usable();
+            if logged && !self.try_hot(key) {
+                break;
+            }
+            self.queues.cold.pop_front();
+            self.submit_write(key, logged, out);
+        }
+        if self.queues.cold.is_empty() {
+            return;
+        }
+        // Not collected: every input comes here, and while a transaction is being written nobody looks at them.
+        let cold = self.queues.cold.iter();
+        let waiting = cold.filter_map(|key| Some(self.writes.get(*key)?.range));
+        self.starved |= self.disk.log_extents(self.now, waiting, out);
+    }
+
+    pub(crate) fn on_activity_log_written(&mut self, out: &mut Outbox) {
+        self.disk.end_log_transaction();
+        self.pump_activity_log(out);
+        self.pump_quiesce(out);
     }
 }
 

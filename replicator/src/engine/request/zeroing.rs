@@ -167,10 +167,6 @@ impl Zeroing {
 }
 
 impl Engine {
-    /// Blocks of zeroes under way: 32 MiB. A disk may have to write them out, and a FLUSH and a takeover wait for that
-    /// (R13). This is half of `AHEAD_BYTES_MAX`: a peer whose disk is slow with them holds up no other writes.
-    pub const ZERO_BLOCKS_MAX: u64 = 1 << 13;
-
     pub(super) fn begin_zeroes(
         &mut self,
         id: RequestId,

@@ -22,12 +22,11 @@
 //! On disk the pages of the larger bitmap are written first, then the superblock with the new size. Both superblock
 //! copies and the activity log stay where they are.
 
-use crate::engine::disk::attach::MetaThen;
-use crate::engine::disk::device_identity::remembered;
-use crate::engine::disk::ops::DiskOp;
+use crate::engine::disk::growth::{Growth, GrowthStep};
+use crate::engine::disk::ops::{DiskOp, MetaThen};
 use crate::engine::replication::session::Phase;
 use crate::engine::request::alignment;
-use crate::engine::{Action, CloseReason, DiskCommand, Engine, Event, LocalDisk, Outbox};
+use crate::engine::{Action, CloseReason, DiskCommand, Engine, Event, Outbox};
 use crate::meta::{BitmapPageNr, Layout, MetaOptions};
 use crate::protocol::{Message, WriteId};
 use crate::types::{
@@ -150,16 +149,13 @@ struct Order {
 }
 
 impl Engine {
-    /// Blocks zeroed in one piece; one piece is under way at a time. Long enough for sequential disks, short enough
-    /// that guests do not wait long behind it.
-    pub const GROW_PIECE_BLOCKS: u64 = 4096;
     /// Progress is reported each time this many pieces are zeroed.
     const GROW_TOLD_EVERY: u64 = 64;
 
     // --- Room ------------------------------------------------------------------------------
 
     pub(crate) fn note_room(&mut self, device: ByteLen, meta: ByteLen, out: &mut Outbox) {
-        if !self.is_attached() {
+        if !self.disk.is_attached() {
             return;
         }
         let blocks = BlockCount::whole_blocks_in(device);
@@ -176,18 +172,18 @@ impl Engine {
             }
         };
         let is_gone = is_empty && is_spare;
-        let Some(replica) = &mut self.replica else {
+        let Some(options) = self.disk.superblock().map(|it| it.options) else {
             return;
         };
         if !is_gone {
-            replica.device = blocks;
+            self.disk.note_device_size(blocks);
         }
         self.grow.measured += 1;
         self.grow.room = Some(Room {
             number: self.grow.measured,
             device,
             meta,
-            options: replica.superblock.current().options,
+            options,
         });
         out.push(Action::Event(Event::Changed));
         if is_gone {
@@ -206,10 +202,6 @@ impl Engine {
 
     fn has_room(&self, to: BlockIndex) -> bool {
         self.grow.room.is_some_and(|room| to.0 <= room.blocks().0)
-    }
-
-    fn is_attached(&self) -> bool {
-        self.local == LocalDisk::Attached
     }
 
     // --- The Primary's order -----------------------------------------------------------------
@@ -384,7 +376,7 @@ impl Engine {
             return self.end_session(CloseReason::Protocol, out);
         }
         let same_volumes = joins == self.joining(range);
-        if !self.is_attached() || !self.has_room(range.end()) || !same_volumes {
+        if !self.disk.is_attached() || !self.has_room(range.end()) || !same_volumes {
             crate::rare!("a peer cannot grow");
             let result = Err(DiskError::NoSpace.into());
             return self.send(Message::Grown { id, range, result }, out);
@@ -437,20 +429,20 @@ impl Engine {
         let Some((Stage::Zeroing(at), range)) = self.stage_of(run) else {
             return;
         };
-        if self.grow.zeroing || !self.is_attached() {
+        if self.grow.zeroing || !self.disk.is_attached() {
             return;
         }
         let rest = BlockRange::between(at, range.end());
         let Some(piece) = alignment::pieces(rest, Self::GROW_PIECE_BLOCKS).next() else {
             self.set_stage(Stage::Flushing);
-            return self.disk(DiskOp::GrowFlush(run), DiskCommand::Flush, out);
+            return self.submit_io(DiskOp::GrowFlush(run), DiskCommand::Flush, out);
         };
         self.grow.zeroing = true;
         let command = DiskCommand::Zeroes {
             range: piece,
             may_unmap: true,
         };
-        self.disk(DiskOp::GrowZeroes(run), command, out);
+        self.submit_io(DiskOp::GrowZeroes(run), command, out);
     }
 
     pub(crate) fn on_grow_zeroes(
@@ -495,7 +487,9 @@ impl Engine {
         let Some((Stage::Flushing, _)) = self.stage_of(run) else {
             return;
         };
-        let Some(replica) = &self.replica else { return };
+        let Some(replica) = self.disk.replica() else {
+            return;
+        };
         let first = replica.bitmap.first_growth_page();
         self.set_stage(Stage::Pages(first));
         self.write_growth(run, out);
@@ -509,66 +503,30 @@ impl Engine {
         // This node may not have heard of the Primary's view yet.
         let view = self.peer_hello().map_or(ViewNumber::NONE, |peer| peer.view);
         let view = view.max(self.known_view());
-        let Some(replica) = &mut self.replica else {
-            return;
+        let growth = Growth {
+            run,
+            size: BlockCount(range.end().0),
+            view,
         };
-        let size = BlockCount(range.end().0);
-        let row = self.config.row.up_to(size);
-        let name = row.identity(self.config.resource);
-        let devices = remembered(&[], &replica.devices, row.count());
-        let joined = row.is_several().then_some(row);
-        // The replica may have been larger than the volume from the beginning.
-        let reaches = replica.bitmap.size() >= size;
-        let current = replica.superblock.current();
-        let is_recorded =
-            current.resource == name && current.row == joined && current.last_view == view;
-        // An earlier join may have been given up and the disks recreated since, or its record may still be on its
-        // way.
-        let is_settled = self.meta_ops == 0;
-        if reaches && is_recorded && current.devices == devices && is_settled {
-            return self.end_run(Ok(()), out);
+        match self
+            .disk
+            .write_growth(self.now, &self.config, growth, next, out)
+        {
+            Some(GrowthStep::Pages(end)) => self.set_stage(Stage::Pages(end)),
+            Some(GrowthStep::Recording) => self.set_stage(Stage::Recording),
+            Some(GrowthStep::Ended(result)) => self.end_run(result, out),
+            None => {}
         }
-        let Some(layout) = Layout::for_volume(size, current.options) else {
-            return self.end_run(Err(DiskError::NoSpace), out);
-        };
-        let most = u32::try_from(Self::META_PAGES_MAX).expect("a few hundred");
-        let end = layout.bitmap_pages().min(next.0.saturating_add(most));
-        let next = if reaches { end } else { next.0 };
-        let pages: Vec<_> = (next..end)
-            .map(|page| {
-                let bitmap = &mut replica.bitmap;
-                bitmap.write_growth_page(&layout, BitmapPageNr(page))
-            })
-            .collect();
-        if pages.is_empty() {
-            self.set_stage(Stage::Recording);
-            let change = |superblock: &mut crate::meta::Superblock| {
-                superblock.size = superblock.size.max(size);
-                superblock.resource = name;
-                superblock.row = joined;
-                superblock.devices = devices;
-                superblock.last_view = view;
-            };
-            return self.record(change, MetaThen::Grown(run), out);
-        }
-        self.counters.bitmap_writes += pages.len() as u64;
-        self.set_stage(Stage::Pages(BitmapPageNr(end)));
-        self.meta_write(pages, MetaThen::GrowPages(run), out);
     }
 
     /// One superblock copy records the new size: the size counts here from now on, even if nothing waits for the
     /// growth any more.
     pub(crate) fn on_growth_recorded(&mut self, run: u64, out: &mut Outbox) {
-        if let Some(replica) = &mut self.replica
-            && let Some(layout) = replica.superblock.current().layout()
-        {
-            replica.bitmap.grow(layout);
-            replica.activity_log.grow(layout);
-            self.grow_integrity(layout);
-        }
+        self.disk.adopt_recorded_size();
         // Both copies must have the new size before a view counts on it. If one could not be read later, and no other
         // node had reported the size yet, the old size would be written over the newer copy.
-        self.record(|_| (), MetaThen::GrownTwice(run), out);
+        self.disk
+            .record(self.now, |_| (), MetaThen::GrownTwice(run), out);
     }
 
     /// The second copy of the superblock records the new size, too.

@@ -7,10 +7,10 @@
 //! Invariant: the configuration and the replica agree about every volume of the view, or the replica is neither
 //! attached nor serves. Two sides that mean different volumes have no session.
 
-use crate::engine::{AttachError, Engine, Outbox};
+use crate::engine::{Engine, EngineConfig, Outbox};
 use crate::meta::Superblock;
 use crate::protocol::Hello;
-use crate::types::{BlockCount, BlockRange, DiskState, ResourceId, View, ViewNumber, VolumeRow};
+use crate::types::{BlockCount, BlockRange, DiskState, ResourceId, ViewNumber, VolumeRow};
 
 /// The volumes that the metadata were last written for; `None`: the metadata belong to another resource.
 pub(crate) fn recorded_row(
@@ -38,29 +38,6 @@ fn is_new(own: &Hello) -> bool {
 }
 
 impl Engine {
-    /// The volumes recorded in a replica, if they match the configured ones as far as a view of `blocks` reaches.
-    pub(crate) fn row_of_replica(
-        &self,
-        superblock: &Superblock,
-        blocks: BlockCount,
-    ) -> Option<VolumeRow> {
-        let row = &self.config.row;
-        recorded_row(superblock, self.config.resource, row)
-            .filter(|recorded| recorded.up_to(blocks) == row.up_to(blocks))
-    }
-
-    /// Why the attached replica cannot belong to `view`: its volumes do not start where the configuration says,
-    /// or its device has become too short. The attach may have missed this, if the voter store was out of date.
-    pub(crate) fn unfit_for(&self, view: &View) -> Option<AttachError> {
-        let blocks = BlockCount(view.size_blocks);
-        let replica = self.replica.as_ref()?;
-        let superblock = replica.superblock.current();
-        if self.row_of_replica(superblock, blocks).is_none() {
-            return Some(AttachError::Foreign);
-        }
-        (!has_all(superblock, replica.device, blocks)).then_some(AttachError::DeviceTooSmall)
-    }
-
     /// Whether the engine may be configured with these volumes from now on. Volumes may be added behind the end
     /// of the view, and waiting ones removed, but not while the next view may be about to include them. Nor
     /// during an attach: that was asked for with what the voter store knew of the present row.
@@ -77,9 +54,10 @@ impl Engine {
     /// Takes over this row of volumes, if it still fits the view.
     pub(crate) fn set_row(&mut self, row: VolumeRow, out: &mut Outbox) {
         if self.row_fits(&row) {
-            self.stall.watch_devices(row.count());
+            self.disk.watch_devices(row.count());
             self.config.row = row;
-            self.forget_devices(out);
+            self.disk
+                .forget_devices(self.now, &self.config, self.authority.view_number(), out);
         }
     }
 
@@ -88,7 +66,7 @@ impl Engine {
     /// may name further volumes, which never joined.
     pub(crate) fn resource_id_for_peer(&self) -> ResourceId {
         let (row, resource) = (&self.config.row, self.config.resource);
-        match (self.authority.view(), &self.replica) {
+        match (self.authority.view(), self.disk.replica()) {
             (Some(view), _) if view.size_blocks > 0 => {
                 row.up_to(BlockCount(view.size_blocks)).identity(resource)
             }
@@ -139,4 +117,15 @@ impl Engine {
             false => after.check(self.config.resource),
         }
     }
+}
+
+/// The volumes recorded in a replica, if they match the configured ones as far as a view of `blocks` reaches.
+pub(crate) fn row_of_replica(
+    config: &EngineConfig,
+    superblock: &Superblock,
+    blocks: BlockCount,
+) -> Option<VolumeRow> {
+    let row = &config.row;
+    recorded_row(superblock, config.resource, row)
+        .filter(|recorded| recorded.up_to(blocks) == row.up_to(blocks))
 }

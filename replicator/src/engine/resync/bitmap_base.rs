@@ -8,7 +8,7 @@
 //! Invariant: the superblock names a base only when every block that differs from it is marked on one of the two disks,
 //! or is in an activity log.
 
-use crate::engine::disk::attach::MetaThen;
+use crate::engine::disk::ops::MetaThen;
 use crate::engine::{Engine, Outbox};
 
 impl Engine {
@@ -16,9 +16,10 @@ impl Engine {
     pub(super) fn record_base(&mut self, full: bool, out: &mut Outbox) {
         let peer = self.session.as_ref().and_then(|it| it.peer_replica());
         if !full {
-            self.begin_writeback(out);
+            self.disk.begin_writeback(self.now, out);
         }
-        self.record(
+        self.disk.record(
+            self.now,
             |superblock| {
                 superblock.bitmap_base = peer.filter(|_| !full);
                 superblock.zero_proven = false;
@@ -34,10 +35,10 @@ impl Engine {
     }
 
     /// Starts to write the bitmap of a full resync. Every block is marked, and the superblock names no base.
-    pub(crate) fn begin_full_bitmap(&mut self, out: &mut Outbox) {
+    pub(super) fn begin_full_bitmap(&mut self, out: &mut Outbox) {
         if let Some(session) = &mut self.session {
             session.base_is_due = true;
-            self.begin_writeback(out);
+            self.disk.begin_writeback(self.now, out);
         }
     }
 
@@ -50,6 +51,6 @@ impl Engine {
         session.base_is_due = false;
         let peer = session.peer_replica();
         let change = |superblock: &mut crate::meta::Superblock| superblock.bitmap_base = peer;
-        self.record(change, MetaThen::Nothing, out);
+        self.disk.record(self.now, change, MetaThen::Nothing, out);
     }
 }

@@ -85,7 +85,7 @@ impl Engine {
     }
 
     fn next_bitmap_chunk(&self, from: BlockIndex) -> Option<BitmapChunk> {
-        self.replica.as_ref()?.bitmap.next_chunk(from)
+        self.disk.replica()?.bitmap.next_chunk(from)
     }
 
     fn send_chunk(&mut self, chunk: BitmapChunk, out: &mut Outbox) {

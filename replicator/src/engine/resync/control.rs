@@ -224,7 +224,7 @@ impl Engine {
     /// Whether a resync that no guest waits for is held, by an order or for its turn.
     pub(crate) fn sync_is_paused(&self) -> bool {
         let waits = self.sync_waits_here() || self.sync_waits_there();
-        let waits = waits && self.dirty_blocks() > Self::BRIEF_BLOCKS;
+        let waits = waits && self.disk.dirty_blocks() > Self::BRIEF_BLOCKS;
         let paused = self.sync_is_paused_here() || self.sync_is_paused_there() || waits;
         paused && self.resyncs_at_leisure()
     }

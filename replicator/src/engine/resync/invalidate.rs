@@ -9,8 +9,8 @@
 //! The order is only in memory. A crash before the record leaves a replica as good as its view says, a crash after it
 //! a resync target.
 
-use crate::engine::disk::attach::MetaThen;
-use crate::engine::{Action, CloseReason, Engine, Event, LocalDisk, Outbox};
+use crate::engine::disk::ops::MetaThen;
+use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
 use crate::meta::ReplicaState;
 use crate::protocol::Message;
 use crate::types::{SessionId, ViewNumber};
@@ -69,7 +69,7 @@ impl Engine {
         if !self.invalidate.wanted {
             return;
         }
-        if self.authority.is_active() || self.local != LocalDisk::Attached {
+        if self.authority.is_active() || !self.disk.is_attached() {
             // Guests read this replica, or there is none.
             self.invalidate.wanted = false;
         } else if !self.is_left_out() {
@@ -105,7 +105,7 @@ impl Engine {
         let Some((view, in_sync)) = newest else {
             return false;
         };
-        let Some(replica) = &self.replica else {
+        let Some(replica) = self.disk.replica() else {
             return false;
         };
         let superblock = replica.superblock.current();
@@ -134,11 +134,12 @@ impl Engine {
         self.refused = None;
         self.invalidate.recording = true;
         if self.invalidate.compare {
-            self.coarse = true;
+            self.disk.set_coarse(true);
         }
-        let devices = self.take_devices();
+        let devices = self.disk.take_devices();
         let known = self.known_view();
-        self.record(
+        self.disk.record(
+            self.now,
             |superblock| {
                 superblock.devices = devices;
                 // Lower only if this node had decided alone (`follows_others`).

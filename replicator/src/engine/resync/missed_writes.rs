@@ -33,9 +33,9 @@ impl Engine {
     pub(crate) fn begin_missed(&mut self) {
         self.missed = None;
         // Otherwise the disks may differ already, and copying everything makes them equal.
-        let is_known = !self.may_differ() && !self.is_assumed_equal();
+        let is_known = !self.may_differ() && !self.disk.is_assumed_equal();
         let peer = self.session.as_ref().and_then(Session::peer_replica);
-        let (Some(replica), Some(peer)) = (self.replica.as_ref().filter(|_| is_known), peer) else {
+        let (Some(replica), Some(peer)) = (self.disk.replica().filter(|_| is_known), peer) else {
             return;
         };
         let mut marks = replica.bitmap.clone();
@@ -60,7 +60,7 @@ impl Engine {
 
     /// The engine is about to forget its replica.
     pub(crate) fn note_left(&mut self) {
-        if let (Some(missed), Some(replica)) = (&mut self.missed, &self.replica) {
+        if let (Some(missed), Some(replica)) = (&mut self.missed, self.disk.replica()) {
             let superblock = replica.superblock.current();
             missed.left = Some((superblock.replica, superblock.sequence));
             missed.is_back = false;
@@ -71,7 +71,8 @@ impl Engine {
     /// later whether others wrote to the disk.
     pub(crate) fn tell_left(&mut self, out: &mut Outbox) {
         if let Some((_, written)) = self.missed.as_ref().and_then(|it| it.left) {
-            self.record_in_store(ReplicaMark::Written(written), out);
+            self.disk
+                .record_in_store(ReplicaMark::Written(written), out);
         }
     }
 

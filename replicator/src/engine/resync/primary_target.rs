@@ -18,8 +18,7 @@
 //! costs nothing.
 
 use super::source::request_blocks;
-use crate::engine::disk::attach::MetaThen;
-use crate::engine::disk::ops::DiskOp;
+use crate::engine::disk::ops::{DiskOp, MetaThen};
 use crate::engine::replication::session::Session;
 use crate::engine::request::overlap::{Access, LockOwner, Ticket};
 use crate::engine::verify::digest::{blocks, is_zero};
@@ -130,7 +129,7 @@ impl Engine {
             && self.peer_is_equal()
             && self.own_resync_left() == 0
             && self.own_resync.copies.is_empty()
-            && self.dirty_blocks() == 0
+            && self.disk.dirty_blocks() == 0
     }
 
     /// Whether both disks hold the same, and no write has been submitted since the last flush round began. While
@@ -178,11 +177,12 @@ impl Engine {
         crate::rare!("a Primary gets a new disk while it serves");
         self.own_resync.stage = Stage::Recording;
         // From now on a mark here means that the block must be copied once more.
-        self.forget_marks_beyond(BlockCount(0));
-        self.settle();
+        self.disk.forget_marks_beyond(BlockCount(0));
+        self.disk.settle();
         self.ahead_record.change(false);
-        let devices = self.take_devices();
-        self.record(
+        let devices = self.disk.take_devices();
+        self.disk.record(
+            self.now,
             |superblock| {
                 superblock.devices = devices;
                 // Half a copy is no history. If the peer is promoted by force, it is not asked about this one.
@@ -207,7 +207,7 @@ impl Engine {
         if self.own_resync.stage != Stage::Recording {
             return;
         }
-        self.note_opened(out);
+        self.disk.note_opened(out);
         let missed = self.take_missed();
         let total = missed.as_ref().map_or(self.volume_blocks(), Bitmap::count);
         let full = missed.is_none();
@@ -281,7 +281,7 @@ impl Engine {
             return Some(request_blocks(rest, max));
         }
         // Few blocks are marked, so one request at a time is enough.
-        let run = self.next_dirty_run(own.marked);
+        let run = self.disk.next_dirty_run(own.marked);
         let max = if own.careful { 1 } else { max };
         run.filter(|_| own.copies.is_empty())
             .map(|run| request_blocks(run, max))
@@ -289,7 +289,7 @@ impl Engine {
 
     fn tell_own_is_whole(&mut self, out: &mut Outbox) {
         let is_over = self.own_resync_left() == 0 && self.own_resync.copies.is_empty();
-        if is_over && self.dirty_blocks() > 0 {
+        if is_over && self.disk.dirty_blocks() > 0 {
             let retry_at = self.now.plus(Self::RESYNC_RETRY_AFTER);
             self.own_resync.retry_at.get_or_insert(retry_at);
         }
@@ -307,7 +307,7 @@ impl Engine {
         if !self.resyncs_own() || !self.peer_is_equal() {
             return None;
         }
-        let left = self.own_resync_left() + self.dirty_blocks();
+        let left = self.own_resync_left() + self.disk.dirty_blocks();
         earliest(
             self.own_resync.retry_at,
             self.pace_due().filter(|_| left > 0),
@@ -347,7 +347,7 @@ impl Engine {
             // The only good replica cannot read one of these blocks.
             crate::rare!("a block for the Primary's new disk cannot be read");
             self.own_resync.careful = true;
-            self.mark_dirty(range);
+            self.disk.mark_dirty(range);
             self.note_unreadable_progress(range);
             return self.end_own_copy(key, out);
         };
@@ -359,7 +359,7 @@ impl Engine {
             },
             false => DiskCommand::Write { range, payload },
         };
-        self.disk(DiskOp::OwnWrite(key), command, out);
+        self.submit_io(DiskOp::OwnWrite(key), command, out);
     }
 
     pub(crate) fn on_own_copy_written(
@@ -375,7 +375,7 @@ impl Engine {
             crate::rare!("the Primary's new disk fails while it is copied to");
             return self.fail_local_disk(error, out);
         }
-        self.clear_dirty(range);
+        self.disk.clear_dirty(range);
         if let Some(progress) = &mut self.progress {
             progress.copied_blocks += range.count().0;
         }
@@ -405,7 +405,7 @@ impl Engine {
         let range = self.writes.get(write).map(|write| write.range);
         if let Some(range) = range.filter(|_| self.resyncs_own()) {
             crate::rare!("only the Primary's new disk takes a write");
-            self.mark_dirty(range);
+            self.disk.mark_dirty(range);
         }
     }
 
@@ -419,18 +419,17 @@ impl Engine {
     /// Everything is on both disks, and guests wait. Records "in sync from `view` on", which is void unless the
     /// register agrees (R19).
     pub(crate) fn record_own_return(&mut self, view: ViewNumber, out: &mut Outbox) {
-        if let Some(replica) = &mut self.replica {
-            replica.lost_volatile = false;
-        }
+        self.disk.set_lost_volatile(false);
         let boot_id = self.config.boot_id;
         let lineage = self
             .authority
             .active_view()
             .map(|view| view.data_generation);
         // Otherwise a restart after the Add would find the replica marked as failed.
-        self.record_in_store(ReplicaMark::Clean, out);
-        self.begin_writeback(out);
-        self.record(
+        self.disk.record_in_store(ReplicaMark::Clean, out);
+        self.disk.begin_writeback(self.now, out);
+        self.disk.record(
+            self.now,
             |superblock| {
                 superblock.data_generation = lineage;
                 superblock.in_sync_from = Some(view);
@@ -449,7 +448,7 @@ impl Engine {
                 superblock.data_generation = None;
                 superblock.in_sync_from = None;
             };
-            self.record(change, MetaThen::Nothing, out);
+            self.disk.record(self.now, change, MetaThen::Nothing, out);
         }
     }
 
@@ -464,8 +463,9 @@ impl Engine {
         self.forget_own_resync(out);
         // If its disk has failed meanwhile, it leaves again (`role/leave.rs`). No guest was answered since.
         if is_whole {
-            self.coarse = false;
-            self.record(
+            self.disk.set_coarse(false);
+            self.disk.record(
+                self.now,
                 |superblock| {
                     superblock.state = ReplicaState::InSync { since: view.number };
                     superblock.data_generation = Some(view.data_generation);
@@ -484,11 +484,12 @@ impl Engine {
     pub(super) fn on_prepare_return(&mut self, view: ViewNumber, out: &mut Outbox) {
         let Some(session) = &self.session else { return };
         let (id, base) = (session.id, session.peer_replica());
-        self.forget_marks_beyond(BlockCount(0));
-        self.settle();
-        self.coarse = false;
-        self.begin_writeback(out);
+        self.disk.forget_marks_beyond(BlockCount(0));
+        self.disk.settle();
+        self.disk.set_coarse(false);
+        self.disk.begin_writeback(self.now, out);
         let change = |superblock: &mut Superblock| superblock.bitmap_base = base;
-        self.record(change, MetaThen::AddRecorded(view, id), out);
+        self.disk
+            .record(self.now, change, MetaThen::AddRecorded(view, id), out);
     }
 }

@@ -132,9 +132,9 @@ impl Engine {
             out,
         );
         if sync.full {
-            self.mark_everything();
+            self.disk.mark_everything();
         }
-        self.forget_marks_beyond(self.volume_blocks());
+        self.disk.forget_marks_beyond(self.volume_blocks());
         if stranger {
             // The peer has to leave the view, so that guests need not wait for it. It is added again once it is whole.
             crate::rare!("a peer that the view counts on is not whole");
@@ -148,7 +148,7 @@ impl Engine {
 
     /// This side has sent `BitmapEnd`.
     pub(super) fn on_bitmap_sent(&mut self, out: &mut Outbox) {
-        let total_blocks = self.dirty_blocks();
+        let total_blocks = self.disk.dirty_blocks();
         let has_begun = self
             .source_sync()
             .is_some_and(|it| it.stage == SourceStage::Recording);
@@ -168,7 +168,7 @@ impl Engine {
                 Phase::SyncTarget(target) => !target.pulling,
                 _ => false,
             });
-        if !expected || !self.unite_bitmap(first_block, bits) {
+        if !expected || !self.disk.unite_bitmap(first_block, bits) {
             self.end_session(CloseReason::Protocol, out);
         }
     }
@@ -188,7 +188,7 @@ impl Engine {
                 return;
             }
         }
-        let total_blocks = self.dirty_blocks();
+        let total_blocks = self.disk.dirty_blocks();
         let full = self.sync_of().is_some_and(|sync| sync.full);
         self.progress = Some(Progress {
             total_blocks,
@@ -263,7 +263,7 @@ impl Engine {
         };
         read.started = true;
         let range = read.range;
-        self.disk(DiskOp::SourceRead(key), DiskCommand::Read(range), out);
+        self.submit_io(DiskOp::SourceRead(key), DiskCommand::Read(range), out);
     }
 
     pub(crate) fn on_source_read(
@@ -382,7 +382,7 @@ impl Engine {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        self.clear_dirty(range);
+        self.disk.clear_dirty(range);
         self.note_progress();
         self.settle_now_and_then(out);
         self.close_resync_when_done(out);
@@ -401,7 +401,7 @@ impl Engine {
         } else {
             Self::SETTLE_EVERY_BLOCKS
         };
-        if self.round.is_none() && self.unsettled_blocks() >= enough {
+        if self.round.is_none() && self.disk.unsettled_blocks() >= enough {
             if let Some(source) = self.source_sync() {
                 source.acks = 0;
             }
@@ -411,7 +411,7 @@ impl Engine {
 
     /// Starts the closing flush round if no block is marked. After that round the peer is equal.
     fn close_resync_when_done(&mut self, out: &mut Outbox) {
-        let clean = self.dirty_blocks() == 0;
+        let clean = self.disk.dirty_blocks() == 0;
         if let Some(source) = self.source_sync()
             && source.stage == SourceStage::Pulling
             && clean
@@ -430,8 +430,8 @@ impl Engine {
             return;
         }
         let equalise = source.sync.equalise;
-        if self.dirty_blocks() > 0
-            || self.unsettled_blocks() > 0
+        if self.disk.dirty_blocks() > 0
+            || self.disk.unsettled_blocks() > 0
             // Allowed: both replicas are as equal after another round.
             || crate::buggify!("the last round of a resync is repeated")
         {
@@ -439,14 +439,14 @@ impl Engine {
                 source.stage = SourceStage::Pulling;
             }
             self.close_resync_when_done(out);
-            if self.dirty_blocks() == 0 {
+            if self.disk.dirty_blocks() == 0 {
                 self.want_round(out);
             }
             return;
         }
         self.end_progress();
         self.settle_verify();
-        self.coarse = false;
+        self.disk.set_coarse(false);
         self.name_base(out);
         self.enter(Phase::MirrorSource, out);
         if !equalise {
@@ -455,11 +455,11 @@ impl Engine {
     }
 
     pub(super) fn note_progress(&mut self) {
-        let left = self.dirty_blocks() + self.own_resync_left();
+        let left = self.disk.dirty_blocks() + self.own_resync_left();
         if let Some(progress) = &mut self.progress {
             progress.done_blocks = progress.total_blocks.saturating_sub(left);
             let is_marked = |block: &BlockIndex| {
-                let replica = self.replica.as_ref();
+                let replica = self.disk.replica();
                 replica.is_some_and(|it| it.bitmap.is_set(*block))
             };
             progress.unreadable = progress.unreadable.filter(is_marked);
@@ -480,7 +480,7 @@ impl Engine {
         if matches!(phase, Phase::SyncSource(_) | Phase::SyncTarget(_)) {
             self.end_progress();
         }
-        self.unsettle();
+        self.disk.unsettle();
         let gone = self.source_reads.remove_where(|read| !read.started);
         crate::rare!(
             "a session ends while a resync waits for a lock",

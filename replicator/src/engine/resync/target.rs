@@ -1,21 +1,20 @@
 //! Resync, the target's side: record, pull, write, acknowledge.
 
-use core::time::Duration;
-
 use super::source::{TargetSync, request_blocks};
-use crate::engine::disk::ops::DiskOp;
+use crate::engine::disk::ops::{DiskOp, MetaThen};
 use crate::engine::replication::handshake::Sync;
 use crate::engine::replication::session::Phase;
 use crate::engine::request::overlap::{Access, LockOwner, Ticket};
 use crate::engine::request::write::disk_command;
 use crate::engine::verify::digest::digests;
-use crate::engine::{CloseReason, DiskCommand, Engine, Outbox};
+use crate::engine::{CloseReason, DiskCommand, Engine, Outbox, ReplicaMark};
+use crate::meta::ReplicaState;
 use crate::protocol::{DataKind, Message, ResyncReply, WriteId};
 use crate::types::slab::Key;
 use crate::types::time::earliest;
 use crate::types::{
     BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload, ReplicationProtocol,
-    ResyncRate,
+    ResyncRate, ViewNumber,
 };
 
 /// A request for blocks, sent to the source.
@@ -61,12 +60,6 @@ impl TargetRequest {
 }
 
 impl Engine {
-    /// While guests write, a resync requests nothing more with this many blocks under way: 1.5 MiB, one full request each
-    /// to be read, sent and written.
-    pub const RESYNC_BLOCKS_BESIDE_GUESTS: u64 = 3 * Self::RESYNC_REQUEST_BLOCKS;
-    /// For how long after a write guests count as writing. Those with longer pauses lose next to nothing anyway.
-    pub const GUESTS_BUSY_FOR: Duration = Duration::from_millis(20);
-
     pub(crate) fn begin_target(&mut self, sync: Sync, out: &mut Outbox) {
         let cursor = BlockIndex(0);
         let target = TargetSync {
@@ -86,9 +79,9 @@ impl Engine {
             BlockCount(source.size_blocks)
         });
         if sync.full {
-            self.mark_everything();
+            self.disk.mark_everything();
         }
-        self.forget_marks_beyond(volume);
+        self.disk.forget_marks_beyond(volume);
         self.send_bitmap(sync, BlockIndex(volume.0), out);
     }
 
@@ -96,7 +89,7 @@ impl Engine {
     pub(crate) fn on_target_recorded(&mut self, out: &mut Outbox) {
         self.recording = false;
         // After the attach it was not noted that a disk in doubt is in use.
-        self.note_opened(out);
+        self.disk.note_opened(out);
         self.forget_snapshot();
         if let Some(target) = self.target_sync() {
             target.recorded = true;
@@ -173,7 +166,7 @@ impl Engine {
             if waits && self.gives_way_to_guests() {
                 return;
             }
-            let Some(run) = self.next_dirty_run(cursor) else {
+            let Some(run) = self.disk.next_dirty_run(cursor) else {
                 self.finish_target_when_done(out);
                 return;
             };
@@ -208,7 +201,7 @@ impl Engine {
             };
             let key = self.target_requests.insert(request);
             if digesting {
-                self.disk(DiskOp::TargetDigest(key), DiskCommand::Read(range), out);
+                self.submit_io(DiskOp::TargetDigest(key), DiskCommand::Read(range), out);
             } else {
                 self.request_blocks_of(key, range, Payload::default(), out);
             }
@@ -342,7 +335,7 @@ impl Engine {
         };
         write.started = true;
         let command = disk_command(write.range, write.kind.clone());
-        self.disk(DiskOp::TargetWrite(key), command, out);
+        self.submit_io(DiskOp::TargetWrite(key), command, out);
     }
 
     pub(crate) fn on_target_write(
@@ -381,7 +374,7 @@ impl Engine {
             target.requests -= 1;
         }
         if !request.unreadable {
-            self.clear_dirty(request.range);
+            self.disk.clear_dirty(request.range);
             let range = request.range;
             self.send(
                 Message::ResyncAck {
@@ -396,7 +389,7 @@ impl Engine {
     }
 
     fn finish_target_when_done(&mut self, out: &mut Outbox) {
-        let done = self.dirty_blocks() == 0;
+        let done = self.disk.dirty_blocks() == 0;
         let retry_at = self.now.plus(Self::RESYNC_RETRY_AFTER);
         let Some(target) = self.target_sync() else {
             return;
@@ -410,7 +403,7 @@ impl Engine {
             self.settle_verify();
             self.enter(Phase::MirrorTarget, out);
             if equalised {
-                self.coarse = false;
+                self.disk.set_coarse(false);
                 self.record_whole(out);
             }
         } else {
@@ -460,15 +453,131 @@ impl Engine {
             return self.on_prepare_return(view, out);
         }
         let equal = matches!(phase, Some(Phase::MirrorTarget));
-        if !equal || self.dirty_blocks() > 0 || self.is_doubted() {
+        if !equal || self.disk.dirty_blocks() > 0 || self.disk.is_doubted() {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
         // The source sends this only after the round that made both sides durable.
-        self.settle();
-        self.coarse = false;
-        self.begin_writeback(out);
+        self.disk.settle();
+        self.disk.set_coarse(false);
+        self.disk.begin_writeback(self.now, out);
         self.name_base(out);
         self.record_in_sync_from(view, out);
+    }
+
+    /// Target: records the source as the base of the united marks, its lineage, and the state "resync target" unless
+    /// this replica still holds every acknowledged write (promise 8).
+    pub(super) fn record_target(&mut self, out: &mut Outbox) {
+        let Some(session) = &self.session else { return };
+        let (Some(sync), Some(peer)) = (self.sync_of(), &session.hello_received) else {
+            return;
+        };
+        let Some(source) = peer.replica.clone() else {
+            return;
+        };
+        let (id, marked) = (session.id, self.disk.dirty_blocks() > 0);
+        // A resync of marked blocks alone does not change which devices are recorded.
+        let devices = sync.full.then(|| self.disk.take_devices());
+        self.recording = true;
+        if sync.coarse {
+            self.disk.set_coarse(true);
+        }
+        if !sync.full {
+            self.disk.begin_writeback(self.now, out);
+        }
+        self.disk.record(
+            self.now,
+            |superblock| {
+                if let Some(devices) = devices {
+                    superblock.devices = devices;
+                }
+                superblock.data_generation = source.data_generation;
+                superblock.bitmap_base = Some(source.replica).filter(|_| !sync.full);
+                superblock.zero_proven = false;
+                superblock.full_sync_needed = false;
+                superblock.put_back &= !sync.full;
+                superblock.only_copy_in = None;
+                superblock.assumed_equal &= !sync.full;
+                if !sync.equalise {
+                    superblock.in_sync_from = None;
+                    superblock.state = match superblock.state {
+                        _ if marked => ReplicaState::SyncTarget,
+                        ReplicaState::SyncTarget => ReplicaState::SyncTarget,
+                        _ => ReplicaState::Outdated,
+                    };
+                }
+            },
+            MetaThen::TargetRecorded(id),
+            out,
+        );
+        if sync.full {
+            self.begin_full_bitmap(out);
+        }
+    }
+
+    /// Target that the Primary's view names in `in_sync`: records that the source has supplied everything that was
+    /// missing. From then on this replica counts as one that kept everything (R16), so nothing is acknowledged on
+    /// that basis before the record is durable.
+    pub(crate) fn record_whole(&mut self, out: &mut Outbox) {
+        let view = self.peer_hello().map_or(ViewNumber::NONE, |peer| peer.view);
+        let node = self.config.node;
+        let is_left_out = self
+            .authority
+            .view()
+            .is_some_and(|it| it.number > view && !it.in_sync.contains(node));
+        if is_left_out {
+            // The source went on alone before its hello, or its last blocks, arrived over a stalled connection.
+            return self.end_session(CloseReason::DiskChanged, out);
+        }
+        let Some(session) = &self.session else { return };
+        let (session, boot_id, behind) =
+            (session.id, self.volatile_scope_id(), self.takes_under_a());
+        let Some(replica) = self.disk.replica() else {
+            return;
+        };
+        let current = replica.superblock.current();
+        let recorded = current.boot_id == boot_id
+            && current.may_be_behind == behind
+            && current.bits_coarse == self.disk.marks_are_coarse();
+        let (lost, state) = (replica.lost_volatile, current.state);
+        self.disk.set_lost_volatile(false);
+        if !lost && recorded && matches!(state, ReplicaState::InSync { .. }) {
+            return;
+        }
+        self.recording = true;
+        self.disk.record(
+            self.now,
+            |superblock| {
+                superblock.boot_id = boot_id;
+                superblock.may_be_behind = behind;
+                if !matches!(state, ReplicaState::InSync { .. }) {
+                    superblock.state = ReplicaState::InSync { since: view };
+                    superblock.in_sync_from = None;
+                }
+            },
+            MetaThen::WholeRecorded(session),
+            out,
+        );
+    }
+
+    /// Target: records "in sync from `view` on", which is void unless the register agrees (R19).
+    fn record_in_sync_from(&mut self, view: ViewNumber, out: &mut Outbox) {
+        let Some(session) = self.session.as_ref().map(|session| session.id) else {
+            return;
+        };
+        let (boot_id, behind) = (self.volatile_scope_id(), self.takes_under_a());
+        self.disk.set_lost_volatile(false);
+        // Otherwise a restart before this node hears of the view would find the replica marked as failed.
+        self.disk.record_in_store(ReplicaMark::Clean, out);
+        self.disk.record(
+            self.now,
+            |superblock| {
+                superblock.in_sync_from = Some(view);
+                superblock.boot_id = boot_id;
+                superblock.may_be_behind = behind;
+            },
+            MetaThen::AddRecorded(view, session),
+            out,
+        );
     }
 }

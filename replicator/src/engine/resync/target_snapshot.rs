@@ -76,7 +76,7 @@ impl Engine {
     /// At most this many blocks are marked, here or at the peer when it greeted.
     pub(crate) fn marked_on_both(&self) -> u64 {
         let theirs = self.peer_claim().map_or(0, |it| it.dirty_blocks);
-        let marked = self.dirty_blocks().saturating_add(theirs);
+        let marked = self.disk.dirty_blocks().saturating_add(theirs);
         marked.min(self.volume_blocks().0)
     }
 

@@ -349,10 +349,6 @@ fn rate_of(blocks: u64, time: Duration) -> u64 {
 }
 
 impl Engine {
-    /// How often guests' latencies are judged while something is copied: long enough for a pace to take effect,
-    /// but much shorter than what a person would call slow.
-    pub const THROTTLE_WINDOW: Duration = Duration::from_millis(250);
-
     /// A guest's write was answered.
     pub(crate) fn note_write_latency(&mut self, latency: Duration) {
         self.throttle.note(self.now, latency);

@@ -1,14 +1,11 @@
 //! Role and view: activation, step-down, committed views, drain before a takeover.
 
-use crate::engine::disk::attach::MetaThen;
+use crate::engine::disk::AttachState;
+use crate::engine::disk::ops::MetaThen;
 use crate::engine::request::flush::NextRound;
-use crate::engine::{
-    Action, CloseReason, Engine, Event, GrowEnd, LocalDisk, Outbox, ReplicaMark, VerifyEnd,
-};
+use crate::engine::{Action, CloseReason, Engine, Event, GrowEnd, Outbox, ReplicaMark, VerifyEnd};
 use crate::meta::ReplicaState;
-use crate::types::{
-    Activation, CommittedView, QuiesceId, ReplicationProtocol, View, ViewCause, ViewNumber,
-};
+use crate::types::{Activation, CommittedView, QuiesceId, ReplicationProtocol, View, ViewNumber};
 
 impl Engine {
     pub(crate) fn activate(&mut self, activation: &Activation, out: &mut Outbox) {
@@ -16,9 +13,12 @@ impl Engine {
         if activation.node() != self.config.node {
             return;
         }
-        let known = !self.is_doubted() && self.exchanged_in(&view).is_none();
-        let fit = self.unfit_for(&view).is_none() && known && self.is_named_in(&view);
-        if self.local != LocalDisk::Attached || !fit || !self.is_whole_for(&view) {
+        let known =
+            !self.disk.is_doubted() && self.disk.exchanged_in(&self.config, &view).is_none();
+        let fit = self.disk.unfit_for(&self.config, &view).is_none()
+            && known
+            && self.disk.is_named_in(&self.config, &view);
+        if !self.disk.is_attached() || !fit || !self.disk.is_whole_for(&view) {
             crate::rare!("an activation finds no fit replica");
             out.push(Action::Event(Event::NotActivated { view: view.number }));
             return;
@@ -28,13 +28,12 @@ impl Engine {
         self.forget_suspend();
         self.forget_snapshot();
         self.missed = None;
-        self.era += 1;
-        self.old_ops = self.ops_that_count();
+        self.disk.begin_era();
         self.quiesce.forget();
         // The peer may still lack writes that an earlier activation acknowledged ahead of it.
         let beside_peer = view.in_sync.contains(self.config.node.peer());
-        let tail = beside_peer && self.dirty_blocks() > 0;
-        let record = self.replica.as_ref().map(|it| it.superblock.current());
+        let tail = beside_peer && self.disk.dirty_blocks() > 0;
+        let record = self.disk.superblock();
         let was_ahead = record.is_some_and(|it| it.may_be_ahead);
         let is_first = record.is_some_and(crate::meta::Superblock::is_new);
         self.ahead_lost = tail && was_ahead;
@@ -46,11 +45,9 @@ impl Engine {
         self.authority.activate(view, is_first);
         // Guests see the loss when they are served (`note_loss_shown`). If this process dies before that, the next
         // activation must be lossy, too (R17): no boot id is recorded until then.
-        if let Some(replica) = &mut self.replica {
-            replica.lost_volatile = view.lossy;
-        }
+        self.disk.set_lost_volatile(view.lossy);
         // If it was promoted by force, or is new, its earlier failure does not count any more.
-        self.note_whether_failed(false);
+        self.disk.note_whether_failed(false);
         let boot_id = if view.lossy { 0 } else { self.config.boot_id };
         let under_a = self.config.protocol == ReplicationProtocol::A;
         // What only this disk has from an earlier activation does not matter once the peer has left the view.
@@ -58,7 +55,8 @@ impl Engine {
         let only_copy_in = self.authority.only_copy_in(&view);
         // Guests are served only after this is recorded.
         self.ahead_record.change(ahead);
-        self.record(
+        self.disk.record(
+            self.now,
             |superblock| {
                 if superblock.state == ReplicaState::Failed {
                     // Promoted by force, or new. The disk may have lost blocks that no mark mentions.
@@ -78,32 +76,15 @@ impl Engine {
             MetaThen::Activated(view.number),
             out,
         );
-        self.forget_devices(out);
+        self.disk
+            .forget_devices(self.now, &self.config, self.authority.view_number(), out);
         out.push(Action::Event(Event::Changed));
-    }
-
-    /// Whether the attached replica is the one that `view` names for this node. Its disk may have been replaced while
-    /// the voters decided, and the controller hears of that later. Also true if the view names none, as in tests: the
-    /// controller refuses such a view itself.
-    fn is_named_in(&self, view: &View) -> bool {
-        let attached = self.replica.as_ref();
-        let named = view.replicas[self.config.node.index()];
-        named.is_none() || named == attached.map(|it| it.superblock.current().replica)
-    }
-
-    /// Whether the replica has what `view` says that it has. The controller has checked that, but by facts that may be
-    /// older than a lost cache or the beginning of a resync, and an activation would erase the record of these.
-    fn is_whole_for(&self, view: &View) -> bool {
-        self.replica.as_ref().is_some_and(|replica| {
-            let kept = self.eligible() && (view.lossy || !replica.lost_volatile);
-            kept || replica.superblock.current().is_new() || view.cause == ViewCause::Forced
-        })
     }
 
     pub(crate) fn on_activation_recorded(&mut self, view: ViewNumber, out: &mut Outbox) {
         if self.authority.note_recorded(view) {
             // From now on a backup of the new replica is older than the voter store remembers.
-            self.note_written(out);
+            self.disk.note_written(out);
         }
         self.pump_serving(out);
     }
@@ -112,30 +93,17 @@ impl Engine {
     /// still reach the disk (R14). Otherwise a slow write of the old Primary could land after a flush that did
     /// not cover it. Before a takeover the disk was drained, before this node's own view is renewed it was not.
     pub(crate) fn pump_serving(&mut self, out: &mut Outbox) {
-        let drained = (self.old_ops == 0 && self.peer_work.is_empty()) || !self.local_usable();
+        let drained =
+            (!self.disk.ops().has_old() && self.peer_work.is_empty()) || !self.local_usable();
         if let Some(view) = self.authority.begin_serving(drained) {
             let lossy = view.lossy;
             out.push(Action::Event(Event::Serving));
             out.push(Action::Event(Event::Changed));
-            if lossy && self.local == LocalDisk::Attached {
+            if lossy && self.disk.is_attached() {
                 crate::rare!("guests are served over a loss (R17)");
-                self.note_loss_shown(out);
+                self.disk.note_loss_shown(self.now, &self.config, out);
             }
         }
-    }
-
-    /// Records that the loss in a lossy view has become visible, since guests are served. Nothing waits for this
-    /// record: if it is lost, the next activation is only lossy once more.
-    fn note_loss_shown(&mut self, out: &mut Outbox) {
-        if let Some(replica) = &mut self.replica {
-            replica.lost_volatile = false;
-        }
-        let boot_id = self.config.boot_id;
-        self.record(
-            |superblock| superblock.boot_id = boot_id,
-            MetaThen::Nothing,
-            out,
-        );
     }
 
     /// Ends the activation. Everything in flight fails for ever, and its blocks stay marked (R9).
@@ -187,8 +155,8 @@ impl Engine {
             self.note_removed();
             self.end_session(CloseReason::Removed, out);
         }
-        if self.authority.is_primary_alone_in_sync() && self.local == LocalDisk::Failed {
-            self.record_only(view.number, out);
+        if self.authority.is_primary_alone_in_sync() && self.disk.state() == AttachState::Failed {
+            self.disk.record_only(self.now, view.number, out);
         }
         if added && self.leaving() && !self.peer_is_equal() {
             // This disk has failed since. In the next session the peer serves for it, or says that it lacks something.
@@ -208,7 +176,8 @@ impl Engine {
             self.ahead_record.change(false);
         }
         let only_copy_in = self.authority.only_copy_in(&view);
-        self.record(
+        self.disk.record(
+            self.now,
             |superblock| {
                 superblock.last_view = view.number;
                 superblock.only_copy_in = only_copy_in;
@@ -249,23 +218,20 @@ impl Engine {
         else {
             return;
         };
-        if self.local == LocalDisk::Attached
-            && let Some(error) = self.unfit_for(&view)
+        if self.disk.is_attached()
+            && let Some(error) = self.disk.unfit_for(&self.config, &view)
         {
             crate::rare!("a replica lacks a volume of the view");
             return self.give_back(error, out);
         }
         self.look_at_devices(&view, out);
-        self.forget_devices(out);
+        self.disk
+            .forget_devices(self.now, &self.config, self.authority.view_number(), out);
         if self.record_rules_out(&view) {
             self.take_own_lineage(out);
         }
         let named = view.in_sync.contains(self.config.node);
-        let Some(superblock) = self
-            .replica
-            .as_ref()
-            .map(|r| r.superblock.current().clone())
-        else {
+        let Some(superblock) = self.disk.replica().map(|r| r.superblock.current().clone()) else {
             return;
         };
         // The voter store may be older than what the replica had heard before its process died.
@@ -280,7 +246,7 @@ impl Engine {
                     s.state = ReplicaState::Outdated;
                     s.last_view = view.number;
                 };
-                self.record(change, MetaThen::Nothing, out);
+                self.disk.record(self.now, change, MetaThen::Nothing, out);
             }
             ReplicaState::Outdated | ReplicaState::SyncTarget if named && recorded => {
                 crate::rare!("a replica hears from others that it was added (R19)");
@@ -289,30 +255,20 @@ impl Engine {
                     s.in_sync_from = None;
                     s.last_view = view.number;
                 };
-                self.record(change, MetaThen::Nothing, out);
-                self.record_in_store(ReplicaMark::Clean, out);
+                self.disk.record(self.now, change, MetaThen::Nothing, out);
+                self.disk.record_in_store(ReplicaMark::Clean, out);
             }
             // Not a replica that was already failed when it was attached: its data may be old.
             ReplicaState::Failed
-                if newer && self.local == LocalDisk::Failed && self.authority.is_only_in_sync() =>
+                if newer
+                    && self.disk.state() == AttachState::Failed
+                    && self.authority.is_only_in_sync() =>
             {
                 crate::rare!("a failed replica hears that it is the last");
-                self.record_only(view.number, out);
+                self.disk.record_only(self.now, view.number, out);
             }
             _ => {}
         }
-    }
-
-    /// Whether this replica may be promoted as far as its own record goes (R10). The register
-    /// decides whether a view names it.
-    pub(crate) fn eligible(&self) -> bool {
-        let Some(replica) = &self.replica else {
-            return false;
-        };
-        let superblock = replica.superblock.current();
-        let whole = matches!(superblock.state, ReplicaState::InSync { .. })
-            || (superblock.in_sync_from.is_some() && superblock.state != ReplicaState::Failed);
-        self.local == LocalDisk::Attached && whole && !replica.doubted
     }
 
     /// The controller reports that the Add or Leave prepared here, or the takeover that this engine drains for, will
@@ -343,13 +299,13 @@ impl Engine {
     pub(crate) fn pump_drain(&mut self, out: &mut Outbox) {
         crate::rare!(
             "a takeover waits for what was submitted (R13)",
-            if self.authority.is_draining() && !self.disk_is_quiet()
+            if self.authority.is_draining() && !self.disk.is_quiet()
         );
-        let is_drained = self.disk_is_quiet() && self.peer_work.is_empty();
+        let is_drained = self.disk.is_quiet() && self.peer_work.is_empty();
         if is_drained && let Some(seal) = self.authority.end_drain() {
             out.push(Action::Event(Event::Drained {
                 seal,
-                ok: self.eligible(),
+                ok: self.disk.eligible(),
             }));
         }
     }
@@ -387,7 +343,7 @@ impl Engine {
         }
         // A replica that has left the view has no activity log to close.
         if self.quiesce.awaits_activity_log()
-            && (!self.local_usable() || self.reset_activity_log(out))
+            && (!self.local_usable() || self.disk.reset_activity_log(self.now, out))
         {
             self.quiesce.finish(out);
         }

@@ -14,7 +14,7 @@
 //! the peer is asked.
 
 use super::authority::AddStage;
-use crate::engine::disk::attach::MetaThen;
+use crate::engine::disk::ops::MetaThen;
 use crate::engine::replication::session::{Phase, Session};
 use crate::engine::{Engine, Outbox};
 use crate::meta::Superblock;
@@ -38,7 +38,8 @@ impl Engine {
         // The peer must not begin later writes, under protocol A or B, before the earlier ones under C are over.
         self.turns.close();
         let change = |superblock: &mut Superblock| superblock.only_copy_in = None;
-        self.record(change, MetaThen::AddBegun(view), out);
+        self.disk
+            .record(self.now, change, MetaThen::AddBegun(view), out);
     }
 
     /// This replica has recorded the Add `view`. Starts its round, which includes every write admitted before `strict`
@@ -73,7 +74,7 @@ impl Engine {
     fn added_replica(&self) -> Option<ReplicaId> {
         match self.authority.own_in_sync() {
             true => self.session.as_ref().and_then(Session::peer_replica),
-            false => self.replica_id(),
+            false => self.disk.replica_id(),
         }
     }
 
@@ -94,7 +95,7 @@ impl Engine {
         }
         if durable
             && equal
-            && self.dirty_blocks() == 0
+            && self.disk.dirty_blocks() == 0
             // Allowed: a block that was marked meanwhile ends an attempt here, too, and the controller begins again.
             && !crate::buggify!("an add is given up and begun again")
         {
@@ -153,7 +154,7 @@ impl Engine {
             .advance_add(view, AddStage::Asked, AddStage::Prepared)
             || self.authority.is_add_at(AddStage::Prepared, view)
         {
-            self.coarse = false;
+            self.disk.set_coarse(false);
             self.note_own_base();
             if let Some(session) = &mut self.session {
                 session.prepared = Some(view);

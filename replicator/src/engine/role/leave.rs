@@ -3,11 +3,10 @@
 //!
 //! Invariant: a replica is recorded as failed only while the peer answers for every acknowledged write.
 
-use crate::engine::disk::attach::MetaThen;
+use crate::engine::disk::ops::MetaThen;
 use crate::engine::replication::session::Phase;
-use crate::engine::{Action, CloseReason, Engine, Event, LocalDisk, Outbox, ReplicaMark};
-use crate::meta::recovery::note_lost_cache;
-use crate::meta::{ReplicaState, Superblock};
+use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
+use crate::meta::ReplicaState;
 use crate::protocol::Message;
 use crate::types::{DiskError, ReplicationProtocol, SessionId, ViewNumber, WriteEpoch};
 
@@ -50,51 +49,12 @@ enum GiveUp {
 }
 
 impl Engine {
-    /// Records in two places that this replica failed (R23).
-    pub(crate) fn record_failed(&mut self, out: &mut Outbox) {
-        crate::rare!("a failed replica is recorded in two places (R23)");
-        self.record_in_store(ReplicaMark::Failed, out);
-        self.record(Superblock::note_failed, MetaThen::Nothing, out);
-    }
-
-    /// What the voter store records of a failure that an attach finds, if there was one.
-    ///
-    /// Of a new replica only the metadata remember it. The resource may begin with that replica, and if the voter store
-    /// still called it failed after the next crash, the only copy could not serve.
-    pub(crate) fn mark_of_old_failure(&self) -> Option<ReplicaMark> {
-        let replica = self.replica.as_ref()?;
-        let superblock = replica.superblock.current();
-        if superblock.state != ReplicaState::Failed {
-            return None;
-        }
-        match superblock.is_new() && !replica.doubted {
-            true => Some(ReplicaMark::Clean),
-            false => Some(ReplicaMark::Failed),
-        }
-    }
-
-    /// Records a replica that had failed before a Remove or Leave, then on its way, made it the only one. It is
-    /// recorded as `fail_local_disk` does with an only replica; otherwise no node could ever serve again.
-    pub(super) fn record_only(&mut self, view: ViewNumber, out: &mut Outbox) {
-        // In this order: whoever dies in between must not come back with a replica that seems whole.
-        self.record_in_store(ReplicaMark::LostCache, out);
-        self.record_in_store(ReplicaMark::Clean, out);
-        self.record(
-            |superblock| {
-                superblock.state = ReplicaState::InSync { since: view };
-                note_lost_cache(superblock);
-            },
-            MetaThen::Nothing,
-            out,
-        );
-    }
-
     /// An operator takes a working disk away from this Primary, for example because it reports bad sectors. Guests wait
     /// until the Leave is decided, so the peer must be there and have everything, apart from writes in flight.
     pub(crate) fn begin_leave(&mut self, out: &mut Outbox) {
         if !self.has_spare_disk() {
             self.leave.give_up = None;
-        } else if self.says_ahead() {
+        } else if self.disk.says_ahead() {
             // Not only if `flush-sync` is off now: it may have been a moment ago, and so may protocol A.
             self.leave.give_up = Some(GiveUp::PeerFlush(self.epoch));
             self.want_round(out);
@@ -109,7 +69,7 @@ impl Engine {
         let serves = self.authority.is_serving();
         let is_spare =
             self.authority.own_in_sync() && self.authority.peer_in_sync() && self.peer_is_equal();
-        serves && is_calm && is_spare && self.local == LocalDisk::Attached
+        serves && is_calm && is_spare && self.disk.is_attached()
     }
 
     /// Gives up a working disk once the peer's has every acknowledged write, and durably what guests have flushed. If
@@ -153,10 +113,11 @@ impl Engine {
         self.leave.asked = Some(asked);
         // Not before: had the link broken with acknowledged writes on their way, this disk alone would have them.
         if self
+            .disk
             .replica_state()
             .is_some_and(|it| it != ReplicaState::Failed)
         {
-            self.record_failed(out);
+            self.disk.record_failed(self.now, out);
         }
         let Some(session) = &mut self.session else {
             return;
@@ -173,5 +134,35 @@ impl Engine {
         if answered == self.leave.asked {
             out.push(Action::Event(Event::LeavePrepared { view }));
         }
+    }
+
+    /// Secondary: the Primary's disk failed. Its replica gets everything when it returns, so no marks are kept for it
+    /// (R18). This replica has every acknowledged write, and gets the next ones under protocol C: it answers for
+    /// everything from now on, even if it had recorded another protocol.
+    pub(crate) fn on_leave_marks(&mut self, view: ViewNumber, out: &mut Outbox) {
+        let Some(session) = &mut self.session else {
+            return;
+        };
+        session.agreed = ReplicationProtocol::C;
+        session.peer_leaves = true;
+        let session = session.id;
+        let boot_id = self.config.boot_id;
+        let whole = self.disk.kept_volatile();
+        // Cancels a pending invalidate, even if a Remove is on its way: this is the only whole copy now.
+        self.end_invalidate(out);
+        self.disk.record(
+            self.now,
+            |superblock| {
+                superblock.bitmap_base = None;
+                superblock.zero_proven = false;
+                superblock.assumed_equal = false;
+                superblock.may_be_behind = false;
+                if whole {
+                    superblock.boot_id = boot_id;
+                }
+            },
+            MetaThen::LeaveRecorded(view, session),
+            out,
+        );
     }
 }

@@ -13,8 +13,8 @@
 //! noticed: an Add had begun and failed while this node served alone, and this process has started since; or it has
 //! started with one copy of the superblock damaged, or with a new voter store.
 
-use crate::engine::disk::attach::MetaThen;
-use crate::engine::{CloseReason, Engine, LocalDisk, Outbox};
+use crate::engine::disk::ops::MetaThen;
+use crate::engine::{CloseReason, Engine, Outbox};
 use crate::meta::{ReplicaState, Superblock};
 use crate::protocol::Hello;
 use crate::types::{View, ViewNumber};
@@ -22,7 +22,7 @@ use crate::types::{View, ViewNumber};
 impl Engine {
     /// Whether `view`, which was decided, cannot have come about as it should, because of what this replica records.
     pub(super) fn record_rules_out(&self, view: &View) -> bool {
-        let replica = self.replica.as_ref();
+        let replica = self.disk.replica();
         let lineage = replica.and_then(|it| it.superblock.current().data_generation);
         lineage == Some(view.data_generation)
             && !view.in_sync.contains(self.config.node)
@@ -32,7 +32,7 @@ impl Engine {
     /// Whether this replica was the only one that counted in the view `number` or an earlier one, and no Add has begun
     /// since. Metadata that were restored may not know of one: they are doubted, or have no base.
     fn was_only_copy_by(&self, number: ViewNumber) -> bool {
-        self.replica.as_ref().is_some_and(|replica| {
+        self.disk.replica().is_some_and(|replica| {
             let superblock = replica.superblock.current();
             let is_trusted = !replica.doubted && superblock.bitmap_base.is_some();
             let is_in_sync = matches!(superblock.state, ReplicaState::InSync { .. });
@@ -44,7 +44,7 @@ impl Engine {
     /// Whether this replica records a view that a node decided alone, by force, and this node now follows others that
     /// went on without it. Their views have lower numbers.
     pub(crate) fn follows_others(&self) -> bool {
-        let replica = self.replica.as_ref();
+        let replica = self.disk.replica();
         let recorded = replica.map(|it| it.superblock.current().last_view);
         let known = self.authority.view().map(|view| view.number);
         known
@@ -55,7 +55,7 @@ impl Engine {
     /// Whether `peer` is Primary in a view of an earlier era than this replica records. Then a node decided alone, by
     /// force, and what was written here since belongs to another history than that of the peer's guests.
     pub(crate) fn was_forced_apart_from(&self, peer: &Hello) -> bool {
-        let replica = self.replica.as_ref();
+        let replica = self.disk.replica();
         let recorded = replica.map(|it| it.superblock.current().last_view);
         peer.active
             .zip(recorded)
@@ -76,7 +76,7 @@ impl Engine {
         };
         let cannot_follow = peer.active.is_some_and(|it| self.was_only_copy_by(it));
         let leaves_out = peer.replica.is_some() && !peer.in_sync.contains(node);
-        let takes_part = self.local == LocalDisk::Attached && !self.authority.is_active();
+        let takes_part = self.disk.is_attached() && !self.authority.is_active();
         takes_part && (self.authority.view().is_some_and(differs) || (cannot_follow && leaves_out))
     }
 
@@ -84,11 +84,16 @@ impl Engine {
     /// Also while the disk is detached or after it has failed: the record that it is outdated follows, and would hide
     /// this from the next attach.
     pub(crate) fn take_own_lineage(&mut self, out: &mut Outbox) {
-        let replica = self.replica.as_ref();
+        let replica = self.disk.replica();
         let has_data = replica.is_some_and(|it| it.superblock.current().data_generation.is_some());
         if has_data {
             self.end_session(CloseReason::DiskChanged, out);
-            self.record(Superblock::take_own_lineage, MetaThen::Nothing, out);
+            self.disk.record(
+                self.now,
+                Superblock::take_own_lineage,
+                MetaThen::Nothing,
+                out,
+            );
         }
     }
 }

@@ -24,7 +24,7 @@ fn remove(pair: &mut Pair) {
 }
 
 fn state(pair: &Pair) -> ReplicaState {
-    pair.nodes[B.index()].engine.replica_state().unwrap()
+    pair.nodes[B.index()].engine.disk.replica_state().unwrap()
 }
 
 /// Changes blocks of B's disk below the engine.

@@ -688,7 +688,7 @@ fn a_disk_of_a_volume_taken_back_is_free() {
         order(&mut pair);
         assert!(is_prepared(&pair));
         let known = |pair: &mut Pair| {
-            let replica = pair.state(B).engine.replica.as_ref().unwrap();
+            let replica = pair.state(B).engine.disk.replica().unwrap();
             replica.superblock.current().devices.clone()
         };
         assert_eq!(known(&mut pair).len(), 2);

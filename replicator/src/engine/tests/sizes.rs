@@ -68,7 +68,7 @@ fn scatter(pair: &mut Pair, node: NodeId, first: u64, count: u64) {
     let distance = pair.shape.blocks[0] / count;
     for nr in 0..count {
         let range = BlockRange::new(BlockIndex(first + nr * distance), BlockCount(1));
-        pair.state(node).engine.mark_dirty(range);
+        pair.state(node).engine.disk.mark_dirty(range);
     }
 }
 
@@ -102,7 +102,7 @@ fn a_resync_of_scattered_marks_takes_short_steps_and_linear_work() {
                     .bitmap_base
                     .is_some()
             );
-            let replica = pair.state(node).engine.replica.as_ref().unwrap();
+            let replica = pair.state(node).engine.disk.replica().unwrap();
             assert_eq!(replica.bitmap.dirty_pages().next(), None);
         }
     }

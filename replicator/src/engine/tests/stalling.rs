@@ -372,7 +372,8 @@ fn a_discard_that_was_given_up_is_not_looked_at_again() {
     pair.leave(A);
     pair.live(BOUND);
     assert_eq!(pair.answer(asked), Some(Ok(GuestReply::Done)));
-    assert_eq!(pair.state(A).engine.stall_deadline(), None);
+    let engine = &pair.state(A).engine;
+    assert_eq!(engine.disk.stall_deadline(engine.now, &engine.config), None);
 }
 
 #[test]

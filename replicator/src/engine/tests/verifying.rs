@@ -701,7 +701,7 @@ fn a_read_that_hangs_delays_no_takeover_and_no_session() {
             pair.written(A, 8, 9);
         }
         let engine = &pair.nodes[B.index()].engine;
-        assert_eq!(engine.comparing_ops, hung.len());
+        assert_eq!(engine.disk.ops().comparing_ops(), hung.len());
         for op in hung {
             let result = Err(DiskError::Io);
             pair.input(B, Input::DiskDone { op, result });

@@ -12,9 +12,7 @@
 //! One difference disproves the claim for all blocks. Repairing only that block would leave a Secondary with unknown
 //! data in `in_sync`, and a takeover would give guests a mixture of two disks (promise 3).
 
-use crate::engine::disk::attach::MetaThen;
 use crate::engine::{Engine, Outbox, VerifyEnd, VerifyReport};
-use crate::meta::Superblock;
 use crate::protocol::{Message, ReplicaClaim};
 use crate::types::NodeId;
 
@@ -33,12 +31,6 @@ pub enum Equality {
 }
 
 impl Engine {
-    /// Whether both replicas were declared equal and no comparison has proven it yet.
-    pub(crate) fn is_assumed_equal(&self) -> bool {
-        let replica = self.replica.as_ref();
-        replica.is_some_and(|it| it.superblock.current().assumed_equal)
-    }
-
     /// Why both replicas count as equal, as far as this node knows.
     pub(crate) fn equality(&self) -> Equality {
         // A new replica whose disk has failed does not claim to be blank, but still what was said of it.
@@ -58,18 +50,9 @@ impl Engine {
                 _ => {}
             }
         }
-        match self.is_assumed_equal() {
+        match self.disk.is_assumed_equal() {
             true => Equality::Assumed,
             false => Equality::Known,
-        }
-    }
-
-    /// The peer is about to become the first Primary, and the operator has heard what is on this disk: everything may
-    /// be copied over it.
-    pub(crate) fn give_way(&mut self, out: &mut Outbox) {
-        let replica = self.replica.as_ref();
-        if replica.is_some_and(|it| it.superblock.current().is_protected()) {
-            self.record(Superblock::give_way, MetaThen::Nothing, out);
         }
     }
 
@@ -77,19 +60,11 @@ impl Engine {
     /// here, and the caller must inform the peer.
     pub(super) fn proves_equality(&mut self, end: VerifyEnd, out: &mut Outbox) -> bool {
         let is_same = self.verify_report().is_some_and(VerifyReport::is_same);
-        let proven = end == VerifyEnd::Done && is_same && self.is_assumed_equal();
+        let proven = end == VerifyEnd::Done && is_same && self.disk.is_assumed_equal();
         if proven {
-            self.record_equal(out);
+            self.disk.record_equal(self.now, out);
         }
         proven
-    }
-
-    /// Records that both replicas were compared and nothing is assumed any more.
-    pub(super) fn record_equal(&mut self, out: &mut Outbox) {
-        if self.is_assumed_equal() {
-            let change = |it: &mut Superblock| it.assumed_equal = false;
-            self.record(change, MetaThen::Nothing, out);
-        }
     }
 
     /// Primary: a block differs although the replicas were assumed equal. Ends the verify and has the Secondary give

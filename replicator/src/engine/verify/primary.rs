@@ -107,17 +107,13 @@ enum Kind {
 }
 
 impl Engine {
-    /// Blocks in one pass: 512 KiB, read in one piece, and digested in less time than a guest
-    /// notices.
-    pub const VERIFY_BLOCKS_MAX: u64 = 128;
     /// Blocks in one pass while guests have requests under way.
     const VERIFY_BLOCKS_BUSY: u64 = 32;
     /// Number of passes under way; only one while guests have requests under way.
     const VERIFY_WINDOW: usize = 8;
     /// Number of blocks looked at or repaired at a time. Guests' writes of these blocks wait.
     const VERIFY_LOOKS: usize = 4;
-    /// Number of ranges with differences that a report lists; further differences are only counted.
-    pub const VERIFY_RANGES_MAX: usize = 16;
+
     /// A verify that falls behind its pace, because of timers and full windows, makes up for at most this time.
     const VERIFY_BURST: Duration = Duration::from_millis(100);
 
@@ -242,7 +238,7 @@ impl Engine {
         let (volume, now) = (self.volume_blocks(), self.now);
         let passes = self.verify.compares.len();
         // Reads and requests of a stopped verify may still be under way.
-        let full = self.comparing_ops >= Self::COMPARING_OPS_MAX;
+        let full = self.disk.ops().comparing_ops() >= Self::COMPARING_OPS_MAX;
         if full || self.verify.owed >= Self::DIGESTS_MAX / 2 {
             return false;
         }
@@ -344,7 +340,7 @@ impl Engine {
         self.note_debt();
         self.verify.owed += 1;
         self.send(Message::VerifyRequest { id, range, in_turn }, out);
-        self.disk(DiskOp::VerifyRead(key), DiskCommand::Read(range), out);
+        self.submit_io(DiskOp::VerifyRead(key), DiskCommand::Read(range), out);
     }
 
     pub(crate) fn on_verify_read(
@@ -452,7 +448,7 @@ impl Engine {
     fn end_look(&mut self, compare: &Compare, differed: bool, out: &mut Outbox) {
         let held = self.is_suspended()
             || matches!(self.may_admit(), Err(Closed::Held(_) | Closed::NotPrimary));
-        let assumed = self.is_assumed_equal();
+        let assumed = self.disk.is_assumed_equal();
         let Verify {
             run: Some(run),
             report: Some(report),

@@ -27,16 +27,12 @@ pub(crate) struct Digesting {
 }
 
 impl Engine {
-    /// Ranges read for digests at a time; a Primary that requests more is broken. It requests at most half as many,
-    /// including those of stopped verifies.
-    pub const DIGESTS_MAX: usize = 64;
-
     pub(crate) fn on_verify_state(&mut self, running: bool, same: bool, out: &mut Outbox) {
         if let Some(session) = &mut self.session {
             session.peer_verifies = running;
         }
         if same {
-            self.record_equal(out);
+            self.disk.record_equal(self.now, out);
         }
         out.push(Action::Event(Event::Changed));
     }
@@ -50,7 +46,7 @@ impl Engine {
     ) {
         let fits = !range.is_empty()
             && range.count().0 <= Self::VERIFY_BLOCKS_MAX
-            && range.end().0 <= self.replica_blocks().0;
+            && range.end().0 <= self.disk.replica_blocks().0;
         let Some(session) = &self.session else { return };
         let whole = matches!(session.phase, Phase::MirrorTarget);
         if !fits || !whole || self.digesting.len() >= Self::DIGESTS_MAX {
@@ -85,11 +81,11 @@ impl Engine {
         };
         digesting.began = Some(self.now);
         let range = digesting.range;
-        if self.comparing_ops >= Self::COMPARING_OPS_MAX {
+        if self.disk.ops().comparing_ops() >= Self::COMPARING_OPS_MAX {
             // A disk that answers none of these reads does not get ever more of them.
             return self.on_digest_read(key, Err(DiskError::Timeout), out);
         }
-        self.disk(DiskOp::DigestRead(key), DiskCommand::Read(range), out);
+        self.submit_io(DiskOp::DigestRead(key), DiskCommand::Read(range), out);
     }
 
     pub(crate) fn on_digest_read(

@@ -135,7 +135,7 @@ impl IntegrityMap {
     }
 
     /// The operations that have waited, and may go to the disk now.
-    pub(super) fn take_ready(&mut self) -> Vec<(Key, DiskCommand)> {
+    pub(crate) fn take_ready(&mut self) -> Vec<(Key, DiskCommand)> {
         let waiting = core::mem::take(&mut self.waiting).into_iter();
         let (ready, rest): (Vec<_>, _) =
             waiting.partition(|(op, _)| self.is_ready(&self.jobs[&op.to_u64()]));

@@ -30,7 +30,7 @@ impl Engine {
     /// If no block is marked, the peer has a whole, if old, copy that an operator may come to need. It must stay
     /// a prefix of the acknowledged writes, as under protocols A and B.
     pub(super) fn note_trailing(&mut self, key: Key, out: &mut Outbox) {
-        let is_whole = self.dirty_blocks() == 0;
+        let is_whole = self.disk.dirty_blocks() == 0;
         if let Some(write) = self.writes.get_mut(key)
             && let Some(submitted) = &mut write.submitted
         {

@@ -387,8 +387,8 @@ impl Engine {
     fn forget_past(&mut self) {
         self.counters = Counters::default();
         *self.waits = Waits::default();
-        if self.under_way() == 0 && self.ops.is_empty() {
-            (self.ops, self.requests, self.writes) = Default::default();
+        if self.disk.forget_past(self.under_way() == 0) {
+            (self.requests, self.writes) = Default::default();
             (self.peer_work, self.source_reads) = Default::default();
             (self.target_requests, self.target_writes) = Default::default();
         }

@@ -1,0 +1,105 @@
+//! The metadata of a volume that grows: first the pages of the larger bitmap, then the superblock with the new size.
+
+use super::LocalDisk;
+use super::device_identity::remembered;
+use super::ops::MetaThen;
+use crate::engine::{Engine, EngineConfig, Outbox};
+use crate::meta::{BitmapPageNr, Layout};
+use crate::types::{BlockCount, DiskError, Instant, ViewNumber};
+
+/// What [`LocalDisk::write_growth`] has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GrowthStep {
+    /// The pages before this one are written, or on their way.
+    Pages(BitmapPageNr),
+    /// The superblock is being written.
+    Recording,
+    /// Nothing: the metadata have that size already, or no room for it.
+    Ended(Result<(), DiskError>),
+}
+
+/// The growth that the metadata are to record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Growth {
+    /// Its number, with which its writes complete.
+    pub(crate) run: u64,
+    pub(crate) size: BlockCount,
+    /// The view that it begins in.
+    pub(crate) view: ViewNumber,
+}
+
+impl LocalDisk {
+    /// Writes the pages of the larger bitmap from `next` on, and after the last one the superblock. `None` without a
+    /// replica.
+    pub(crate) fn write_growth(
+        &mut self,
+        now: Instant,
+        config: &EngineConfig,
+        growth: Growth,
+        next: BitmapPageNr,
+        out: &mut Outbox,
+    ) -> Option<GrowthStep> {
+        let Growth { run, size, view } = growth;
+        let replica = self.replica.as_mut()?;
+        let row = config.row.up_to(size);
+        let name = row.identity(config.resource);
+        let devices = remembered(&[], &replica.devices, row.count());
+        let joined = row.is_several().then_some(row);
+        // The replica may have been larger than the volume from the beginning.
+        let reaches = replica.bitmap.size() >= size;
+        let current = replica.superblock.current();
+        let is_recorded =
+            current.resource == name && current.row == joined && current.last_view == view;
+        // An earlier join may have been given up and the disks recreated since, or its record may still be on its
+        // way.
+        let is_settled = self.ops.meta_ops() == 0;
+        if reaches && is_recorded && current.devices == devices && is_settled {
+            return Some(GrowthStep::Ended(Ok(())));
+        }
+        let Some(layout) = Layout::for_volume(size, current.options) else {
+            return Some(GrowthStep::Ended(Err(DiskError::NoSpace)));
+        };
+        let most = u32::try_from(Engine::META_PAGES_MAX).expect("a few hundred");
+        let end = layout.bitmap_pages().min(next.0.saturating_add(most));
+        let next = if reaches { end } else { next.0 };
+        let pages: Vec<_> = (next..end)
+            .map(|page| {
+                let bitmap = &mut replica.bitmap;
+                bitmap.write_growth_page(&layout, BitmapPageNr(page))
+            })
+            .collect();
+        if pages.is_empty() {
+            let change = |superblock: &mut crate::meta::Superblock| {
+                superblock.size = superblock.size.max(size);
+                superblock.resource = name;
+                superblock.row = joined;
+                superblock.devices = devices;
+                superblock.last_view = view;
+            };
+            self.record(now, change, MetaThen::Grown(run), out);
+            return Some(GrowthStep::Recording);
+        }
+        self.counters.bitmap_writes += pages.len() as u64;
+
+        self.meta_write(now, pages, MetaThen::GrowPages(run), out);
+        Some(GrowthStep::Pages(BitmapPageNr(end)))
+    }
+
+    /// One superblock copy records the new size: bitmap, activity log and integrity map take it over.
+    pub(crate) fn adopt_recorded_size(&mut self) {
+        if let Some(replica) = &mut self.replica
+            && let Some(layout) = replica.superblock.current().layout()
+        {
+            replica.bitmap.grow(layout);
+            replica.activity_log.grow(layout);
+            self.grow_integrity(layout);
+        }
+    }
+
+    /// The data devices were measured.
+    pub(crate) fn note_device_size(&mut self, blocks: BlockCount) {
+        if let Some(replica) = &mut self.replica {
+            replica.device = blocks;
+        }
+    }
+}

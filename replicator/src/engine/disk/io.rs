@@ -1,0 +1,466 @@
+//! Completions of disk and metadata operations, and what follows if they do not come.
+//!
+//! The state is in `ops.rs`, `shared_flush.rs`, `stall.rs` and `integrity.rs`. A completion may continue any request,
+//! resync or verify, so it is handed on here.
+
+use super::AttachState;
+use super::attach::Attaching;
+use super::integrity::Run;
+use super::ops::{DiskOp, MetaThen};
+use super::stall::Devices;
+use crate::engine::replication::session::Phase;
+use crate::engine::{
+    Action, AttachError, CloseReason, DiskCommand, DiskReply, Engine, Event, Outbox, ReplicaMark,
+};
+use crate::protocol::{Message, WriteId};
+use crate::types::slab::Key;
+use crate::types::{BlockCount, BlockRange, DiskError, InSync, Instant, OpId, Payload};
+
+impl Engine {
+    pub(crate) fn submit_io(&mut self, what: DiskOp, command: DiskCommand, out: &mut Outbox) {
+        if matches!(command, DiskCommand::Flush) {
+            return self.disk.flush(self.now, &self.config, what, out);
+        }
+        let on = Devices::of(&self.config.row, &command);
+        let key = self.disk.ops.begin_disk(what, on);
+        if let Some(command) = self.disk.admit_to_map(
+            self.now,
+            &self.config,
+            self.authority.is_taking_over(),
+            key,
+            command,
+            out,
+        ) {
+            self.disk.submit(self.now, key, (what, on), command, out);
+        }
+    }
+
+    pub(crate) fn handle_disk_done(
+        &mut self,
+        op: OpId,
+        result: Result<DiskReply, DiskError>,
+        out: &mut Outbox,
+    ) {
+        let op = Key::from_u64(op.0);
+        if self.disk.shared_flush.is(op) {
+            self.on_shared_flush(result, out);
+        } else {
+            self.end_disk_op(op, result, out);
+        }
+    }
+
+    fn end_disk_op(&mut self, op: Key, result: Result<DiskReply, DiskError>, out: &mut Outbox) {
+        let Some((what, result)) = self.disk.end_op(self.now, op, result, out) else {
+            return;
+        };
+        if what.resyncs() {
+            // The resync may end now, or wait for its pace: `fast_path` must not skip the check.
+            self.calm_until = Instant::ZERO;
+        }
+        self.route_disk_result(what, result, out);
+    }
+
+    fn route_disk_result(
+        &mut self,
+        what: DiskOp,
+        result: Result<DiskReply, DiskError>,
+        out: &mut Outbox,
+    ) {
+        match what {
+            DiskOp::Late => {}
+            DiskOp::Write(key) => self.on_local_write(key, done(result), out),
+            DiskOp::WriteFlush(key) => self.on_write_flush(key, done(result), out),
+            DiskOp::Edge { .. } | DiskOp::Read(_) => match data(result) {
+                // A replica that has failed meanwhile may have lost acknowledged writes: its data are not used.
+                Ok(_) if !self.local_usable() => {
+                    self.on_local_read_error(what, DiskError::Gone, out);
+                }
+                Ok(data) => self.on_guest_blocks(what, Ok(data), out),
+                // These are no bad sectors. A device that is too short ends before the volume does: a write would
+                // make it longer again, with zeroes where data were. One that is gone would go unnoticed while
+                // guests only read, since the peer answers, and the healthy peer could be removed in its favour.
+                Err(error @ (DiskError::Short | DiskError::Gone))
+                    if self.strict() && self.peer_is_equal() =>
+                {
+                    self.fail_local_disk(error, out);
+                    self.on_local_read_error(what, error, out);
+                }
+                Err(error) => self.on_local_read_error(what, error, out),
+            },
+            DiskOp::GuestFlush(request) => self.on_guest_flush(request, done(result), out),
+            DiskOp::RoundFlush(epoch) => self.on_round_flush(epoch, done(result), out),
+            DiskOp::PeerWrite(key) => self.on_peer_write(key, done(result), out),
+            DiskOp::PeerWriteFlush(key) => self.on_peer_write_flush(key, done(result), out),
+            DiskOp::PeerFlush => self.on_peer_flush(done(result), out),
+            DiskOp::PeerRead(key) => self.on_peer_read(key, data(result), out),
+            DiskOp::SourceRead(key) => self.on_source_read(key, data(result), out),
+            DiskOp::TargetDigest(key) => self.on_target_digest(key, data(result), out),
+            DiskOp::TargetWrite(key) => self.on_target_write(key, done(result), out),
+            DiskOp::OwnRead(key) => self.on_own_copy_read(key, data(result), out),
+            DiskOp::OwnWrite(key) => self.on_own_copy_written(key, done(result), out),
+            DiskOp::VerifyRead(key) => self.on_verify_read(key, data(result), out),
+            DiskOp::DigestRead(key) => self.on_digest_read(key, data(result), out),
+            DiskOp::GrowZeroes(run) => self.on_grow_zeroes(run, done(result), out),
+            DiskOp::GrowFlush(run) => self.on_grow_flush(run, done(result), out),
+            DiskOp::MapFlush => self.on_map_flush(done(result), out),
+            DiskOp::DetachFlush => self.on_detach_flush(done(result), out),
+        }
+    }
+
+    /// Returns the error, if it may mean that the disk lost what it had.
+    pub(crate) fn handle_meta_done(
+        &mut self,
+        op: OpId,
+        result: Result<DiskReply, DiskError>,
+        out: &mut Outbox,
+    ) -> Result<(), DiskError> {
+        let mut ended = result.as_ref().map(|_| ()).map_err(|error| *error);
+        let Some(op) = self.disk.ops.end_meta(Key::from_u64(op.0)) else {
+            return ended;
+        };
+        let then = op.then;
+        let mut result = result;
+        if matches!(then, MetaThen::MapRead(_)) && result.is_err() {
+            // A bad sector in the map costs only its checksums, and the requests behind a read go on.
+            crate::rare!("a page of the integrity map cannot be read");
+            tracing::warn!(
+                "a part of the integrity map cannot be read, and its checksums are lost"
+            );
+            self.counters.io_errors += 1;
+            self.counters.read_errors += 1;
+            (result, ended) = (Ok(DiskReply::Done), Ok(()));
+        }
+        self.disk.note_meta_end(op, result.is_ok());
+        self.disk.stall.note_meta_answer(self.now, &self.disk.ops);
+        match result {
+            Ok(reply) => self.on_meta(then, reply, out),
+            Err(DiskError::Io) if then == MetaThen::Load && self.disk.attaching.is_some() => {
+                if let Some(loader) = self.disk.attaching.as_mut().and_then(Attaching::loader) {
+                    loader.feed_unreadable();
+                }
+                self.load_next(out);
+            }
+            Err(error) if self.disk.state == AttachState::Attaching => {
+                self.refuse_attach(AttachError::Disk(error), out);
+            }
+            Err(error) => {
+                crate::rare!("a metadata write fails");
+                if then == MetaThen::Closed {
+                    self.on_closed(out);
+                }
+                if then == MetaThen::Invalidated {
+                    self.on_invalidated(false, out);
+                }
+                self.fail_local_disk(error, out);
+                if then == MetaThen::MapOpened {
+                    self.on_map_opened(Err(error), out);
+                }
+            }
+        }
+        ended
+    }
+
+    fn on_meta(&mut self, then: MetaThen, reply: DiskReply, out: &mut Outbox) {
+        let session = self.session.as_ref().map(|session| session.id);
+        match then {
+            MetaThen::Nothing => {}
+            MetaThen::EarlierWrites => self.load_next(out),
+            MetaThen::Load => {
+                let loader = self.disk.attaching.as_mut().and_then(Attaching::loader);
+                if let (Some(loader), DiskReply::Data(bytes)) = (loader, reply) {
+                    loader.feed(&bytes);
+                    self.load_next(out);
+                }
+            }
+            MetaThen::LoadedMarks => self.finish_load(out),
+            MetaThen::Attached => {
+                if self.disk.state == AttachState::Attaching
+                    && let Some(replica) = self.disk.replica_id()
+                {
+                    // Only now: a voter store that knows the replica vouches for its marks (`is_unvouched`).
+                    self.disk
+                        .record_in_store(ReplicaMark::Attached(replica), out);
+                    if let Some(mark) = self.disk.mark_of_old_failure() {
+                        self.disk.record_in_store(mark, out);
+                    }
+                    self.disk.note_opened(out);
+                    self.disk.begin_integrity(&self.config);
+                    self.disk.set_state(AttachState::Attached, out);
+                    out.push(Action::Event(Event::Attached(Ok(replica))));
+                    self.align_with_view(out);
+                    self.want_own_resync();
+                }
+            }
+            MetaThen::PutBack => self.on_put_back_recorded(out),
+            MetaThen::Activated(view) => self.on_activation_recorded(view, out),
+            MetaThen::ActivityLog => self.on_activity_log_written(out),
+            MetaThen::TargetRecorded(of) if session == Some(of) => self.on_target_recorded(out),
+            MetaThen::BitmapPages => self.disk.on_bitmap_pages_written(),
+            MetaThen::WholeRecorded(of) if session == Some(of) => self.on_whole_recorded(out),
+            MetaThen::AddBegun(view) => self.on_add_recorded(view, out),
+            MetaThen::AddRecorded(view, of) if session == Some(of) => {
+                self.send(Message::AddReady { view }, out);
+            }
+            MetaThen::LeaveRecorded(view, of) if session == Some(of) => {
+                self.send(Message::LeaveReady { view }, out);
+            }
+            MetaThen::OwnTargetRecorded => self.on_own_target_recorded(out),
+            MetaThen::OwnReturnRecorded(view) => self.on_own_return_recorded(view, out),
+            MetaThen::TargetRecorded(_)
+            | MetaThen::WholeRecorded(_)
+            | MetaThen::AddRecorded(..)
+            | MetaThen::LeaveRecorded(..) => {}
+            MetaThen::ProtocolRecorded(protocol, of) => {
+                self.on_protocol_recorded(protocol, of, out);
+            }
+            MetaThen::AheadRecorded(change) => self.on_ahead_recorded(change),
+            MetaThen::Invalidated => self.on_invalidated(true, out),
+            MetaThen::GrowPages(run) => self.write_growth(run, out),
+            MetaThen::Grown(run) => self.on_growth_recorded(run, out),
+            MetaThen::GrownTwice(run) => self.on_growth_kept(run, out),
+            MetaThen::Closed => self.on_close_recorded(out),
+            MetaThen::MapRead(run) => self.on_map_read(run, reply, out),
+            MetaThen::MapOpened => self.on_map_opened(Ok(()), out),
+            MetaThen::MapClosed => {
+                self.disk
+                    .close_next_pages(self.now, self.authority.is_taking_over(), out)
+            }
+        }
+    }
+
+    // --- The shared flush --------------------------------------------------------------------
+
+    /// The flush under way ended.
+    fn on_shared_flush(&mut self, result: Result<DiskReply, DiskError>, out: &mut Outbox) {
+        if result.is_ok() && self.disk.ops.meta_ops() > 0 {
+            self.disk.shared_flush.await_proof();
+        } else {
+            self.end_shared_flush(result, out);
+        }
+    }
+
+    /// A metadata operation has ended. These run one after the other, so no later one ran beside the flush.
+    pub(crate) fn prove_shared_flush(&mut self, ended: Result<(), DiskError>, out: &mut Outbox) {
+        if self.disk.shared_flush.take_unproven() {
+            self.end_shared_flush(ended.map(|()| DiskReply::Done), out);
+        }
+    }
+
+    /// Ends the flush for all operations that share it.
+    fn end_shared_flush(&mut self, result: Result<DiskReply, DiskError>, out: &mut Outbox) {
+        let mut ended = self
+            .disk
+            .shared_flush
+            .take_ended(result.is_err(), &self.disk.ops);
+        // Flushes requested because of these results wait for the next one.
+        for op in ended.drain(..) {
+            let result = match &result {
+                Ok(_) => Ok(DiskReply::Done),
+                Err(error) => Err(*error),
+            };
+            self.end_disk_op(op, result, out);
+        }
+        self.disk.shared_flush.finish(ended);
+        self.disk.begin_shared_flush(self.now, &self.config, out);
+    }
+
+    // --- The integrity map -------------------------------------------------------------------
+
+    /// A read of the map has ended. Without data it failed, and the checksums are lost: their pages are written again.
+    fn on_map_read(&mut self, run: Run, reply: DiskReply, out: &mut Outbox) {
+        if let Some(integrity) = &mut self.disk.integrity {
+            integrity.end_read(run, reply);
+        }
+        self.submit_ready(out);
+    }
+
+    /// The write that opens pages has ended. If it failed, so has the replica.
+    fn on_map_opened(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
+        let Some(integrity) = &mut self.disk.integrity else {
+            return;
+        };
+        let failed = integrity.end_opening(result.is_ok());
+        if let Err(error) = result {
+            for op in failed {
+                self.end_disk_op(op, Err(error), out);
+            }
+        }
+        self.submit_ready(out);
+    }
+
+    fn submit_ready(&mut self, out: &mut Outbox) {
+        let ready = self.disk.integrity.as_mut().map(|it| it.take_ready());
+        for (op, command) in ready.into_iter().flatten() {
+            match self.disk.ops.disk_op(op) {
+                Some((what, on)) if what != DiskOp::Late => {
+                    self.disk.submit(self.now, op, (what, on), command, out)
+                }
+                // It was given up, so its blocks are not locked any more.
+                _ => self.end_disk_op(op, Err(DiskError::Timeout), out),
+            }
+        }
+        self.disk
+            .request_pages(self.now, &self.config, self.authority.is_taking_over(), out);
+    }
+
+    fn on_map_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
+        if let Err(error) = result {
+            // The disk tells only this flush that it has lost its cache (promise 6).
+            self.fail_local_disk(error, out);
+        }
+        self.disk
+            .close_next_pages(self.now, self.authority.is_taking_over(), out);
+    }
+
+    // --- Late operations ---------------------------------------------------------------------
+
+    /// Acts on late operations, after a short grace time. After a process was stopped, everything seems late
+    /// while the answers are still unread: they are handled first.
+    pub(crate) fn tick_disk(&mut self, out: &mut Outbox) {
+        self.try_peer_disk(out);
+        let late = self
+            .disk
+            .late_at(&self.config)
+            .is_some_and(|at| at <= self.now);
+        if self.disk.stall.note_late(self.now, late) {
+            self.act_on_late_ops(out);
+        }
+        self.disk.stall.report_silence(self.now, out);
+    }
+
+    fn act_on_late_ops(&mut self, out: &mut Outbox) {
+        if !self.disk.is_attached() {
+            // The replica has failed or is being closed. Guests of the only replica still wait for it.
+            crate::rare!("a failed disk still hangs");
+            if !self.authority.is_primary_alone_in_sync() {
+                self.give_up_disk_ops(out);
+            }
+        } else if self.authority.is_active() {
+            // No guest needs a disk that the view leaves out.
+            if !self.authority.own_in_sync() || self.can_go_on_without_disk() {
+                crate::rare!("a Primary leaves its hanging disk (R18)");
+                self.fail_local_disk(DiskError::Timeout, out);
+                self.give_up_disk_ops(out);
+            }
+        } else if self.holds_up_primary() {
+            crate::rare!("a Secondary says that its disk hangs");
+            let error = DiskError::Timeout.into();
+            let write = WriteId(0);
+            self.send(Message::NegAck { write, error }, out);
+            self.end_session(CloseReason::DiskChanged, out);
+        }
+    }
+
+    /// Whether the peer's replica is as good as this one, and the peer can serve from it now.
+    fn can_go_on_without_disk(&self) -> bool {
+        let is_stranger = self.session.as_ref().is_some_and(|it| it.stranger);
+        let whole = !is_stranger
+            && self
+                .peer_claim()
+                .is_some_and(|claim| !claim.blank && !claim.inconsistent && !claim.lost_volatile);
+        // The same cause may have stopped the peer's disk, and whichever node gives up its own disk first would
+        // then lose. So the peer's disk must first have shown that it works.
+        let works = self.owed_acks == 0 && !self.owes_barrier() && self.peer_disk_answers();
+        // Acknowledged writes that only this disk has cannot be served from anywhere else (R18).
+        let good = self.peer_is_equal() || (whole && !self.ahead_lost);
+        self.authority.peer_in_sync() && self.peer_is_recorded() && good && works
+    }
+
+    /// Whether the peer's disk has completed something since this disk fell silent. A peer that is greeting has
+    /// nothing to answer yet, and is trusted.
+    fn peer_disk_answers(&self) -> bool {
+        let since = self.disk.stall.oldest_op_began();
+        let greeting = !self.replicating();
+        let seen = self.session.as_ref().map(|session| session.disk_seen);
+        greeting || seen.zip(since).is_some_and(|(seen, since)| seen > since)
+    }
+
+    /// Makes the peer show whether its disk works, before this disk is late: a peer that owes nothing proves nothing.
+    fn try_peer_disk(&mut self, out: &mut Outbox) {
+        let is_needed = self.authority.is_active()
+            && self.disk.is_doubtful(self.now, &self.config)
+            && self.peer_is_equal()
+            && !self.peer_disk_answers();
+        if is_needed && self.round.is_none() {
+            self.want_round(out);
+            crate::rare!("the peer's disk is asked for a sign of life");
+        } else if is_needed && !self.owes_disk() {
+            self.ask_for_signs_of_life(out);
+        }
+    }
+
+    /// Asks the peer to read the first block of each volume. It has answered the barrier of the present round, but
+    /// before this disk fell silent, and the next barrier would say that this disk has flushed, too (promise 4).
+    fn ask_for_signs_of_life(&mut self, out: &mut Outbox) {
+        let session = self.session.as_ref().map(|session| session.id);
+        let (Some(session), Some(since)) = (session, self.disk.stall.oldest_op_began()) else {
+            return;
+        };
+        if self.disk.stall.has_asked(session, since) {
+            return;
+        }
+        crate::rare!("the peer is asked to read for a sign of life");
+        let row = self.config.row.up_to(self.volume_blocks());
+        let id = self.disk.stall.ask_signs(self.now, session, row.count());
+        for (_, start) in row.starts() {
+            let read = WriteId(id.into());
+            let range = BlockRange::new(*start, BlockCount(1));
+            self.send(Message::ReadRequest { read, range }, out);
+        }
+    }
+
+    /// Takes the answer to a read, if that only asked for a sign of life.
+    pub(crate) fn takes_sign_of_life(&mut self, read: WriteId, is_ok: bool) -> bool {
+        let Ok(id) = u32::try_from(read.0) else {
+            return false;
+        };
+        if is_ok && self.disk.stall.take_sign(id) {
+            self.note_peer_disk();
+        }
+        true
+    }
+
+    /// Whether a Primary may be waiting for this Secondary's disk although it could go on without it.
+    fn holds_up_primary(&self) -> bool {
+        let only = InSync::only(self.config.node);
+        let needed = self
+            .authority
+            .view()
+            .is_some_and(|view| view.in_sync == only);
+        let phase = self.session.as_ref().map(|session| &session.phase);
+        // During a resync, too: guests wait once too many of their writes wait for this disk.
+        let waited_for = matches!(phase, Some(Phase::MirrorTarget | Phase::SyncTarget(_)));
+        !needed && waited_for
+    }
+
+    /// Gives up all disk operations under way. Everything that waits for them gets a timeout error; when they
+    /// really end, they are only counted.
+    fn give_up_disk_ops(&mut self, out: &mut Outbox) {
+        self.disk.stall.forget_ops();
+        for what in self.disk.ops.give_up() {
+            self.route_disk_result(what, Err(DiskError::Timeout), out);
+        }
+    }
+
+    /// Writes the next slice when the last one is durable. Only within a session: a greeting, a takeover and a detach
+    /// wait until no operation is under way.
+    pub(crate) fn pump_writeback(&mut self, out: &mut Outbox) {
+        let phase = self.session.as_ref().map(|session| &session.phase);
+        let is_greeted = phase.is_some_and(|phase| !matches!(phase, Phase::Greeting));
+
+        if is_greeted && self.disk.write_next_slice(self.now, out) {
+            self.name_base(out);
+        }
+    }
+}
+
+fn done(result: Result<DiskReply, DiskError>) -> Result<(), DiskError> {
+    result.map(|_| ())
+}
+
+fn data(result: Result<DiskReply, DiskError>) -> Result<Payload, DiskError> {
+    match result? {
+        DiskReply::Data(data) => Ok(data),
+        DiskReply::Done => Err(DiskError::Short),
+    }
+}

@@ -1,0 +1,130 @@
+//! The engine's bounds and times that other crates may know. Every queue has a limit (promise 10).
+
+use core::time::Duration;
+
+use super::Engine;
+use crate::types::AheadTerms;
+
+impl Engine {
+    /// Parts of guests' writes in progress; more wait at the gate. This bounds the memory for payloads if the peer is
+    /// slow: 1,024 parts of at most 1 MiB, and NBD's own limit is far lower.
+    pub const WRITES_MAX: usize = 1024;
+
+    /// Bytes acknowledged to guests before the peer has them on its disk (protocols A and B); more wait at the gate.
+    /// This limits what the loss of a Primary may cost, and what a slow link may hold in memory.
+    pub const AHEAD_BYTES_MAX: u64 = AheadTerms::BYTES_MAX;
+
+    /// Payloads of acknowledged writes that a peer may lack while it catches up. Beyond this guests go at its pace;
+    /// otherwise one slow disk would take the memory of all guests of the host. Zeroes have no payload, and
+    /// [`Self::ZERO_BLOCKS_MAX`] limits them.
+    pub const TRAILING_BYTES_MAX: u64 = 32 << 20;
+
+    /// Guest reads in progress; more wait at the gate, like writes.
+    pub const READS_MAX: usize = 1024;
+
+    /// If a peer answers pings but nothing that it owes for this long, its disk hangs, and it is lost. A healthy disk
+    /// writes back its whole cache in less.
+    pub const PEER_STALLED_AFTER: Duration = Duration::from_secs(20);
+
+    /// How many disk timeouts a flush may take, or an operation that others overtake on the same disk.
+    pub const SLOW_DISK_TIMEOUTS: u32 = 4;
+
+    /// A trim that makes progress, and what waits behind it, may take this many times as long as a flush.
+    pub const TRIM_TIMEOUTS: u32 = 10;
+
+    /// If this disk answers nothing for the disk timeout divided by this, it is in doubt, and the peer is not removed
+    /// from the view any more: it may have to serve. A flush that alone lasts raises no doubt before the whole timeout.
+    pub const DISK_DOUBT_PARTS: u32 = 5;
+
+    /// After a SIGSTOP the answers to finished operations may still be unread: overdue ones get this much longer
+    /// before they count as hung.
+    pub const LATE_GRACE: Duration = Duration::from_millis(100);
+
+    /// Writes between two barriers. This bounds memory, and the marks after a lost session.
+    pub const UNRETIRED_MAX: usize = 4096;
+
+    /// Blocks of the writes between two barriers: 128 MiB. After a short cut of the link guests wait until these are
+    /// equal again, so this is about a second of what a disk writes, not the gigabytes that large writes add up to.
+    /// With twice as many, writes wait at the gate.
+    pub const UNRETIRED_BLOCKS_MAX: u64 = 1 << 15;
+
+    /// How long guests wait for a peer that is made equal after a crash, about as long as a takeover takes. Then it
+    /// leaves the view, and gets the rest while guests go on.
+    pub const EQUALISE_TIME: Duration = Duration::from_secs(3);
+
+    /// A round closes the last epoch after this much idle time, so that the activity log is not pinned for ever
+    /// (interleavings F19).
+    pub const IDLE_ROUND_AFTER: Duration = Duration::from_secs(1);
+
+    /// Requests from the peer in progress: its window is `WRITES_MAX` writes and as many reads.
+    pub const PEER_WORK_MAX: usize = 2 * Self::WRITES_MAX + 64;
+
+    /// Barriers from the peer that are not acknowledged. It has only one under way at a time.
+    pub const PEER_EPOCHS_MAX: usize = 16;
+
+    /// Messages kept while a record is made durable: a window of writes, and some for control.
+    pub const DEFERRED_MAX: usize = 2 * Self::WRITES_MAX + 64;
+
+    /// Blocks in one resync request: 512 KiB, large enough for any disk, small enough that guest
+    /// writes do not wait long behind its lock.
+    pub const RESYNC_REQUEST_BLOCKS: u64 = 128;
+
+    /// A target requests blocks that the source could not read again after this time: short enough that a passing
+    /// fault does not show, long enough not to hammer a bad sector.
+    pub const RESYNC_RETRY_AFTER: Duration = Duration::from_secs(1);
+
+    /// Resync requests a target keeps under way: 8 MiB in flight.
+    pub const RESYNC_WINDOW: usize = 16;
+
+    /// Resync requests that a source serves at once; a target that sends more is broken.
+    pub const RESYNC_REQUESTS_MAX: usize = 64;
+
+    /// A source writes the cleared marks of a resync to disk after this many blocks, 1 GiB, or after
+    /// [`Self::SETTLE_EVERY`]. The target does so with the next round only, so an interruption costs the copying of
+    /// two such steps.
+    pub const SETTLE_EVERY_BLOCKS: u64 = 1 << 18;
+
+    /// Time after which a resync writes its cleared marks to disk; see [`Self::SETTLE_EVERY_BLOCKS`].
+    pub const SETTLE_EVERY: Duration = Duration::from_secs(5);
+
+    /// Pages in one metadata request: 1 MiB.
+    pub const META_PAGES_MAX: usize = 256;
+
+    /// Pages of the map in memory: 32 MiB, for 31.5 GiB of volume. Beyond them there are only those that operations
+    /// under way use.
+    pub const MAP_PAGES_MAX: usize = 8192;
+
+    /// A page is closed when it has not changed for this long, or for twice as long. The next write to one of its
+    /// blocks then waits for the metadata.
+    pub const MAP_REST: Duration = Duration::from_secs(5);
+
+    /// Blocks of zeroes under way: 32 MiB. A disk may have to write them out, and a FLUSH and a takeover wait for that
+    /// (R13). This is half of `AHEAD_BYTES_MAX`: a peer whose disk is slow with them holds up no other writes.
+    pub const ZERO_BLOCKS_MAX: u64 = 1 << 13;
+
+    /// Blocks zeroed in one piece; one piece is under way at a time. Long enough for sequential disks, short enough
+    /// that guests do not wait long behind it.
+    pub const GROW_PIECE_BLOCKS: u64 = 4096;
+
+    /// While guests write, a resync requests nothing more with this many blocks under way: 1.5 MiB, one full request each
+    /// to be read, sent and written.
+    pub const RESYNC_BLOCKS_BESIDE_GUESTS: u64 = 3 * Self::RESYNC_REQUEST_BLOCKS;
+
+    /// For how long after a write guests count as writing. Those with longer pauses lose next to nothing anyway.
+    pub const GUESTS_BUSY_FOR: Duration = Duration::from_millis(20);
+
+    /// How often guests' latencies are judged while something is copied: long enough for a pace to take effect,
+    /// but much shorter than what a person would call slow.
+    pub const THROTTLE_WINDOW: Duration = Duration::from_millis(250);
+
+    /// Blocks in one pass: 512 KiB, read in one piece, and digested in less time than a guest
+    /// notices.
+    pub const VERIFY_BLOCKS_MAX: u64 = 128;
+
+    /// Number of ranges with differences that a report lists; further differences are only counted.
+    pub const VERIFY_RANGES_MAX: usize = 16;
+
+    /// Ranges read for digests at a time; a Primary that requests more is broken. It requests at most half as many,
+    /// including those of stopped verifies.
+    pub const DIGESTS_MAX: usize = 64;
+}
