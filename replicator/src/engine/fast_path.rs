@@ -62,19 +62,21 @@ impl Engine {
     /// Whether nothing waits that an input of the stream may have left waiting.
     fn nobody_waits(&self) -> bool {
         let repairs = self.repair_waits();
-        let rounds = self.round.is_none() && !self.starved && !self.unretired_is_long();
+        let rounds = !self.rounds.is_running()
+            && !self.rounds.is_starved()
+            && !self.write_log.unretired_is_long();
         // The first mark must be reported to the controller.
         let marks = self.disk.replica().map(|it| !it.bitmap.is_empty());
         let told = self.facts_reported.map(|facts| facts.unclean) == marks;
-        let lag = !self.lag_is_due() && self.congestion.waiting.is_empty();
+        let lag = !self.lag_is_due() && !self.congestion.has_waiting();
         self.queues.is_empty() && !repairs && rounds && told && lag
     }
 
     /// Whether nothing is under way that changes only by other inputs or with time.
     fn nothing_goes_on(&self) -> bool {
         let replicates = self
-            .session
-            .as_ref()
+            .peer
+            .session()
             .is_none_or(|session| match &session.phase {
                 Phase::MirrorSource | Phase::MirrorTarget => true,
                 Phase::SyncSource(source) => !source.is_exchanging(),
@@ -82,14 +84,14 @@ impl Engine {
                 _ => false,
             });
         let serves = match self.authority.is_active() {
-            true => self.authority.is_serving() && (!self.strict() || self.peer_is_equal()),
+            true => self.authority.is_serving() && (!self.strict() || self.peer.is_equal()),
             false => self.writes.is_empty(),
         };
         let orders = self.quiesce.holds_guests()
             || self.leave.gives_up_disk()
             || self.authority.is_draining()
-            || self.recording
-            || !self.next_round.is_empty()
+            || self.peer.is_recording()
+            || self.rounds.is_awaited()
             || self.is_suspended()
             || self.invalidate_is_pending()
             || self.grow_runs()

@@ -47,13 +47,13 @@ impl Engine {
     /// Counts what is in memory now.
     #[must_use]
     pub fn memory(&self) -> Memory {
-        let session = self.session.as_ref();
+        let session = self.peer.session();
         let mut memory = Memory {
             session: session.map(|it| it.id),
             resync_bytes: self.target_bytes(),
             requests: self.requests.len(),
-            unretired: self.unretired_len(),
-            peer_work: self.peer_work.len(),
+            unretired: self.write_log.unretired_len(),
+            peer_work: self.secondary.len(),
             deferred: session.map_or(0, |it| it.deferred.len()),
             resync_requests: self.target_requests.len().max(self.own_copies()),
             resync_reads: self.source_reads.len(),
@@ -69,7 +69,7 @@ impl Engine {
             memory.guest_bytes += part.content.payload_len();
         }
         self.count_writes(&mut memory);
-        self.count_peer_work(&mut memory);
+        self.secondary.count_memory(&self.peer, &mut memory);
         memory
     }
 }

@@ -42,21 +42,19 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use self::disk::LocalDisk;
-use self::disk::tracking::Unretired;
+use self::replication::PeerLink;
 use self::replication::congestion::Congestion;
-use self::replication::link_health::LinkHealth;
 use self::replication::protocol_switch::AheadRecord;
-use self::replication::secondary::{PeerEpochs, PeerOrder, PeerWork};
-use self::replication::session::Session;
-use self::replication::write_order::Turns;
+use self::replication::rounds::FlushRounds;
+use self::replication::secondary::Secondary;
+use self::replication::write_log::WriteLog;
 use self::request::admission::Request;
-use self::request::flush::{NextRound, Round};
 use self::request::overlap::{LockOwner, Overlap};
 use self::request::queues::Queues;
 use self::request::read::{Read, RemoteRead};
 use self::request::suspend::Suspend;
 use self::request::trim::Unmapping;
-use self::request::write::Write;
+use self::request::write::{Write, WriteTotals};
 use self::resize::grow::Grow;
 use self::resize::shrink::Shorten;
 use self::resync::control::ResyncOrders;
@@ -73,11 +71,9 @@ use self::role::quiesce::Quiesce;
 use self::verify::primary::Verify;
 use self::verify::repair::Repair;
 use self::verify::secondary::Digesting;
-use crate::protocol::Refusal;
 use crate::types::slab::{Key, Slab};
 use crate::types::{
     AheadTerms, Instant, NodeId, ReplicationProtocol, ResourceId, ResyncRate, VolumeId, VolumeRow,
-    WriteEpoch,
 };
 
 pub use disk::device_identity::OtherDevice;
@@ -156,15 +152,6 @@ pub struct Engine {
     marked_since: Option<Instant>,
     facts_reported: Option<ReplicaFacts>,
 
-    session: Option<Session>,
-    /// When the last session that had completed its handshake ended.
-    disconnected_at: Option<Instant>,
-    link_health: LinkHealth,
-    connect_wanted: bool,
-    refused: Option<Refusal>,
-    /// A record on which the session depends is being made durable; the peer's messages wait.
-    recording: bool,
-
     queues: Queues,
     suspend: Suspend,
     requests: Slab<Request>,
@@ -176,35 +163,9 @@ pub struct Engine {
     granted: VecDeque<LockOwner>,
     granting: bool,
 
-    epoch: WriteEpoch,
-    /// Writes of the open epoch that are not over on both replicas.
-    open_writes: usize,
-    /// Which writes the peer may carry out together (protocols A and B; interleavings F4).
-    turns: Turns,
-    /// Bytes of writes acknowledged under protocols A and B that the peer may not have on its disk.
-    ahead_bytes: u64,
-    /// Payloads of acknowledged writes that a peer which is not in sync has not completed. They stay in memory.
-    trailing_bytes: u64,
-    /// A session under protocol A ended with acknowledged writes on their way: only this disk may have them.
-    ahead_lost: bool,
     ahead_record: AheadRecord,
     congestion: Congestion,
-    /// How many changes of the protocol have waited for a round; the newest has this number.
-    switches: u64,
-    /// Writes the peer has not acknowledged in this session.
-    owed_acks: usize,
-    unretired: Unretired,
-    round: Option<Round>,
-    next_round: NextRound,
-    /// When the newest round with the peer began.
-    peer_round_began: Instant,
-    last_write: Instant,
-    /// A write waits for a slot of the activity log: the next round must free some.
-    starved: bool,
 
-    peer_work: Slab<PeerWork>,
-    peer_epochs: PeerEpochs,
-    peer_order: PeerOrder,
     source_reads: Slab<SourceRead>,
     target_requests: Slab<TargetRequest>,
     target_writes: Slab<TargetWrite>,
@@ -229,6 +190,10 @@ pub struct Engine {
     quiesce: Quiesce,
     leave: Leave,
     disk: LocalDisk,
+    peer: PeerLink,
+    write_log: WriteLog,
+    rounds: FlushRounds,
+    secondary: Secondary,
     counters: Counters,
     waits: Box<Waits>,
 }
@@ -245,12 +210,6 @@ impl Engine {
             peer_lost_reported: false,
             marked_since: None,
             facts_reported: None,
-            session: None,
-            disconnected_at: None,
-            link_health: LinkHealth::default(),
-            connect_wanted: true,
-            refused: None,
-            recording: false,
             queues: Queues::default(),
             suspend: Suspend::default(),
             requests: Slab::default(),
@@ -260,25 +219,8 @@ impl Engine {
             overlap: Overlap::default(),
             granted: VecDeque::new(),
             granting: false,
-            epoch: WriteEpoch(1),
-            open_writes: 0,
-            turns: Turns::default(),
-            ahead_bytes: 0,
-            trailing_bytes: 0,
-            ahead_lost: false,
             ahead_record: AheadRecord::default(),
             congestion: Congestion::default(),
-            switches: 0,
-            owed_acks: 0,
-            unretired: Unretired::default(),
-            round: None,
-            next_round: NextRound::default(),
-            peer_round_began: Instant::ZERO,
-            last_write: Instant::ZERO,
-            starved: false,
-            peer_work: Slab::default(),
-            peer_epochs: PeerEpochs::default(),
-            peer_order: PeerOrder::default(),
             source_reads: Slab::default(),
             target_requests: Slab::default(),
             target_writes: Slab::default(),
@@ -300,6 +242,10 @@ impl Engine {
             quiesce: Quiesce::default(),
             leave: Leave::default(),
             disk: LocalDisk::new(config.row.count()),
+            peer: PeerLink::new(),
+            write_log: WriteLog::default(),
+            rounds: FlushRounds::new(),
+            secondary: Secondary::default(),
             counters: Counters::default(),
             waits: Box::default(),
             config,
@@ -355,10 +301,13 @@ impl Engine {
     /// When `Input::Tick` is needed, if no other input comes before.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let closes = self.closes_when_idle() && self.round.is_none() && self.authority.is_active();
+        let closes =
+            self.closes_when_idle() && !self.rounds.is_running() && self.authority.is_active();
         let deadlines = [
-            closes.then(|| self.last_write.plus(Self::IDLE_ROUND_AFTER)),
-            self.equality_awaited_until().filter(|at| *at > self.now),
+            closes.then(|| self.write_log.idle_at()),
+            self.peer
+                .equality_awaited_until()
+                .filter(|at| *at > self.now),
             self.session_deadline(),
             self.target_deadline(),
             self.own_resync_deadline(),
@@ -380,17 +329,15 @@ impl Engine {
             AdminRequest::Detach => self.detach(out),
             AdminRequest::Leave => self.begin_leave(out),
             AdminRequest::Connect => {
-                self.connect_wanted = true;
-                self.refused = None;
-                self.link_health.forget_failures();
-                self.catch_up();
+                self.peer.connect();
+                self.congestion.catch_up(self.now);
             }
             AdminRequest::Interrupt => {
-                self.connect_wanted = false;
+                self.peer.stand_alone();
                 self.end_session(CloseReason::Ordered, out);
             }
             AdminRequest::Disconnect => {
-                self.connect_wanted = false;
+                self.peer.stand_alone();
                 self.say_goodbye(out);
             }
             AdminRequest::Resync(order) => self.handle_resync_order(order, out),
@@ -410,7 +357,7 @@ impl Engine {
             AdminRequest::Protocol(protocol) => self.set_protocol(protocol, out),
             AdminRequest::SuspendIo => self.begin_suspend(out),
             AdminRequest::ResumeIo => self.end_suspend(out),
-            AdminRequest::Hurry(hurried) => self.hurry(hurried),
+            AdminRequest::Hurry(hurried) => self.congestion.hurry(&self.config, hurried),
             AdminRequest::Quiesce(order) => self.begin_quiesce(order, out),
             AdminRequest::Unquiesce(order) => self.end_quiesce(order),
         }
@@ -487,16 +434,17 @@ impl Engine {
     /// it a replica again.
     fn report_lost_peer(&mut self, out: &mut Outbox) {
         let serving = self.authority.is_serving();
-        let awaited = self.equality_awaited_until();
+        let awaited = self.peer.equality_awaited_until();
         let equalising = awaited.is_some_and(|until| self.now < until);
         // A new session may be waiting for this side's own disk. That is no reason to do without the replica that may
         // answer.
-        let own_fault = !self.replicating() && !self.session_is_source() && !self.disk.is_quiet();
-        let lost = serving && self.strict() && !self.peer_is_equal() && !equalising && !own_fault;
+        let own_fault =
+            !self.peer.is_replicating() && !self.peer.is_source() && !self.disk.is_quiet();
+        let lost = serving && self.strict() && !self.peer.is_equal() && !equalising && !own_fault;
         if lost && !self.peer_lost_reported {
             out.push(Action::Event(Event::PeerLost));
         }
-        if self.peer_lost_reported && self.peer_is_equal() {
+        if self.peer_lost_reported && self.peer.is_equal() {
             out.push(Action::Event(Event::PeerBack));
         }
         self.peer_lost_reported = lost;
@@ -505,7 +453,18 @@ impl Engine {
     /// Panics if a part contradicts itself or another one. Builds with debug assertions call this after every input.
     fn check_invariants(&self) {
         self.authority.check_invariants();
+        self.peer.check_invariants();
+        self.secondary.check_invariants();
+        let writes = WriteTotals::of(&self.writes);
+        self.write_log.check_invariants(&writes);
+        self.rounds.check_invariants(&writes);
+        self.congestion.check_invariants(&writes);
         self.disk.check_invariants();
+        let has_session = self.peer.session().is_some();
+        assert!(
+            has_session || (!self.owes_disk() && self.write_log.unretired_len() == 0),
+            "writes of a lost session are not marked (R21)"
+        );
         let is_active = self.authority.is_active();
         assert!(is_active || !self.quiesce.holds_guests());
     }

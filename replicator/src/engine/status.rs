@@ -1,14 +1,11 @@
 //! The engine's state as users and the controller see it.
 
 use super::disk::AttachState;
-use super::replication::handshake::Rule;
 use super::replication::session::{Phase, Session};
 use super::{Engine, MarkRun, Progress, ReplicaFacts, Snapshot};
 use crate::meta::{ReplicaState, Superblock};
-use crate::protocol::Refusal;
 use crate::types::{
-    BlockCount, BlockRange, ConnectionState, DiskState, NodeId, ReplicationState, Role, View,
-    ViewNumber,
+    BlockCount, BlockRange, DiskState, NodeId, ReplicationState, Role, View, ViewNumber,
 };
 
 impl Engine {
@@ -30,16 +27,14 @@ impl Engine {
     /// The whole state, for status and metrics.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
-        let peer = self.peer_hello();
+        let peer = self.peer.hello();
         Snapshot {
             role: self.role(),
             disk: self.disk_state(),
-            connection: self.connection_state(),
-            disconnected_at: self
-                .disconnected_at
-                .filter(|_| self.connection_state() != ConnectionState::Connected),
-            link_stalled: self.link_is_stalled(),
-            refused: self.refused,
+            connection: self.peer.connection_state(),
+            disconnected_at: self.peer.disconnected_at(),
+            link_stalled: self.peer.is_stalled(self.strict()),
+            refused: self.peer.refusal(),
             protocol: self.protocol_in_force(),
             replication: self.replication_state(),
             peer_role: match peer {
@@ -52,7 +47,7 @@ impl Engine {
             out_of_sync_blocks: self.disk.dirty_blocks() + self.own_resync_left(),
             resync: self.awaited_resync().or(self.progress),
             sync_paused: self.sync_is_paused_here(),
-            peer_sync_paused: self.sync_is_paused_there(),
+            peer_sync_paused: self.peer.has_paused_resync(),
             sync_waits: self.resync_orders.waits,
             resync_rate: self.resync_rate(),
             resync_pace: self.told_pace(),
@@ -65,7 +60,7 @@ impl Engine {
             invalidate_pending: self.invalidate_is_pending(),
             invalidations: self.invalidations(),
             snapshot_accepted: self.snapshot_accepted(),
-            rule: self.rule(),
+            rule: self.peer.rule(),
             equality: self.equality(),
             verify: self.verify_report().cloned(),
             verifies_begun: self.verifies_begun(),
@@ -77,8 +72,8 @@ impl Engine {
             suspension: self.suspension(),
             resumes: self.resumes(),
             size_blocks: Some(self.volume_blocks().0).filter(|blocks| *blocks > 0),
-            rtt: self.session.as_ref().and_then(|session| session.rtt),
-            lag_bytes: self.ahead_bytes,
+            rtt: self.peer.session().and_then(|session| session.rtt),
+            lag_bytes: self.write_log.ahead_bytes(),
             lag_since: self.ahead_since(),
             marked_since: self.marked_since,
             inflight: self.requests.len()
@@ -98,7 +93,7 @@ impl Engine {
             self.requests.len() + self.writes.len() + self.reads.len() + self.remote_reads.len();
         let for_resyncs =
             self.source_reads.len() + self.target_requests.len() + self.target_writes.len();
-        for_guests + for_resyncs + self.own_copies() + self.peer_work.len()
+        for_guests + for_resyncs + self.own_copies() + self.secondary.len()
     }
 
     /// Keeps `marked_since` up to date. The first mark, and the end of the last one, always lead to a call at once.
@@ -117,7 +112,7 @@ impl Engine {
         let replica = self.disk.replica()?;
         let superblock = replica.superblock.current();
         let own = replica.bitmap.size().0;
-        let theirs = self.peer_claim().map(|claim| claim.size_blocks);
+        let theirs = self.peer.claim().map(|claim| claim.size_blocks);
         let founded = superblock.data_generation.is_some();
         let is_in_sync = matches!(superblock.state, ReplicaState::InSync { .. });
         let served_in = match replica.was_closed {
@@ -240,8 +235,8 @@ impl Engine {
     }
 
     fn peer_disk_state(&self) -> DiskState {
-        let session = self.session.as_ref();
-        let Some(hello) = self.peer_hello() else {
+        let session = self.peer.session();
+        let Some(hello) = self.peer.hello() else {
             return DiskState::DUnknown;
         };
         // The view names nodes, not disks: a new disk in a named node holds nothing until it has been made equal.
@@ -257,48 +252,15 @@ impl Engine {
         match &hello.replica {
             None => DiskState::Diskless,
             Some(claim) if claim.blank || claim.inconsistent => DiskState::Inconsistent,
-            Some(_) if self.is_copying_to_peer() => DiskState::Inconsistent,
+            Some(_) if self.peer.is_copying_to_peer() => DiskState::Inconsistent,
             Some(_) if self.authority.view().is_none() => DiskState::Consistent,
             Some(_) => DiskState::Outdated,
         }
     }
 
-    fn connection_state(&self) -> ConnectionState {
-        let greeted = self
-            .session
-            .as_ref()
-            .is_some_and(|session| !matches!(session.phase, Phase::Greeting));
-        // If the peer only knows an older or newer view, this resolves itself.
-        let lasting = self
-            .refused
-            .is_some_and(|why| !matches!(why, Refusal::Sealed | Refusal::BothActive));
-        match (greeted, self.connect_wanted && !lasting) {
-            (true, _) => ConnectionState::Connected,
-            (false, true) => ConnectionState::Connecting,
-            (false, false) => ConnectionState::StandAlone,
-        }
-    }
-
-    /// The rule of the session, or else the one by which the last session was refused.
-    fn rule(&self) -> Option<Rule> {
-        let decided = self.session.as_ref().and_then(|session| session.rule);
-        decided.or_else(|| Rule::of_refusal(self.refused?))
-    }
-
-    fn peer_verifies(&self) -> bool {
-        self.session
-            .as_ref()
-            .is_some_and(|session| session.peer_verifies)
-    }
-
-    fn is_copying_to_peer(&self) -> bool {
-        let phase = self.session.as_ref().map(|session| &session.phase);
-        matches!(phase, Some(Phase::SyncSource(source)) if !source.is_exchanging())
-    }
-
     /// The resync that its target has put off until it has its turn.
     fn awaited_resync(&self) -> Option<Progress> {
-        let session = self.session.as_ref().filter(|_| self.awaits_turn())?;
+        let session = self.peer.session().filter(|_| self.peer.awaits_turn())?;
         Some(Progress {
             total_blocks: self.marked_on_both(),
             rule: session.rule,
@@ -309,19 +271,19 @@ impl Engine {
     }
 
     fn replication_state(&self) -> ReplicationState {
-        match self.session.as_ref().map(|session| &session.phase) {
+        match self.peer.phase() {
             // Its turn has come, and must not go to another one meanwhile.
             None | Some(Phase::Greeting) if self.waits_for_snapshot() => {
                 ReplicationState::WFBitMapT
             }
-            Some(Phase::Idle) if self.awaits_turn() && self.authority.is_active() => {
+            Some(Phase::Idle) if self.peer.awaits_turn() && self.authority.is_active() => {
                 ReplicationState::PausedSyncS
             }
-            Some(Phase::Idle) if self.awaits_turn() => ReplicationState::PausedSyncT,
-            Some(Phase::Idle) if self.is_left_behind() && self.authority.is_active() => {
+            Some(Phase::Idle) if self.peer.awaits_turn() => ReplicationState::PausedSyncT,
+            Some(Phase::Idle) if self.peer.is_left_behind() && self.authority.is_active() => {
                 ReplicationState::Ahead
             }
-            Some(Phase::Idle) if self.is_left_behind() => ReplicationState::Behind,
+            Some(Phase::Idle) if self.peer.is_left_behind() => ReplicationState::Behind,
             None | Some(Phase::Greeting | Phase::Idle) => ReplicationState::Off,
             Some(Phase::SyncSource(source)) if source.is_exchanging() => {
                 ReplicationState::WFBitMapS
@@ -336,7 +298,7 @@ impl Engine {
             }
             Some(Phase::ForwardSource) if self.resyncs_own() => ReplicationState::SyncTarget,
             Some(Phase::MirrorSource) if self.is_verifying() => ReplicationState::VerifyS,
-            Some(Phase::MirrorTarget) if self.peer_verifies() => ReplicationState::VerifyT,
+            Some(Phase::MirrorTarget) if self.peer.verifies() => ReplicationState::VerifyT,
             Some(_) => ReplicationState::Established,
         }
     }

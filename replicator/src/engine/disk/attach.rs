@@ -198,7 +198,7 @@ impl Engine {
         self.forget_own_resync(out);
         self.disk.set_state(AttachState::Failed, out);
         out.push(Action::Event(Event::DiskFailed(error)));
-        self.fail_round(error);
+        self.rounds.fail_local(error);
         self.end_verify(VerifyEnd::DiskFailed, out);
         self.end_grow(GrowEnd::DiskFailed(error), out);
         // An activation that this replica could not record yet goes on with the peer's.
@@ -212,8 +212,8 @@ impl Engine {
         let is_only = self.authority.is_primary_alone_in_sync() && !self.peer_may_count();
         if self.authority.is_active() && (is_only || was_copied_to) {
             self.end_session(CloseReason::DiskChanged, out);
-        } else if !self.authority.is_active() && self.session.is_some() {
-            self.send(
+        } else if !self.authority.is_active() & self.peer.session().is_some() {
+            self.peer.send(
                 Message::NegAck {
                     write: WriteId(0),
                     error: error.into(),
@@ -249,7 +249,7 @@ impl Engine {
 
     /// Flushes the device, or reports that it is let go, once no operation is under way.
     pub(crate) fn pump_detach(&mut self, out: &mut Outbox) {
-        if !self.disk.ops.is_idle() || !self.peer_work.is_empty() {
+        if !self.disk.ops.is_idle() || !self.secondary.is_empty() {
             return;
         }
         match self.disk.state {

@@ -80,7 +80,7 @@ impl Engine {
                 // make it longer again, with zeroes where data were. One that is gone would go unnoticed while
                 // guests only read, since the peer answers, and the healthy peer could be removed in its favour.
                 Err(error @ (DiskError::Short | DiskError::Gone))
-                    if self.strict() && self.peer_is_equal() =>
+                    if self.strict() && self.peer.is_equal() =>
                 {
                     self.fail_local_disk(error, out);
                     self.on_local_read_error(what, error, out);
@@ -161,7 +161,7 @@ impl Engine {
     }
 
     fn on_meta(&mut self, then: MetaThen, reply: DiskReply, out: &mut Outbox) {
-        let session = self.session.as_ref().map(|session| session.id);
+        let session = self.peer.session_id();
         match then {
             MetaThen::Nothing => {}
             MetaThen::EarlierWrites => self.load_next(out),
@@ -199,10 +199,10 @@ impl Engine {
             MetaThen::WholeRecorded(of) if session == Some(of) => self.on_whole_recorded(out),
             MetaThen::AddBegun(view) => self.on_add_recorded(view, out),
             MetaThen::AddRecorded(view, of) if session == Some(of) => {
-                self.send(Message::AddReady { view }, out);
+                self.peer.send(Message::AddReady { view }, out);
             }
             MetaThen::LeaveRecorded(view, of) if session == Some(of) => {
-                self.send(Message::LeaveReady { view }, out);
+                self.peer.send(Message::LeaveReady { view }, out);
             }
             MetaThen::OwnTargetRecorded => self.on_own_target_recorded(out),
             MetaThen::OwnReturnRecorded(view) => self.on_own_return_recorded(view, out),
@@ -211,9 +211,9 @@ impl Engine {
             | MetaThen::AddRecorded(..)
             | MetaThen::LeaveRecorded(..) => {}
             MetaThen::ProtocolRecorded(protocol, of) => {
-                self.on_protocol_recorded(protocol, of, out);
+                self.peer.on_protocol_recorded(protocol, of, out);
             }
-            MetaThen::AheadRecorded(change) => self.on_ahead_recorded(change),
+            MetaThen::AheadRecorded(change) => self.ahead_record.on_recorded(change),
             MetaThen::Invalidated => self.on_invalidated(true, out),
             MetaThen::GrowPages(run) => self.write_growth(run, out),
             MetaThen::Grown(run) => self.on_growth_recorded(run, out),
@@ -346,23 +346,25 @@ impl Engine {
             crate::rare!("a Secondary says that its disk hangs");
             let error = DiskError::Timeout.into();
             let write = WriteId(0);
-            self.send(Message::NegAck { write, error }, out);
+            self.peer.send(Message::NegAck { write, error }, out);
             self.end_session(CloseReason::DiskChanged, out);
         }
     }
 
     /// Whether the peer's replica is as good as this one, and the peer can serve from it now.
     fn can_go_on_without_disk(&self) -> bool {
-        let is_stranger = self.session.as_ref().is_some_and(|it| it.stranger);
+        let is_stranger = self.peer.session().is_some_and(|it| it.stranger);
         let whole = !is_stranger
             && self
-                .peer_claim()
+                .peer
+                .claim()
                 .is_some_and(|claim| !claim.blank && !claim.inconsistent && !claim.lost_volatile);
         // The same cause may have stopped the peer's disk, and whichever node gives up its own disk first would
         // then lose. So the peer's disk must first have shown that it works.
-        let works = self.owed_acks == 0 && !self.owes_barrier() && self.peer_disk_answers();
+        let works =
+            !self.write_log.owes_acks() && !self.rounds.owes_barrier() && self.peer_disk_answers();
         // Acknowledged writes that only this disk has cannot be served from anywhere else (R18).
-        let good = self.peer_is_equal() || (whole && !self.ahead_lost);
+        let good = self.peer.is_equal() || (whole && !self.write_log.ahead_lost());
         self.authority.peer_in_sync() && self.peer_is_recorded() && good && works
     }
 
@@ -370,8 +372,8 @@ impl Engine {
     /// nothing to answer yet, and is trusted.
     fn peer_disk_answers(&self) -> bool {
         let since = self.disk.stall.oldest_op_began();
-        let greeting = !self.replicating();
-        let seen = self.session.as_ref().map(|session| session.disk_seen);
+        let greeting = !self.peer.is_replicating();
+        let seen = self.peer.session().map(|session| session.disk_seen);
         greeting || seen.zip(since).is_some_and(|(seen, since)| seen > since)
     }
 
@@ -379,9 +381,9 @@ impl Engine {
     fn try_peer_disk(&mut self, out: &mut Outbox) {
         let is_needed = self.authority.is_active()
             && self.disk.is_doubtful(self.now, &self.config)
-            && self.peer_is_equal()
+            && self.peer.is_equal()
             && !self.peer_disk_answers();
-        if is_needed && self.round.is_none() {
+        if is_needed && !self.rounds.is_running() {
             self.want_round(out);
             crate::rare!("the peer's disk is asked for a sign of life");
         } else if is_needed && !self.owes_disk() {
@@ -392,7 +394,7 @@ impl Engine {
     /// Asks the peer to read the first block of each volume. It has answered the barrier of the present round, but
     /// before this disk fell silent, and the next barrier would say that this disk has flushed, too (promise 4).
     fn ask_for_signs_of_life(&mut self, out: &mut Outbox) {
-        let session = self.session.as_ref().map(|session| session.id);
+        let session = self.peer.session_id();
         let (Some(session), Some(since)) = (session, self.disk.stall.oldest_op_began()) else {
             return;
         };
@@ -405,7 +407,7 @@ impl Engine {
         for (_, start) in row.starts() {
             let read = WriteId(id.into());
             let range = BlockRange::new(*start, BlockCount(1));
-            self.send(Message::ReadRequest { read, range }, out);
+            self.peer.send(Message::ReadRequest { read, range }, out);
         }
     }
 
@@ -415,7 +417,7 @@ impl Engine {
             return false;
         };
         if is_ok && self.disk.stall.take_sign(id) {
-            self.note_peer_disk();
+            self.peer.note_disk_answer(self.now);
         }
         true
     }
@@ -427,7 +429,7 @@ impl Engine {
             .authority
             .view()
             .is_some_and(|view| view.in_sync == only);
-        let phase = self.session.as_ref().map(|session| &session.phase);
+        let phase = self.peer.phase();
         // During a resync, too: guests wait once too many of their writes wait for this disk.
         let waited_for = matches!(phase, Some(Phase::MirrorTarget | Phase::SyncTarget(_)));
         !needed && waited_for
@@ -445,10 +447,7 @@ impl Engine {
     /// Writes the next slice when the last one is durable. Only within a session: a greeting, a takeover and a detach
     /// wait until no operation is under way.
     pub(crate) fn pump_writeback(&mut self, out: &mut Outbox) {
-        let phase = self.session.as_ref().map(|session| &session.phase);
-        let is_greeted = phase.is_some_and(|phase| !matches!(phase, Phase::Greeting));
-
-        if is_greeted && self.disk.write_next_slice(self.now, out) {
+        if self.peer.is_greeted() && self.disk.write_next_slice(self.now, out) {
             self.name_base(out);
         }
     }

@@ -283,7 +283,7 @@ impl PendingOps {
 
     /// Forgets which keys were used, if no operation is under way. Returns whether that is so.
     #[cfg(test)]
-    pub(super) fn forget_keys(&mut self) -> bool {
+    pub(crate) fn forget_keys(&mut self) -> bool {
         let is_empty = self.table.is_empty();
         if is_empty {
             self.table = Slab::default();

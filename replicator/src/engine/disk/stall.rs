@@ -216,7 +216,7 @@ impl Stall {
         self.meta.begin(now, op);
     }
 
-    pub(super) fn note_disk_answer(
+    pub(crate) fn note_disk_answer(
         &mut self,
         now: Instant,
         ops: &PendingOps,

@@ -1,124 +1,15 @@
-//! What may differ from the peer: bitmap, activity log, and writes not retired yet.
+//! What may differ from the peer: the bitmap and the activity log.
 //!
 //! The one invariant (promise 4): a block that differs is marked in the bitmap, or its extent is in
-//! the durable activity log, or its write is in `unretired` on a live session.
-
-use std::collections::VecDeque;
+//! the durable activity log, or its write is in the `WriteLog` on a live session.
 
 use super::ops::MetaThen;
 use super::{LocalDisk, Replica};
-use crate::engine::request::write::Leg;
 use crate::engine::{Engine, Outbox};
-use crate::meta::{Acquire, Begin, ReplicaState};
+use crate::meta::{Acquire, Begin};
 use crate::types::{
-    BlockCount, BlockIndex, BlockRange, EXTENT_BLOCKS, ExtentNr, InSync, Instant, View, WriteEpoch,
+    BlockCount, BlockIndex, BlockRange, EXTENT_BLOCKS, ExtentNr, Instant, WriteEpoch,
 };
-
-/// Writes whose durability on both replicas is not known yet, in order of submission.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Unretired {
-    writes: VecDeque<(WriteEpoch, BlockRange)>,
-    /// Blocks of all these writes; one that is written twice counts twice.
-    blocks: u64,
-}
-
-impl Unretired {
-    fn push(&mut self, epoch: WriteEpoch, range: BlockRange) {
-        self.blocks += range.count().0;
-        self.writes.push_back((epoch, range));
-    }
-
-    /// The blocks of each of these writes.
-    pub(crate) fn ranges(&self) -> impl Iterator<Item = BlockRange> {
-        self.writes.iter().map(|(_, range)| *range)
-    }
-
-    /// Removes and returns the oldest write, if its epoch is not newer than `epoch`.
-    pub(crate) fn pop_up_to(&mut self, epoch: WriteEpoch) -> Option<BlockRange> {
-        let first = self.writes.front().filter(|(theirs, _)| *theirs <= epoch);
-        let (_, range) = *first?;
-        self.writes.pop_front();
-        self.blocks -= range.count().0;
-        Some(range)
-    }
-}
-
-impl Engine {
-    // --- Writes not retired yet ------------------------------------------------------------
-
-    pub(crate) fn note_unretired(&mut self, epoch: WriteEpoch, range: BlockRange) {
-        self.unretired.push(epoch, range);
-    }
-
-    pub(crate) fn unretired_len(&self) -> usize {
-        self.unretired.writes.len()
-    }
-
-    /// Whether there are enough unretired writes for a flush round. After a lost session, guests wait until all
-    /// of them are equal again.
-    pub(crate) fn unretired_is_long(&self) -> bool {
-        self.unretired_len() >= Self::UNRETIRED_MAX
-            || self.unretired.blocks >= Self::UNRETIRED_BLOCKS_MAX
-    }
-
-    /// Whether new writes must wait at the gate until a round has ended.
-    pub(crate) fn unretired_is_full(&self) -> bool {
-        self.unretired_len() >= 2 * Self::UNRETIRED_MAX
-            || self.unretired.blocks >= 2 * Self::UNRETIRED_BLOCKS_MAX
-    }
-
-    /// Whether zeroes must wait until a round has ended. A disk may make gigabytes of them in a moment: the rest of
-    /// the room is for data writes, which would wait at the gate otherwise.
-    pub(crate) fn unretired_is_full_for_zeroes(&self) -> bool {
-        self.unretired_is_full() || self.unretired.blocks >= Self::UNRETIRED_BLOCKS_MAX / 2 * 3
-    }
-
-    /// Marks what the peer has not made durable, when a session or activation ends and before anything is
-    /// acknowledged without the peer (R21).
-    pub(crate) fn mark_unretired(&mut self) {
-        while let Some(range) = self.unretired.pop_up_to(WriteEpoch(u64::MAX)) {
-            crate::rare!("what the peer may lack is marked (R21)");
-            self.disk.mark_dirty(range);
-        }
-    }
-
-    /// Notes that the peer will never answer the writes of this session. `pump` settles them at the end of this
-    /// step, after `mark_unretired`: blocks are marked before anything can be answered.
-    pub(crate) fn lose_legs(&mut self) {
-        self.owed_acks = 0;
-        for key in self.writes.keys() {
-            if let Some(submitted) = self.submitted_mut(key)
-                && submitted.peer == Leg::Pending
-            {
-                let gone = submitted.is_only_sent();
-                submitted.peer = Leg::Lost;
-                self.ahead_lost |= gone;
-                crate::rare!("guests know of writes that the peer never got", if gone);
-                self.queues.lost_legs.push(key);
-            }
-        }
-    }
-
-    /// Whether only this disk may have some acknowledged writes (protocol A): they are on their way to the peer, or
-    /// were lost with their session.
-    pub(super) fn alone_has_answered(&self) -> bool {
-        if !self.authority.is_active() {
-            return self.left_peer_behind();
-        }
-        let mut submitted = self.writes.iter().filter_map(|(_, write)| write.submitted);
-        self.ahead_lost || submitted.any(|it| it.is_only_sent())
-    }
-
-    /// The same after this node stopped serving, or was restarted: nobody has served since, and the peer, which the
-    /// view counts on too, has not been made equal.
-    fn left_peer_behind(&self) -> bool {
-        let node = self.config.node;
-        let is_last = |view: &View| view.primary == node && view.in_sync == InSync::BOTH;
-        let is_whole = matches!(self.disk.replica_state(), Some(ReplicaState::InSync { .. }));
-        let has_more = self.disk.says_ahead() && self.disk.dirty_blocks() > 0;
-        self.authority.view().is_some_and(is_last) && is_whole && has_more
-    }
-}
 
 impl LocalDisk {
     /// Blocks that the replica has durably, at least those of the volumes. A Primary that already knows a view

@@ -13,10 +13,12 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use super::handshake::Rule;
+use super::PeerLink;
 use super::session::Phase;
-use crate::engine::request::write::Leg;
-use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
+use super::write_log::WriteLog;
+use crate::engine::request::write::{Leg, WriteTotals};
+use crate::engine::role::authority::Authority;
+use crate::engine::{Action, CloseReason, Engine, EngineConfig, Event, Outbox};
 use crate::types::slab::Key;
 use crate::types::time::earliest;
 use crate::types::{AheadTerms, CongestionPolicy, Instant, ReplicationProtocol, SessionId};
@@ -29,7 +31,7 @@ pub(crate) struct Congestion {
     /// Since when there have been `MANY` late writes or more.
     many_since: Option<Instant>,
     /// Writes that are answered once the peer is less far behind.
-    pub(crate) waiting: VecDeque<Key>,
+    waiting: VecDeque<Key>,
     /// When the age of the oldest late write is checked next: it cannot be too old before.
     look_at: Instant,
     /// Whether the oldest late write was too old at the last check.
@@ -81,79 +83,146 @@ impl Congestion {
         let rested = last_write.max(since).plus(Self::PAUSE_MIN);
         Some(since.plus(self.pause).min(rested))
     }
-}
 
-impl Engine {
-    pub(crate) fn set_ahead_terms(&mut self, terms: AheadTerms) {
-        self.config.ahead = terms;
-        self.congestion.look_at = Instant::ZERO;
+    /// Whether the age of unreplicated writes is limited now.
+    fn bounds_age(&self, config: &EngineConfig) -> bool {
+        config.protocol == ReplicationProtocol::A || self.hurried
+    }
+
+    /// How far guests may be ahead of the peer at present.
+    fn ahead_terms(&self, config: &EngineConfig) -> AheadTerms {
+        match self.hurried {
+            true => AheadTerms {
+                age: Congestion::HURRIED_AGE.min(config.ahead.age),
+                beyond: CongestionPolicy::Block,
+                ..config.ahead
+            },
+            false => config.ahead,
+        }
     }
 
     /// Slows guests down, under protocol B, too, so that the peer soon has nearly everything; they are not held. Only
     /// then can the rest be made durable in a moment (`Quiesce`).
-    pub(crate) fn hurry(&mut self, hurried: bool) {
-        self.congestion.hurried = hurried;
-        self.congestion.is_old &= self.bounds_age();
-        self.congestion.look_at = Instant::ZERO;
-    }
-
-    /// Whether the age of unreplicated writes is limited now.
-    fn bounds_age(&self) -> bool {
-        self.config.protocol == ReplicationProtocol::A || self.congestion.hurried
-    }
-
-    /// How far guests may be ahead of the peer at present.
-    fn ahead_terms(&self) -> AheadTerms {
-        match self.congestion.hurried {
-            true => AheadTerms {
-                age: Congestion::HURRIED_AGE.min(self.config.ahead.age),
-                beyond: CongestionPolicy::Block,
-                ..self.config.ahead
-            },
-            false => self.config.ahead,
-        }
+    pub(crate) fn hurry(&mut self, config: &EngineConfig, hurried: bool) {
+        self.hurried = hurried;
+        self.is_old &= self.bounds_age(config);
+        self.look_at = Instant::ZERO;
     }
 
     /// Whether one more write may be answered before the peer has it.
-    pub(crate) fn may_be_further_ahead(&self, protocol: ReplicationProtocol) -> bool {
-        let terms = self.ahead_terms();
-        let bounded = protocol == ReplicationProtocol::A || self.congestion.hurried;
+    pub(crate) fn may_be_further_ahead(
+        &self,
+        config: &EngineConfig,
+        write_log: &WriteLog,
+        protocol: ReplicationProtocol,
+    ) -> bool {
+        let terms = self.ahead_terms(config);
+        let bounded = protocol == ReplicationProtocol::A || self.hurried;
         let waits = bounded && terms.beyond == CongestionPolicy::Block;
-        let [taken, told] = self.congestion.since_old;
-        let young = !self.congestion.is_old || 2 * told < taken;
-        let within = !waits || (self.ahead_bytes < terms.bytes && young);
-        within && self.ahead_bytes < Self::AHEAD_BYTES_MAX
+        let [taken, told] = self.since_old;
+        let young = !self.is_old || 2 * told < taken;
+        let within = !waits || (write_log.ahead_bytes() < terms.bytes && young);
+        within && write_log.ahead_bytes() < Engine::AHEAD_BYTES_MAX
     }
 
     /// Counts a write that was acknowledged to its guest before the peer has completed it.
-    pub(crate) fn note_late(&mut self, bytes: u64) {
-        self.congestion.late_writes += 1;
-        if self.congestion.late_writes == Congestion::MANY {
-            self.congestion.many_since = Some(self.now);
+    pub(crate) fn note_late(&mut self, now: Instant, bytes: u64) {
+        self.late_writes += 1;
+        if self.late_writes == Congestion::MANY {
+            self.many_since = Some(now);
         }
-        if self.congestion.is_old {
-            self.congestion.since_old[1] += bytes;
+        if self.is_old {
+            self.since_old[1] += bytes;
         }
     }
 
     /// Discounts a late write: the peer has completed it, or never will in this session.
     pub(crate) fn note_caught_up(&mut self, bytes: u64) {
-        self.congestion.late_writes -= 1;
-        if self.congestion.late_writes < Congestion::MANY {
-            self.congestion.many_since = None;
+        self.late_writes -= 1;
+        if self.late_writes < Congestion::MANY {
+            self.many_since = None;
         }
         // Guests may go on at half the peer's pace. Holding them until no write is too old would stop them for as
         // long as a slow link needs.
-        if self.congestion.is_old {
-            self.congestion.since_old[0] += bytes;
+        if self.is_old {
+            self.since_old[0] += bytes;
         }
     }
 
     /// Lets a write wait for the lag, if that is all that keeps it from being answered, as far as is known here.
-    pub(crate) fn wait_for_lag(&mut self, write: Key, protocol: ReplicationProtocol) {
-        if !self.may_be_further_ahead(protocol) {
-            self.congestion.waiting.push_back(write);
+    pub(crate) fn wait_for_lag(
+        &mut self,
+        config: &EngineConfig,
+        write_log: &WriteLog,
+        write: Key,
+        protocol: ReplicationProtocol,
+    ) {
+        if !self.may_be_further_ahead(config, write_log, protocol) {
+            self.waiting.push_back(write);
         }
+    }
+
+    fn burst_until(&self) -> Option<Instant> {
+        let since = self.many_since?;
+        Some(since.plus(Congestion::BURST))
+    }
+
+    /// Whether there has been hardly any room for more writes for longer than a burst, so that guests go at the
+    /// peer's pace.
+    fn lacks_many(&self, now: Instant) -> bool {
+        self.burst_until().is_some_and(|at| now >= at)
+    }
+
+    /// Whether the peer should be removed for its lag, but is well within the terms again. Its removal may have had to
+    /// wait for a majority.
+    fn has_caught_up(
+        &self,
+        now: Instant,
+        config: &EngineConfig,
+        authority: &Authority,
+        peer: &PeerLink,
+        write_log: &WriteLog,
+    ) -> bool {
+        let session = peer.session_id();
+        session.is_some()
+            && self.leaving == session
+            && authority.peer_in_sync()
+            && write_log.ahead_bytes() <= self.ahead_terms(config).bytes / 2
+            && !self.is_old
+            && !self.lacks_many(now)
+    }
+
+    /// Ends the pause: the peer shall catch up from now on.
+    pub(crate) fn catch_up(&mut self, now: Instant) {
+        if self.since.take().is_some() {
+            self.ended = Some(now);
+        }
+    }
+
+    /// The terms have changed: the age of the oldest late write is checked at once.
+    fn recheck_age(&mut self) {
+        self.look_at = Instant::ZERO;
+    }
+
+    /// Whether writes wait for the lag.
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub(crate) fn forget_waiting(&mut self) {
+        self.waiting.clear();
+    }
+
+    pub(crate) fn check_invariants(&self, writes: &WriteTotals) {
+        assert_eq!(self.late_writes, writes.answered_early);
+        assert_eq!(self.many_since.is_some(), self.late_writes >= Self::MANY);
+    }
+}
+
+impl Engine {
+    pub(crate) fn set_ahead_terms(&mut self, terms: AheadTerms) {
+        self.config.ahead = terms;
+        self.congestion.recheck_age();
     }
 
     /// Answers writes that wait for the lag, in order, so that guests go at the peer's pace. If a write waited for
@@ -162,7 +231,11 @@ impl Engine {
         while let Some(key) = self.congestion.waiting.front().copied() {
             let write = self.writes.get(key).and_then(|write| write.submitted);
             let pending = write.filter(|submitted| submitted.peer == Leg::Pending);
-            if pending.is_some_and(|it| !self.may_be_further_ahead(it.protocol)) {
+            if pending.is_some_and(|it| {
+                !self
+                    .congestion
+                    .may_be_further_ahead(&self.config, &self.write_log, it.protocol)
+            }) {
                 return;
             }
             self.congestion.waiting.pop_front();
@@ -180,51 +253,44 @@ impl Engine {
     /// Whether the lag must be checked after an input of the stream (see `fast_path.rs`).
     pub(crate) fn lag_is_due(&self) -> bool {
         let old = self.congestion.is_old || self.now >= self.congestion.look_at;
-        let lags = self.bounds_age() && self.ahead_bytes > 0 && (old || self.falls_behind());
-        lags || self.has_caught_up() || self.falls_behind_again()
+        let lags = self.congestion.bounds_age(&self.config)
+            && self.write_log.ahead_bytes() > 0
+            && (old || self.falls_behind());
+        lags || self.congestion.has_caught_up(
+            self.now,
+            &self.config,
+            &self.authority,
+            &self.peer,
+            &self.write_log,
+        ) || self.falls_behind_again()
     }
 
     /// Whether the peer, on which the view counts, is further behind than it may be and should be removed.
     fn falls_behind(&self) -> bool {
-        let terms = self.ahead_terms();
-        let session = self.session.as_ref().map(|it| it.id);
+        let terms = self.congestion.ahead_terms(&self.config);
+        let session = self.peer.session_id();
         terms.beyond != CongestionPolicy::Block
             && self.congestion.leaving != session
             && self.protocol_now() == ReplicationProtocol::A
             && self.authority.peer_in_sync()
-            && (self.ahead_bytes >= terms.bytes || self.congestion.is_old || self.lacks_many())
-    }
-
-    /// Whether the peer should be removed for its lag, but is well within the terms again. Its removal may have had to
-    /// wait for a majority.
-    fn has_caught_up(&self) -> bool {
-        let session = self.session.as_ref().map(|it| it.id);
-        session.is_some()
-            && self.congestion.leaving == session
-            && self.authority.peer_in_sync()
-            && self.ahead_bytes <= self.ahead_terms().bytes / 2
-            && !self.congestion.is_old
-            && !self.lacks_many()
-    }
-
-    /// Whether there has been hardly any room for more writes for longer than a burst, so that guests go at the
-    /// peer's pace.
-    fn lacks_many(&self) -> bool {
-        self.burst_until().is_some_and(|at| self.now >= at)
-    }
-
-    fn burst_until(&self) -> Option<Instant> {
-        let since = self.congestion.many_since?;
-        Some(since.plus(Congestion::BURST))
+            && (self.write_log.ahead_bytes() >= terms.bytes
+                || self.congestion.is_old
+                || self.congestion.lacks_many(self.now))
     }
 
     pub(crate) fn pump_congestion(&mut self, out: &mut Outbox) {
         self.look_at_lag();
         self.pump_lagging(out);
-        if self.ahead_bytes > 0 && self.falls_behind() {
-            self.congestion.leaving = self.session.as_ref().map(|it| it.id);
+        if self.write_log.ahead_bytes() > 0 && self.falls_behind() {
+            self.congestion.leaving = self.peer.session_id();
             out.push(Action::Event(Event::PeerBehind));
-        } else if self.has_caught_up() {
+        } else if self.congestion.has_caught_up(
+            self.now,
+            &self.config,
+            &self.authority,
+            &self.peer,
+            &self.write_log,
+        ) {
             crate::rare!("a peer catches up before it is removed");
             self.congestion.leaving = None;
             out.push(Action::Event(Event::PeerCaughtUp));
@@ -235,13 +301,13 @@ impl Engine {
 
     /// Checks the age of the oldest late write, but only when it may have become too old.
     fn look_at_lag(&mut self) {
-        if !self.bounds_age() {
+        if !self.congestion.bounds_age(&self.config) {
             return;
         }
-        if self.ahead_bytes == 0 {
+        if self.write_log.ahead_bytes() == 0 {
             self.congestion.is_old = false;
         } else if self.now >= self.congestion.look_at {
-            let age = self.ahead_terms().age;
+            let age = self.congestion.ahead_terms(&self.config).age;
             let due = self.ahead_since().unwrap_or(self.now).plus(age);
             let was_old = core::mem::replace(&mut self.congestion.is_old, self.now >= due);
             if !was_old {
@@ -255,10 +321,12 @@ impl Engine {
     /// Whether a peer that catches up under protocol A cannot keep pace with new writes.
     fn falls_behind_again(&self) -> bool {
         let catching_up = self
+            .peer
             .session
             .as_ref()
             .is_some_and(|it| matches!(it.phase, Phase::SyncSource(_)));
-        let behind = self.trailing_bytes >= Self::TRAILING_BYTES_MAX / 2 || self.lacks_many();
+        let behind = self.write_log.trailing_bytes() >= Self::TRAILING_BYTES_MAX / 2
+            || self.congestion.lacks_many(self.now);
         let under_a = self.config.protocol == ReplicationProtocol::A;
         catching_up && behind && under_a && !self.strict()
     }
@@ -268,7 +336,7 @@ impl Engine {
     fn leave_behind_again(&mut self, out: &mut Outbox) {
         if self.falls_behind_again() {
             self.leave_behind();
-            if self.congestion.since.is_some() || !self.connect_wanted {
+            if self.congestion.since.is_some() || !self.peer.connect_wanted {
                 self.end_session(CloseReason::LeftBehind, out);
             }
         }
@@ -282,7 +350,7 @@ impl Engine {
     /// wait at the gate, because too much is on its way to the peer, for the activity log, which its flush has to free,
     /// or for room for more zeroes.
     fn unneeded_until(&self) -> Option<Instant> {
-        let session = self.session.as_ref().filter(|it| it.is_replicating());
+        let session = self.peer.session.as_ref().filter(|it| it.is_replicating());
         let session = session.filter(|_| !self.strict() && self.owes_disk())?;
         let zeroes = !self.queues.zeroing.is_empty() && !self.holds_zeroes();
         let waits = zeroes || !self.queues.cold.is_empty();
@@ -295,7 +363,7 @@ impl Engine {
 
     /// The view does without the peer: leaves it behind if that is because of its lag.
     pub(crate) fn note_removed(&mut self) {
-        let session = self.session.as_ref().map(|it| it.id);
+        let session = self.peer.session_id();
         if session.is_some() && self.congestion.leaving == session {
             self.leave_behind();
         }
@@ -305,7 +373,7 @@ impl Engine {
         match self.config.ahead.beyond {
             CongestionPolicy::Block => {}
             CongestionPolicy::PullAhead => self.congestion.begin(self.now),
-            CongestionPolicy::Disconnect => self.connect_wanted = false,
+            CongestionPolicy::Disconnect => self.peer.connect_wanted = false,
         }
     }
 
@@ -315,34 +383,21 @@ impl Engine {
     }
 
     fn end_pause(&mut self, out: &mut Outbox) {
-        let until = self.congestion.until(self.last_write);
+        let until = self.congestion.until(self.write_log.last_write());
         if until.is_some_and(|until| self.now >= until) || !self.authority.is_active() {
-            self.catch_up();
+            self.congestion.catch_up(self.now);
         }
         // This side's hello may have been sent before the pause was over, and answered after it.
         let over = self.authority.is_active() && self.congestion.since.is_none();
-        if over && self.is_left_behind() {
+        if over && self.peer.is_left_behind() {
             self.end_session(CloseReason::LeftBehind, out);
         }
     }
 
-    /// Ends the pause: the peer shall catch up from now on.
-    pub(crate) fn catch_up(&mut self) {
-        if self.congestion.since.take().is_some() {
-            self.congestion.ended = Some(self.now);
-        }
-    }
-
-    /// Whether the Primary of this session leaves its peer behind.
-    pub(crate) fn is_left_behind(&self) -> bool {
-        let session = self.session.as_ref();
-        session.is_some_and(|it| it.rule == Some(Rule::LeftBehind))
-    }
-
     pub(crate) fn congestion_deadline(&self) -> Option<Instant> {
-        let lags = self.ahead_bytes > 0 && self.bounds_age();
-        let pause = self.congestion.until(self.last_write);
-        let burst = self.burst_until().filter(|at| *at > self.now);
+        let lags = self.write_log.ahead_bytes() > 0 && self.congestion.bounds_age(&self.config);
+        let pause = self.congestion.until(self.write_log.last_write());
+        let burst = self.congestion.burst_until().filter(|at| *at > self.now);
         let pause = earliest(pause, burst);
         earliest(
             earliest(pause, self.unneeded_until()),

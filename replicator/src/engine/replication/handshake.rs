@@ -100,7 +100,7 @@ impl Rule {
     }
 
     /// The rule by which a session is refused for this reason, whichever side refused it.
-    pub(crate) fn of_refusal(refusal: Refusal) -> Option<Self> {
+    pub(super) fn of_refusal(refusal: Refusal) -> Option<Self> {
         Some(match refusal {
             Refusal::Foreign => Self::Foreign,
             Refusal::Diverged => Self::Diverged,

@@ -110,12 +110,12 @@ impl LinkHealth {
         self.failures.take_if(|it| it.incarnation != incarnation);
     }
 
-    pub(crate) fn forget_failures(&mut self) {
+    pub(super) fn forget_failures(&mut self) {
         self.failures = None;
     }
 
     /// Whether sessions keep failing.
-    pub(super) fn is_stalled(&self) -> bool {
+    pub(crate) fn is_stalled(&self) -> bool {
         self.failures.is_some_and(|it| !it.backoff.is_zero())
     }
 

@@ -16,9 +16,9 @@
 use super::handshake::Rule;
 use super::session::{Phase, Session};
 use crate::engine::disk::ops::MetaThen;
-use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
+use crate::engine::{Action, CloseReason, Engine, EngineConfig, Event, Outbox};
 use crate::protocol::Message;
-use crate::types::{Instant, Places, ReplicationProtocol, SessionId};
+use crate::types::{Instant, Places, ReplicationProtocol};
 
 /// Progress of a protocol change, on the Primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,19 +49,28 @@ impl AheadRecord {
         self.durable = durable;
         self.change
     }
+
+    pub(crate) fn on_recorded(&mut self, change: u64) {
+        crate::rare!("a record of being ahead ends after the next one began", if self.change != change);
+        if self.change == change {
+            self.durable = true;
+        }
+    }
 }
 
 impl Engine {
     /// The configured protocol has changed, and the controller knows it.
     pub(crate) fn set_protocol(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
         self.config.protocol = protocol;
-        self.restart_switch();
+        self.peer.restart_switch();
         out.push(Action::Event(Event::Changed));
     }
 
     /// The protocol for a write submitted now, if the peer is equal and counts.
     pub(crate) fn protocol_of(&self, session: &Session) -> ReplicationProtocol {
-        let protocol = session.agreed.stricter(self.wanted_protocol(session));
+        let protocol = session
+            .agreed
+            .stricter(wanted_protocol(&self.config, session));
         // The peer's disk completes nothing before the peer's record of its protocol is durable.
         let recorded = session.disk_seen != Instant::ZERO && self.ahead_record.durable;
         match protocol {
@@ -72,7 +81,7 @@ impl Engine {
 
     /// The weakest protocol under which writes were acknowledged that the peer may still lack.
     pub(crate) fn protocol_in_force(&self) -> ReplicationProtocol {
-        let session = self.session.as_ref();
+        let session = self.peer.session.as_ref();
         let met = session.filter(|it| !matches!(it.phase, Phase::Greeting | Phase::Idle));
         let record = self.disk.superblock();
         match met {
@@ -81,25 +90,6 @@ impl Engine {
             Some(session) => session.agreed,
             None if record.is_some_and(|it| it.may_be_behind) => ReplicationProtocol::A,
             None => self.acknowledged_under(),
-        }
-    }
-
-    /// The stricter of the protocols that both sides are configured with now.
-    fn wanted_protocol(&self, session: &Session) -> ReplicationProtocol {
-        let peer = session.hello_received.as_ref();
-        peer.map_or(ReplicationProtocol::C, |it| {
-            self.config.protocol.stricter(it.protocol)
-        })
-    }
-
-    /// The wanted protocol has changed. A round that runs for an earlier change may have begun before writes that
-    /// the new change has to wait for, so it does not count.
-    fn restart_switch(&mut self) {
-        if let Some(session) = &mut self.session
-            && matches!(session.switch, Switch::Settling(_))
-        {
-            crate::rare!("the protocol changes again during a change");
-            session.switch = Switch::None;
         }
     }
 
@@ -116,7 +106,7 @@ impl Engine {
     /// Secondary: reports a changed configuration to the Primary.
     fn tell_configured(&mut self, out: &mut Outbox) {
         let (protocol, unmaps) = (self.config.protocol, self.unmapping.own());
-        let Some(session) = &mut self.session else {
+        let Some(session) = &mut self.peer.session else {
             return;
         };
         let replica = matches!(
@@ -125,7 +115,8 @@ impl Engine {
         );
         if replica && session.reported != (protocol, unmaps) {
             session.reported = (protocol, unmaps);
-            self.send(Message::Configured { protocol, unmaps }, out);
+            self.peer
+                .send(Message::Configured { protocol, unmaps }, out);
         }
     }
 
@@ -140,12 +131,14 @@ impl Engine {
         serving
             && self.authority.peer_in_sync()
             && self.local_usable()
-            && self.session.as_ref().is_some_and(idle)
+            && self.peer.session.as_ref().is_some_and(idle)
     }
 
     fn begin_switch(&mut self, out: &mut Outbox) {
-        let Some(session) = &self.session else { return };
-        let (wanted, agreed) = (self.wanted_protocol(session), session.agreed);
+        let Some(session) = &self.peer.session else {
+            return;
+        };
+        let (wanted, agreed) = (wanted_protocol(&self.config, session), session.agreed);
         let ahead = self.disk.says_ahead();
         if wanted == ReplicationProtocol::A && !ahead {
             self.record_ahead(true, out);
@@ -154,19 +147,18 @@ impl Engine {
         if weaker && (wanted != ReplicationProtocol::A || self.ahead_record.durable) {
             self.ask_for_protocol(wanted, out);
         } else if !weaker && (wanted != agreed || (ahead && wanted != ReplicationProtocol::A)) {
-            self.switches += 1;
-            let number = self.switches;
-            if let Some(session) = &mut self.session {
+            let number = self.rounds.queue_switch();
+            if let Some(session) = &mut self.peer.session {
                 session.switch = Switch::Settling(number);
             }
-            self.next_round.switch = Some(number);
+
             self.want_round(out);
         }
     }
 
     /// The flush round for a change to a stricter protocol has ended.
     pub(crate) fn on_switch_round(&mut self, number: u64, durable: bool, out: &mut Outbox) {
-        let Some(session) = &mut self.session else {
+        let Some(session) = &mut self.peer.session else {
             return;
         };
         if session.switch != Switch::Settling(number) {
@@ -177,8 +169,10 @@ impl Engine {
         if !durable || !self.may_switch() {
             return;
         }
-        let Some(session) = &self.session else { return };
-        let (wanted, agreed) = (self.wanted_protocol(session), session.agreed);
+        let Some(session) = &self.peer.session else {
+            return;
+        };
+        let (wanted, agreed) = (wanted_protocol(&self.config, session), session.agreed);
         if self.disk.says_ahead() && wanted != ReplicationProtocol::A {
             self.record_ahead(false, out);
         }
@@ -190,11 +184,11 @@ impl Engine {
     /// Asks the peer to record `protocol`. From now on the peer may answer for no more than that, so nothing
     /// weaker is sent until the peer has confirmed a later change.
     fn ask_for_protocol(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
-        if let Some(session) = &mut self.session {
+        if let Some(session) = &mut self.peer.session {
             session.agreed = session.agreed.stricter(protocol);
             session.switch = Switch::Asked(protocol);
         }
-        self.send(Message::PrepareProtocol { protocol }, out);
+        self.peer.send(Message::PrepareProtocol { protocol }, out);
         out.push(Action::Event(Event::Changed));
     }
 
@@ -220,29 +214,22 @@ impl Engine {
         );
     }
 
-    pub(crate) fn on_ahead_recorded(&mut self, change: u64) {
-        crate::rare!("a record of being ahead ends after the next one began", if self.ahead_record.change != change);
-        if self.ahead_record.change == change {
-            self.ahead_record.durable = true;
-        }
-    }
-
     // --- Messages --------------------------------------------------------------------------
 
     pub(super) fn on_configured(&mut self, protocol: ReplicationProtocol, unmaps: Places) {
         self.unmapping.set_peer(unmaps);
-        let session = self.session.as_mut();
+        let session = self.peer.session.as_mut();
         if let Some(peer) = session.and_then(|session| session.hello_received.as_mut())
             && peer.protocol != protocol
         {
             peer.protocol = protocol;
-            self.restart_switch();
+            self.peer.restart_switch();
         }
     }
 
     /// Secondary: records the protocol that this replica answers for from now on.
     pub(super) fn on_prepare_protocol(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
-        let Some(session) = &mut self.session else {
+        let Some(session) = &mut self.peer.session else {
             return;
         };
         if !matches!(session.phase, Phase::MirrorTarget) {
@@ -251,7 +238,10 @@ impl Engine {
         }
         session.agreed = protocol;
         let id = session.id;
-        let (boot_id, behind) = (self.volatile_scope_id(), self.takes_under_a());
+        let (boot_id, behind) = (
+            self.peer.volatile_scope_id(&self.config),
+            self.peer.takes_under_a(),
+        );
         // Writes that an earlier boot lost are still missing after this record.
         let whole = self.disk.kept_volatile();
         self.disk.record(
@@ -268,19 +258,8 @@ impl Engine {
         out.push(Action::Event(Event::Changed));
     }
 
-    pub(crate) fn on_protocol_recorded(
-        &mut self,
-        protocol: ReplicationProtocol,
-        of: SessionId,
-        out: &mut Outbox,
-    ) {
-        if self.session.as_ref().is_some_and(|it| it.id == of) {
-            self.send(Message::ProtocolReady { protocol }, out);
-        }
-    }
-
     pub(super) fn on_protocol_ready(&mut self, protocol: ReplicationProtocol, out: &mut Outbox) {
-        let Some(session) = &mut self.session else {
+        let Some(session) = &mut self.peer.session else {
             return;
         };
         if session.switch != Switch::Asked(protocol) {
@@ -295,4 +274,12 @@ impl Engine {
         }
         out.push(Action::Event(Event::Changed));
     }
+}
+
+/// The stricter of the protocols that both sides are configured with now.
+fn wanted_protocol(config: &EngineConfig, session: &Session) -> ReplicationProtocol {
+    let peer = session.hello_received.as_ref();
+    peer.map_or(ReplicationProtocol::C, |it| {
+        config.protocol.stricter(it.protocol)
+    })
 }

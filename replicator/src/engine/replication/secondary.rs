@@ -11,6 +11,7 @@
 use core::time::Duration;
 use std::collections::VecDeque;
 
+use super::PeerLink;
 use super::session::Phase;
 use crate::engine::disk::integrity::MAP_ZEROES_MAX;
 use crate::engine::disk::ops::DiskOp;
@@ -19,14 +20,67 @@ use crate::engine::request::overlap::{Access, LockOwner, Ticket};
 use crate::engine::request::write::disk_command;
 use crate::engine::{CloseReason, DiskCommand, Engine, Memory, Outbox};
 use crate::protocol::{DataKind, Message, WriteId, WriteTerms};
-use crate::types::slab::Key;
+use crate::types::slab::{Key, Slab};
 use crate::types::{
     BlockRange, DiskError, InSync, Instant, Payload, ReplicationProtocol, SessionId, WriteEpoch,
 };
 
+/// What this node does for its Primary.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Secondary {
+    work: Slab<PeerWork>,
+    epochs: PeerEpochs,
+    order: PeerOrder,
+}
+
+impl Secondary {
+    /// Number of the Primary's writes and reads that have not ended here.
+    pub(crate) fn len(&self) -> usize {
+        self.work.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.work.is_empty()
+    }
+
+    /// Adds the payloads of the peer's writes.
+    pub(crate) fn count_memory(&self, peer: &PeerLink, memory: &mut Memory) {
+        for (_, work) in self.work.iter() {
+            if let PeerKind::Write { kind, .. } = &work.kind
+                && let DataKind::Write(payload) = kind
+            {
+                let len = payload.len() as u64;
+                memory.peer_bytes += len;
+                memory.peer_session_bytes += len * u64::from(work.is_of_session(peer));
+            }
+        }
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        assert!(self.work.len() <= Engine::PEER_WORK_MAX);
+        let mut writes = 0;
+        for (_, work) in self.work.iter().take(self.work.len()) {
+            if matches!(work.kind, PeerKind::Write { .. }) {
+                writes += 1;
+                assert!(work.turn >= self.order.now);
+                assert!(
+                    work.stage != Stage::Disk || work.turn == self.order.now,
+                    "a write overtakes an earlier turn (F4)"
+                );
+            }
+        }
+        assert_eq!(self.order.pending.iter().sum::<usize>(), writes);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn forget_keys(&mut self) {
+        self.work = Slab::default();
+    }
+}
+
 /// An operation that the Primary asked for.
 #[derive(Clone, Debug)]
-pub(crate) struct PeerWork {
+struct PeerWork {
     session: SessionId,
     id: WriteId,
     range: BlockRange,
@@ -38,6 +92,13 @@ pub(crate) struct PeerWork {
     /// The Primary sent it to this replica alone.
     only_here: bool,
     arrived: Instant,
+}
+
+impl PeerWork {
+    /// Whether the session that asked for this work is still the current one.
+    fn is_of_session(&self, peer: &PeerLink) -> bool {
+        peer.session_id() == Some(self.session)
+    }
 }
 
 /// What an operation for the Primary waits for.
@@ -73,7 +134,7 @@ enum PeerKind {
 /// Orders replicated writes in turns: only writes of the same turn may be on the disk at the same time. A write
 /// with `after_earlier` opens a new turn, which begins when all writes of the turn before have completed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PeerOrder {
+struct PeerOrder {
     /// The current turn.
     now: u64,
     /// Number of writes not completed, for each turn from `now` on. New writes join the last one.
@@ -114,11 +175,66 @@ impl PeerOrder {
 
 /// Epochs of the session that are not acknowledged yet, oldest first. The last one is open.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PeerEpochs {
+struct PeerEpochs {
     /// Number of the first epoch in `epochs`, as counted on this side.
     first: u64,
     epochs: VecDeque<PeerEpoch>,
     flushing: bool,
+}
+
+impl PeerEpochs {
+    fn open(&mut self) -> &mut PeerEpoch {
+        if self.epochs.is_empty() {
+            self.epochs.push_back(PeerEpoch::default());
+        }
+        let last = self.epochs.len() - 1;
+        &mut self.epochs[last]
+    }
+
+    /// Returns the epoch of a write that arrives now.
+    pub(crate) fn join(&mut self) -> u64 {
+        self.open().pending += 1;
+        self.first + self.epochs.len() as u64 - 1
+    }
+
+    /// A write of `epoch` has ended, so that the flush for the barrier does not wait for it any more.
+    pub(crate) fn leave(&mut self, epoch: u64) {
+        let at = epoch
+            .checked_sub(self.first)
+            .and_then(|at| usize::try_from(at).ok());
+        if let Some(epoch) = at.and_then(|at| self.epochs.get_mut(at)) {
+            epoch.pending -= 1;
+        }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.epochs.len() >= Engine::PEER_EPOCHS_MAX
+    }
+
+    pub(crate) fn close(&mut self, barrier: WriteEpoch) {
+        self.open().barrier = Some(barrier);
+        self.epochs.push_back(PeerEpoch::default());
+    }
+
+    /// Whether the disk is to be flushed now for the oldest epoch. Returns `true` once.
+    pub(crate) fn begin_flush(&mut self) -> bool {
+        let is_ready = |epoch: &PeerEpoch| epoch.pending == 0 && epoch.barrier.is_some();
+        let begins = !self.flushing && self.epochs.front().is_some_and(is_ready);
+        self.flushing |= begins;
+        begins
+    }
+
+    /// A flush has ended. Returns whether it was of this session.
+    pub(crate) fn end_flush(&mut self) -> bool {
+        core::mem::take(&mut self.flushing)
+    }
+
+    /// Forgets the oldest epoch, which is durable, and returns its barrier.
+    pub(crate) fn retire(&mut self) -> Option<WriteEpoch> {
+        let barrier = self.epochs.pop_front()?.barrier?;
+        self.first += 1;
+        Some(barrier)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -141,21 +257,15 @@ impl Engine {
             DataKind::Zeroes { .. } => range.count() <= MAP_ZEROES_MAX || !self.checks_integrity(),
         };
         let inside = !range.is_empty() && range.end().0 <= self.disk.replica_blocks().0;
-        if !fits || !inside || self.peer_work.len() >= Self::PEER_WORK_MAX {
+        if !fits || !inside || self.secondary.len() >= Self::PEER_WORK_MAX {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        if self.peer_epochs.epochs.is_empty() {
-            self.peer_epochs.epochs.push_back(PeerEpoch::default());
-        }
-        let epoch = self.peer_epochs.first + self.peer_epochs.epochs.len() as u64 - 1;
-        if let Some(open) = self.peer_epochs.epochs.back_mut() {
-            open.pending += 1;
-        }
+        let epoch = self.secondary.epochs.join();
         self.note_guest_at_target();
-        let turn = self.peer_order.join(terms.after_earlier);
+        let turn = self.secondary.order.join(terms.after_earlier);
         if terms.protocol == ReplicationProtocol::B {
-            self.send(Message::ReceiveAck { write: id }, out);
+            self.peer.send(Message::ReceiveAck { write: id }, out);
         }
         let kind = PeerKind::Write { kind, terms, epoch };
         self.queue_peer_work(id, range, kind, turn, out);
@@ -167,14 +277,15 @@ impl Engine {
             && range.end().0 <= self.disk.replica_blocks().0;
         // A resync target serves nothing (promise 8).
         let whole = self
+            .peer
             .session
             .as_ref()
             .is_some_and(|session| !matches!(session.phase, Phase::SyncTarget(_)));
-        if !fits || !whole || self.peer_work.len() >= Self::PEER_WORK_MAX {
+        if !fits || !whole || self.secondary.len() >= Self::PEER_WORK_MAX {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        let turn = self.peer_order.now;
+        let turn = self.secondary.order.now;
         self.queue_peer_work(id, range, PeerKind::Read, turn, out);
     }
 
@@ -186,7 +297,7 @@ impl Engine {
         turn: u64,
         out: &mut Outbox,
     ) {
-        let Some(session) = self.session.as_ref().map(|session| session.id) else {
+        let Some(session) = self.peer.session_id() else {
             return;
         };
         let access = match kind {
@@ -205,12 +316,12 @@ impl Engine {
             only_here: self.is_only_for_peer(),
             arrived: self.now,
         };
-        let key = self.peer_work.insert(work);
-        if turn != self.peer_order.now {
-            self.peer_order.later.push_back(key);
+        let key = self.secondary.work.insert(work);
+        if turn != self.secondary.order.now {
+            self.secondary.order.later.push_back(key);
         }
         let (ticket, held) = self.overlap.acquire(range, access, LockOwner::Peer(key));
-        if let Some(work) = self.peer_work.get_mut(key) {
+        if let Some(work) = self.secondary.work.get_mut(key) {
             work.ticket = ticket;
         }
         if held {
@@ -222,17 +333,17 @@ impl Engine {
     /// answered once the view has left that disk out, and this node may hear of that view later.
     pub(crate) fn is_only_for_peer(&self) -> bool {
         let only = InSync::only(self.config.node);
-        let leaves = self.session.as_ref().is_some_and(|it| it.peer_leaves);
-        leaves || self.peer_hello().is_some_and(|peer| peer.in_sync == only)
+        let leaves = self.peer.session.as_ref().is_some_and(|it| it.peer_leaves);
+        leaves || self.peer.hello().is_some_and(|peer| peer.in_sync == only)
     }
 
     pub(crate) fn on_peer_locked(&mut self, key: Key, out: &mut Outbox) {
-        let Some(work) = self.peer_work.get_mut(key) else {
+        let Some(work) = self.secondary.work.get_mut(key) else {
             return;
         };
         // A read needs only its blocks: the Primary relies on no further order.
         let is_write = matches!(work.kind, PeerKind::Write { .. });
-        if is_write && work.turn != self.peer_order.now {
+        if is_write && work.turn != self.secondary.order.now {
             work.stage = Stage::Turn;
             return;
         }
@@ -250,15 +361,15 @@ impl Engine {
     /// A write has completed or was dropped. If this begins the next turn, the writes of that turn that have
     /// their blocks start.
     fn leave_turn(&mut self, turn: u64, out: &mut Outbox) {
-        if !self.peer_order.leave(turn) {
+        if !self.secondary.order.leave(turn) {
             return;
         }
-        while let Some(key) = self.peer_order.later.front().copied() {
-            let work = self.peer_work.get(key);
-            if work.is_some_and(|work| work.turn > self.peer_order.now) {
+        while let Some(key) = self.secondary.order.later.front().copied() {
+            let work = self.secondary.work.get(key);
+            if work.is_some_and(|work| work.turn > self.secondary.order.now) {
                 break;
             }
-            self.peer_order.later.pop_front();
+            self.secondary.order.later.pop_front();
             if work.is_some_and(|work| work.stage == Stage::Turn) {
                 self.on_peer_locked(key, out);
             }
@@ -271,8 +382,8 @@ impl Engine {
         result: Result<(), DiskError>,
         out: &mut Outbox,
     ) {
-        let work = self.peer_work.get(key);
-        let waits = work.is_some_and(|it| is_durable(&it.kind) && self.is_of_session(it));
+        let work = self.secondary.work.get(key);
+        let waits = work.is_some_and(|it| is_durable(&it.kind) && it.is_of_session(&self.peer));
         if result.is_ok() && waits {
             // The write is acknowledged after this flush.
             self.submit_io(DiskOp::PeerWriteFlush(key), DiskCommand::Flush, out);
@@ -291,30 +402,11 @@ impl Engine {
         self.end_peer_write(key, result.map_err(Failed::Flush), out);
     }
 
-    /// Whether the session that asked for this work is still the current one.
-    fn is_of_session(&self, work: &PeerWork) -> bool {
-        let session = self.session.as_ref();
-        session.is_some_and(|session| session.id == work.session)
-    }
-
-    /// Adds the payloads of the peer's writes.
-    pub(crate) fn count_peer_work(&self, memory: &mut Memory) {
-        for (_, work) in self.peer_work.iter() {
-            if let PeerKind::Write { kind, .. } = &work.kind
-                && let DataKind::Write(payload) = kind
-            {
-                let len = payload.len() as u64;
-                memory.peer_bytes += len;
-                memory.peer_session_bytes += len * u64::from(self.is_of_session(work));
-            }
-        }
-    }
-
     fn end_peer_write(&mut self, key: Key, result: Result<(), Failed>, out: &mut Outbox) {
-        let Some(work) = self.peer_work.remove(key) else {
+        let Some(work) = self.secondary.work.remove(key) else {
             return;
         };
-        let current = self.is_of_session(&work);
+        let current = work.is_of_session(&self.peer);
         if result.is_ok() {
             self.leave_turn(work.turn, out);
         }
@@ -327,7 +419,7 @@ impl Engine {
         }
         let took = self.now.since(work.arrived).max(Duration::from_micros(1));
         let write = work.id;
-        self.send(Message::WriteAck { write, took }, out);
+        self.peer.send(Message::WriteAck { write, took }, out);
         self.end_epoch_work(&work.kind, out);
     }
 
@@ -342,7 +434,7 @@ impl Engine {
         let (Failed::Write(error) | Failed::Flush(error)) = failed;
         if current {
             let write = work.id;
-            self.send(
+            self.peer.send(
                 Message::NegAck {
                     write,
                     error: error.into(),
@@ -362,7 +454,7 @@ impl Engine {
             return;
         }
         // Writes that have not begun are dropped below.
-        let others = self.peer_work.iter();
+        let others = self.secondary.work.iter();
         let promised = others.filter(|(_, other)| is_promised(&other.kind)).count();
         let flushed = matches!(failed, Failed::Flush(_));
         if flushed || is_promised(&work.kind) || promised > 0 {
@@ -377,13 +469,8 @@ impl Engine {
 
     /// Takes an ended write out of its epoch, so that the flush for the barrier does not wait for it any more.
     fn end_epoch_work(&mut self, kind: &PeerKind, out: &mut Outbox) {
-        if let PeerKind::Write { epoch, .. } = kind
-            && let Some(at) = epoch.checked_sub(self.peer_epochs.first)
-            && let Some(epoch) = usize::try_from(at)
-                .ok()
-                .and_then(|at| self.peer_epochs.epochs.get_mut(at))
-        {
-            epoch.pending -= 1;
+        if let PeerKind::Write { epoch, .. } = kind {
+            self.secondary.epochs.leave(*epoch);
         }
         self.pump_peer_flush(out);
     }
@@ -394,29 +481,24 @@ impl Engine {
         result: Result<Payload, DiskError>,
         out: &mut Outbox,
     ) {
-        let Some(work) = self.peer_work.remove(key) else {
+        let Some(work) = self.secondary.work.remove(key) else {
             return;
         };
         self.release_lock(work.ticket, out);
-        if self.is_of_session(&work) {
+        if work.is_of_session(&self.peer) {
             let (read, range) = (work.id, work.range);
             let data = result.map_err(Into::into);
-            self.send(Message::ReadReply { read, range, data }, out);
+            self.peer
+                .send(Message::ReadReply { read, range, data }, out);
         }
     }
 
     pub(super) fn on_barrier(&mut self, barrier: WriteEpoch, out: &mut Outbox) {
-        if self.peer_epochs.epochs.len() >= Self::PEER_EPOCHS_MAX {
+        if self.secondary.epochs.is_full() {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        if self.peer_epochs.epochs.is_empty() {
-            self.peer_epochs.epochs.push_back(PeerEpoch::default());
-        }
-        if let Some(open) = self.peer_epochs.epochs.back_mut() {
-            open.barrier = Some(barrier);
-        }
-        self.peer_epochs.epochs.push_back(PeerEpoch::default());
+        self.secondary.epochs.close(barrier);
         // The source sends a barrier only after the previous round has ended on both sides. So marks that were
         // cleared before the flush of that round are settled.
         self.disk.end_settle(self.now, out);
@@ -424,23 +506,14 @@ impl Engine {
     }
 
     fn pump_peer_flush(&mut self, out: &mut Outbox) {
-        if self.peer_epochs.flushing {
-            return;
-        }
-        let ready = self
-            .peer_epochs
-            .epochs
-            .front()
-            .is_some_and(|epoch| epoch.pending == 0 && epoch.barrier.is_some());
-        if ready {
-            self.peer_epochs.flushing = true;
+        if self.secondary.epochs.begin_flush() {
             self.disk.begin_settle();
             self.submit_io(DiskOp::PeerFlush, DiskCommand::Flush, out);
         }
     }
 
     pub(crate) fn on_peer_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
-        let current = core::mem::take(&mut self.peer_epochs.flushing);
+        let current = self.secondary.epochs.end_flush();
         if let Err(error) = result {
             crate::rare!("a flush for the peer fails after its session", if !current);
             // This also counts if the session has ended: the next flush would succeed and prove nothing (promise 6).
@@ -450,13 +523,8 @@ impl Engine {
         if !current {
             return;
         }
-        if let Some(PeerEpoch {
-            barrier: Some(epoch),
-            ..
-        }) = self.peer_epochs.epochs.pop_front()
-        {
-            self.peer_epochs.first += 1;
-            self.send(Message::BarrierAck { epoch }, out);
+        if let Some(epoch) = self.secondary.epochs.retire() {
+            self.peer.send(Message::BarrierAck { epoch }, out);
         }
         self.pump_peer_flush(out);
     }
@@ -471,7 +539,7 @@ impl Engine {
     pub(super) fn drop_peer_work(&mut self, out: &mut Outbox) {
         let attached = self.disk.is_attached();
         let is_write = |work: &PeerWork| matches!(work.kind, PeerKind::Write { .. });
-        let works = self.peer_work.iter().map(|(_, work)| work);
+        let works = self.secondary.work.iter().map(|(_, work)| work);
         let last = works
             .filter(|it| is_promised(&it.kind))
             .map(|it| it.turn)
@@ -481,14 +549,15 @@ impl Engine {
         self.drop_unbegun_peer_work(kept, out);
         crate::rare!(
             "writes of the peer outlive their session (R14)",
-            if !self.peer_work.is_empty()
+            if !self.secondary.is_empty()
         );
-        self.peer_epochs = PeerEpochs::default();
+        self.secondary.epochs = PeerEpochs::default();
     }
 
     fn drop_unbegun_peer_work(&mut self, kept: impl Fn(&PeerWork) -> bool, out: &mut Outbox) {
         let dropped = self
-            .peer_work
+            .secondary
+            .work
             .remove_where(|work| work.stage != Stage::Disk && !kept(work));
         for work in dropped {
             crate::rare!("the unacknowledged tail of a session is dropped (R13)");

@@ -31,12 +31,12 @@ impl Turns {
     /// this many take about a second. A flush that just misses a round waits for them twice.
     pub(crate) const AHEAD_MAX: u64 = 48;
 
-    pub(crate) fn newest(self) -> Turn {
+    pub(super) fn newest(self) -> Turn {
         self.newest
     }
 
     /// A write is sent. Returns whether it is the first of a new turn.
-    pub(crate) fn begins_next(&mut self) -> bool {
+    pub(super) fn begins_next(&mut self) -> bool {
         let begins = core::mem::take(&mut self.is_closed);
         self.newest.0 += u64::from(begins);
         self.owed = (self.owed + u64::from(begins)).min(Self::AHEAD_MAX);
@@ -49,14 +49,14 @@ impl Turns {
     }
 
     /// The peer has completed a write of `turn`.
-    pub(crate) fn note_completed(&mut self, turn: Turn) {
+    pub(super) fn note_completed(&mut self, turn: Turn) {
         let completed = turn.0.saturating_sub(self.of_peer.0);
         self.of_peer.0 += completed;
         self.owed = self.owed.saturating_sub(completed);
     }
 
     /// Whether the peer has [`Self::AHEAD_MAX`] turns to do, if it owes anything.
-    pub(crate) fn are_many(self) -> bool {
+    pub(super) fn are_many(self) -> bool {
         self.owed == Self::AHEAD_MAX
     }
 

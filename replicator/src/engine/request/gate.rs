@@ -1,7 +1,6 @@
 //! The gate: may this node serve guests now? It is checked when a request is admitted and again before the answer
 //! (R2), from the activation, the lease and the state of the session. No clock is read here.
 
-use crate::engine::replication::session::Session;
 use crate::engine::{Engine, HeldReason};
 use crate::types::ReplicationProtocol;
 
@@ -32,11 +31,6 @@ impl Engine {
         self.authority.is_serving() && self.lease_holds()
     }
 
-    /// Whether the peer in the session holds what this replica holds, apart from writes in flight.
-    pub(crate) fn peer_is_equal(&self) -> bool {
-        self.session.as_ref().is_some_and(Session::is_equal)
-    }
-
     /// The gate at admission: whether a request may begin now, or why not.
     pub(crate) fn may_admit(&self) -> Result<(), Closed> {
         if !self.authority.is_active() {
@@ -49,10 +43,10 @@ impl Engine {
         if !self.lease_holds() {
             return Err(Closed::Held(HeldReason::Lease));
         }
-        if self.strict() && !self.peer_is_equal() {
+        if self.strict() && !self.peer.is_equal() {
             return Err(Closed::Held(HeldReason::Peer));
         }
-        if !self.local_usable() && !self.forwarding() {
+        if !self.local_usable() && !self.peer.is_forwarding() {
             return Err(Closed::Held(HeldReason::NoData));
         }
         if self.leaving() {
@@ -62,9 +56,7 @@ impl Engine {
             || !self.queues.waiting_parts.is_empty()
             || self.queues.zeroing.is_full()
             || self.reads.len() >= Self::READS_MAX
-            || self.unretired_is_full()
-            || self.ahead_bytes >= Self::AHEAD_BYTES_MAX
-            || self.trailing_bytes >= Self::TRAILING_BYTES_MAX
+            || self.write_log.is_full()
             || self.is_many_turns_ahead();
         if full {
             return Err(Closed::Busy);
@@ -74,7 +66,7 @@ impl Engine {
 
     /// Whether the peer has too many turns to do. Under protocol A its own terms say how far it may be behind.
     fn is_many_turns_ahead(&self) -> bool {
-        self.turns.are_many() && self.owed_acks > 0 && self.protocol_now() != ReplicationProtocol::A
+        self.write_log.owes_many_turns() && self.protocol_now() != ReplicationProtocol::A
     }
 
     /// Why guests' requests are held, for `status`; `None` if they are not.
@@ -92,11 +84,6 @@ impl Engine {
     /// this view, even if it holds everything (promise 3).
     pub(crate) fn local_usable(&self) -> bool {
         self.disk.is_attached() && (!self.authority.is_active() || self.authority.own_in_sync())
-    }
-
-    /// Whether the peer serves reads and takes writes for this Primary, which has no usable disk.
-    pub(crate) fn forwarding(&self) -> bool {
-        self.session.as_ref().is_some_and(Session::is_forwarding)
     }
 
     /// Whether the local disk failed in this activation and the Leave is not committed yet.

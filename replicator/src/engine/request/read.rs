@@ -124,7 +124,7 @@ impl Engine {
 
     /// Whether the peer holds all that guests may read.
     fn peer_may_answer(&self) -> bool {
-        self.strict() && self.peer_is_equal()
+        self.strict() && self.peer.is_equal()
     }
 
     /// Whether this Primary has no disk that counts.
@@ -133,7 +133,7 @@ impl Engine {
     }
 
     fn ask_peer(&mut self, parked: ParkedRead, out: &mut Outbox) {
-        let Some(session) = self.session.as_ref().map(|session| session.id) else {
+        let Some(session) = self.peer.session_id() else {
             return;
         };
         crate::rare!("a read is served from the peer");
@@ -148,7 +148,7 @@ impl Engine {
             pieces,
         });
         for range in wanted {
-            self.send(
+            self.peer.send(
                 Message::ReadRequest {
                     read: WriteId(key.to_u64()),
                     range,
@@ -177,9 +177,7 @@ impl Engine {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        if let Some(session) = &mut self.session {
-            session.last_payment = self.now;
-        }
+        self.peer.note_payment(self.now);
         let data = data.and_then(|data| {
             if data.len() as u64 == range.len().0 {
                 Ok(data)
@@ -329,7 +327,7 @@ impl Engine {
     /// the peer must have it too, or be out of the view (R15). After this disk failed, the data may include a
     /// write that only the peer has: this replica must be out of the view first.
     pub(super) fn may_show_data(&self) -> bool {
-        self.may_reply() && (!self.strict() || (self.peer_is_equal() && !self.leaving()))
+        self.may_reply() && (!self.strict() || (self.peer.is_equal() && !self.leaving()))
     }
 
     /// Repeats the reads whose results could not be given to their guests.

@@ -59,7 +59,7 @@ impl Engine {
             return;
         }
         self.suspend.unproven = true;
-        self.forget_suspend_round();
+        self.rounds.forget_suspend();
         // These requests came before the ones that wait at the gate now.
         let mut held = core::mem::take(&mut self.suspend.held);
         held.append(&mut self.queues.held);
@@ -73,16 +73,7 @@ impl Engine {
             resumes: self.suspend.resumes,
             ..Suspend::default()
         };
-        self.forget_suspend_round();
-    }
-
-    /// Takes the suspension out of the flush round that runs or comes next. That round must not settle a later
-    /// suspension: guests may have written after it began.
-    fn forget_suspend_round(&mut self) {
-        self.next_round.suspend = false;
-        if let Some(round) = &mut self.round {
-            round.suspend = false;
-        }
+        self.rounds.forget_suspend();
     }
 
     /// Forgets a held request whose client is gone, so that it does not reach the disk when the next client uses
@@ -178,7 +169,7 @@ impl Engine {
         let idle = self.writes.is_empty() && self.queues.waiting_parts.is_empty();
         if self.suspend.stage == Some(Stage::Writes) && idle {
             self.suspend.stage = Some(Stage::Flush);
-            self.next_round.suspend = true;
+            self.rounds.queue_suspend();
             self.pump_round(out);
         }
     }

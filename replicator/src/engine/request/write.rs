@@ -24,11 +24,12 @@ use crate::engine::disk::ops::DiskOp;
 use crate::engine::replication::write_order::Turn;
 use crate::engine::verify::repair::{RepairOutcome, RepairReason};
 use crate::engine::{CloseReason, DiskCommand, Engine, Outbox};
+use crate::meta::ReplicaState;
 use crate::protocol::{DataKind, Message, WriteId, WriteTerms};
-use crate::types::slab::Key;
+use crate::types::slab::{Key, Slab};
 use crate::types::{
-    BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload, ReplicationProtocol,
-    WriteEpoch,
+    BlockCount, BlockIndex, BlockRange, DiskError, InSync, Instant, Payload, ReplicationProtocol,
+    View, WriteEpoch,
 };
 
 /// One part of a guest write in progress.
@@ -103,7 +104,7 @@ impl Submitted {
     }
 
     /// Whether the guest was answered under protocol A, and the peer has yet to confirm the write.
-    pub(crate) fn is_only_sent(&self) -> bool {
+    fn is_only_sent(&self) -> bool {
         let ahead = matches!(self.answered_early, AnsweredEarly::Ahead { .. });
         ahead && self.peer == Leg::Pending && self.protocol == ReplicationProtocol::A
     }
@@ -320,27 +321,25 @@ impl Engine {
     /// Submits the write to both replicas in one step. Its extents are in the activity log, or there is no local disk.
     fn submit_write(&mut self, key: Key, logged: bool, out: &mut Outbox) {
         let goes_here = self.local_usable() || self.resyncs_own();
-        let replicating = self.replicating();
+        let replicating = self.peer.is_replicating();
         let protocol = self.protocol_now();
         let here_only = self.flushes_here_only();
-        if self.owed_acks == 0 {
-            // Also if it will never complete them, because their session has ended.
-            self.turns.note_completed(self.turns.newest());
-        }
+
         let Some(write) = self.writes.get_mut(key) else {
             return;
         };
         let kind = data_kind(&write.content);
-        let (range, epoch) = (write.range, self.epoch);
+        let (range, epoch) = (write.range, self.rounds.begin_write());
+        let (turn, after_earlier) = self.write_log.begin_write(self.now, replicating);
         let terms = WriteTerms {
             fua: write.fua,
             protocol,
-            after_earlier: replicating && self.turns.begins_next(),
+            after_earlier,
         };
         let leg = |asked: bool| if asked { Leg::Pending } else { Leg::Unneeded };
         let submitted = Submitted {
             epoch,
-            turn: self.turns.newest(),
+            turn,
             at: self.now,
             local: leg(goes_here),
             peer: leg(replicating),
@@ -351,18 +350,17 @@ impl Engine {
             released: false,
         };
         write.submitted = Some(submitted);
-        self.open_writes += 1;
+
         if replicating {
             self.note_debt();
-            self.owed_acks += 1;
-            self.note_unretired(epoch, range);
+            self.write_log.record_sent(epoch, range);
             let message = Message::Data {
                 write: WriteId(key.to_u64()),
                 range,
                 kind: kind.clone(),
                 terms,
             };
-            self.send(message, out);
+            self.peer.send(message, out);
         } else {
             self.disk.mark_dirty(range);
             self.send_late_marks(range, out);
@@ -373,7 +371,7 @@ impl Engine {
         } else {
             self.note_missed(range);
         }
-        self.last_write = self.now;
+
         if submitted.local == Leg::Unneeded && submitted.peer == Leg::Unneeded {
             // The local disk failed after the write was admitted, and the peer is away: the write waits until the
             // peer returns (`resend_forwarded`).
@@ -446,7 +444,7 @@ impl Engine {
     fn note_refused_write(&mut self, key: Key, out: &mut Outbox) {
         crate::rare!(
             "the only replica refuses a write beside its peer",
-            if self.session.is_some()
+            if self.peer.session().is_some()
         );
         self.counters.io_errors += 1;
         if let Some(range) = self.writes.get(key).map(|write| write.range) {
@@ -462,13 +460,13 @@ impl Engine {
         {
             submitted.peer = Leg::Done;
             let (at, epoch, turn) = (submitted.at, submitted.epoch, submitted.turn);
-            self.turns.note_completed(turn);
+            self.write_log.record_acked(turn);
             self.note_peer_leg(at, took);
-            self.note_barrier_passed(epoch);
-            self.owed_acks -= 1;
-            self.note_peer_disk();
+            self.rounds.note_barrier_passed(self.now, epoch);
+
+            self.peer.note_disk_answer(self.now);
             if let Some(write) = self.writes.get(key) {
-                self.link_health.note_delivered(write.range);
+                self.peer.note_delivered(write.range);
             }
             self.settle_write(key, out);
         }
@@ -483,8 +481,8 @@ impl Engine {
         match self.submitted_mut(key).filter(|_| reports_error) {
             Some(submitted) if submitted.peer == Leg::Pending => {
                 submitted.peer = Leg::Failed(error);
-                self.owed_acks -= 1;
-                self.note_peer_disk();
+                self.write_log.record_refused();
+                self.peer.note_disk_answer(self.now);
                 self.note_refused_by_peer(key);
                 self.settle_write(key, out);
             }
@@ -514,8 +512,8 @@ impl Engine {
     /// peer's behalf, and without a local disk, or soon without one, since the peer's is then the only one.
     pub(crate) fn protocol_now(&self) -> ReplicationProtocol {
         let stays = self.local_usable() && !self.leave.gives_up_disk();
-        let ahead = self.strict() && stays && self.peer_is_equal();
-        let session = self.session.as_ref().filter(|_| ahead);
+        let ahead = self.strict() && stays && self.peer.is_equal();
+        let session = self.peer.session().filter(|_| ahead);
         session.map_or(ReplicationProtocol::C, |it| self.protocol_of(it))
     }
 
@@ -552,7 +550,8 @@ impl Engine {
         } else if over && !self.queues.blocked.contains(&key) {
             self.queues.blocked.push(key);
         } else if !over && waits && submitted.promised && submitted.local == Leg::Done {
-            self.wait_for_lag(key, submitted.protocol);
+            self.congestion
+                .wait_for_lag(&self.config, &self.write_log, key, submitted.protocol);
         }
     }
 
@@ -574,12 +573,12 @@ impl Engine {
         match submitted.answered_early {
             AnsweredEarly::No => {}
             AnsweredEarly::Ahead { .. } => {
-                self.ahead_bytes -= len;
-                self.note_caught_up(len);
+                self.write_log.release_ahead(len);
+                self.congestion.note_caught_up(len);
             }
             AnsweredEarly::Trailing => {
-                self.trailing_bytes -= payload_len;
-                self.note_caught_up(len);
+                self.write_log.release_trailing(payload_len);
+                self.congestion.note_caught_up(len);
             }
         }
         if let Some(reason) = repair {
@@ -642,8 +641,10 @@ impl Engine {
         // Protocols A and B: this disk has the write, and the peer will have it.
         let promised =
             submitted.promised && submitted.local == Leg::Done && submitted.peer == Leg::Pending;
-        let bounded = self.may_be_further_ahead(submitted.protocol);
-        if promised && bounded && self.peer_is_equal() && self.local_usable() {
+        let bounded =
+            self.congestion
+                .may_be_further_ahead(&self.config, &self.write_log, submitted.protocol);
+        if promised && bounded && self.peer.is_equal() && self.local_usable() {
             return Some(Ok(()));
         }
         if let Leg::Failed(error) = submitted.peer
@@ -654,7 +655,7 @@ impl Engine {
         }
         // The peer may have come back without earlier writes: nothing is answered on its behalf before it is
         // equal again (R16).
-        if !self.peer_is_equal() || submitted.local == Leg::Pending || submitted.peer != Leg::Done {
+        if !self.peer.is_equal() || submitted.local == Leg::Pending || submitted.peer != Leg::Done {
             return None;
         }
         // A write that this disk lacks is answered only after the Leave is committed (promise 5). If the disk has
@@ -675,14 +676,14 @@ impl Engine {
                 *peer = Leg::Done;
             }
         }
-        self.ahead_lost = false;
+        self.write_log.set_ahead_lost(false);
     }
 
     /// Step-down: forgets writes that were not submitted. Submitted ones end by themselves.
     pub(crate) fn drop_waiting_writes(&mut self, out: &mut Outbox) {
         self.queues.cold.clear();
         self.queues.blocked.clear();
-        self.congestion.waiting.clear();
+        self.congestion.forget_waiting();
         self.queues.waiting_parts.clear();
         self.queues.zeroing.forget();
         self.queues.failed_parts.clear();
@@ -732,8 +733,8 @@ impl Engine {
                 crate::rare!("a diskless Primary sends a write again");
                 submitted.peer = Leg::Pending;
                 submitted.at = self.now;
-                self.owed_acks += 1;
-                self.send(
+                self.write_log.record_resent();
+                self.peer.send(
                     Message::Data {
                         write: WriteId(key.to_u64()),
                         range,
@@ -788,13 +789,52 @@ impl Engine {
         // Not collected: every input comes here, and while a transaction is being written nobody looks at them.
         let cold = self.queues.cold.iter();
         let waiting = cold.filter_map(|key| Some(self.writes.get(*key)?.range));
-        self.starved |= self.disk.log_extents(self.now, waiting, out);
+        let starved = self.disk.log_extents(self.now, waiting, out);
+        self.rounds.note_starved(starved);
     }
 
     pub(crate) fn on_activity_log_written(&mut self, out: &mut Outbox) {
         self.disk.end_log_transaction();
         self.pump_activity_log(out);
         self.pump_quiesce(out);
+    }
+
+    /// Notes that the peer will never answer the writes of this session. `pump` settles them at the end of this
+    /// step, after `mark_unretired`: blocks are marked before anything can be answered.
+    pub(crate) fn lose_legs(&mut self) {
+        let mut ahead_lost = false;
+        for key in self.writes.keys() {
+            if let Some(submitted) = self.submitted_mut(key)
+                && submitted.peer == Leg::Pending
+            {
+                let gone = submitted.is_only_sent();
+                submitted.peer = Leg::Lost;
+                ahead_lost |= gone;
+                crate::rare!("guests know of writes that the peer never got", if gone);
+                self.queues.lost_legs.push(key);
+            }
+        }
+        self.write_log.lose_session(ahead_lost);
+    }
+
+    /// Whether only this disk may have some acknowledged writes (protocol A): they are on their way to the peer, or
+    /// were lost with their session.
+    pub(crate) fn alone_has_answered(&self) -> bool {
+        if !self.authority.is_active() {
+            return self.left_peer_behind();
+        }
+        let mut submitted = self.writes.iter().filter_map(|(_, write)| write.submitted);
+        self.write_log.ahead_lost() || submitted.any(|it| it.is_only_sent())
+    }
+
+    /// The same after this node stopped serving, or was restarted: nobody has served since, and the peer, which the
+    /// view counts on too, has not been made equal.
+    fn left_peer_behind(&self) -> bool {
+        let node = self.config.node;
+        let is_last = |view: &View| view.primary == node && view.in_sync == InSync::BOTH;
+        let is_whole = matches!(self.disk.replica_state(), Some(ReplicaState::InSync { .. }));
+        let has_more = self.disk.says_ahead() && self.disk.dirty_blocks() > 0;
+        self.authority.view().is_some_and(is_last) && is_whole && has_more
     }
 }
 
@@ -816,5 +856,41 @@ pub(crate) fn disk_command(range: BlockRange, kind: DataKind) -> DiskCommand {
     match kind {
         DataKind::Write(payload) => DiskCommand::Write { range, payload },
         DataKind::Zeroes { may_unmap } => DiskCommand::Zeroes { range, may_unmap },
+    }
+}
+
+/// The sums that other parts keep of the writes under way, counted anew.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteTotals {
+    /// Writes that the peer has not answered.
+    pub(crate) awaiting_peer: usize,
+    /// Submitted writes that are not over on both replicas.
+    pub(crate) unreleased: usize,
+    /// How many of those were acknowledged to their guests.
+    pub(crate) answered_early: usize,
+    pub(crate) ahead_bytes: u64,
+    pub(crate) trailing_bytes: u64,
+}
+
+impl WriteTotals {
+    pub(crate) fn of(writes: &Slab<Write>) -> Self {
+        let mut totals = Self::default();
+        for (_, write) in writes.iter().take(writes.len()) {
+            let Some(submitted) = &write.submitted else {
+                continue;
+            };
+            totals.awaiting_peer += usize::from(submitted.peer == Leg::Pending);
+            if submitted.released {
+                continue;
+            }
+            totals.unreleased += 1;
+            totals.answered_early += usize::from(submitted.answered_early != AnsweredEarly::No);
+            match submitted.answered_early {
+                AnsweredEarly::No => {}
+                AnsweredEarly::Ahead { .. } => totals.ahead_bytes += write.range.len().0,
+                AnsweredEarly::Trailing => totals.trailing_bytes += write.content.payload_len(),
+            }
+        }
+        totals
     }
 }

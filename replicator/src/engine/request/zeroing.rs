@@ -87,7 +87,7 @@ impl Zeroing {
         self.queue.is_empty()
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.queue.len() >= Self::QUEUE_MAX
     }
 
@@ -295,7 +295,7 @@ impl Engine {
             under_way += write.map_or(0, |write| write.range.count().0);
             write.is_some()
         });
-        under_way < Self::ZERO_BLOCKS_MAX && !self.unretired_is_full_for_zeroes()
+        under_way < Self::ZERO_BLOCKS_MAX && !self.write_log.unretired_is_full_for_zeroes()
     }
 }
 

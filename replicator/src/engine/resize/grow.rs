@@ -164,7 +164,7 @@ impl Engine {
         // the peer has it. One that only became shorter stays: that may have been done on both nodes by mistake.
         let is_empty = blocks.0 <= row.start(row.last_place()).0 && blocks < self.volume_blocks();
         let is_spare = match self.authority.is_active() {
-            true => self.strict() && self.peer_is_equal(),
+            true => self.strict() && self.peer.is_equal(),
             false => {
                 self.authority.view().is_some()
                     && !self.authority.is_only_in_sync()
@@ -254,7 +254,7 @@ impl Engine {
             there: false,
             told: false,
         });
-        self.send(Message::Grow { id, range, joins }, out);
+        self.peer.send(Message::Grow { id, range, joins }, out);
         self.begin_run(range, None);
         out.push(Action::Event(Event::Changed));
     }
@@ -263,13 +263,8 @@ impl Engine {
     pub(super) fn mirrored_view(&self) -> Option<ViewNumber> {
         let view = self.authority.active_view()?;
         let both = view.in_sync == InSync::BOTH && !self.authority.is_adding();
-        (self.authority.is_serving() && self.is_mirroring() && both && self.local_usable())
+        (self.authority.is_serving() && self.peer.is_mirroring() && both && self.local_usable())
             .then_some(view.number)
-    }
-
-    pub(super) fn is_mirroring(&self) -> bool {
-        let session = self.session.as_ref();
-        session.is_some_and(|it| matches!(it.phase, Phase::MirrorSource) && it.is_equal())
     }
 
     pub(crate) fn on_peer_grown(
@@ -368,8 +363,8 @@ impl Engine {
 
     pub(crate) fn on_grow(&mut self, id: WriteId, range: BlockRange, joins: u32, out: &mut Outbox) {
         let mirrors = self
-            .session
-            .as_ref()
+            .peer
+            .session()
             .is_some_and(|session| matches!(session.phase, Phase::MirrorTarget));
         // Blocks that this node knows to be part of the volume are never zeroed, even on request.
         if !mirrors || range.is_empty() || range.start().0 < self.volume_blocks().0 {
@@ -379,7 +374,7 @@ impl Engine {
         if !self.disk.is_attached() || !self.has_room(range.end()) || !same_volumes {
             crate::rare!("a peer cannot grow");
             let result = Err(DiskError::NoSpace.into());
-            return self.send(Message::Grown { id, range, result }, out);
+            return self.peer.send(Message::Grown { id, range, result }, out);
         }
         self.begin_run(range, Some(id));
     }
@@ -501,7 +496,7 @@ impl Engine {
             return;
         };
         // This node may not have heard of the Primary's view yet.
-        let view = self.peer_hello().map_or(ViewNumber::NONE, |peer| peer.view);
+        let view = self.peer.hello().map_or(ViewNumber::NONE, |peer| peer.view);
         let view = view.max(self.known_view());
         let growth = Growth {
             run,
@@ -546,7 +541,7 @@ impl Engine {
             // An earlier grant that reaches further still counts: its view may be committed without this node knowing.
             self.grow.granted = self.grow.granted.max(granted);
             let (range, result) = (run.range, result.map_err(Into::into));
-            return self.send(Message::Grown { id, range, result }, out);
+            return self.peer.send(Message::Grown { id, range, result }, out);
         }
         match result {
             Err(error) => self.end_grow(GrowEnd::DiskFailed(error), out),

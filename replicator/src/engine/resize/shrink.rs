@@ -74,8 +74,8 @@ impl Engine {
         }
         // The reads that found these have ended, and no other can.
         self.forget_repairs();
-        if self.unretired.ranges().any(|it| it.end().0 > order.to.0) {
-            if self.round.is_none() {
+        if self.write_log.unretired().any(|it| it.end().0 > order.to.0) {
+            if !self.rounds.is_running() {
                 self.want_round(out);
             }
             return;
@@ -115,7 +115,7 @@ impl Engine {
         let Some(order) = self.shorten.order.filter(|it| it.view != view.number) else {
             return;
         };
-        if view.size_blocks <= order.to.0 && !self.is_mirroring() {
+        if view.size_blocks <= order.to.0 && !self.peer.is_mirroring() {
             // A resync has begun since the proposal, with the old size. The next one leaves the volume out.
             self.end_session(CloseReason::DiskChanged, out);
         }

@@ -14,7 +14,7 @@ use crate::engine::{Engine, Outbox};
 impl Engine {
     /// Source: makes the marks relative to the connected peer's replica. `full`: every block is marked.
     pub(super) fn record_base(&mut self, full: bool, out: &mut Outbox) {
-        let peer = self.session.as_ref().and_then(|it| it.peer_replica());
+        let peer = self.peer.replica();
         if !full {
             self.disk.begin_writeback(self.now, out);
         }
@@ -36,8 +36,8 @@ impl Engine {
 
     /// Starts to write the bitmap of a full resync. Every block is marked, and the superblock names no base.
     pub(super) fn begin_full_bitmap(&mut self, out: &mut Outbox) {
-        if let Some(session) = &mut self.session {
-            session.base_is_due = true;
+        if self.peer.session().is_some() {
+            self.peer.await_base();
             self.disk.begin_writeback(self.now, out);
         }
     }
@@ -45,11 +45,10 @@ impl Engine {
     /// Records the base of a full resync, if that is still due. The disk must lack no mark: all pages are written, or the
     /// resync is over.
     pub(crate) fn name_base(&mut self, out: &mut Outbox) {
-        let Some(session) = self.session.as_mut().filter(|it| it.base_is_due) else {
+        if !self.peer.take_due_base() {
             return;
-        };
-        session.base_is_due = false;
-        let peer = session.peer_replica();
+        }
+        let peer = self.peer.replica();
         let change = |superblock: &mut crate::meta::Superblock| superblock.bitmap_base = peer;
         self.disk.record(self.now, change, MetaThen::Nothing, out);
     }

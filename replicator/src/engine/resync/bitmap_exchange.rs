@@ -10,7 +10,6 @@
 //! was told of, so the resync would never end otherwise.
 
 use crate::engine::replication::handshake::Sync;
-use crate::engine::replication::session::Phase;
 use crate::engine::{Engine, Outbox};
 use crate::meta::BitmapChunk;
 use crate::protocol::Message;
@@ -29,8 +28,8 @@ impl Engine {
 
     /// Sends the next slice once the peer has taken the last one.
     pub(crate) fn pump_exchange(&mut self, out: &mut Outbox) {
-        if let Some(from) = self.unsent().and_then(|unsent| *unsent)
-            && !self.awaits_pong()
+        if let Some(from) = self.peer.unsent().and_then(|unsent| *unsent)
+            && !self.peer.awaits_pong()
         {
             self.send_bitmap_slice(from, out);
         }
@@ -38,7 +37,7 @@ impl Engine {
 
     /// Sends marks that were just set, if the slices have passed them already.
     pub(crate) fn send_late_marks(&mut self, range: BlockRange, out: &mut Outbox) {
-        let Some(passed) = self.unsent().and_then(|unsent| *unsent) else {
+        let Some(passed) = self.peer.unsent().and_then(|unsent| *unsent) else {
             return;
         };
         let mut from = word_start(range.start());
@@ -47,15 +46,6 @@ impl Engine {
         {
             from = chunk.end();
             self.send_chunk(chunk, out);
-        }
-    }
-
-    /// Where the next slice begins: `Some(None)` after `BitmapEnd`, `None` outside of a resync.
-    fn unsent(&mut self) -> Option<&mut Option<BlockIndex>> {
-        match &mut self.session.as_mut()?.phase {
-            Phase::SyncSource(source) => Some(&mut source.unsent),
-            Phase::SyncTarget(target) => Some(&mut target.unsent),
-            _ => None,
         }
     }
 
@@ -73,13 +63,13 @@ impl Engine {
                 self.send_chunk(chunk, out);
             }
         }
-        if let Some(unsent) = self.unsent() {
+        if let Some(unsent) = self.peer.unsent() {
             *unsent = next;
         }
         if next.is_some() {
-            self.ping(out);
+            self.peer.ping(self.now, out);
         } else {
-            self.send(Message::BitmapEnd, out);
+            self.peer.send(Message::BitmapEnd, out);
             self.on_bitmap_sent(out);
         }
     }
@@ -90,7 +80,8 @@ impl Engine {
 
     fn send_chunk(&mut self, chunk: BitmapChunk, out: &mut Outbox) {
         let (first_block, bits) = (chunk.first_block.0, chunk.bits);
-        self.send(Message::BitmapChunk { first_block, bits }, out);
+        self.peer
+            .send(Message::BitmapChunk { first_block, bits }, out);
     }
 }
 

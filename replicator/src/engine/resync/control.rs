@@ -15,8 +15,6 @@
 use core::num::NonZeroU64;
 use core::time::Duration;
 
-use crate::engine::replication::handshake::Rule;
-use crate::engine::replication::session::Phase;
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
 use crate::protocol::{Message, RateOrder};
 use crate::types::{BLOCK_LEN, BlockCount, Instant, ResyncRate};
@@ -89,7 +87,7 @@ impl Engine {
                 self.begin_pace();
             }
         }
-        if self.is_greeted() {
+        if self.peer.is_greeted() {
             self.send_resync_control(out);
         }
         out.push(Action::Event(Event::Changed));
@@ -102,12 +100,6 @@ impl Engine {
         self.sync_waits_here() && self.is_whole()
     }
 
-    /// Whether the resync of this session has not begun, because its target waits for its turn.
-    pub(crate) fn awaits_turn(&self) -> bool {
-        let session = self.session.as_ref();
-        session.is_some_and(|it| it.rule == Some(Rule::AwaitsTurn))
-    }
-
     /// Target: begins the resync that has waited for its turn, unless it still has to.
     pub(crate) fn begin_in_turn(&mut self, out: &mut Outbox) {
         if !self.authority.is_active() && !self.resync_orders.waits {
@@ -117,15 +109,10 @@ impl Engine {
 
     /// Decides again, on either side, now that the target need not wait any more.
     fn begin_awaited(&mut self, out: &mut Outbox) {
-        if !self.awaits_turn() {
+        if !self.peer.awaits_turn() {
             return;
         }
-        if let Some(session) = &mut self.session {
-            let hellos = [&mut session.hello_sent, &mut session.hello_received];
-            for hello in hellos.into_iter().flatten() {
-                hello.defers_resync = false;
-            }
-        }
+        self.peer.stop_deferring_resync();
         self.end_greeting(out);
     }
 
@@ -144,7 +131,7 @@ impl Engine {
     pub(crate) fn begin_resync_control(&mut self, out: &mut Outbox) {
         self.resync_orders.due = self.now;
         let ResyncOrders { paused, rate, .. } = self.resync_orders;
-        if paused || self.sync_waits_here() || rate.is_some() || self.awaits_turn() {
+        if paused || self.sync_waits_here() || rate.is_some() || self.peer.awaits_turn() {
             self.send_resync_control(out);
         }
     }
@@ -156,7 +143,7 @@ impl Engine {
             waits: self.sync_waits_here(),
             rate,
         };
-        self.send(message, out);
+        self.peer.send(message, out);
     }
 
     pub(crate) fn on_resync_control(
@@ -165,14 +152,11 @@ impl Engine {
         rate: Option<RateOrder>,
         out: &mut Outbox,
     ) {
-        if !self.is_greeted() {
+        if !self.peer.is_greeted() {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        if let Some(session) = &mut self.session {
-            session.peer_paused = paused;
-            session.peer_waits = waits;
-        }
+        self.peer.note_resync_control(paused, waits);
         if rate.is_some_and(|theirs| self.is_newer(theirs)) {
             self.resync_orders.rate = rate;
             self.begin_pace();
@@ -191,22 +175,9 @@ impl Engine {
         })
     }
 
-    fn is_greeted(&self) -> bool {
-        self.session
-            .as_ref()
-            .is_some_and(|session| !matches!(session.phase, Phase::Greeting))
-    }
-
     /// Whether an operator paused resyncs on this node.
     pub(crate) fn sync_is_paused_here(&self) -> bool {
         self.resync_orders.paused
-    }
-
-    /// Whether an operator paused resyncs on the peer, as it reported in this session.
-    pub(crate) fn sync_is_paused_there(&self) -> bool {
-        self.session
-            .as_ref()
-            .is_some_and(|session| session.peer_paused)
     }
 
     /// Whether resyncs into this node wait for their turn.
@@ -214,24 +185,17 @@ impl Engine {
         self.resync_orders.waits && !self.authority.is_active()
     }
 
-    /// Whether the peer, as the target, lets resyncs of other resources go first.
-    fn sync_waits_there(&self) -> bool {
-        self.session
-            .as_ref()
-            .is_some_and(|session| session.peer_waits)
-    }
-
     /// Whether a resync that no guest waits for is held, by an order or for its turn.
     pub(crate) fn sync_is_paused(&self) -> bool {
-        let waits = self.sync_waits_here() || self.sync_waits_there();
+        let waits = self.sync_waits_here() || self.peer.lets_others_first();
         let waits = waits && self.disk.dirty_blocks() > Self::BRIEF_BLOCKS;
-        let paused = self.sync_is_paused_here() || self.sync_is_paused_there() || waits;
+        let paused = self.sync_is_paused_here() || self.peer.has_paused_resync() || waits;
         paused && self.resyncs_at_leisure()
     }
 
     /// Whether a resync runs that guests do not wait for.
     fn resyncs_at_leisure(&self) -> bool {
-        self.resyncs_own() || self.sync_of().is_some_and(|sync| !sync.equalise)
+        self.resyncs_own() || self.peer.resync().is_some_and(|sync| !sync.equalise)
     }
 
     /// How fast resyncs may go: by the newest order, else by the configuration.

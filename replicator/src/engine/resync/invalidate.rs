@@ -75,18 +75,14 @@ impl Engine {
         } else if !self.is_left_out() {
             self.invalidate.waited = true;
             self.ask_to_be_left_out(out);
-        } else if self.primary_has_disk().unwrap_or(!self.invalidate.waited) {
+        } else if self
+            .peer
+            .primary_has_disk()
+            .unwrap_or(!self.invalidate.waited)
+        {
             self.invalidate.wanted = false;
             self.record_invalid(out);
         }
-    }
-
-    /// Whether the Primary of this session has a replica; `None` without a session with a Primary. The view still
-    /// counts on a Primary's disk after it failed, and the report of the failure may have been lost with the link. If
-    /// that disk never returns, this copy is the best there is.
-    fn primary_has_disk(&self) -> Option<bool> {
-        let hello = self.peer_hello()?;
-        hello.active.map(|_| hello.replica.is_some())
     }
 
     /// Whether the newest known view leaves this replica out, and no newer one can name it yet. The view is known by
@@ -99,7 +95,8 @@ impl Engine {
             .view()
             .map(|view| (view.number, view.in_sync));
         let told = self
-            .peer_hello()
+            .peer
+            .hello()
             .and_then(|peer| Some((peer.active?, peer.in_sync)));
         let newest = known.into_iter().chain(told).max_by_key(|(view, _)| *view);
         let Some((view, in_sync)) = newest else {
@@ -120,18 +117,21 @@ impl Engine {
 
     fn ask_to_be_left_out(&mut self, out: &mut Outbox) {
         let known = self.authority.view_number();
-        let Some(session) = &self.session else { return };
+        let Some(session) = self.peer.session() else {
+            return;
+        };
         let asked = (session.id, known);
-        if self.invalidate.asked != Some(asked) && session.is_replica() && !self.recording {
+        if self.invalidate.asked != Some(asked) && session.is_replica() && !self.peer.is_recording()
+        {
             self.invalidate.asked = Some(asked);
-            self.send(Message::Invalidate, out);
+            self.peer.send(Message::Invalidate, out);
         }
     }
 
     fn record_invalid(&mut self, out: &mut Outbox) {
         self.end_session(CloseReason::DiskChanged, out);
         // This replica gives its lineage up, which may be why the session was refused.
-        self.refused = None;
+        self.peer.forget_refusal();
         self.invalidate.recording = true;
         if self.invalidate.compare {
             self.disk.set_coarse(true);

@@ -8,7 +8,6 @@
 //! Invariant: the marks cover every block in which the two disks may differ. What could make them differ in another way
 //! ends the marks: an error of this disk, anything else that was done to it, or doubts about the peer's.
 
-use crate::engine::replication::session::Session;
 use crate::engine::{Engine, Outbox, ReplicaMark};
 use crate::meta::{Bitmap, Superblock};
 use crate::protocol::ReplicaClaim;
@@ -34,13 +33,13 @@ impl Engine {
         self.missed = None;
         // Otherwise the disks may differ already, and copying everything makes them equal.
         let is_known = !self.may_differ() && !self.disk.is_assumed_equal();
-        let peer = self.session.as_ref().and_then(Session::peer_replica);
+        let peer = self.peer.replica();
         let (Some(replica), Some(peer)) = (self.disk.replica().filter(|_| is_known), peer) else {
             return;
         };
         let mut marks = replica.bitmap.clone();
         marks.unsettle_all();
-        for range in self.unretired.ranges() {
+        for range in self.write_log.unretired() {
             marks.set(range);
         }
         self.missed = Some(Missed {
@@ -93,7 +92,7 @@ impl Engine {
     /// disk may be another one, or put back to older data under a new voter store.
     pub(crate) fn check_missed(&mut self) {
         let is_sure = |it: &&ReplicaClaim| it.dirty_blocks == 0 && !it.marks_are_coarse;
-        let peer = self.peer_claim().filter(is_sure).map(|it| it.replica);
+        let peer = self.peer.claim().filter(is_sure).map(|it| it.replica);
         self.missed = self.missed.take().filter(|it| Some(it.peer) == peer);
         if peer.is_none() {
             self.copy_all_again();

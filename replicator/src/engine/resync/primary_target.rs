@@ -19,7 +19,6 @@
 
 use super::source::request_blocks;
 use crate::engine::disk::ops::{DiskOp, MetaThen};
-use crate::engine::replication::session::Session;
 use crate::engine::request::overlap::{Access, LockOwner, Ticket};
 use crate::engine::verify::digest::{blocks, is_zero};
 use crate::engine::{
@@ -126,7 +125,7 @@ impl Engine {
     /// Whether this Primary's own disk holds what the peer's holds, apart from writes in flight.
     pub(crate) fn own_is_whole(&self) -> bool {
         self.resyncs_own()
-            && self.peer_is_equal()
+            && self.peer.is_equal()
             && self.own_resync_left() == 0
             && self.own_resync.copies.is_empty()
             && self.disk.dirty_blocks() == 0
@@ -138,7 +137,7 @@ impl Engine {
         self.own_is_whole()
             && self.writes.is_empty()
             && self.queues.waiting_parts.is_empty()
-            && self.unretired_len() == 0
+            && self.write_log.unretired_len() == 0
     }
 
     /// Refuses a replica that must not be overwritten, or has no room, while this node serves from its peer's. What the
@@ -240,7 +239,7 @@ impl Engine {
 
     /// Copies more blocks, as far as the window and the pace allow, and reports when none is left.
     pub(crate) fn pump_own_resync(&mut self, out: &mut Outbox) {
-        if !self.peer_is_equal() || self.authority.adds_own() {
+        if !self.peer.is_equal() || self.authority.adds_own() {
             return;
         }
         match self.own_resync.stage {
@@ -293,7 +292,7 @@ impl Engine {
             let retry_at = self.now.plus(Self::RESYNC_RETRY_AFTER);
             self.own_resync.retry_at.get_or_insert(retry_at);
         }
-        let session = self.session.as_ref().map(|session| session.id);
+        let session = self.peer.session_id();
         if self.own_is_whole() && self.own_resync.told != session {
             self.own_resync.told = session;
             self.end_progress();
@@ -304,7 +303,7 @@ impl Engine {
     }
 
     pub(crate) fn own_resync_deadline(&self) -> Option<Instant> {
-        if !self.resyncs_own() || !self.peer_is_equal() {
+        if !self.resyncs_own() || !self.peer.is_equal() {
             return None;
         }
         let left = self.own_resync_left() + self.disk.dirty_blocks();
@@ -454,7 +453,7 @@ impl Engine {
 
     /// Notes the replica whose node has recorded that the marks here will be relative to it.
     pub(crate) fn note_own_base(&mut self) {
-        self.own_resync.base = self.session.as_ref().and_then(Session::peer_replica);
+        self.own_resync.base = self.peer.replica();
     }
 
     /// The view counts on this Primary's own replica again.
@@ -482,7 +481,9 @@ impl Engine {
     /// Secondary: the replica of the Primary that this node serves for is equal to this one, and is about to count
     /// again. From now on the marks here are relative to it.
     pub(super) fn on_prepare_return(&mut self, view: ViewNumber, out: &mut Outbox) {
-        let Some(session) = &self.session else { return };
+        let Some(session) = self.peer.session() else {
+            return;
+        };
         let (id, base) = (session.id, session.peer_replica());
         self.disk.forget_marks_beyond(BlockCount(0));
         self.disk.settle();

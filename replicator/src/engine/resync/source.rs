@@ -115,10 +115,8 @@ impl Engine {
     pub(crate) fn begin_source(&mut self, sync: Sync, out: &mut Outbox) {
         // The view counts on the peer's replica, which says itself that it is not whole.
         let stranger = self.authority.peer_in_sync() && !sync.equalise;
-        if let Some(session) = &mut self.session {
-            session.stranger = stranger;
-        }
-        self.note_payment();
+        self.peer.set_stranger(stranger);
+        self.peer.note_payment(self.now);
         self.enter(
             Phase::SyncSource(SourceSync {
                 sync,
@@ -140,7 +138,7 @@ impl Engine {
             crate::rare!("a peer that the view counts on is not whole");
             out.push(Action::Event(Event::PeerUnprepared));
         }
-        let own = self.session.as_ref().and_then(Session::own_replica);
+        let own = self.peer.session().and_then(Session::own_replica);
         let told = own.map_or(0, |replica| replica.size_blocks);
         self.send_bitmap(sync, BlockIndex(told), out);
         self.record_base(sync.full, out);
@@ -150,7 +148,8 @@ impl Engine {
     pub(super) fn on_bitmap_sent(&mut self, out: &mut Outbox) {
         let total_blocks = self.disk.dirty_blocks();
         let has_begun = self
-            .source_sync()
+            .peer
+            .source_mut()
             .is_some_and(|it| it.stage == SourceStage::Recording);
         if has_begun && let Some(progress) = &mut self.progress {
             // Guests have marked more blocks since the target's bitmap arrived.
@@ -161,8 +160,8 @@ impl Engine {
 
     pub(crate) fn on_bitmap_chunk(&mut self, first_block: u64, bits: &Payload, out: &mut Outbox) {
         let expected = self
-            .session
-            .as_ref()
+            .peer
+            .session()
             .is_some_and(|session| match &session.phase {
                 Phase::SyncSource(source) => source.stage == SourceStage::Exchanging,
                 Phase::SyncTarget(target) => !target.pulling,
@@ -175,24 +174,24 @@ impl Engine {
 
     pub(crate) fn on_bitmap_end(&mut self, out: &mut Outbox) {
         let now = self.now;
-        match self.session.as_mut().map(|session| &mut session.phase) {
-            Some(Phase::SyncSource(source)) if source.stage == SourceStage::Exchanging => {
-                source.stage = SourceStage::Recording;
-            }
-            Some(Phase::SyncTarget(target)) if !target.pulling => {
-                target.pulling = true;
-                self.record_target(out);
-            }
-            _ => {
-                self.end_session(CloseReason::Protocol, out);
-                return;
-            }
+        if let Some(source) = self.peer.source_mut()
+            && source.stage == SourceStage::Exchanging
+        {
+            source.stage = SourceStage::Recording;
+        } else if let Some(target) = self.peer.target_mut()
+            && !target.pulling
+        {
+            target.pulling = true;
+            self.record_target(out);
+        } else {
+            self.end_session(CloseReason::Protocol, out);
+            return;
         }
         let total_blocks = self.disk.dirty_blocks();
-        let full = self.sync_of().is_some_and(|sync| sync.full);
+        let full = self.peer.resync().is_some_and(|sync| sync.full);
         self.progress = Some(Progress {
             total_blocks,
-            rule: self.session.as_ref().and_then(|session| session.rule),
+            rule: self.peer.session().and_then(|session| session.rule),
             full: self.outdate_verify(full),
             began: now,
             ..Progress::default()
@@ -200,7 +199,7 @@ impl Engine {
     }
 
     pub(crate) fn on_resync_ready(&mut self, out: &mut Outbox) {
-        if let Some(source) = self.source_sync()
+        if let Some(source) = self.peer.source_mut()
             && source.stage == SourceStage::Recording
             && source.unsent.is_none()
         {
@@ -208,13 +207,6 @@ impl Engine {
             self.close_resync_when_done(out);
         } else {
             self.end_session(CloseReason::Protocol, out);
-        }
-    }
-
-    fn source_sync(&mut self) -> Option<&mut SourceSync> {
-        match &mut self.session.as_mut()?.phase {
-            Phase::SyncSource(source) => Some(source),
-            _ => None,
         }
     }
 
@@ -232,7 +224,8 @@ impl Engine {
             && blocks <= Self::RESYNC_REQUEST_BLOCKS
             && range.end().0 <= self.volume_blocks().0;
         let pulling = self
-            .source_sync()
+            .peer
+            .source_mut()
             .is_some_and(|source| !source.is_exchanging());
         if !pulling || !fits || !digested || self.source_reads.len() >= Self::RESYNC_REQUESTS_MAX {
             self.end_session(CloseReason::Protocol, out);
@@ -275,7 +268,7 @@ impl Engine {
         let Some(read) = self.source_reads.remove(key) else {
             return;
         };
-        if self.source_sync().is_some() {
+        if self.peer.source_mut().is_some() {
             self.answer_resync(&read, result, out);
         }
         self.release_lock(read.ticket, out);
@@ -293,7 +286,7 @@ impl Engine {
             Ok(data) => data,
             Err(error) => return self.answer_unreadable(read, error, out),
         };
-        let runs = runs(&data, &read.digests, &self.digest_key());
+        let runs = runs(&data, &read.digests, &self.peer.digest_key(&self.config));
         let last_run = runs.len() - 1;
         for (nr, (first, count, kind)) in runs.into_iter().enumerate() {
             let piece = BlockRange::new(
@@ -315,7 +308,7 @@ impl Engine {
                 }
             }
             let last = nr == last_run;
-            self.send(
+            self.peer.send(
                 Message::ResyncData {
                     id,
                     range: piece,
@@ -338,7 +331,7 @@ impl Engine {
         }
         crate::rare!("a source cannot read a block that only it has");
         self.counters.io_errors += 1;
-        if let Some(source) = self.source_sync() {
+        if let Some(source) = self.peer.source_mut() {
             source.unreadable = true;
             let block = read.range.start();
             if read.range.count() == BlockCount(1)
@@ -355,7 +348,7 @@ impl Engine {
             reply: ResyncReply::Unreadable,
             last: true,
         };
-        self.send(message, out);
+        self.peer.send(message, out);
     }
 
     /// Remembers the block that the source could not read, if the request was for one block only. The last
@@ -370,15 +363,16 @@ impl Engine {
 
     /// Whether the target is in `in_sync` and still has every write that it acknowledged.
     fn peer_kept_everything(&mut self) -> bool {
-        let lost = self.peer_claim().is_none_or(|claim| claim.lost_volatile);
+        let lost = self.peer.claim().is_none_or(|claim| claim.lost_volatile);
         !lost
             && self
-                .source_sync()
+                .peer
+                .source_mut()
                 .is_some_and(|source| source.sync.equalise)
     }
 
     pub(crate) fn on_resync_ack(&mut self, range: BlockRange, out: &mut Outbox) {
-        if range.end().0 > self.volume_blocks().0 || self.source_sync().is_none() {
+        if range.end().0 > self.volume_blocks().0 || self.peer.source_mut().is_none() {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
@@ -391,8 +385,8 @@ impl Engine {
     /// Starts a flush round now and then, after which both sides write their cleared marks to disk. So an
     /// interrupted resync does not start from zero.
     fn settle_now_and_then(&mut self, out: &mut Outbox) {
-        let is_late = self.now.since(self.peer_round_began) >= Self::SETTLE_EVERY;
-        let are_many = self.source_sync().is_some_and(|source| {
+        let is_late = self.now.since(self.rounds.peer_round_began()) >= Self::SETTLE_EVERY;
+        let are_many = self.peer.source_mut().is_some_and(|source| {
             source.acks = source.acks.saturating_add(1);
             source.acks >= Self::SETTLE_EVERY_REQUESTS
         });
@@ -401,8 +395,8 @@ impl Engine {
         } else {
             Self::SETTLE_EVERY_BLOCKS
         };
-        if self.round.is_none() && self.disk.unsettled_blocks() >= enough {
-            if let Some(source) = self.source_sync() {
+        if !self.rounds.is_running() && self.disk.unsettled_blocks() >= enough {
+            if let Some(source) = self.peer.source_mut() {
                 source.acks = 0;
             }
             self.want_round(out);
@@ -412,7 +406,7 @@ impl Engine {
     /// Starts the closing flush round if no block is marked. After that round the peer is equal.
     fn close_resync_when_done(&mut self, out: &mut Outbox) {
         let clean = self.disk.dirty_blocks() == 0;
-        if let Some(source) = self.source_sync()
+        if let Some(source) = self.peer.source_mut()
             && source.stage == SourceStage::Pulling
             && clean
         {
@@ -423,7 +417,7 @@ impl Engine {
 
     /// A flush round has ended. If it was the closing one of a resync, the peer now holds everything durably.
     pub(crate) fn on_round_over(&mut self, with_peer: bool, out: &mut Outbox) {
-        let Some(source) = self.source_sync() else {
+        let Some(source) = self.peer.source_mut() else {
             return;
         };
         if source.stage != SourceStage::Closing || !with_peer {
@@ -435,7 +429,7 @@ impl Engine {
             // Allowed: both replicas are as equal after another round.
             || crate::buggify!("the last round of a resync is repeated")
         {
-            if let Some(source) = self.source_sync() {
+            if let Some(source) = self.peer.source_mut() {
                 source.stage = SourceStage::Pulling;
             }
             self.close_resync_when_done(out);
@@ -488,21 +482,6 @@ impl Engine {
         );
         self.release_locks(gone.into_iter().map(|read| read.ticket), out);
         self.abandon_target(out);
-    }
-
-    /// The key for block digests. It depends on the session, so that a guest cannot prepare differing blocks with
-    /// equal digests.
-    pub(crate) fn digest_key(&self) -> [u8; 32] {
-        let id = self.session.as_ref().map_or(0, |session| session.id.0);
-        let mut key = [0; 32];
-        key[..8].copy_from_slice(&id.to_le_bytes());
-        let name = self
-            .session
-            .as_ref()
-            .and_then(|session| session.common_name());
-        let name = name.unwrap_or(self.config.resource);
-        key[8..16].copy_from_slice(&name.0.to_le_bytes());
-        key
     }
 }
 

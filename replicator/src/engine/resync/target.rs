@@ -75,7 +75,7 @@ impl Engine {
             guests_busy_until: Instant::ZERO,
         };
         self.enter(Phase::SyncTarget(Box::new(target)), out);
-        let volume = self.peer_claim().map_or(self.volume_blocks(), |source| {
+        let volume = self.peer.claim().map_or(self.volume_blocks(), |source| {
             BlockCount(source.size_blocks)
         });
         if sync.full {
@@ -87,11 +87,11 @@ impl Engine {
 
     /// "Resync target" is recorded durably.
     pub(crate) fn on_target_recorded(&mut self, out: &mut Outbox) {
-        self.recording = false;
+        self.peer.end_recording();
         // After the attach it was not noted that a disk in doubt is in use.
         self.disk.note_opened(out);
         self.forget_snapshot();
-        if let Some(target) = self.target_sync() {
+        if let Some(target) = self.peer.target_mut() {
             target.recorded = true;
         }
         self.begin_pulling(out);
@@ -100,29 +100,26 @@ impl Engine {
 
     /// Begins to request blocks, if this side has both recorded that it is a target and sent its marks.
     pub(super) fn begin_pulling(&mut self, out: &mut Outbox) {
-        if self.target_sync().is_some_and(|target| target.is_ready()) {
-            self.send(Message::ResyncReady, out);
+        if self
+            .peer
+            .target_mut()
+            .is_some_and(|target| target.is_ready())
+        {
+            self.peer.send(Message::ResyncReady, out);
             self.pull(out);
         }
     }
 
     /// It is recorded that this replica has everything again, for example after a power cut.
     pub(crate) fn on_whole_recorded(&mut self, out: &mut Outbox) {
-        self.recording = false;
+        self.peer.end_recording();
         self.pump_deferred(out);
-    }
-
-    fn target_sync(&mut self) -> Option<&mut TargetSync> {
-        match &mut self.session.as_mut()?.phase {
-            Phase::SyncTarget(target) => Some(target),
-            _ => None,
-        }
     }
 
     /// A guest's write has come from the source.
     pub(crate) fn note_guest_at_target(&mut self) {
         let until = self.now.plus(Self::GUESTS_BUSY_FOR);
-        if let Some(target) = self.target_sync() {
+        if let Some(target) = self.peer.target_mut() {
             target.guests_busy_until = until;
         }
     }
@@ -135,7 +132,7 @@ impl Engine {
         // The links of protocol A are long, and take the whole window to fill.
         let is_near = self.config.protocol != ReplicationProtocol::A;
         let come_first = is_near && self.resync_rate() != ResyncRate::Unlimited;
-        if !come_first || !self.target_sync().is_some_and(are_busy) {
+        if !come_first || !self.peer.target_mut().is_some_and(are_busy) {
             return false;
         }
         let blocks = self
@@ -147,16 +144,19 @@ impl Engine {
 
     /// Requests marked blocks until the window is full.
     pub(super) fn pull(&mut self, out: &mut Outbox) {
-        if let Some(target) = self.target_sync() {
+        if let Some(target) = self.peer.target_mut() {
             target.paced = false;
         }
         loop {
-            let Some(target) = self.target_sync() else {
+            let Some(target) = self.peer.target_mut() else {
                 return;
             };
             let (cursor, coarse, careful) = (target.cursor, target.sync.coarse, target.careful);
             let waits = target.requests > 0;
-            if !target.is_ready() || target.requests >= Self::RESYNC_WINDOW || self.recording {
+            if !target.is_ready()
+                || target.requests >= Self::RESYNC_WINDOW
+                || self.peer.is_recording()
+            {
                 return;
             }
             // Allowed: the answer to the request under way leads here again.
@@ -175,7 +175,7 @@ impl Engine {
                 return;
             }
             if self.pace_due().is_some() {
-                if let Some(target) = self.target_sync() {
+                if let Some(target) = self.peer.target_mut() {
                     target.paced = true;
                 }
                 return;
@@ -185,7 +185,7 @@ impl Engine {
             let max = if single { 1 } else { self.paced_blocks_max() };
             let range = request_blocks(run, max);
             self.note_paced(range.count());
-            if let Some(target) = self.target_sync() {
+            if let Some(target) = self.peer.target_mut() {
                 target.cursor = range.end();
                 target.requests += 1;
             }
@@ -215,7 +215,7 @@ impl Engine {
         digests: Payload,
         out: &mut Outbox,
     ) {
-        self.send(
+        self.peer.send(
             Message::ResyncRequest {
                 id: WriteId(key.to_u64()),
                 range,
@@ -234,7 +234,7 @@ impl Engine {
         result: Result<Payload, DiskError>,
         out: &mut Outbox,
     ) {
-        let digest_key = self.digest_key();
+        let digest_key = self.peer.digest_key(&self.config);
         let Some(request) = self.target_requests.get_mut(key) else {
             return;
         };
@@ -370,13 +370,13 @@ impl Engine {
         let Some(request) = self.target_requests.remove(key) else {
             return;
         };
-        if let Some(target) = self.target_sync() {
+        if let Some(target) = self.peer.target_mut() {
             target.requests -= 1;
         }
         if !request.unreadable {
             self.disk.clear_dirty(request.range);
             let range = request.range;
-            self.send(
+            self.peer.send(
                 Message::ResyncAck {
                     id: WriteId(key.to_u64()),
                     range,
@@ -391,7 +391,7 @@ impl Engine {
     fn finish_target_when_done(&mut self, out: &mut Outbox) {
         let done = self.disk.dirty_blocks() == 0;
         let retry_at = self.now.plus(Self::RESYNC_RETRY_AFTER);
-        let Some(target) = self.target_sync() else {
+        let Some(target) = self.peer.target_mut() else {
             return;
         };
         if target.requests > 0 {
@@ -416,11 +416,11 @@ impl Engine {
     /// Requests more blocks when the pace allows it, and again those that the source could not read.
     pub(crate) fn tick_target(&mut self, out: &mut Outbox) {
         let now = self.now;
-        let held_up = self.target_sync().is_some_and(|target| target.paced);
+        let held_up = self.peer.target_mut().is_some_and(|target| target.paced);
         if held_up && self.pace_due().is_none() {
             self.pull(out);
         }
-        if let Some(target) = self.target_sync()
+        if let Some(target) = self.peer.target_mut()
             && target.retry_at.is_some_and(|at| now >= at)
         {
             target.retry_at = None;
@@ -430,7 +430,7 @@ impl Engine {
     }
 
     pub(crate) fn target_deadline(&self) -> Option<Instant> {
-        match &self.session.as_ref()?.phase {
+        match self.peer.phase()? {
             Phase::SyncTarget(target) => {
                 let pace = target.paced.then_some(self.resync_orders.due);
                 earliest(target.retry_at, pace)
@@ -448,7 +448,7 @@ impl Engine {
 
     /// Records "in sync from `view`", if this replica lacks nothing (R19).
     pub(crate) fn on_prepare_add(&mut self, view: crate::types::ViewNumber, out: &mut Outbox) {
-        let phase = self.session.as_ref().map(|session| &session.phase);
+        let phase = self.peer.phase();
         if matches!(phase, Some(Phase::ForwardTarget)) {
             return self.on_prepare_return(view, out);
         }
@@ -468,8 +468,10 @@ impl Engine {
     /// Target: records the source as the base of the united marks, its lineage, and the state "resync target" unless
     /// this replica still holds every acknowledged write (promise 8).
     pub(super) fn record_target(&mut self, out: &mut Outbox) {
-        let Some(session) = &self.session else { return };
-        let (Some(sync), Some(peer)) = (self.sync_of(), &session.hello_received) else {
+        let Some(session) = self.peer.session() else {
+            return;
+        };
+        let (Some(sync), Some(peer)) = (self.peer.resync(), &session.hello_received) else {
             return;
         };
         let Some(source) = peer.replica.clone() else {
@@ -478,7 +480,7 @@ impl Engine {
         let (id, marked) = (session.id, self.disk.dirty_blocks() > 0);
         // A resync of marked blocks alone does not change which devices are recorded.
         let devices = sync.full.then(|| self.disk.take_devices());
-        self.recording = true;
+        self.peer.begin_recording();
         if sync.coarse {
             self.disk.set_coarse(true);
         }
@@ -519,7 +521,7 @@ impl Engine {
     /// missing. From then on this replica counts as one that kept everything (R16), so nothing is acknowledged on
     /// that basis before the record is durable.
     pub(crate) fn record_whole(&mut self, out: &mut Outbox) {
-        let view = self.peer_hello().map_or(ViewNumber::NONE, |peer| peer.view);
+        let view = self.peer.hello().map_or(ViewNumber::NONE, |peer| peer.view);
         let node = self.config.node;
         let is_left_out = self
             .authority
@@ -529,9 +531,14 @@ impl Engine {
             // The source went on alone before its hello, or its last blocks, arrived over a stalled connection.
             return self.end_session(CloseReason::DiskChanged, out);
         }
-        let Some(session) = &self.session else { return };
-        let (session, boot_id, behind) =
-            (session.id, self.volatile_scope_id(), self.takes_under_a());
+        let Some(session) = self.peer.session() else {
+            return;
+        };
+        let (session, boot_id, behind) = (
+            session.id,
+            self.peer.volatile_scope_id(&self.config),
+            self.peer.takes_under_a(),
+        );
         let Some(replica) = self.disk.replica() else {
             return;
         };
@@ -544,7 +551,7 @@ impl Engine {
         if !lost && recorded && matches!(state, ReplicaState::InSync { .. }) {
             return;
         }
-        self.recording = true;
+        self.peer.begin_recording();
         self.disk.record(
             self.now,
             |superblock| {
@@ -562,10 +569,13 @@ impl Engine {
 
     /// Target: records "in sync from `view` on", which is void unless the register agrees (R19).
     fn record_in_sync_from(&mut self, view: ViewNumber, out: &mut Outbox) {
-        let Some(session) = self.session.as_ref().map(|session| session.id) else {
+        let Some(session) = self.peer.session_id() else {
             return;
         };
-        let (boot_id, behind) = (self.volatile_scope_id(), self.takes_under_a());
+        let (boot_id, behind) = (
+            self.peer.volatile_scope_id(&self.config),
+            self.peer.takes_under_a(),
+        );
         self.disk.set_lost_volatile(false);
         // Otherwise a restart before this node hears of the view would find the replica marked as failed.
         self.disk.record_in_store(ReplicaMark::Clean, out);

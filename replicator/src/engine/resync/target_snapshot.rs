@@ -75,7 +75,7 @@ impl Engine {
 
     /// At most this many blocks are marked, here or at the peer when it greeted.
     pub(crate) fn marked_on_both(&self) -> u64 {
-        let theirs = self.peer_claim().map_or(0, |it| it.dirty_blocks);
+        let theirs = self.peer.claim().map_or(0, |it| it.dirty_blocks);
         let marked = self.disk.dirty_blocks().saturating_add(theirs);
         marked.min(self.volume_blocks().0)
     }
@@ -83,7 +83,8 @@ impl Engine {
     /// Ends the session and asks for a snapshot. The next session sends its hello once that is answered.
     pub(crate) fn ask_for_snapshot(&mut self, sync: Sync, out: &mut Outbox) {
         let view = self
-            .peer_hello()
+            .peer
+            .hello()
             .and_then(|it| it.active)
             .unwrap_or(ViewNumber::NONE);
         let (all, marked) = (self.volume_blocks().0, self.marked_on_both());

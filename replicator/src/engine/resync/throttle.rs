@@ -365,7 +365,7 @@ impl Engine {
         } else if self.authority.is_active() {
             self.throttle.advice()
         } else {
-            let session = self.session.as_ref().filter(|_| self.resync_copies());
+            let session = self.peer.session().filter(|_| self.resync_copies());
             session.map_or(Advice::NONE, |session| session.advice)
         }
     }
@@ -423,7 +423,7 @@ impl Engine {
 
     /// Whether a resync copies blocks now that guests do not wait for, and that no operator holds.
     fn resync_copies(&self) -> bool {
-        let copies = match self.session.as_ref().map(|session| &session.phase) {
+        let copies = match self.peer.phase() {
             Some(Phase::SyncSource(source)) => !source.is_exchanging() && !source.sync.equalise,
             Some(Phase::SyncTarget(target)) => target.pulling && !target.sync.equalise,
             Some(Phase::ForwardSource) => self.own_resync_left() > 0,
@@ -459,9 +459,9 @@ impl Engine {
     }
 
     fn pass_advice_on(&mut self, out: &mut Outbox) {
-        if self.session_is_source() {
+        if self.peer.is_source() {
             let Advice { pace, latency } = self.throttle.advice();
-            self.send(Message::ResyncAdvice { pace, latency }, out);
+            self.peer.send(Message::ResyncAdvice { pace, latency }, out);
         }
     }
 
@@ -472,11 +472,9 @@ impl Engine {
         latency: Duration,
         out: &mut Outbox,
     ) {
-        if let Some(session) = &mut self.session {
-            let floor = NonZeroU64::new(Throttle::FLOOR);
-            let pace = pace.max(floor.filter(|_| pace.is_some()));
-            session.advice = Advice { pace, latency };
-        }
+        let floor = NonZeroU64::new(Throttle::FLOOR);
+        let pace = pace.max(floor.filter(|_| pace.is_some()));
+        self.peer.note_advice(Advice { pace, latency });
         self.shorten_pace_wait();
         self.pull(out);
     }

@@ -2,7 +2,6 @@
 
 use crate::engine::disk::AttachState;
 use crate::engine::disk::ops::MetaThen;
-use crate::engine::request::flush::NextRound;
 use crate::engine::{Action, CloseReason, Engine, Event, GrowEnd, Outbox, ReplicaMark, VerifyEnd};
 use crate::meta::ReplicaState;
 use crate::types::{Activation, CommittedView, QuiesceId, ReplicationProtocol, View, ViewNumber};
@@ -36,10 +35,10 @@ impl Engine {
         let record = self.disk.superblock();
         let was_ahead = record.is_some_and(|it| it.may_be_ahead);
         let is_first = record.is_some_and(crate::meta::Superblock::is_new);
-        self.ahead_lost = tail && was_ahead;
+        self.write_log.set_ahead_lost(tail && was_ahead);
         crate::rare!(
             "the peer lacks what an earlier activation answered (R17)",
-            if self.ahead_lost
+            if self.write_log.ahead_lost()
         );
         self.peer_lost_reported = false;
         self.authority.activate(view, is_first);
@@ -94,7 +93,7 @@ impl Engine {
     /// not cover it. Before a takeover the disk was drained, before this node's own view is renewed it was not.
     pub(crate) fn pump_serving(&mut self, out: &mut Outbox) {
         let drained =
-            (!self.disk.ops().has_old() && self.peer_work.is_empty()) || !self.local_usable();
+            (!self.disk.ops().has_old() && self.secondary.is_empty()) || !self.local_usable();
         if let Some(view) = self.authority.begin_serving(drained) {
             let lossy = view.lossy;
             out.push(Action::Event(Event::Serving));
@@ -122,10 +121,10 @@ impl Engine {
         self.lose_shorten(out);
         self.forget_repairs();
         self.end_session(CloseReason::RoleChanged, out);
-        self.mark_unretired();
+        self.write_log.mark_unretired(&mut self.disk);
         self.drop_waiting_writes(out);
         self.drop_waiting_reads(out);
-        self.next_round = NextRound::default();
+        self.rounds.forget_queued();
         self.quiesce.forget();
         out.push(Action::Event(Event::NotServing));
         out.push(Action::Event(Event::Changed));
@@ -147,7 +146,7 @@ impl Engine {
         self.note_view_of_growth(&view, out);
         self.note_view_of_shortening(&view, out);
         if change.add_overtaken {
-            self.forget_add_round();
+            self.rounds.forget_add();
             self.void_own_return(out);
             self.authority.tell_add_aborted(out);
         }
@@ -158,17 +157,17 @@ impl Engine {
         if self.authority.is_primary_alone_in_sync() && self.disk.state() == AttachState::Failed {
             self.disk.record_only(self.now, view.number, out);
         }
-        if added && self.leaving() && !self.peer_is_equal() {
+        if added && self.leaving() && !self.peer.is_equal() {
             // This disk has failed since. In the next session the peer serves for it, or says that it lacks something.
             self.end_session(CloseReason::DiskChanged, out);
-        } else if let Some(session) = &mut self.session
+        } else if let Some(session) = self.peer.session()
             && added
             && session.hello_sent.is_some()
             && session.prepared != Some(view.number)
         {
             // A second guard behind `awaits_add`. The peer has no record of this Add, and would never count itself as
             // in sync. It has to leave and be added again; until then no Leave may hand over to it.
-            session.stranger = true;
+            self.peer.set_stranger(true);
             out.push(Action::Event(Event::PeerUnprepared));
         }
         let under_a = self.config.protocol == ReplicationProtocol::A;
@@ -276,7 +275,7 @@ impl Engine {
     pub(crate) fn on_proposal_aborted(&mut self, out: &mut Outbox) {
         if self.authority.abort_proposal() {
             crate::rare!("an add is given up by the controller (R19)");
-            self.forget_add_round();
+            self.rounds.forget_add();
             self.void_own_return(out);
             self.authority.tell_add_aborted(out);
             if self.leaving() && !self.strict() {
@@ -301,7 +300,7 @@ impl Engine {
             "a takeover waits for what was submitted (R13)",
             if self.authority.is_draining() && !self.disk.is_quiet()
         );
-        let is_drained = self.disk.is_quiet() && self.peer_work.is_empty();
+        let is_drained = self.disk.is_quiet() && self.secondary.is_empty();
         if is_drained && let Some(seal) = self.authority.end_drain() {
             out.push(Action::Event(Event::Drained {
                 seal,
@@ -315,19 +314,15 @@ impl Engine {
     pub(crate) fn begin_quiesce(&mut self, order: QuiesceId, out: &mut Outbox) {
         if !self.authority.is_active() {
             out.push(Action::Event(Event::Quiesced(order)));
-        } else if self.quiesce.begin(order, out)
-            && let Some(round) = &mut self.round
-        {
-            crate::rare!("a flush is for an order that was taken back", if round.quiesce);
-            // It may run for an order that was taken back, and guests may have written since it began.
-            round.quiesce = false;
+        } else if self.quiesce.begin(order, out) {
+            self.rounds.outdate_quiesce();
         }
     }
 
     /// The order is given up. A later one still holds guests' requests.
     pub(crate) fn end_quiesce(&mut self, order: QuiesceId) {
         if self.quiesce.cancel(order) {
-            self.next_round.quiesce = false;
+            self.rounds.unqueue_quiesce();
         }
     }
 
@@ -338,7 +333,7 @@ impl Engine {
         if idle && self.quiesce.begin_flush() {
             crate::rare!("a demotion leaves the rest of long zeroes", if !self.requests.is_empty());
 
-            self.next_round.quiesce = true;
+            self.rounds.queue_quiesce();
             self.pump_round(out);
         }
         // A replica that has left the view has no activity log to close.

@@ -15,7 +15,7 @@
 
 use super::authority::AddStage;
 use crate::engine::disk::ops::MetaThen;
-use crate::engine::replication::session::{Phase, Session};
+use crate::engine::replication::session::Phase;
 use crate::engine::{Engine, Outbox};
 use crate::meta::Superblock;
 use crate::protocol::Message;
@@ -24,9 +24,9 @@ use crate::types::{AddId, ReplicaId, ViewNumber};
 impl Engine {
     /// Starts an Add (R19).
     pub(crate) fn begin_add(&mut self, view: ViewNumber, attempt: AddId, out: &mut Outbox) {
-        let mirrors = self.peer_is_equal() && self.session_is_source() && self.local_usable();
+        let mirrors = self.peer.is_equal() && self.peer.is_source() && self.local_usable();
         let ready = mirrors || self.own_is_whole();
-        let session = self.session.as_ref();
+        let session = self.peer.session();
         let is_prepared = session.is_some_and(|session| session.prepared == Some(view));
         let prepared = self.added_replica().filter(|_| is_prepared);
         if !self
@@ -36,7 +36,7 @@ impl Engine {
             return;
         }
         // The peer must not begin later writes, under protocol A or B, before the earlier ones under C are over.
-        self.turns.close();
+        self.write_log.close_turn();
         let change = |superblock: &mut Superblock| superblock.only_copy_in = None;
         self.disk
             .record(self.now, change, MetaThen::AddBegun(view), out);
@@ -49,14 +49,14 @@ impl Engine {
             .authority
             .advance_add(view, AddStage::Recording, AddStage::Round)
         {
-            self.next_round.add = Some(view);
+            self.rounds.queue_add(view);
             self.want_round(out);
         }
     }
 
     /// Whether the voters may be deciding to count on the peer, which has recorded that in this session.
     pub(crate) fn peer_may_count(&self) -> bool {
-        let prepared = self.session.as_ref().and_then(|session| session.prepared);
+        let prepared = self.peer.session().and_then(|session| session.prepared);
         prepared.is_some() && prepared == self.authority.undecided_add()
     }
 
@@ -73,7 +73,7 @@ impl Engine {
     /// The replica that an Add brings back: the peer's or, after a Leave, this Primary's own.
     fn added_replica(&self) -> Option<ReplicaId> {
         match self.authority.own_in_sync() {
-            true => self.session.as_ref().and_then(Session::peer_replica),
+            true => self.peer.replica(),
             false => self.disk.replica_id(),
         }
     }
@@ -84,13 +84,10 @@ impl Engine {
         if !self.authority.is_add_at(AddStage::Round, view) {
             return;
         }
-        let equal = matches!(
-            self.session.as_ref().map(|session| &session.phase),
-            Some(Phase::MirrorSource)
-        ) || self.own_is_settled();
+        let equal = matches!(self.peer.phase(), Some(Phase::MirrorSource)) || self.own_is_settled();
         if durable && !equal && self.own_is_whole() && self.may_reply() {
             // Requests of before the Add were still under way. No new ones begin, so another round covers them.
-            self.next_round.add = Some(view);
+            self.rounds.queue_add(view);
             return self.want_round(out);
         }
         if durable
@@ -107,7 +104,7 @@ impl Engine {
             self.authority.advance_add(view, AddStage::Round, next);
             match own_returns {
                 true => self.record_own_return(view, out),
-                false => self.send(Message::PrepareAdd { view }, out),
+                false => self.peer.send(Message::PrepareAdd { view }, out),
             }
         } else {
             self.abort_add(out);
@@ -120,7 +117,7 @@ impl Engine {
             .authority
             .advance_add(view, AddStage::Returning, AddStage::Asked)
         {
-            self.send(Message::PrepareAdd { view }, out);
+            self.peer.send(Message::PrepareAdd { view }, out);
         }
     }
 
@@ -132,17 +129,8 @@ impl Engine {
         if !self.authority.is_adding() {
             self.void_own_return(out);
         }
-        self.forget_add_round();
+        self.rounds.forget_add();
         self.authority.tell_add_aborted(out);
-    }
-
-    /// Takes the Add out of the flush round that runs or comes next. That round must not prepare a later attempt, which
-    /// may be for the same view: guests may have been answered without the peer since it began.
-    pub(super) fn forget_add_round(&mut self) {
-        self.next_round.add = None;
-        if let Some(round) = &mut self.round {
-            round.add = None;
-        }
     }
 
     pub(crate) fn on_add_ready(&mut self, view: ViewNumber, out: &mut Outbox) {
@@ -156,9 +144,7 @@ impl Engine {
         {
             self.disk.set_coarse(false);
             self.note_own_base();
-            if let Some(session) = &mut self.session {
-                session.prepared = Some(view);
-            }
+            self.peer.note_prepared(view);
             self.authority.tell_add_prepared(view, replica, out);
         }
     }

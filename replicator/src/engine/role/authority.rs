@@ -292,23 +292,23 @@ impl Authority {
 
     // --- Add (R19) ---------------------------------------------------------------------------
 
-    pub(crate) fn add(&self) -> Option<Add> {
+    fn current_add(&self) -> Option<Add> {
         self.active.as_ref()?.add
     }
 
     pub(crate) fn is_adding(&self) -> bool {
-        self.add().is_some()
+        self.current_add().is_some()
     }
 
     /// The view of the Add whose accept may have left.
     pub(super) fn undecided_add(&self) -> Option<ViewNumber> {
-        self.add()
+        self.current_add()
             .filter(|add| add.may_be_decided)
             .map(|add| add.view)
     }
 
     pub(super) fn is_add_at(&self, stage: AddStage, view: ViewNumber) -> bool {
-        self.add()
+        self.current_add()
             .is_some_and(|add| add.view == view && add.stage == stage)
     }
 
@@ -357,7 +357,7 @@ impl Authority {
     /// Gives up the Add, and returns whether there was one. The peer stays needed only if the accept may already have
     /// left.
     pub(crate) fn abort_add(&mut self) -> bool {
-        let (Some(add), Some(active)) = (self.add(), &mut self.active) else {
+        let (Some(add), Some(active)) = (self.current_add(), &mut self.active) else {
             return false;
         };
         active.add = add.may_be_decided.then_some(Add {
@@ -400,7 +400,7 @@ impl Authority {
 
     #[cfg(test)]
     pub(crate) fn add_view(&self) -> Option<ViewNumber> {
-        self.add().map(|add| add.view)
+        self.current_add().map(|add| add.view)
     }
 
     /// Like a new process, which has not heard of a view yet.

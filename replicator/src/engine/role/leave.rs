@@ -4,11 +4,10 @@
 //! Invariant: a replica is recorded as failed only while the peer answers for every acknowledged write.
 
 use crate::engine::disk::ops::MetaThen;
-use crate::engine::replication::session::Phase;
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
 use crate::meta::ReplicaState;
 use crate::protocol::Message;
-use crate::types::{DiskError, ReplicationProtocol, SessionId, ViewNumber, WriteEpoch};
+use crate::types::{DiskError, SessionId, ViewNumber, WriteEpoch};
 
 /// How far this Primary's replica is on its way out of the view.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,7 +55,7 @@ impl Engine {
             self.leave.give_up = None;
         } else if self.disk.says_ahead() {
             // Not only if `flush-sync` is off now: it may have been a moment ago, and so may protocol A.
-            self.leave.give_up = Some(GiveUp::PeerFlush(self.epoch));
+            self.leave.give_up = Some(GiveUp::PeerFlush(self.rounds.open_epoch()));
             self.want_round(out);
         } else {
             self.leave.give_up = Some(GiveUp::PeerWrites);
@@ -68,7 +67,7 @@ impl Engine {
         let is_calm = !self.quiesce.holds_guests() && !self.authority.is_draining();
         let serves = self.authority.is_serving();
         let is_spare =
-            self.authority.own_in_sync() && self.authority.peer_in_sync() && self.peer_is_equal();
+            self.authority.own_in_sync() && self.authority.peer_in_sync() && self.peer.is_equal();
         serves && is_calm && is_spare && self.disk.is_attached()
     }
 
@@ -77,7 +76,7 @@ impl Engine {
     /// this disk has them. Meanwhile new writes and flushes follow protocol C (`protocol_now`), so this ends.
     pub(crate) fn pump_give_up(&mut self, out: &mut Outbox) {
         self.leave.give_up = self.leave.give_up.filter(|_| self.has_spare_disk());
-        if self.leave.give_up == Some(GiveUp::PeerWrites) && self.ahead_bytes == 0 {
+        if self.leave.give_up == Some(GiveUp::PeerWrites) && self.write_log.ahead_bytes() == 0 {
             self.leave.give_up = None;
             self.begin_missed();
             self.stop_local_disk(DiskError::Gone, out);
@@ -90,20 +89,21 @@ impl Engine {
         if !self.leaving() {
             return;
         }
-        if !self.peer_is_equal() {
+        if !self.peer.is_equal() {
             // A peer that was still being made equal gets a new handshake, as the only replica left.
-            if self.strict() && (self.session_is_source() || self.waits_for_remove()) {
+            if self.strict() && (self.peer.is_source() || self.peer.waits_for_remove()) {
                 self.end_session(CloseReason::DiskChanged, out);
             }
             return;
         }
         // After the Leave the view counts on the peer alone. Acknowledged writes that the peer has not confirmed
         // could still be lost with the link, and this disk may work again later.
-        if self.ahead_bytes > 0 {
+        if self.write_log.ahead_bytes() > 0 {
             return;
         }
         let peer = self.config.node.peer();
-        let (Some(view), Some(session)) = (self.authority.active_view(), &self.session) else {
+        let (Some(view), Some(session)) = (self.authority.active_view(), self.peer.session())
+        else {
             return;
         };
         let asked = (session.id, view.number.next());
@@ -119,18 +119,14 @@ impl Engine {
         {
             self.disk.record_failed(self.now, out);
         }
-        let Some(session) = &mut self.session else {
-            return;
-        };
-        session.phase = Phase::ForwardSource;
-        session.agreed = ReplicationProtocol::C;
-        self.send(Message::LeaveMarks { view: asked.1 }, out);
+        self.peer.begin_forwarding();
+        self.peer.send(Message::LeaveMarks { view: asked.1 }, out);
     }
 
     /// The peer has recorded the Leave. Only an answer to this side's question counts: otherwise a wrong peer could have
     /// a working disk taken out of the view.
     pub(crate) fn on_leave_ready(&self, view: ViewNumber, out: &mut Outbox) {
-        let answered = self.session.as_ref().map(|session| (session.id, view));
+        let answered = self.peer.session().map(|session| (session.id, view));
         if answered == self.leave.asked {
             out.push(Action::Event(Event::LeavePrepared { view }));
         }
@@ -140,12 +136,10 @@ impl Engine {
     /// (R18). This replica has every acknowledged write, and gets the next ones under protocol C: it answers for
     /// everything from now on, even if it had recorded another protocol.
     pub(crate) fn on_leave_marks(&mut self, view: ViewNumber, out: &mut Outbox) {
-        let Some(session) = &mut self.session else {
+        let Some(session) = self.peer.session_id() else {
             return;
         };
-        session.agreed = ReplicationProtocol::C;
-        session.peer_leaves = true;
-        let session = session.id;
+        self.peer.note_primary_leaves();
         let boot_id = self.config.boot_id;
         let whole = self.disk.kept_volatile();
         // Cancels a pending invalidate, even if a Remove is on its way: this is the only whole copy now.

@@ -56,7 +56,7 @@ impl Quiesce {
 
     /// The closing round has ended. Unless everything is `durable` now, another round must follow. Returns whether the
     /// activity log is next.
-    pub(super) fn end_flush(&mut self, durable: bool) -> bool {
+    pub(crate) fn end_flush(&mut self, durable: bool) -> bool {
         if self.stage != Some(Stage::Flush) {
             return false;
         }

@@ -343,7 +343,7 @@ fn digests_that_were_never_asked_for_end_the_session() {
         digests: Ok(vec![0; 16].into()),
     };
     pair.input(A, Input::Received { session, message });
-    assert!(pair.nodes[A.index()].engine.session.is_none());
+    assert!(pair.nodes[A.index()].engine.peer.session().is_none());
     assert_eq!(pair.snapshot(A).verify, None);
 }
 

@@ -83,5 +83,5 @@ fn a_secondary_is_calm_although_it_stepped_down_during_a_flush() {
     pair.step_down(A);
     pair.hold_disk(A, false);
     pair.run();
-    assert!(pair.state(A).engine.next_round.is_empty());
+    assert!(!pair.state(A).engine.rounds.is_awaited());
 }

@@ -152,7 +152,7 @@ impl Pair {
             for side in [node.peer(), node] {
                 let engine = &mut self.nodes[side.index()].engine;
                 engine.now = self.now;
-                engine.note_payment();
+                engine.peer.note_payment(engine.now);
                 self.input(
                     side,
                     Input::Received {

@@ -24,7 +24,7 @@ fn a_peer_that_never_acknowledges_a_barrier_fills_no_memory() {
         pair.run();
     }
     let engine = &pair.nodes[0].engine;
-    assert!(engine.unretired_len() <= 2 * Engine::UNRETIRED_MAX + Engine::WRITES_MAX);
+    assert!(engine.write_log.unretired_len() <= 2 * Engine::UNRETIRED_MAX + Engine::WRITES_MAX);
     pair.hold_disk(B, false);
     pair.run();
     assert!(pair.nodes[0].unanswered.is_empty());

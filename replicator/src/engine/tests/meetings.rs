@@ -166,7 +166,7 @@ impl World {
 
     /// Whether the node was last refused, or refused its peer, because there are two histories.
     fn has_diverged(&self, node: NodeId) -> bool {
-        self.engine(node).refused == Some(Refusal::Diverged)
+        self.engine(node).peer.refusal() == Some(Refusal::Diverged)
     }
 
     fn view(&self) -> View {
@@ -179,7 +179,7 @@ impl World {
     }
 
     fn is_equal(&self, node: NodeId) -> bool {
-        self.engine(node).peer_is_equal()
+        self.engine(node).peer.is_equal()
     }
 
     /// Whether a replica holds every acknowledged write, according to the view and to its own facts.

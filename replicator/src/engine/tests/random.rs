@@ -373,7 +373,7 @@ impl World {
     fn stumble(&mut self) {
         let Some(node) = self.primary() else { return };
         let block = self.random.pick(&BLOCKS);
-        if self.pair.nodes[node.index()].engine.peer_is_equal() {
+        if self.pair.nodes[node.index()].engine.peer.is_equal() {
             self.pair.state(node).disk.stumbles.insert(block);
             self.stumbled = true;
         }
@@ -418,7 +418,7 @@ impl World {
             .view
             .is_some_and(|view| view.in_sync == InSync::BOTH);
         let settled = self.pair.snapshot(node).suspension == Some(Suspension::Settled);
-        if settled && both && self.pair.nodes[node.index()].engine.peer_is_equal() {
+        if settled && both && self.pair.nodes[node.index()].engine.peer.is_equal() {
             self.pair.assert_replicas_equal();
             for node in [A, B] {
                 let disk = &self.pair.nodes[node.index()].disk;
@@ -529,7 +529,7 @@ impl World {
         let view = self.pair.view.unwrap();
         self.pair.renew_lease(node);
         let engine = &self.pair.nodes[node.index()].engine;
-        let equal = engine.peer_is_equal();
+        let equal = engine.peer.is_equal();
         let strict = engine.strict();
         let add = engine.authority.add_view();
         let prepared = add.filter(|number| {
@@ -700,7 +700,7 @@ impl World {
     fn is_healed(&self) -> bool {
         let equal = self
             .primary()
-            .is_some_and(|node| self.pair.nodes[node.index()].engine.peer_is_equal());
+            .is_some_and(|node| self.pair.nodes[node.index()].engine.peer.is_equal());
         let both = self.pair.view.is_some_and(|v| v.in_sync == InSync::BOTH);
         equal && both && self.asked.is_empty()
     }

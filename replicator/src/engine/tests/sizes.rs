@@ -146,7 +146,7 @@ fn guests_do_not_wait_for_the_bitmaps_and_their_writes_are_resynced() {
     assert!(is_exchanging(&pair));
     pair.hold_inbox(B, false);
     let mut peaks = Peaks::default();
-    peaks.run(&mut pair, |pair| pair.nodes[0].engine.replicating());
+    peaks.run(&mut pair, |pair| pair.nodes[0].engine.peer.is_replicating());
     // The source has sent all its marks, the target has not.
     assert!(is_exchanging(&pair));
     let write = pair.write(A, 2, 8);

@@ -37,7 +37,7 @@ impl Engine {
         let is_new = |claim: &ReplicaClaim| {
             claim.blank || (claim.data_generation.is_none() && claim.bitmap_base.is_some())
         };
-        if let (Some(own), Some(peer)) = (self.claim(), self.peer_claim())
+        if let (Some(own), Some(peer)) = (self.claim(), self.peer.claim())
             && is_new(&own)
             && is_new(peer)
         {
@@ -71,7 +71,7 @@ impl Engine {
     /// its data up.
     pub(super) fn refute_equality(&mut self, out: &mut Outbox) {
         self.end_verify(VerifyEnd::Refuted, out);
-        self.send(Message::Invalidate, out);
+        self.peer.send(Message::Invalidate, out);
     }
 
     /// Secondary: the Primary found a difference although the replicas were assumed equal. Gives this replica's data

@@ -126,8 +126,8 @@ impl Engine {
 
     fn begin_verify(&mut self, repair: bool, out: &mut Outbox) {
         let mirrors = self
-            .session
-            .as_ref()
+            .peer
+            .session()
             .is_some_and(|session| matches!(session.phase, Phase::MirrorSource));
         // Until the peer has all that was acknowledged, the session still mirrors after this disk failed. Such a disk
         // may have lost its cache: what differs then is no corruption, and no reason to doubt the peer's copy.
@@ -152,7 +152,7 @@ impl Engine {
             paced: false,
         });
         let (running, same) = (true, false);
-        self.send(Message::VerifyState { running, same }, out);
+        self.peer.send(Message::VerifyState { running, same }, out);
         out.push(Action::Event(Event::Changed));
     }
 
@@ -339,7 +339,8 @@ impl Engine {
         }
         self.note_debt();
         self.verify.owed += 1;
-        self.send(Message::VerifyRequest { id, range, in_turn }, out);
+        self.peer
+            .send(Message::VerifyRequest { id, range, in_turn }, out);
         self.submit_io(DiskOp::VerifyRead(key), DiskCommand::Read(range), out);
     }
 
@@ -349,7 +350,7 @@ impl Engine {
         result: Result<Payload, DiskError>,
         out: &mut Outbox,
     ) {
-        let digest_key = self.digest_key();
+        let digest_key = self.peer.digest_key(&self.config);
         // A late read was given up before, and does not count any more.
         if let Some(compare) = self.verify.compares.get_mut(key)
             && compare.ours.is_none()
@@ -386,7 +387,7 @@ impl Engine {
     ) {
         // While the peer owes something else, digests do not show that it will come.
         if self.owes_only_digests() {
-            self.note_payment();
+            self.peer.note_payment(self.now);
         }
         if self.verify.owed == 0 {
             self.end_session(CloseReason::Protocol, out);
@@ -543,7 +544,7 @@ impl Engine {
             out.push(Action::Event(Event::Verified(report.clone())));
         }
         let (running, same) = (false, self.proves_equality(end, out));
-        self.send(Message::VerifyState { running, same }, out);
+        self.peer.send(Message::VerifyState { running, same }, out);
         out.push(Action::Event(Event::Changed));
         let gone = self.verify.compares.remove_where(|_| true);
         let tickets = gone.into_iter().filter_map(|it| match it.kind {

@@ -28,9 +28,7 @@ pub(crate) struct Digesting {
 
 impl Engine {
     pub(crate) fn on_verify_state(&mut self, running: bool, same: bool, out: &mut Outbox) {
-        if let Some(session) = &mut self.session {
-            session.peer_verifies = running;
-        }
+        self.peer.note_verify_state(running);
         if same {
             self.disk.record_equal(self.now, out);
         }
@@ -47,7 +45,9 @@ impl Engine {
         let fits = !range.is_empty()
             && range.count().0 <= Self::VERIFY_BLOCKS_MAX
             && range.end().0 <= self.disk.replica_blocks().0;
-        let Some(session) = &self.session else { return };
+        let Some(session) = self.peer.session() else {
+            return;
+        };
         let whole = matches!(session.phase, Phase::MirrorTarget);
         if !fits || !whole || self.digesting.len() >= Self::DIGESTS_MAX {
             self.end_session(CloseReason::Protocol, out);
@@ -97,12 +97,13 @@ impl Engine {
         let Some(digesting) = self.digesting.remove(key) else {
             return;
         };
-        if self.session.as_ref().map(|session| session.id) == Some(digesting.session) {
-            let digest_key = self.digest_key();
+        if self.peer.session_id() == Some(digesting.session) {
+            let digest_key = self.peer.digest_key(&self.config);
             let (id, range) = (digesting.id, digesting.range);
             let digests = result.map(|data| digests(&data, &digest_key));
             let digests = digests.map_err(Into::into);
-            self.send(Message::VerifyDigests { id, range, digests }, out);
+            self.peer
+                .send(Message::VerifyDigests { id, range, digests }, out);
         }
         if let Some(ticket) = digesting.ticket {
             self.release_lock(ticket, out);

@@ -16,10 +16,9 @@ impl Engine {
         let (ticket, len) = (write.ticket, write.range.len().0);
         if let Some(submitted) = &mut write.submitted {
             submitted.answered_early = AnsweredEarly::Ahead { since: now };
-            self.turns.note_answer(submitted.turn);
+            self.write_log.answer_ahead(submitted.turn, len);
         }
-        self.ahead_bytes += len;
-        self.note_late(len);
+        self.congestion.note_late(self.now, len);
         self.release_lock(ticket, out);
     }
 
@@ -35,12 +34,11 @@ impl Engine {
             && let Some(submitted) = &mut write.submitted
         {
             submitted.answered_early = AnsweredEarly::Trailing;
-            if is_whole {
-                self.turns.note_answer(submitted.turn);
-            }
+            let turn = is_whole.then_some(submitted.turn);
             let (ticket, len) = (write.ticket, write.range.len().0);
-            self.trailing_bytes += write.content.payload_len();
-            self.note_late(len);
+            self.write_log
+                .answer_trailing(turn, write.content.payload_len());
+            self.congestion.note_late(self.now, len);
             self.release_lock(ticket, out);
         }
     }
@@ -63,7 +61,7 @@ impl Engine {
 
     /// When the oldest write was answered that is not known to be on the peer's disk.
     pub(crate) fn ahead_since(&self) -> Option<Instant> {
-        if self.ahead_bytes == 0 {
+        if self.write_log.ahead_bytes() == 0 {
             return None;
         }
         let pending = self.writes.iter().filter_map(|(_, write)| write.submitted);

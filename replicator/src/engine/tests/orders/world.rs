@@ -115,8 +115,8 @@ impl World {
             // A second fault at the same time could destroy writes that no disk has yet.
             Power(node) => self.up[node.index()] && self.is_whole(node.peer()),
             Start(node) => !self.up[node.index()],
-            Remove => both && serving.is_some_and(|it| !it.peer_is_equal()),
-            Prepare => !both && serving.is_some_and(|it| it.peer_is_equal() && !it.strict()),
+            Remove => both && serving.is_some_and(|it| !it.peer.is_equal()),
+            Prepare => !both && serving.is_some_and(|it| it.peer.is_equal() && !it.strict()),
             GiveUp => !both && serving.is_some_and(Engine::strict),
             // Even if the session has ended since: the voters may have been asked before.
             Add => serving.is_some() && self.pair.saw(view.primary, is_prepared),
@@ -319,7 +319,7 @@ impl World {
             Wait,
         ];
         for _ in 0..TURNS_MAX {
-            let is_equal = self.primary().is_some_and(Engine::peer_is_equal);
+            let is_equal = self.primary().is_some_and(|it| it.peer.is_equal());
             if is_equal && self.view().in_sync == InSync::BOTH && self.asked.is_empty() {
                 return self.pair.assert_replicas_equal();
             }
@@ -389,7 +389,8 @@ impl Engine {
         *self.waits = Waits::default();
         if self.disk.forget_past(self.under_way() == 0) {
             (self.requests, self.writes) = Default::default();
-            (self.peer_work, self.source_reads) = Default::default();
+            self.secondary.forget_keys();
+            self.source_reads = Default::default();
             (self.target_requests, self.target_writes) = Default::default();
         }
     }

@@ -14,7 +14,7 @@ impl World {
     pub(super) fn break_disk(&mut self) {
         let Some(node) = self.primary() else { return };
         let both = self.pair.view.is_some_and(|it| it.in_sync == InSync::BOTH);
-        if both && self.pair.nodes[node.index()].engine.peer_is_equal() {
+        if both && self.pair.nodes[node.index()].engine.peer.is_equal() {
             self.pair.fail_disk(node);
             self.stumbled = true;
         }

@@ -1,0 +1,694 @@
+//! The session with the peer: greeting, decision, liveness, end.
+//!
+//! A session belongs to one role of each side: a node that changes its role closes it (R3, R21), so a decision
+//! never becomes stale. Only greetings are exchanged while an operation of an earlier session or activation may
+//! still reach the disk (R14).
+
+use super::handshake;
+use super::handshake::{Rule, SyncDecision};
+use super::session::{Phase, Session};
+use crate::engine::disk::AttachState;
+use crate::engine::{Action, CloseReason, Engine, Event, Outbox, VerifyEnd};
+use crate::protocol::{Hello, Message, Refusal, ReplicaClaim};
+use crate::types::time::earliest;
+use crate::types::{InSync, Instant, ReplicationProtocol, SessionId, View, ViewNumber};
+
+impl Engine {
+    pub(crate) fn handle_link_up(&mut self, id: SessionId, out: &mut Outbox) {
+        self.end_session(CloseReason::Replaced, out);
+        if !self.may_connect() {
+            out.push(Action::CloseLink {
+                session: id,
+                reason: CloseReason::Ordered,
+            });
+            return;
+        }
+        self.peer.session = Some(Session::new(id, self.now));
+        self.peer.link_health.begin_session();
+        self.disk.begin_era();
+        out.push(Action::Event(Event::Changed));
+        self.pump_greeting(out);
+    }
+
+    /// Whether this side accepts a session at all.
+    fn may_connect(&self) -> bool {
+        self.peer.connect_wanted && !self.authority.is_draining()
+    }
+
+    /// Sends this side's hello as soon as no earlier operation can reach the disk any more (R14), the state of the
+    /// replica is settled, and it is known whether the view counts on the peer (R4).
+    pub(crate) fn pump_greeting(&mut self, out: &mut Outbox) {
+        let waiting = self
+            .peer
+            .session
+            .as_ref()
+            .is_some_and(|s| s.hello_sent.is_none());
+        if !waiting
+            || !self.is_drained()
+            || !self.role_and_disk_are_settled()
+            || self.waits_for_snapshot()
+            || self.awaits_add()
+            || self.greeting_delayed_until().is_some()
+        {
+            return;
+        }
+        let hello = Box::new(self.hello());
+        self.peer.send(Message::Hello(hello.clone()), out);
+        if let Some(session) = &mut self.peer.session {
+            session.reported = (hello.protocol, hello.unmaps);
+            session.hello_sent = Some(hello);
+        }
+        self.end_greeting(out);
+    }
+
+    /// Until when a Primary does not greet over a stalled link. It does not wait if it may need the peer's disk.
+    fn greeting_delayed_until(&self) -> Option<Instant> {
+        let until = self.peer.link_health.retry_at(self.strict())?;
+        let serves_from_own = self.authority.own_in_sync()
+            && self.local_usable()
+            && !self.disk.is_doubtful(self.now, &self.config);
+        (serves_from_own && self.now < until).then_some(until)
+    }
+
+    /// Whether no operation from before this connection can still reach the disk (R14). A Primary that serves
+    /// alone always has operations of its guests under way: newer ones are tracked and locked as usual, so only
+    /// those from before the connection count. Any other node waits until nothing is under way; if it is Primary,
+    /// its guests are held and submit nothing. Not for a disk that the session does not touch.
+    fn is_drained(&self) -> bool {
+        if self.authority.is_active() && !self.strict() {
+            !self.disk.ops().has_old()
+        } else {
+            (self.disk.is_quiet() || self.leaves_own_aside()) && self.secondary.is_empty()
+        }
+    }
+
+    fn role_and_disk_are_settled(&self) -> bool {
+        let changes = matches!(
+            self.disk.state(),
+            AttachState::Attaching | AttachState::Detaching
+        );
+        (!changes || self.leaves_own_aside()) && !self.authority.is_starting()
+    }
+
+    /// The newest view that this side knows, from its controller or its superblock. After a start it may not have
+    /// heard again of the view that it served in. What it decided alone must not outrank others that it follows: then
+    /// they would refuse it for ever, and no operator could choose one of the two histories.
+    pub(crate) fn known_view(&self) -> ViewNumber {
+        let told = self.authority.view_number();
+        let recorded = self.disk.replica().map_or(ViewNumber::NONE, |replica| {
+            replica.superblock.current().last_view
+        });
+        match self.follows_others() {
+            true => told,
+            false => told.max(recorded),
+        }
+    }
+
+    /// Ends the session if `view` is held or has another Primary than the peer, whose writes this side takes.
+    pub(crate) fn leave_superseded(&mut self, view: &View, out: &mut Outbox) {
+        let superseded = self
+            .peer
+            .hello()
+            .is_some_and(|peer| peer.active.is_some() && (view.primary != peer.node || view.held));
+        if superseded {
+            self.end_session(CloseReason::RoleChanged, out);
+        }
+    }
+
+    pub(super) fn hello(&self) -> Hello {
+        let replica = self.claim();
+        let mut in_sync = self
+            .authority
+            .view()
+            .map(|view| view.in_sync)
+            .unwrap_or_default();
+        if replica.is_none() && self.write_log.ahead_lost() {
+            // Acknowledged writes that only the failed disk has cannot be served from the peer. The peer must not count
+            // itself as whole either: it would serve without them, and nobody would know.
+            in_sync = InSync::only(self.config.node);
+        }
+        Hello {
+            node: self.config.node,
+            resource: self.resource_id_for_peer(),
+            volume: self.config.volume,
+            replica,
+            view: self.known_view(),
+            in_sync,
+            active: self.authority.active_view().map(|view| view.number),
+            seal: self.authority.seal(),
+            boot_id: self.config.boot_id,
+            incarnation: self.config.incarnation,
+            protocol: self.acknowledged_under(),
+            defers_resync: self.leaves_behind() || self.lets_others_first(),
+            unmaps: self.unmapping.own(),
+        }
+    }
+
+    /// The protocol that counts for what this node has acknowledged. After a restart with another protocol, the
+    /// peer may still lack writes that an earlier activation acknowledged under A.
+    pub(super) fn acknowledged_under(&self) -> ReplicationProtocol {
+        let record = self.disk.superblock();
+        if self.authority.is_active() && record.is_some_and(|it| it.may_be_ahead) {
+            ReplicationProtocol::A
+        } else {
+            self.config.protocol
+        }
+    }
+
+    pub(crate) fn handle_received(&mut self, id: SessionId, message: Message, out: &mut Outbox) {
+        let Some(session) = &mut self.peer.session else {
+            return;
+        };
+        if session.id != id {
+            return;
+        }
+        session.last_received = self.now;
+        if self.peer.refused.is_some()
+            && !matches!(message, Message::Hello(_) | Message::Refused(_))
+        {
+            // The peer goes on with the session, so it did not refuse.
+            self.peer.refused = None;
+            out.push(Action::Event(Event::Changed));
+        }
+        match message {
+            Message::Ping => self.peer.send(Message::Pong, out),
+            Message::Pong => {
+                if let Some(sent) = session.pinged.take() {
+                    session.rtt = Some(self.now.since(sent));
+                    session.last_pong = self.now;
+                    self.peer.link_health.note_pong();
+                }
+            }
+            Message::Goodbye => {
+                self.leave_peer_out(out);
+                self.end_session(CloseReason::Ordered, out);
+            }
+            Message::Refused(refusal) => self.on_refused(refusal, out),
+            Message::Hello(hello) => self.on_hello(hello, out),
+            message if self.peer.recording => {
+                if session.deferred.len() < Self::DEFERRED_MAX {
+                    session.deferred.push_back(message);
+                } else {
+                    self.end_session(CloseReason::Protocol, out);
+                }
+            }
+            message => self.on_message(message, out),
+        }
+    }
+
+    fn on_hello(&mut self, hello: Box<Hello>, out: &mut Outbox) {
+        let Some(session) = &mut self.peer.session else {
+            return;
+        };
+        if session.hello_received.is_some() {
+            self.end_session(CloseReason::Protocol, out);
+            return;
+        }
+        self.unmapping.set_peer(hello.unmaps);
+        let incarnation = hello.incarnation;
+        session.hello_received = Some(hello);
+        // While guests wait for the peer, one that crashes in each session is as bad as a stalled link.
+        if !self.strict() {
+            self.peer.link_health.note_incarnation(incarnation);
+        }
+        self.end_greeting(out);
+    }
+
+    fn on_refused(&mut self, refusal: Refusal, out: &mut Outbox) {
+        self.peer.refused = Some(refusal);
+        out.push(Action::Event(Event::Refused(refusal)));
+        self.end_session(CloseReason::Refused(refusal), out);
+    }
+
+    /// Decides what this side does in the session, once both hellos are known, and begins it.
+    pub(crate) fn end_greeting(&mut self, out: &mut Outbox) {
+        let Some(session) = &self.peer.session else {
+            return;
+        };
+        let (Some(own), Some(peer)) = (&session.hello_sent, &session.hello_received) else {
+            return;
+        };
+        if self.awaits_view_of(own, peer) {
+            // A refusal would last until an operator connects the nodes. They greet again by themselves.
+            return self.end_session(CloseReason::RoleChanged, out);
+        }
+        let (mut decision, mut rule) = match self.means_same_volumes(own, peer) {
+            true => handshake::decide(own, peer),
+            false => (SyncDecision::Refuse(Refusal::Foreign), Rule::Foreign),
+        };
+        if decision == SyncDecision::ForwardTarget && self.was_forced_apart_from(peer) {
+            // Without its disk the Primary does not say which history its guests know.
+            (decision, rule) = (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
+        }
+        let is_refused = matches!(decision, SyncDecision::Refuse(_));
+        let has_other_history = !is_refused && self.serves_in_other_view(peer);
+        if has_other_history {
+            (decision, rule) = (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
+        }
+        // The stricter of both, since only one side may have the new configuration yet.
+        let agreed = own.protocol.stricter(peer.protocol);
+        // If the peer uses another resource id, it may still refuse, again and again.
+        let same_name = own.resource == peer.resource;
+        let Some(session) = &mut self.peer.session else {
+            return;
+        };
+        session.rule = Some(rule);
+        session.agreed = agreed;
+        if let SyncDecision::Refuse(refusal) = decision {
+            self.peer.send(Message::Refused(refusal), out);
+            self.on_refused(refusal, out);
+            if has_other_history {
+                self.take_own_lineage(out);
+            }
+            return;
+        }
+        self.peer.refused = self.peer.refused.filter(|_| !same_name);
+        let peer_replica = session.peer_replica();
+        // A resync that has waited for its turn begins in the same session.
+        if matches!(session.phase, Phase::Greeting) {
+            out.push(Action::Event(Event::Connected { peer_replica }));
+        }
+        out.push(Action::Event(Event::Changed));
+        let mirror = matches!(
+            decision,
+            SyncDecision::MirrorSource | SyncDecision::MirrorTarget
+        );
+        if mirror && self.disk.dirty_blocks() > 0 {
+            // Blocks were marked after the hello was sent, so the decision does not hold.
+            self.end_session(CloseReason::DiskChanged, out);
+            return;
+        }
+        self.begin_part(decision, rule, out);
+    }
+
+    /// Begins this side's part in the session.
+    fn begin_part(&mut self, decision: SyncDecision, rule: Rule, out: &mut Outbox) {
+        self.begin_resync_control(out);
+        match decision {
+            SyncDecision::Refuse(_) => unreachable!("a refused session has ended"),
+            SyncDecision::Idle => {
+                self.report_lost_writes(rule, out);
+                self.report_unprepared(rule, out);
+                if self.peer.waits_for_remove() && self.authority.is_active() {
+                    out.push(Action::Event(Event::PeerBehind));
+                }
+                self.enter(Phase::Idle, out);
+                // The turn may have come since the hello was sent.
+                self.begin_in_turn(out);
+            }
+            SyncDecision::MirrorSource => self.enter(Phase::MirrorSource, out),
+            SyncDecision::MirrorTarget => {
+                self.enter(Phase::MirrorTarget, out);
+                self.record_whole(out);
+            }
+            SyncDecision::ForwardSource if !self.peer_is_recorded() => self.enter(Phase::Idle, out),
+            SyncDecision::ForwardSource => {
+                self.check_missed();
+                self.enter(Phase::ForwardSource, out);
+            }
+            SyncDecision::ForwardTarget => {
+                self.enter(Phase::ForwardTarget, out);
+                self.record_whole(out);
+            }
+            SyncDecision::SyncSource(sync) => self.begin_source(sync, out),
+            SyncDecision::SyncTarget(sync) if self.needs_snapshot(sync) => {
+                self.ask_for_snapshot(sync, out);
+            }
+            SyncDecision::SyncTarget(sync) => self.begin_target(sync, out),
+        }
+    }
+
+    pub(crate) fn enter(&mut self, phase: Phase, out: &mut Outbox) {
+        if let Some(session) = &mut self.peer.session {
+            session.phase = phase;
+        }
+        out.push(Action::Event(Event::Changed));
+        if self.peer.is_forwarding() {
+            self.resend_forwarded(out);
+        } else if self.peer.is_equal() {
+            self.settle_equalised();
+        }
+    }
+
+    /// Reports that a Primary without a disk has met the replica that its view counts on, and that this replica
+    /// lacks acknowledged writes.
+    fn report_lost_writes(&mut self, rule: Rule, out: &mut Outbox) {
+        let lost = self
+            .peer
+            .claim()
+            .filter(|claim| !claim.blank && !claim.inconsistent)
+            .is_some_and(|claim| claim.lost_volatile || self.write_log.ahead_lost());
+        let diskless = rule == Rule::PrimaryDiskless && self.authority.is_active();
+        if diskless && lost && self.peer_is_recorded() && self.authority.peer_in_sync() {
+            out.push(Action::Event(Event::PeerLostWrites));
+        }
+    }
+
+    /// Reports that the local disk has failed while the peer, which the view counts on too, says itself that it
+    /// is not whole. No Leave can hand over to such a peer, and the local disk may recover.
+    fn report_unprepared(&mut self, rule: Rule, out: &mut Outbox) {
+        let partial = self
+            .peer
+            .claim()
+            .is_some_and(|claim| claim.blank || claim.inconsistent);
+        if rule == Rule::PrimaryDiskless
+            && self.leaving()
+            && partial
+            && self.authority.peer_in_sync()
+        {
+            out.push(Action::Event(Event::PeerUnprepared));
+        }
+    }
+
+    /// Whether the peer's replica is the one that the view counts on. Also true if the view does not say which
+    /// one that is.
+    pub(crate) fn peer_is_recorded(&self) -> bool {
+        let peer = self.peer.session.as_ref().and_then(Session::peer_replica);
+        self.authority.active_view().is_some_and(|view| {
+            let recorded = view.replicas[self.config.node.peer().index()];
+            recorded.is_none() || recorded == peer
+        })
+    }
+
+    /// Handles a message other than a greeting, according to this side's part in the session.
+    fn on_message(&mut self, message: Message, out: &mut Outbox) {
+        let Some(session) = &self.peer.session else {
+            return;
+        };
+        let source = session.is_replicating() || self.peer.is_source();
+        let target = session.is_replica();
+        match message {
+            Message::WriteAck { write, took } if source => self.on_write_ack(write, took, out),
+            Message::ReceiveAck { write } if source => self.on_receive_ack(write, out),
+            Message::NegAck { write, error } if source => {
+                self.on_neg_ack(write, error.into(), out);
+            }
+            Message::BarrierAck { epoch } if source => self.on_barrier_ack(epoch, out),
+            Message::ReadReply { read, range, data } if source => {
+                self.peer.link_health.note_delivered(range);
+                self.on_read_reply(read, range, data.map_err(Into::into), out);
+            }
+            Message::AddReady { view } if source => self.on_add_ready(view, out),
+            Message::LeaveReady { view } if source => self.on_leave_ready(view, out),
+            Message::BitmapChunk { first_block, bits } => {
+                self.on_bitmap_chunk(first_block, &bits, out);
+            }
+            Message::BitmapEnd => self.on_bitmap_end(out),
+            Message::ResyncReady if source => {
+                self.peer.note_payment(self.now);
+                self.on_resync_ready(out);
+            }
+            Message::ResyncRequest { id, range, digests } if source => {
+                self.peer.note_payment(self.now);
+                self.on_resync_request(id, range, digests, out);
+            }
+            Message::ResyncAck { id: _, range } if source => {
+                self.peer.note_payment(self.now);
+                self.peer.link_health.note_delivered(range);
+                self.on_resync_ack(range, out);
+            }
+            Message::Data {
+                write,
+                range,
+                kind,
+                terms,
+            } if target => {
+                self.on_data(write, range, kind, terms, out);
+            }
+            Message::Barrier { epoch } if target => self.on_barrier(epoch, out),
+            Message::ReadRequest { read, range } if target => {
+                self.on_read_request(read, range, out);
+            }
+            Message::ResyncData {
+                id,
+                range,
+                reply,
+                last,
+            } if target => {
+                self.peer.link_health.note_delivered(range);
+                self.on_resync_data(id, range, reply, last, out);
+            }
+            Message::ResyncControl {
+                paused,
+                waits,
+                rate,
+            } => self.on_resync_control((paused, waits), rate, out),
+            Message::ResyncAdvice { pace, latency } => {
+                self.on_resync_advice(pace, latency, out);
+            }
+            Message::VerifyState { running, same } if target => {
+                self.on_verify_state(running, same, out);
+            }
+            Message::VerifyRequest { id, range, in_turn } if target => {
+                self.on_verify_request(id, range, in_turn, out);
+            }
+            Message::VerifyDigests { id, range, digests } if source => {
+                self.on_verify_digests(id, range, digests.map_err(Into::into), out);
+            }
+            Message::Grow { id, range, joins } if target => self.on_grow(id, range, joins, out),
+            Message::Grown { id, range, result } if source => {
+                self.on_peer_grown(id, range, result.map_err(Into::into), out);
+            }
+            Message::Configured { protocol, unmaps } if source => {
+                self.on_configured(protocol, unmaps);
+            }
+            Message::PrepareProtocol { protocol } if target => {
+                self.on_prepare_protocol(protocol, out);
+            }
+            Message::ProtocolReady { protocol } if source => self.on_protocol_ready(protocol, out),
+            Message::Invalidate if source => self.leave_peer_out(out),
+            Message::Invalidate if target => self.on_equality_refuted(out),
+            Message::PrepareAdd { view } if target => self.on_prepare_add(view, out),
+            Message::LeaveMarks { view } if target => self.on_leave_marks(view, out),
+            _ => self.end_session(CloseReason::Protocol, out),
+        }
+    }
+
+    /// Handles the deferred messages once this side's record is durable.
+    pub(crate) fn pump_deferred(&mut self, out: &mut Outbox) {
+        while !self.peer.recording {
+            let next = self
+                .peer
+                .session
+                .as_mut()
+                .and_then(|session| session.deferred.pop_front());
+            let Some(message) = next else { return };
+            self.on_message(message, out);
+        }
+    }
+
+    pub(crate) fn handle_link_down(&mut self, id: SessionId, out: &mut Outbox) {
+        if self
+            .peer
+            .session
+            .as_ref()
+            .is_some_and(|session| session.id == id)
+        {
+            self.judge_link(true);
+            self.forget_session(out);
+        }
+    }
+
+    /// Records what the session that is ending has shown of the link; `lost`: the link has ended it.
+    fn judge_link(&mut self, lost: bool) {
+        if self.peer.is_proven(self.strict()) {
+            self.peer.link_health.forget_failures();
+        }
+        let data_wait =
+            self.owes_disk() || self.guests_read_there() || self.peer.resync().is_some();
+        if let Some(hello) = self.peer.hello().filter(|_| lost && data_wait) {
+            self.peer
+                .link_health
+                .note_failure(self.now, hello.incarnation);
+        }
+    }
+
+    /// Ends the session by order. The nodes do not wait for each other, as they would after a broken link: the
+    /// one that serves goes on alone, and the other one gets what it missed later.
+    pub(crate) fn say_goodbye(&mut self, out: &mut Outbox) {
+        let greeted = |session: &Session| !matches!(session.phase, Phase::Greeting);
+        if self.peer.session.as_ref().is_some_and(greeted) {
+            self.peer.send(Message::Goodbye, out);
+        }
+        self.leave_peer_out(out);
+        self.end_session(CloseReason::Ordered, out);
+    }
+
+    /// Closes the session from this side.
+    pub(crate) fn end_session(&mut self, reason: CloseReason, out: &mut Outbox) {
+        let Some(session) = &self.peer.session else {
+            return;
+        };
+        if reason == CloseReason::Protocol && self.peer.awaits_turn() {
+            // An older version on the peer does not know that a target may wait, and has begun to copy.
+            self.resync_orders.waits = false;
+        }
+        out.push(Action::CloseLink {
+            session: session.id,
+            reason,
+        });
+        self.judge_link(matches!(
+            reason,
+            CloseReason::Timeout | CloseReason::Replaced
+        ));
+        self.forget_session(out);
+    }
+
+    /// Forgets the session; its id is void from now on (R21). What the peer has not made durable is marked before
+    /// anything is acknowledged without it.
+    fn forget_session(&mut self, out: &mut Outbox) {
+        let Some(session) = self.peer.session.take() else {
+            return;
+        };
+        // A failed handshake does not count: a peer that never gets further is away all the time.
+        if !matches!(session.phase, Phase::Greeting) {
+            self.peer.disconnected_at = Some(self.now);
+        }
+        self.peer.recording = false;
+        self.lose_legs();
+        self.write_log.mark_unretired(&mut self.disk);
+        self.rounds.lose_session();
+        self.abandon_resync(session.phase, out);
+        self.lose_verify(out);
+        self.drop_peer_work(out);
+        self.drop_digests(out);
+        self.lose_grow(out);
+        self.lose_remote_reads(session.id, out);
+        self.abort_add(out);
+        out.push(Action::Event(Event::Disconnected));
+        out.push(Action::Event(Event::Changed));
+        self.settle_round(out);
+    }
+
+    /// Sends pings, and ends the session if the peer does not answer.
+    pub(crate) fn tick_session(&mut self, out: &mut Outbox) {
+        let Some(session) = &self.peer.session else {
+            return;
+        };
+        let silent = self.now.since(session.last_received);
+        let stalled = self.peer_stalls_at().is_some_and(|at| at <= self.now);
+        let is_lost = silent >= self.config.timeout || stalled;
+        // After a pause of the process, what the peer has sent meanwhile is handled before the tick.
+        if is_lost && self.is_tick {
+            crate::rare!("a peer owes for too long", if silent < self.config.timeout);
+            self.end_session(CloseReason::Timeout, out);
+            return;
+        }
+        let timeout = self.config.timeout;
+        if self.is_tick
+            && self.watches_rate()
+            && self.peer.link_health.judge_rate(self.now, timeout)
+        {
+            crate::rare!("a link carries only a trickle");
+            self.end_session(CloseReason::Timeout, out);
+            return;
+        }
+        if self.barrier_due_at().is_some_and(|at| at <= self.now) {
+            self.want_round(out);
+        }
+        let is_due = silent >= timeout / 3 || self.rate_ping_at().is_some_and(|at| at <= self.now);
+        if let Some(session) = &mut self.peer.session
+            && is_due
+            && session.pinged.is_none()
+        {
+            session.pinged = Some(self.now);
+            self.peer.link_health.note_ping(self.now);
+            self.peer.send(Message::Ping, out);
+        }
+    }
+
+    /// Whether guests wait for what is on the link, and could do without the peer. Under protocol A the terms for
+    /// congestion say how slow a link may be.
+    fn watches_rate(&self) -> bool {
+        self.owes_disk() && self.local_usable() && self.protocol_now() != ReplicationProtocol::A
+    }
+
+    /// When a ping follows data that have not been answered: it tells a slow link from a slow disk.
+    fn rate_ping_at(&self) -> Option<Instant> {
+        let session = self
+            .peer
+            .session
+            .as_ref()
+            .filter(|it| it.pinged.is_none())?;
+        let since = session.debts_since.max(session.last_pong);
+        self.watches_rate()
+            .then(|| since.plus(self.config.timeout / 3))
+    }
+
+    /// Whether guests may be waiting for something that the peer has to do.
+    fn peer_owes(&self) -> bool {
+        let equalising = self.peer.resync().is_some_and(|sync| sync.equalise);
+        self.owes_disk() || self.guests_read_there() || equalising || self.owes_digests()
+    }
+
+    /// Whether the peer's disk has something to write or to flush for this side.
+    pub(crate) fn owes_disk(&self) -> bool {
+        self.write_log.owes_acks() || self.rounds.owes_barrier()
+    }
+
+    /// Whether the peer owes nothing but digests.
+    pub(crate) fn owes_only_digests(&self) -> bool {
+        !self.owes_disk() && self.remote_reads.is_empty()
+    }
+
+    /// Called before something is requested from the peer. If the peer owed nothing so far, its time starts now.
+    pub(crate) fn note_debt(&mut self) {
+        if !self.peer_owes() {
+            self.peer.note_payment(self.now);
+        }
+        if !self.owes_disk() {
+            self.peer.note_debts_paid(self.now);
+        }
+    }
+
+    pub(crate) fn session_deadline(&self) -> Option<Instant> {
+        let session = self.peer.session.as_ref()?;
+        let timeout = self.config.timeout;
+        let silence = match session.pinged {
+            Some(_) => session.last_received.plus(timeout),
+            // Rounded, so that idle resources of a host ping together: a few wake-ups instead of one for each resource.
+            None => (session.last_received.plus(timeout / 3)).rounded_up(timeout / 12),
+        };
+        let disk = earliest(self.peer_stalls_at(), self.barrier_due_at());
+        let rate = self.peer.link_health.rate_due_at(timeout);
+        let rate = earliest(self.rate_ping_at(), rate.filter(|_| self.watches_rate()));
+        let link = earliest(rate, self.greeting_delayed_until());
+        earliest(Some(silence), earliest(disk, link))
+    }
+
+    /// When the peer will have owed something for so long that its disk must be hanging.
+    fn peer_stalls_at(&self) -> Option<Instant> {
+        let session = self.peer.session.as_ref()?;
+        let stall = session.last_payment.plus(Self::PEER_STALLED_AFTER);
+        let stall = Some(stall).filter(|_| self.peer_owes());
+        earliest(stall, self.rounds.barrier_stalls_at())
+    }
+
+    /// When the peer is asked to flush although no guest needs it. Its answers for one volume can hide that
+    /// another volume's disk hangs (if the peer has no disk timeout); a barrier waits for all of them.
+    fn barrier_due_at(&self) -> Option<Instant> {
+        let since = self.peer.session.as_ref()?.debts_since;
+        let due =
+            self.write_log.owes_acks() && !self.rounds.is_running() && self.peer.is_replicating();
+        due.then(|| since.plus(Self::PEER_STALLED_AFTER))
+    }
+
+    /// What the hello says about this replica. `None` if it cannot be used, or if this node serves from the peer's
+    /// replica because the view leaves its own out, unless everything is being copied to it.
+    pub(crate) fn claim(&self) -> Option<ReplicaClaim> {
+        // A Primary reports the size of the volume, any other node what it has room for: it may not know yet of the
+        // view that made the volume larger.
+        let size = match self.authority.is_active() {
+            true => self.volume_blocks(),
+            false => self.disk.replica_blocks(),
+        };
+        self.disk.claim(size).filter(|_| !self.leaves_own_aside())
+    }
+
+    /// The peer reported that its disk failed, so it acknowledges nothing any more.
+    pub(crate) fn on_peer_disk_failed(&mut self, out: &mut Outbox) {
+        out.push(Action::Event(Event::PeerDiskFailed));
+        self.end_verify(VerifyEnd::DiskFailed, out);
+        self.end_session(CloseReason::DiskChanged, out);
+    }
+}

@@ -1,0 +1,357 @@
+//! The Primary's write epochs, and the flush rounds that close them: one runs, and the next one collects what waits.
+//!
+//! `request/flush.rs` says what a round is for, starts it and acts on its end.
+
+use crate::engine::Engine;
+use crate::engine::request::write::{Leg, WriteTotals};
+use crate::types::slab::Key;
+use crate::types::{DiskError, Instant, ViewNumber, WriteEpoch};
+
+/// The open epoch, the round in progress, and what waits for the next one.
+#[derive(Clone, Debug)]
+pub(crate) struct FlushRounds {
+    epoch: WriteEpoch,
+    /// Writes of the open epoch that are not over on both replicas.
+    open_writes: usize,
+    running: Option<Round>,
+    next: NextRound,
+    /// When the newest round with the peer began.
+    peer_round_began: Instant,
+    /// How many changes of the protocol have waited for a round; the newest has this number.
+    switches: u64,
+    /// A write waits for a slot of the activity log: the next round must free some.
+    starved: bool,
+}
+
+impl FlushRounds {
+    pub(crate) fn new() -> Self {
+        Self {
+            epoch: WriteEpoch(1),
+            open_writes: 0,
+            running: None,
+            next: NextRound::default(),
+            peer_round_began: Instant::ZERO,
+            switches: 0,
+            starved: false,
+        }
+    }
+
+    pub(crate) fn open_epoch(&self) -> WriteEpoch {
+        self.epoch
+    }
+
+    /// Begins the next epoch, and returns the one that was open.
+    pub(crate) fn close_epoch(&mut self) -> WriteEpoch {
+        let next = WriteEpoch(self.epoch.0 + 1);
+        core::mem::replace(&mut self.epoch, next)
+    }
+
+    /// Counts a write that is submitted now, and returns its epoch.
+    pub(crate) fn begin_write(&mut self) -> WriteEpoch {
+        self.open_writes += 1;
+        self.epoch
+    }
+
+    /// A write of `epoch` is over on both replicas. Returns whether the round in progress has waited for it.
+    pub(crate) fn end_write(&mut self, epoch: WriteEpoch) -> bool {
+        let round = self.running.as_mut().filter(|it| epoch <= it.epoch);
+        let was_awaited = round.is_some();
+        *round.map_or(&mut self.open_writes, |it| &mut it.writes) -= 1;
+        was_awaited
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    pub(crate) fn peer_round_began(&self) -> Instant {
+        self.peer_round_began
+    }
+
+    // --- What waits for the next round -------------------------------------------------------
+
+    /// Whether anything waits for a round.
+    pub(crate) fn is_awaited(&self) -> bool {
+        let next = &self.next;
+        next.wanted || next.quiesce || next.suspend || next.add.is_some() || !next.guests.is_empty()
+    }
+
+    /// Whether a round on these terms would be of use to anything that waits.
+    pub(crate) fn is_due(&self, can_answer: bool, can_close: bool) -> bool {
+        let next = &self.next;
+        next.wanted
+            || (!next.guests.is_empty() && can_answer)
+            || ((next.quiesce || next.suspend) && can_close)
+    }
+
+    pub(crate) fn want(&mut self) {
+        self.next.wanted = true;
+    }
+
+    pub(crate) fn queue_guest(&mut self, request: Key) {
+        self.next.guests.push(request);
+    }
+
+    pub(crate) fn queue_add(&mut self, view: ViewNumber) {
+        self.next.add = Some(view);
+    }
+
+    pub(crate) fn queue_quiesce(&mut self) {
+        self.next.quiesce = true;
+    }
+
+    pub(crate) fn queue_suspend(&mut self) {
+        self.next.suspend = true;
+    }
+
+    /// Queues a change to a stricter protocol, and returns its number.
+    pub(super) fn queue_switch(&mut self) -> u64 {
+        self.switches += 1;
+        self.next.switch = Some(self.switches);
+        self.switches
+    }
+
+    pub(crate) fn unqueue_quiesce(&mut self) {
+        self.next.quiesce = false;
+    }
+
+    /// A new order to quiesce begins. The round in progress may run for one that was taken back, and guests may have
+    /// written since it began.
+    pub(crate) fn outdate_quiesce(&mut self) {
+        if let Some(round) = &mut self.running {
+            crate::rare!("a flush is for an order that was taken back", if round.quiesce);
+            round.quiesce = false;
+        }
+    }
+
+    pub(crate) fn forget_queued(&mut self) {
+        self.next = NextRound::default();
+    }
+
+    /// A write has found no free slot in the activity log, if `starved`.
+    pub(crate) fn note_starved(&mut self, starved: bool) {
+        self.starved |= starved;
+    }
+
+    pub(crate) fn is_starved(&self) -> bool {
+        self.starved
+    }
+
+    /// Whether slots are short, so that a round must retire some. Returns `true` once for each shortage.
+    pub(crate) fn take_starved(&mut self) -> bool {
+        core::mem::take(&mut self.starved)
+    }
+
+    /// Takes the Add out of the flush round that runs or comes next. That round must not prepare a later attempt, which
+    /// may be for the same view: guests may have been answered without the peer since it began.
+    pub(crate) fn forget_add(&mut self) {
+        self.next.add = None;
+        if let Some(round) = &mut self.running {
+            round.add = None;
+        }
+    }
+
+    /// Takes the suspension out of the flush round that runs or comes next. That round must not settle a later
+    /// suspension: guests may have written after it began.
+    pub(crate) fn forget_suspend(&mut self) {
+        self.next.suspend = false;
+        if let Some(round) = &mut self.running {
+            round.suspend = false;
+        }
+    }
+
+    // --- The round in progress ---------------------------------------------------------------
+
+    /// Closes the open epoch with a round, and returns that epoch.
+    pub(crate) fn start(&mut self, now: Instant, terms: RoundTerms) -> WriteEpoch {
+        assert!(self.running.is_none(), "a round would be forgotten");
+        let epoch = self.close_epoch();
+        let next = &mut self.next;
+        next.wanted = false;
+        let add = next.add.take();
+        let leg = |asked: bool| if asked { Leg::Pending } else { Leg::Unneeded };
+        self.running = Some(Round {
+            epoch,
+            writes: core::mem::take(&mut self.open_writes),
+            // Before this Primary's own replica returns to the view, its disk is flushed, too.
+            local: leg(terms.local_usable || (add.is_some() && terms.resyncs_own)),
+            local_started: false,
+            peer: leg(terms.replicating),
+            passed: None,
+            equal: terms.peer_is_equal,
+            // Guests that this round cannot answer wait for one that can, and do not hold it up.
+            guests: match terms.can_answer {
+                true => core::mem::take(&mut next.guests),
+                false => Vec::new(),
+            },
+            add,
+            quiesce: terms.can_close && core::mem::take(&mut next.quiesce),
+            suspend: terms.can_close && core::mem::take(&mut next.suspend),
+            switch: next.switch.take(),
+        });
+        if terms.replicating {
+            self.peer_round_began = now;
+        }
+        epoch
+    }
+
+    /// The epoch for which this disk is to be flushed now: all its writes are over. Returns it once.
+    pub(crate) fn begin_local_flush(&mut self) -> Option<WriteEpoch> {
+        let is_due =
+            |it: &&mut Round| it.local == Leg::Pending && !it.local_started && it.writes == 0;
+        let round = self.running.as_mut().filter(is_due)?;
+        round.local_started = true;
+        Some(round.epoch)
+    }
+
+    pub(crate) fn end_local_flush(&mut self, epoch: WriteEpoch, result: Result<(), DiskError>) {
+        if let Some(round) = self.running.as_mut().filter(|it| it.epoch == epoch) {
+            round.local = result.map_or_else(Leg::Failed, |()| Leg::Done);
+        }
+    }
+
+    /// The peer has answered the barrier of `epoch`. Returns the round, if it has waited for that.
+    pub(crate) fn end_barrier(&mut self, epoch: WriteEpoch) -> Option<&Round> {
+        let round = self
+            .running
+            .as_mut()
+            .filter(|it| it.epoch == epoch && it.peer == Leg::Pending)?;
+        round.peer = Leg::Done;
+        Some(round)
+    }
+
+    /// The peer acknowledged a write of `epoch`, which may have been sent after the barrier.
+    pub(crate) fn note_barrier_passed(&mut self, now: Instant, epoch: WriteEpoch) {
+        if let Some(round) = self.running.as_mut().filter(|it| epoch > it.epoch) {
+            round.passed.get_or_insert(now);
+        }
+    }
+
+    /// When the peer will have owed its answer to the barrier for longer than any disk takes, although it answers
+    /// later writes. Delays by a slow link do not count.
+    pub(super) fn barrier_stalls_at(&self) -> Option<Instant> {
+        let round = self.running.as_ref().filter(|it| it.peer == Leg::Pending)?;
+        Some(
+            round
+                .passed?
+                .plus(Engine::PEER_STALLED_AFTER * Engine::SLOW_DISK_TIMEOUTS),
+        )
+    }
+
+    /// Whether the peer has yet to answer a barrier.
+    pub(crate) fn owes_barrier(&self) -> bool {
+        self.running
+            .as_ref()
+            .is_some_and(|round| round.peer == Leg::Pending)
+    }
+
+    /// The session ended: it is unknown what the peer has made durable.
+    pub(crate) fn lose_session(&mut self) {
+        if let Some(round) = &mut self.running
+            && matches!(round.peer, Leg::Pending | Leg::Done)
+        {
+            round.peer = Leg::Lost;
+        }
+    }
+
+    /// The local disk failed: a round that has not begun its flush never will.
+    pub(crate) fn fail_local(&mut self, error: DiskError) {
+        if let Some(round) = &mut self.running
+            && round.local == Leg::Pending
+            && !round.local_started
+        {
+            crate::rare!("a disk fails before its round has flushed");
+            round.local = Leg::Failed(error);
+        }
+    }
+
+    /// The guests that can be answered now, and the error that they get if their data did not become durable.
+    /// `mine_counts`: the view names this replica.
+    pub(crate) fn take_answers(
+        &mut self,
+        strict: bool,
+        mine_counts: bool,
+    ) -> Option<(Vec<Key>, Option<DiskError>)> {
+        let round = self.running.as_mut()?;
+        let local_durable = match round.local {
+            Leg::Done => true,
+            Leg::Failed(_) | Leg::Unneeded => !mine_counts,
+            Leg::Pending | Leg::Lost => false,
+        };
+        let failed = match round.local {
+            Leg::Failed(error) if !strict && error != DiskError::Timeout => Some(error),
+            Leg::Unneeded if !strict => Some(DiskError::Gone),
+            _ => None,
+        };
+        let durable = local_durable && (!strict || (round.peer == Leg::Done && round.equal));
+        (durable || failed.is_some()).then(|| (core::mem::take(&mut round.guests), failed))
+    }
+
+    /// Ends the round if both replicas are done with it.
+    pub(crate) fn take_finished(&mut self) -> Option<Round> {
+        self.running.take_if(|round| {
+            round.local != Leg::Pending && round.peer != Leg::Pending && round.writes == 0
+        })
+    }
+
+    pub(crate) fn check_invariants(&self, writes: &WriteTotals) {
+        let closed = self.running.as_ref().map_or(0, |round| round.writes);
+        assert_eq!(self.open_writes + closed, writes.unreleased);
+        if let Some(round) = &self.running {
+            assert!(round.epoch < self.epoch);
+            assert!(
+                !round.local_started || round.writes == 0,
+                "a flush began before the writes that it is for had ended"
+            );
+        }
+    }
+}
+
+/// What a round that begins now can do.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RoundTerms {
+    /// It can answer guests' FLUSH requests.
+    pub(crate) can_answer: bool,
+    /// It makes everything acknowledged durable on every replica that counts.
+    pub(crate) can_close: bool,
+    pub(crate) local_usable: bool,
+    /// This Primary's own disk is being copied to.
+    pub(crate) resyncs_own: bool,
+    pub(crate) replicating: bool,
+    pub(crate) peer_is_equal: bool,
+}
+
+/// A round in progress.
+#[derive(Clone, Debug)]
+pub(crate) struct Round {
+    pub(crate) epoch: WriteEpoch,
+    /// Writes of the epoch that are not over on both replicas.
+    writes: usize,
+    pub(crate) local: Leg,
+    local_started: bool,
+    pub(crate) peer: Leg,
+    /// When the peer first acknowledged a write that was sent after the barrier.
+    passed: Option<Instant>,
+    /// The peer was equal when the barrier was sent: only then does its answer mean that every acknowledged write is
+    /// durable there (R15, R16).
+    pub(crate) equal: bool,
+    /// Guests' FLUSH requests that this round answers.
+    pub(crate) guests: Vec<Key>,
+    pub(crate) add: Option<ViewNumber>,
+    pub(crate) quiesce: bool,
+    pub(crate) suspend: bool,
+    /// The change to a stricter protocol that waits for this round, by its number.
+    pub(crate) switch: Option<u64>,
+}
+
+/// What waits for the next round.
+#[derive(Clone, Debug, Default)]
+struct NextRound {
+    /// The engine itself needs a round: it starts even if it can answer no guest.
+    wanted: bool,
+    guests: Vec<Key>,
+    add: Option<ViewNumber>,
+    quiesce: bool,
+    suspend: bool,
+    switch: Option<u64>,
+}

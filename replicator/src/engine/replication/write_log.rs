@@ -1,0 +1,213 @@
+//! The Primary's account of the writes that it has sent: what the peer owes, and how far guests are ahead of it.
+//!
+//! The gate goes by these sums. A write stays here until a flush round has retired it, or its blocks are marked
+//! (promise 4).
+
+use std::collections::VecDeque;
+
+use super::write_order::{Turn, Turns};
+use crate::engine::Engine;
+use crate::engine::disk::LocalDisk;
+use crate::engine::request::write::WriteTotals;
+use crate::types::{BlockRange, Instant, WriteEpoch};
+
+/// What the peer has yet to complete, or to make durable.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WriteLog {
+    /// Which writes the peer may carry out together (protocols A and B; interleavings F4).
+    turns: Turns,
+    /// Bytes of writes acknowledged under protocols A and B that the peer may not have on its disk.
+    ahead_bytes: u64,
+    /// Payloads of acknowledged writes that a peer which is not in sync has not completed. They stay in memory.
+    trailing_bytes: u64,
+    /// A session under protocol A ended with acknowledged writes on their way: only this disk may have them.
+    ahead_lost: bool,
+    /// Writes the peer has not acknowledged in this session.
+    owed_acks: usize,
+    unretired: Unretired,
+    last_write: Instant,
+}
+
+impl WriteLog {
+    /// A write is submitted; `is_sent`: to the peer, too. Returns its turn, and whether it is the first write of that.
+    pub(crate) fn begin_write(&mut self, now: Instant, is_sent: bool) -> (Turn, bool) {
+        self.last_write = now;
+        if self.owed_acks == 0 {
+            // Also if it will never complete them, because their session has ended.
+            self.turns.note_completed(self.turns.newest());
+        }
+        let is_first = is_sent && self.turns.begins_next();
+        (self.turns.newest(), is_first)
+    }
+
+    pub(crate) fn record_sent(&mut self, epoch: WriteEpoch, range: BlockRange) {
+        self.owed_acks += 1;
+        self.unretired.push(epoch, range);
+    }
+
+    /// A write of an earlier session is sent again.
+    pub(crate) fn record_resent(&mut self) {
+        self.owed_acks += 1;
+    }
+
+    /// The peer has completed a write of `turn`.
+    pub(crate) fn record_acked(&mut self, turn: Turn) {
+        self.turns.note_completed(turn);
+        self.owed_acks -= 1;
+    }
+
+    /// The peer's disk has failed to take a write.
+    pub(crate) fn record_refused(&mut self) {
+        self.owed_acks -= 1;
+    }
+
+    /// The session has ended, and the peer will answer nothing more. `ahead_lost`: guests know of writes that it never
+    /// got.
+    pub(crate) fn lose_session(&mut self, ahead_lost: bool) {
+        self.owed_acks = 0;
+        self.ahead_lost |= ahead_lost;
+    }
+
+    /// A guest was answered on the peer's behalf (protocols A and B).
+    pub(crate) fn answer_ahead(&mut self, turn: Turn, bytes: u64) {
+        self.turns.note_answer(turn);
+        self.ahead_bytes += bytes;
+    }
+
+    pub(crate) fn release_ahead(&mut self, bytes: u64) {
+        self.ahead_bytes -= bytes;
+    }
+
+    /// A guest was answered without a peer that catches up. With a `turn`, later writes must not overtake this one
+    /// there.
+    pub(crate) fn answer_trailing(&mut self, turn: Option<Turn>, bytes: u64) {
+        if let Some(turn) = turn {
+            self.turns.note_answer(turn);
+        }
+        self.trailing_bytes += bytes;
+    }
+
+    pub(crate) fn release_trailing(&mut self, bytes: u64) {
+        self.trailing_bytes -= bytes;
+    }
+
+    /// The next write must wait at the peer for all that were sent.
+    pub(crate) fn close_turn(&mut self) {
+        self.turns.close();
+    }
+
+    /// Removes and returns the oldest unretired write, if its epoch is not newer than `epoch`.
+    pub(crate) fn retire_next(&mut self, epoch: WriteEpoch) -> Option<BlockRange> {
+        self.unretired.pop_up_to(epoch)
+    }
+
+    /// Whether only this disk may have some acknowledged writes of an earlier session.
+    pub(crate) fn ahead_lost(&self) -> bool {
+        self.ahead_lost
+    }
+
+    pub(crate) fn set_ahead_lost(&mut self, lost: bool) {
+        self.ahead_lost = lost;
+    }
+
+    pub(crate) fn owes_acks(&self) -> bool {
+        self.owed_acks > 0
+    }
+
+    pub(crate) fn ahead_bytes(&self) -> u64 {
+        self.ahead_bytes
+    }
+
+    pub(super) fn trailing_bytes(&self) -> u64 {
+        self.trailing_bytes
+    }
+
+    pub(super) fn last_write(&self) -> Instant {
+        self.last_write
+    }
+
+    /// When guests count as having stopped writing.
+    pub(crate) fn idle_at(&self) -> Instant {
+        self.last_write.plus(Engine::IDLE_ROUND_AFTER)
+    }
+
+    /// Whether new writes must wait at the gate until the peer has done more.
+    pub(crate) fn is_full(&self) -> bool {
+        self.unretired_is_full()
+            || self.ahead_bytes >= Engine::AHEAD_BYTES_MAX
+            || self.trailing_bytes >= Engine::TRAILING_BYTES_MAX
+    }
+
+    pub(crate) fn owes_many_turns(&self) -> bool {
+        self.turns.are_many() && self.owes_acks()
+    }
+
+    /// The blocks of each unretired write.
+    pub(crate) fn unretired(&self) -> impl Iterator<Item = BlockRange> {
+        self.unretired.writes.iter().map(|(_, range)| *range)
+    }
+
+    pub(crate) fn unretired_len(&self) -> usize {
+        self.unretired.writes.len()
+    }
+
+    /// Whether there are enough unretired writes for a flush round. After a lost session, guests wait until all
+    /// of them are equal again.
+    pub(crate) fn unretired_is_long(&self) -> bool {
+        self.unretired_len() >= Engine::UNRETIRED_MAX
+            || self.unretired.blocks >= Engine::UNRETIRED_BLOCKS_MAX
+    }
+
+    /// Whether new writes must wait at the gate until a round has ended.
+    fn unretired_is_full(&self) -> bool {
+        self.unretired_len() >= 2 * Engine::UNRETIRED_MAX
+            || self.unretired.blocks >= 2 * Engine::UNRETIRED_BLOCKS_MAX
+    }
+
+    /// Whether zeroes must wait until a round has ended. A disk may make gigabytes of them in a moment: the rest of
+    /// the room is for data writes, which would wait at the gate otherwise.
+    pub(crate) fn unretired_is_full_for_zeroes(&self) -> bool {
+        self.unretired_is_full() || self.unretired.blocks >= Engine::UNRETIRED_BLOCKS_MAX / 2 * 3
+    }
+
+    /// Marks what the peer has not made durable, when a session or activation ends and before anything is
+    /// acknowledged without the peer (R21).
+    pub(crate) fn mark_unretired(&mut self, disk: &mut LocalDisk) {
+        while let Some(range) = self.unretired.pop_up_to(WriteEpoch(u64::MAX)) {
+            crate::rare!("what the peer may lack is marked (R21)");
+            disk.mark_dirty(range);
+        }
+    }
+
+    pub(crate) fn check_invariants(&self, writes: &WriteTotals) {
+        assert_eq!(self.owed_acks, writes.awaiting_peer);
+        assert_eq!(self.ahead_bytes, writes.ahead_bytes);
+        assert_eq!(self.trailing_bytes, writes.trailing_bytes);
+        let Unretired { writes, blocks } = &self.unretired;
+        assert!(*blocks >= writes.len() as u64 && (*blocks == 0) == writes.is_empty());
+    }
+}
+
+/// Writes whose durability on both replicas is not known yet, in order of submission.
+#[derive(Clone, Debug, Default)]
+struct Unretired {
+    writes: VecDeque<(WriteEpoch, BlockRange)>,
+    /// Blocks of all these writes; one that is written twice counts twice.
+    blocks: u64,
+}
+
+impl Unretired {
+    pub(crate) fn push(&mut self, epoch: WriteEpoch, range: BlockRange) {
+        self.blocks += range.count().0;
+        self.writes.push_back((epoch, range));
+    }
+
+    /// Removes and returns the oldest write, if its epoch is not newer than `epoch`.
+    fn pop_up_to(&mut self, epoch: WriteEpoch) -> Option<BlockRange> {
+        let first = self.writes.front().filter(|(theirs, _)| *theirs <= epoch);
+        let (_, range) = *first?;
+        self.writes.pop_front();
+        self.blocks -= range.count().0;
+        Some(range)
+    }
+}
