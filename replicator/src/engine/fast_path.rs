@@ -69,7 +69,7 @@ impl Engine {
         let marks = self.disk.replica().map(|it| !it.bitmap.is_empty());
         let told = self.facts_reported.map(|facts| facts.unclean) == marks;
         let lag = !self.lag_is_due() && !self.congestion.has_waiting();
-        self.queues.is_empty() && !repairs && rounds && told && lag
+        !self.guests.has_queued() && !repairs && rounds && told && lag
     }
 
     /// Whether nothing is under way that changes only by other inputs or with time.
@@ -85,14 +85,14 @@ impl Engine {
             });
         let serves = match self.authority.is_active() {
             true => self.authority.is_serving() && (!self.strict() || self.peer.is_equal()),
-            false => self.writes.is_empty(),
+            false => !self.guests.has_writes(),
         };
         let orders = self.quiesce.holds_guests()
             || self.leave.gives_up_disk()
             || self.authority.is_draining()
             || self.peer.is_recording()
             || self.rounds.is_awaited()
-            || self.is_suspended()
+            || self.guests.is_suspended()
             || self.invalidate_is_pending()
             || self.grow_runs()
             || self.is_shortening();

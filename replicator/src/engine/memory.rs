@@ -3,7 +3,7 @@
 //! Everything is counted where it lies, and not taken from the sums that the gate goes by: so the result can show that
 //! one of those is wrong. That takes time, so nothing here is for the path of a write.
 
-use super::{Engine, GuestKind, GuestRequest};
+use super::Engine;
 use crate::types::SessionId;
 
 /// Bytes of payload, and entries of the tables that have a limit.
@@ -51,7 +51,7 @@ impl Engine {
         let mut memory = Memory {
             session: session.map(|it| it.id),
             resync_bytes: self.target_bytes(),
-            requests: self.requests.len(),
+
             unretired: self.write_log.unretired_len(),
             peer_work: self.secondary.len(),
             deferred: session.map_or(0, |it| it.deferred.len()),
@@ -60,23 +60,8 @@ impl Engine {
             map_pages: self.disk.map_pages(),
             ..Memory::default()
         };
-        let held = self.queues.held.iter().chain(self.queues.zeroing.held());
-        for guest in held.chain(self.suspend.held()) {
-            memory.requests += 1;
-            memory.guest_bytes += payload_len(guest);
-        }
-        for (_, part, _) in &self.queues.waiting_parts {
-            memory.guest_bytes += part.content.payload_len();
-        }
-        self.count_writes(&mut memory);
+        self.guests.count_memory(&mut memory);
         self.secondary.count_memory(&self.peer, &mut memory);
         memory
-    }
-}
-
-fn payload_len(guest: &GuestRequest) -> u64 {
-    match &guest.kind {
-        GuestKind::Write { payload, .. } => payload.len() as u64,
-        _ => 0,
     }
 }

@@ -39,7 +39,6 @@ mod verify;
 mod tests;
 
 use core::time::Duration;
-use std::collections::VecDeque;
 
 use self::disk::LocalDisk;
 use self::replication::PeerLink;
@@ -48,13 +47,8 @@ use self::replication::protocol_switch::AheadRecord;
 use self::replication::rounds::FlushRounds;
 use self::replication::secondary::Secondary;
 use self::replication::write_log::WriteLog;
-use self::request::admission::Request;
-use self::request::overlap::{LockOwner, Overlap};
-use self::request::queues::Queues;
-use self::request::read::{Read, RemoteRead};
-use self::request::suspend::Suspend;
-use self::request::trim::Unmapping;
-use self::request::write::{Write, WriteTotals};
+use self::request::GuestIo;
+use self::request::overlap::{LockOwner, RangeLocks, Ticket};
 use self::resize::grow::Grow;
 use self::resize::shrink::Shorten;
 use self::resync::control::ResyncOrders;
@@ -145,23 +139,10 @@ pub struct Engine {
     /// Since when a read for an online verify has been overdue.
     comparing_late_since: Option<Instant>,
 
-    /// When the engine found the lease over; see `no_quorum`.
-    lease_lost_at: Option<Instant>,
     peer_lost_reported: bool,
     /// Since when this Primary has had marks: the peer lacks acknowledged writes.
     marked_since: Option<Instant>,
     facts_reported: Option<ReplicaFacts>,
-
-    queues: Queues,
-    suspend: Suspend,
-    requests: Slab<Request>,
-    writes: Slab<Write>,
-    reads: Slab<Read>,
-    remote_reads: Slab<RemoteRead>,
-    overlap: Overlap<LockOwner>,
-    /// Owners that got their blocks and have not started yet; see `release_lock`.
-    granted: VecDeque<LockOwner>,
-    granting: bool,
 
     ahead_record: AheadRecord,
     congestion: Congestion,
@@ -184,7 +165,6 @@ pub struct Engine {
     digesting: Slab<Digesting>,
     /// Until this time a mere stream of reads and writes needs no full check; see `fast_path`.
     calm_until: Instant,
-    unmapping: Unmapping,
 
     authority: Authority,
     quiesce: Quiesce,
@@ -194,6 +174,8 @@ pub struct Engine {
     write_log: WriteLog,
     rounds: FlushRounds,
     secondary: Secondary,
+    guests: GuestIo,
+    locks: RangeLocks,
     counters: Counters,
     waits: Box<Waits>,
 }
@@ -206,19 +188,9 @@ impl Engine {
             now: Instant::ZERO,
             is_tick: false,
             comparing_late_since: None,
-            lease_lost_at: None,
             peer_lost_reported: false,
             marked_since: None,
             facts_reported: None,
-            queues: Queues::default(),
-            suspend: Suspend::default(),
-            requests: Slab::default(),
-            writes: Slab::default(),
-            reads: Slab::default(),
-            remote_reads: Slab::default(),
-            overlap: Overlap::default(),
-            granted: VecDeque::new(),
-            granting: false,
             ahead_record: AheadRecord::default(),
             congestion: Congestion::default(),
             source_reads: Slab::default(),
@@ -237,7 +209,6 @@ impl Engine {
             repair: Repair::default(),
             digesting: Slab::default(),
             calm_until: Instant::ZERO,
-            unmapping: Unmapping::default(),
             authority: Authority::new(config.node),
             quiesce: Quiesce::default(),
             leave: Leave::default(),
@@ -246,6 +217,8 @@ impl Engine {
             write_log: WriteLog::default(),
             rounds: FlushRounds::new(),
             secondary: Secondary::default(),
+            guests: GuestIo::default(),
+            locks: RangeLocks::default(),
             counters: Counters::default(),
             waits: Box::default(),
             config,
@@ -264,7 +237,7 @@ impl Engine {
         let (streams, before) = (Self::is_of_stream(&input), out.len());
         match input {
             Input::Guest(guest) => self.handle_guest(guest, out),
-            Input::GuestGone(request) => self.forget_guest(request, out),
+            Input::GuestGone(request) => self.guests.forget_guest(request, out),
             Input::DiskDone { op, result } => self.handle_disk_done(op, result, out),
             Input::MetaDone { op, result } => {
                 let ended = self.handle_meta_done(op, result, out);
@@ -314,7 +287,8 @@ impl Engine {
             self.verify_deadline(),
             self.comparing_deadline(),
             self.throttle_deadline(),
-            self.no_quorum_deadline(),
+            self.guests
+                .no_quorum_deadline(self.now, &self.config, &self.authority, self.strict()),
             self.congestion_deadline(),
             self.disk.stall_deadline(self.now, &self.config),
             self.disk
@@ -352,11 +326,12 @@ impl Engine {
             AdminRequest::Shorten { to, view } => self.begin_shorten(to, view, out),
             AdminRequest::Volumes(row) => self.set_row(row, out),
             AdminRequest::Devices(devices) => self.disk.note_devices(&devices),
-            AdminRequest::Unmaps(places) => self.unmapping.set_own(places),
+            AdminRequest::Unmaps(places) => self.guests.set_own_unmaps(places),
             AdminRequest::AheadTerms(terms) => self.set_ahead_terms(terms),
             AdminRequest::Protocol(protocol) => self.set_protocol(protocol, out),
-            AdminRequest::SuspendIo => self.begin_suspend(out),
-            AdminRequest::ResumeIo => self.end_suspend(out),
+            AdminRequest::SuspendIo if self.authority.is_active() => self.guests.begin_suspend(out),
+            AdminRequest::SuspendIo => {}
+            AdminRequest::ResumeIo => self.guests.end_suspend(&mut self.rounds, out),
             AdminRequest::Hurry(hurried) => self.congestion.hurry(&self.config, hurried),
             AdminRequest::Quiesce(order) => self.begin_quiesce(order, out),
             AdminRequest::Unquiesce(order) => self.end_quiesce(order),
@@ -371,23 +346,7 @@ impl Engine {
         self.pump_serving(out);
         self.pump_no_quorum(out);
         self.pump_give_up(out);
-        for _ in 0..2 {
-            for key in core::mem::take(&mut self.queues.lost_legs) {
-                self.settle_write(key, out);
-            }
-            self.pump_activity_log(out);
-            self.pump_blocked(out);
-            self.pump_failed_parts(out);
-            self.pump_blocked_reads(out);
-            self.pump_blocked_edges(out);
-            self.pump_parked_reads(out);
-            self.pump_waiting_parts(out);
-            self.pump_zeroing(out);
-            self.pump_held(out);
-            self.settle_round(out);
-            self.round_when_due(out);
-            self.pump_round(out);
-        }
+        self.pump_requests(out);
         self.tick_comparing(out);
         self.pump_throttle(out);
         self.pump_verify(out);
@@ -455,7 +414,7 @@ impl Engine {
         self.authority.check_invariants();
         self.peer.check_invariants();
         self.secondary.check_invariants();
-        let writes = WriteTotals::of(&self.writes);
+        let writes = self.guests.check_invariants(self.authority.is_active());
         self.write_log.check_invariants(&writes);
         self.rounds.check_invariants(&writes);
         self.congestion.check_invariants(&writes);
@@ -467,5 +426,37 @@ impl Engine {
         );
         let is_active = self.authority.is_active();
         assert!(is_active || !self.quiesce.holds_guests());
+    }
+
+    /// Releases a lock, and starts the operations that waited for it. Some of them may end at once and release
+    /// more locks: a list holds what follows, so that a long chain does not exhaust the stack.
+    pub(crate) fn release_lock(&mut self, ticket: Ticket, out: &mut Outbox) {
+        if !self.locks.release(ticket) {
+            return;
+        }
+        while let Some(owner) = self.locks.next_granted() {
+            match owner {
+                LockOwner::Write(key) => self.on_write_locked(key, out),
+                LockOwner::Read(key) => self.on_read_locked(key, out),
+                LockOwner::Peer(key) => self.on_peer_locked(key, out),
+                LockOwner::Source(key) => self.on_source_locked(key, out),
+                LockOwner::Target(key) => self.on_target_locked(key, out),
+                LockOwner::OwnCopy(key) => self.on_own_copy_locked(key, out),
+                LockOwner::Verify(key) => self.on_verify_locked(key, out),
+                LockOwner::Digests(key) => self.on_digests_locked(key, out),
+            }
+        }
+    }
+
+    /// Releases several locks. Their owners must have been removed from their tables, because the operations that
+    /// are started now look there.
+    pub(crate) fn release_locks(
+        &mut self,
+        tickets: impl IntoIterator<Item = Ticket>,
+        out: &mut Outbox,
+    ) {
+        for ticket in tickets {
+            self.release_lock(ticket, out);
+        }
     }
 }

@@ -69,17 +69,14 @@ impl Engine {
             grow: self.grow_report(),
             shortenings: self.shortenings(),
             integrity: self.checks_integrity(),
-            suspension: self.suspension(),
-            resumes: self.resumes(),
+            suspension: self.guests.suspension(),
+            resumes: self.guests.resumes(),
             size_blocks: Some(self.volume_blocks().0).filter(|blocks| *blocks > 0),
             rtt: self.peer.session().and_then(|session| session.rtt),
             lag_bytes: self.write_log.ahead_bytes(),
-            lag_since: self.ahead_since(),
+            lag_since: self.guests.ahead_since(&self.write_log),
             marked_since: self.marked_since,
-            inflight: self.requests.len()
-                + self.queues.held.len()
-                + self.suspended_len()
-                + self.queues.zeroing.held().count(),
+            inflight: self.guests.inflight(),
             counters: self.disk.complete_counters(self.counters),
             waits: self.waits.clone(),
         }
@@ -89,11 +86,9 @@ impl Engine {
     /// one that stayed would never be freed.
     #[must_use]
     pub fn under_way(&self) -> usize {
-        let for_guests =
-            self.requests.len() + self.writes.len() + self.reads.len() + self.remote_reads.len();
         let for_resyncs =
             self.source_reads.len() + self.target_requests.len() + self.target_writes.len();
-        for_guests + for_resyncs + self.own_copies() + self.secondary.len()
+        self.guests.under_way() + for_resyncs + self.own_copies() + self.secondary.len()
     }
 
     /// Keeps `marked_since` up to date. The first mark, and the end of the last one, always lead to a call at once.
@@ -307,6 +302,19 @@ impl Engine {
     #[must_use]
     pub fn checks_integrity(&self) -> bool {
         self.disk.has_integrity_map()
+    }
+
+    /// Bytes of write payloads that a suspension holds, also of those behind zeroes that pause.
+    #[must_use]
+    pub fn suspended_bytes(&self) -> usize {
+        self.guests.suspended_bytes()
+    }
+
+    /// Whether the peer's disk of the volume at `place` frees space that is unmapped, as the peer last reported. Any
+    /// other disk may have to write zeroes out.
+    #[must_use]
+    pub fn peer_unmaps(&self, place: usize) -> bool {
+        self.guests.peer_unmaps().has(place)
     }
 }
 

@@ -92,18 +92,13 @@ impl Engine {
             .meta(self.now, flush, MetaThen::EarlierWrites, out);
     }
 
-    /// Forgets the replica. Its writes under way must not release extents in the activity log of a later replica.
     fn forget_replica(&mut self) {
         self.note_left();
         self.disk.replica = None;
         self.forget_snapshot();
         self.forget_room();
         self.forget_repairs();
-        for key in self.writes.keys() {
-            if let Some(submitted) = self.submitted_mut(key) {
-                submitted.logged = false;
-            }
-        }
+        self.guests.forget_logged();
     }
 
     pub(super) fn load_next(&mut self, out: &mut Outbox) {

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use super::PeerLink;
 use super::session::Phase;
 use super::write_log::WriteLog;
-use crate::engine::request::write::{Leg, WriteTotals};
+use crate::engine::request::pending_write::{Leg, WriteTotals};
 use crate::engine::role::authority::Authority;
 use crate::engine::{Action, CloseReason, Engine, EngineConfig, Event, Outbox};
 use crate::types::slab::Key;
@@ -229,7 +229,7 @@ impl Engine {
     /// its own acknowledgement instead, it would wait for everything under way, and the ones after it for nothing.
     fn pump_lagging(&mut self, out: &mut Outbox) {
         while let Some(key) = self.congestion.waiting.front().copied() {
-            let write = self.writes.get(key).and_then(|write| write.submitted);
+            let write = self.guests.submitted(key);
             let pending = write.filter(|submitted| submitted.peer == Leg::Pending);
             if pending.is_some_and(|it| {
                 !self
@@ -308,7 +308,11 @@ impl Engine {
             self.congestion.is_old = false;
         } else if self.now >= self.congestion.look_at {
             let age = self.congestion.ahead_terms(&self.config).age;
-            let due = self.ahead_since().unwrap_or(self.now).plus(age);
+            let due = self
+                .guests
+                .ahead_since(&self.write_log)
+                .unwrap_or(self.now)
+                .plus(age);
             let was_old = core::mem::replace(&mut self.congestion.is_old, self.now >= due);
             if !was_old {
                 self.congestion.since_old = [0; 2];
@@ -352,9 +356,7 @@ impl Engine {
     fn unneeded_until(&self) -> Option<Instant> {
         let session = self.peer.session.as_ref().filter(|it| it.is_replicating());
         let session = session.filter(|_| !self.strict() && self.owes_disk())?;
-        let zeroes = !self.queues.zeroing.is_empty() && !self.holds_zeroes();
-        let waits = zeroes || !self.queues.cold.is_empty();
-        let admitted = waits.then(|| self.oldest_write()).flatten();
+        let admitted = self.guests.blocked_since(self.quiesce.holds_guests());
         let waiting = earliest(self.waiting_since(), admitted)?;
         // Zeroes over a disk may have begun hours ago, before the peer returned or owed anything.
         let since = waiting.max(session.disk_idle_since());

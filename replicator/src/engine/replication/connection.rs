@@ -140,7 +140,7 @@ impl Engine {
             incarnation: self.config.incarnation,
             protocol: self.acknowledged_under(),
             defers_resync: self.leaves_behind() || self.lets_others_first(),
-            unmaps: self.unmapping.own(),
+            unmaps: self.guests.own_unmaps(),
         }
     }
 
@@ -204,7 +204,7 @@ impl Engine {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        self.unmapping.set_peer(hello.unmaps);
+        self.guests.set_peer_unmaps(hello.unmaps);
         let incarnation = hello.incarnation;
         session.hello_received = Some(hello);
         // While guests wait for the peer, one that crashes in each session is as bad as a stalled link.
@@ -326,7 +326,7 @@ impl Engine {
         if self.peer.is_forwarding() {
             self.resend_forwarded(out);
         } else if self.peer.is_equal() {
-            self.settle_equalised();
+            self.guests.settle_equalised(&mut self.write_log);
         }
     }
 
@@ -495,7 +495,7 @@ impl Engine {
             self.peer.link_health.forget_failures();
         }
         let data_wait =
-            self.owes_disk() || self.guests_read_there() || self.peer.resync().is_some();
+            self.owes_disk() || self.guests.reads_from_peer() || self.peer.resync().is_some();
         if let Some(hello) = self.peer.hello().filter(|_| lost && data_wait) {
             self.peer
                 .link_health
@@ -545,7 +545,7 @@ impl Engine {
             self.peer.disconnected_at = Some(self.now);
         }
         self.peer.recording = false;
-        self.lose_legs();
+        self.guests.lose_legs(&mut self.write_log);
         self.write_log.mark_unretired(&mut self.disk);
         self.rounds.lose_session();
         self.abandon_resync(session.phase, out);
@@ -618,7 +618,7 @@ impl Engine {
     /// Whether guests may be waiting for something that the peer has to do.
     fn peer_owes(&self) -> bool {
         let equalising = self.peer.resync().is_some_and(|sync| sync.equalise);
-        self.owes_disk() || self.guests_read_there() || equalising || self.owes_digests()
+        self.owes_disk() || self.guests.reads_from_peer() || equalising || self.owes_digests()
     }
 
     /// Whether the peer's disk has something to write or to flush for this side.
@@ -628,7 +628,7 @@ impl Engine {
 
     /// Whether the peer owes nothing but digests.
     pub(crate) fn owes_only_digests(&self) -> bool {
-        !self.owes_disk() && self.remote_reads.is_empty()
+        !self.owes_disk() && !self.guests.has_remote_reads()
     }
 
     /// Called before something is requested from the peer. If the peer owed nothing so far, its time starts now.

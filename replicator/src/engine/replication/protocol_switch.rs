@@ -105,7 +105,7 @@ impl Engine {
 
     /// Secondary: reports a changed configuration to the Primary.
     fn tell_configured(&mut self, out: &mut Outbox) {
-        let (protocol, unmaps) = (self.config.protocol, self.unmapping.own());
+        let (protocol, unmaps) = (self.config.protocol, self.guests.own_unmaps());
         let Some(session) = &mut self.peer.session else {
             return;
         };
@@ -217,7 +217,7 @@ impl Engine {
     // --- Messages --------------------------------------------------------------------------
 
     pub(super) fn on_configured(&mut self, protocol: ReplicationProtocol, unmaps: Places) {
-        self.unmapping.set_peer(unmaps);
+        self.guests.set_peer_unmaps(unmaps);
         let session = self.peer.session.as_mut();
         if let Some(peer) = session.and_then(|session| session.hello_received.as_mut())
             && peer.protocol != protocol

@@ -3,7 +3,7 @@
 //! `request/flush.rs` says what a round is for, starts it and acts on its end.
 
 use crate::engine::Engine;
-use crate::engine::request::write::{Leg, WriteTotals};
+use crate::engine::request::pending_write::{Leg, WriteTotals};
 use crate::types::slab::Key;
 use crate::types::{DiskError, Instant, ViewNumber, WriteEpoch};
 

@@ -320,7 +320,7 @@ impl Engine {
         if turn != self.secondary.order.now {
             self.secondary.order.later.push_back(key);
         }
-        let (ticket, held) = self.overlap.acquire(range, access, LockOwner::Peer(key));
+        let (ticket, held) = self.locks.acquire(range, access, LockOwner::Peer(key));
         if let Some(work) = self.secondary.work.get_mut(key) {
             work.ticket = ticket;
         }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::write_order::{Turn, Turns};
 use crate::engine::Engine;
 use crate::engine::disk::LocalDisk;
-use crate::engine::request::write::WriteTotals;
+use crate::engine::request::pending_write::WriteTotals;
 use crate::types::{BlockRange, Instant, WriteEpoch};
 
 /// What the peer has yet to complete, or to make durable.

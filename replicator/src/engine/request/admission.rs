@@ -1,7 +1,10 @@
 //! Guest requests: admission, holding, and answering once.
 
+use super::alignment::ZeroParts;
 use super::gate::Closed;
-use super::{alignment, suspend};
+use super::zeroing::Dequeued;
+use super::{GuestIo, alignment, suspend};
+use crate::engine::replication::rounds::FlushRounds;
 use crate::engine::{Action, Engine, GuestError, GuestKind, GuestReply, GuestRequest, Outbox};
 use crate::types::slab::Key;
 use crate::types::{ByteLen, ByteOffset, ByteRange, DiskError, Instant, Payload, RequestId};
@@ -53,38 +56,27 @@ impl Engine {
         }
         // If requests are held, a new one is held behind them.
         match self.may_admit() {
-            Ok(()) if self.queues.held.is_empty() => self.admit(guest, out),
+            Ok(()) if self.guests.queues.held.is_empty() => self.admit(guest, out),
             Err(Closed::NotPrimary) => out.push(Action::DropClients),
-            Ok(()) | Err(Closed::Held(_)) => self.queues.held.push_back(guest),
-            Err(Closed::Busy) if self.passes_writes(&guest.kind) => self.admit(guest, out),
+            Ok(()) | Err(Closed::Held(_)) => self.guests.queues.held.push_back(guest),
+            Err(Closed::Busy) if self.guests.passes_writes(&guest.kind) => self.admit(guest, out),
             Err(Closed::Busy) => {
-                self.queues.held.push_back(guest);
+                self.guests.queues.held.push_back(guest);
                 self.note_gate(true);
             }
         }
     }
 
-    /// Whether this is a read that may pass the writes held at the gate. Under protocols A and B these may wait for
-    /// the peer's disk, which no read needs.
-    fn passes_writes(&self, kind: &GuestKind) -> bool {
-        matches!(kind, GuestKind::Read { .. })
-            && self.reads.len() < Self::READS_MAX
-            && !self.queues.zeroing.is_full()
-            // A part of a large write may not have begun yet, and then holds no lock.
-            && self.queues.waiting_parts.is_empty()
-            && !suspend::reads_what_is_written(kind, &self.queues.held)
-    }
-
     /// Admits held requests, as far as the gate allows.
-    pub(crate) fn pump_held(&mut self, out: &mut Outbox) {
-        while !self.queues.held.is_empty() {
+    fn pump_held(&mut self, out: &mut Outbox) {
+        while !self.guests.queues.held.is_empty() {
             match self.may_admit() {
                 Ok(()) => {}
                 // They may have been held for another reason until now.
                 Err(Closed::Busy) => return self.note_gate(true),
                 Err(Closed::NotPrimary | Closed::Held(_)) => return,
             }
-            if let Some(guest) = self.queues.held.pop_front() {
+            if let Some(guest) = self.guests.queues.held.pop_front() {
                 self.admit(guest, out);
             }
         }
@@ -92,18 +84,18 @@ impl Engine {
     }
 
     fn admit(&mut self, guest: GuestRequest, out: &mut Outbox) {
-        let Some(guest) = self.hold_if_suspended(guest) else {
+        let Some(guest) = self.guests.hold_if_suspended(guest) else {
             return;
         };
-        if self.queues.zeroing.must_wait(&guest.kind) {
-            self.queues.zeroing.hold(guest);
+        if self.guests.queues.zeroing.must_wait(&guest.kind) {
+            self.guests.queues.zeroing.hold(guest);
         } else {
             self.begin_guest(guest, out);
         }
     }
 
     /// Begins a request that was admitted and waits for nothing any more.
-    pub(super) fn begin_guest(&mut self, guest: GuestRequest, out: &mut Outbox) {
+    fn begin_guest(&mut self, guest: GuestRequest, out: &mut Outbox) {
         match guest.kind {
             GuestKind::Read { offset, len } => self.begin_read(guest.request, offset, len, out),
             GuestKind::Flush => self.begin_flush(guest.request, out),
@@ -114,11 +106,13 @@ impl Engine {
             } => {
                 self.counters.writes += 1;
                 self.counters.written_bytes += payload.len() as u64;
-                let has_room =
-                    self.queues.waiting_parts.is_empty() && self.writes.len() < Self::WRITES_MAX;
+                let has_room = self.guests.queues.waiting_parts.is_empty()
+                    && self.guests.writes.len() < Self::WRITES_MAX;
                 let payload = match alignment::as_one_part(offset, payload) {
                     Ok(part) if has_room => {
-                        let request = self.begin_request(guest.request, Asks::Write, 1);
+                        let request =
+                            self.guests
+                                .begin_request(self.now, guest.request, Asks::Write, 1);
                         self.begin_write(request, part, fua, out);
                         return;
                     }
@@ -137,7 +131,7 @@ impl Engine {
             }
             GuestKind::Trim { offset, len, fua } => {
                 self.counters.discarded_bytes += len.0;
-                let trimmed = if self.trims(offset, len) {
+                let trimmed = if self.guests.trims(&self.config, offset, len) {
                     len
                 } else {
                     crate::rare!("a trim does nothing, since a disk frees no space");
@@ -165,55 +159,29 @@ impl Engine {
         fua: bool,
         out: &mut Outbox,
     ) {
-        let request = self.begin_request(id, Asks::Write, 0);
-        let before = self.queues.waiting_parts.len();
-        self.queues
+        let request = self.guests.begin_request(self.now, id, Asks::Write, 0);
+        let before = self.guests.queues.waiting_parts.len();
+        self.guests
+            .queues
             .waiting_parts
             .extend(parts.map(|part| (request, part, fua)));
-        let count = self.queues.waiting_parts.len() - before;
+        let count = self.guests.queues.waiting_parts.len() - before;
         if count == 0 {
             self.finish_request(request, out);
-        } else if let Some(request) = self.requests.get_mut(request) {
+        } else if let Some(request) = self.guests.requests.get_mut(request) {
             request.parts = count;
         }
         self.pump_waiting_parts(out);
     }
 
     /// Begins waiting parts, as far as there is room.
-    pub(crate) fn pump_waiting_parts(&mut self, out: &mut Outbox) {
-        while self.writes.len() < Self::WRITES_MAX {
-            let Some((request, part, fua)) = self.queues.waiting_parts.pop_front() else {
+    fn pump_waiting_parts(&mut self, out: &mut Outbox) {
+        while self.guests.writes.len() < Self::WRITES_MAX {
+            let Some((request, part, fua)) = self.guests.queues.waiting_parts.pop_front() else {
                 return;
             };
             self.begin_write(request, part, fua, out);
         }
-    }
-
-    pub(super) fn begin_request(&mut self, id: RequestId, asks: Asks, parts: usize) -> Key {
-        self.requests.insert(Request {
-            id,
-            asks,
-            began: self.now,
-            waits_since: self.now,
-            parts,
-            failed: None,
-            data: None,
-        })
-    }
-
-    /// Notes that a request for zeroes begins one more part. As long as it goes on, it does not count as waiting:
-    /// otherwise a resync would go at its slowest pace until a whole disk is zeroed.
-    pub(super) fn add_part(&mut self, request: Key) {
-        let now = self.now;
-        if let Some(request) = self.requests.get_mut(request) {
-            request.parts += 1;
-            request.waits_since = now;
-        }
-    }
-
-    /// The error of a part that has failed, if there is one: the guest will get it.
-    pub(super) fn failure_of(&self, request: Key) -> Option<DiskError> {
-        self.requests.get(request)?.failed
     }
 
     /// Ends one part of a request; the last one answers it. The caller has just checked the gate.
@@ -223,7 +191,7 @@ impl Engine {
         result: Result<Option<Payload>, DiskError>,
         out: &mut Outbox,
     ) {
-        let Some(request) = self.requests.get_mut(key) else {
+        let Some(request) = self.guests.requests.get_mut(key) else {
             return;
         };
         match result {
@@ -238,20 +206,24 @@ impl Engine {
 
     /// Answers guests about parts that failed before they were submitted. An error is an answer, so it must pass
     /// the gate, too (R2).
-    pub(crate) fn pump_failed_parts(&mut self, out: &mut Outbox) {
-        if self.queues.failed_parts.is_empty() || !self.may_reply() {
+    pub(super) fn pump_failed_parts(&mut self, out: &mut Outbox) {
+        if self.guests.queues.failed_parts.is_empty() || !self.may_reply() {
             return;
         }
-        for (request, error) in core::mem::take(&mut self.queues.failed_parts) {
+        for (request, error) in core::mem::take(&mut self.guests.queues.failed_parts) {
             self.end_part(request, Err(error), out);
         }
     }
 
     fn finish_request(&mut self, key: Key, out: &mut Outbox) {
-        let Some(request) = self.requests.remove(key) else {
+        let Some(request) = self.guests.requests.remove(key) else {
             return;
         };
-        self.note_waited(request.asks, request.began);
+        let latency = self.now.since(request.began);
+        self.waits.note_request(request.asks, latency);
+        if request.asks == Asks::Write {
+            self.throttle.note(self.now, latency);
+        }
         let result = match (request.failed, request.data) {
             (Some(error), _) => Err(GuestError::Io(error)),
             (None, Some(data)) => Ok(GuestReply::Data(data)),
@@ -263,6 +235,129 @@ impl Engine {
         });
     }
 
+    fn in_range(&self, kind: &GuestKind) -> bool {
+        let volume = self.offered_blocks().bytes();
+        place_of(kind).is_none_or(|(offset, len)| byte_range_within(offset, len, volume))
+    }
+
+    /// Answers all waiting requests with an error, if that is configured, once the lease has been over for long enough.
+    pub(crate) fn pump_no_quorum(&mut self, out: &mut Outbox) {
+        // Before the first lease of an activation guests wait, since the peer that grants it was only just asked.
+        let had_lease = self.authority.lease_end() != Instant::ZERO;
+        let lost = self.config.error_without_quorum && had_lease && !self.lease_holds();
+        let is_due = self.guests.no_quorum.note(self.now, lost);
+        if is_due && self.authority.is_serving() && self.guests.fail_all(out) {
+            self.note_gate(false);
+        }
+    }
+
+    fn begin_zeroes(&mut self, id: RequestId, parts: ZeroParts, fua: bool, out: &mut Outbox) {
+        let request = self.guests.begin_request(self.now, id, Asks::Write, 1);
+        if parts.is_empty() {
+            self.end_part(request, Ok(None), out);
+            return;
+        }
+        self.guests.queues.zeroing.add(request, parts, fua);
+        self.pump_zeroing(out);
+    }
+
+    /// Begins more parts of zeroes, and what waits for zeroes that have begun, as far as there is room.
+    fn pump_zeroing(&mut self, out: &mut Outbox) {
+        loop {
+            let is_held = self.quiesce.holds_guests() || self.authority.adds_own();
+            match self
+                .guests
+                .dequeue_zeroing(self.now, &self.write_log, is_held)
+            {
+                None => return,
+                Some(Dequeued::Request(guest)) => self.begin_guest(guest, out),
+                Some(Dequeued::Part(request, part, fua)) => {
+                    let key = self.begin_write(request, part, fua, out);
+                    self.guests.queues.zeroing.note_begun(key);
+                }
+                Some(Dequeued::Failed(request, error)) => {
+                    self.guests.queues.failed_parts.push((request, error));
+                    self.pump_failed_parts(out);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn pump_suspend(&mut self, out: &mut Outbox) {
+        let (has_lease, is_idle) = (self.lease_holds(), self.guests.writes_have_ended());
+        if self.guests.suspend.advance(has_lease, is_idle, out) {
+            self.rounds.queue_suspend();
+            self.pump_round(out);
+        }
+    }
+
+    /// Goes on with the requests that wait, and with the flush rounds. Two passes, because the first may open the gate
+    /// for held requests.
+    pub(crate) fn pump_requests(&mut self, out: &mut Outbox) {
+        for _ in 0..2 {
+            for key in core::mem::take(&mut self.guests.queues.lost_legs) {
+                self.settle_write(key, out);
+            }
+            self.pump_activity_log(out);
+            self.pump_blocked(out);
+            self.pump_failed_parts(out);
+            self.pump_blocked_reads(out);
+            self.pump_blocked_edges(out);
+            self.pump_parked_reads(out);
+            self.pump_waiting_parts(out);
+            self.pump_zeroing(out);
+            self.pump_held(out);
+            self.settle_round(out);
+            self.round_when_due(out);
+            self.pump_round(out);
+        }
+    }
+}
+
+impl GuestIo {
+    /// Whether this is a read that may pass the writes held at the gate. Under protocols A and B these may wait for
+    /// the peer's disk, which no read needs.
+    fn passes_writes(&self, kind: &GuestKind) -> bool {
+        matches!(kind, GuestKind::Read { .. })
+            && self.reads.len() < Engine::READS_MAX
+            && !self.queues.zeroing.is_full()
+            // A part of a large write may not have begun yet, and then holds no lock.
+            && self.queues.waiting_parts.is_empty()
+            && !suspend::reads_what_is_written(kind, &self.queues.held)
+    }
+
+    pub(super) fn begin_request(
+        &mut self,
+        now: Instant,
+        id: RequestId,
+        asks: Asks,
+        parts: usize,
+    ) -> Key {
+        self.requests.insert(Request {
+            id,
+            asks,
+            began: now,
+            waits_since: now,
+            parts,
+            failed: None,
+            data: None,
+        })
+    }
+
+    /// Notes that a request for zeroes begins one more part. As long as it goes on, it does not count as waiting:
+    /// otherwise a resync would go at its slowest pace until a whole disk is zeroed.
+    pub(super) fn add_part(&mut self, now: Instant, request: Key) {
+        if let Some(request) = self.requests.get_mut(request) {
+            request.parts += 1;
+            request.waits_since = now;
+        }
+    }
+
+    /// The error of a part that has failed, if there is one: the guest will get it.
+    pub(super) fn failure_of(&self, request: Key) -> Option<DiskError> {
+        self.requests.get(request)?.failed
+    }
+
     /// Since when the oldest write under way has been waiting: since it was admitted, or zeroes last got on.
     pub(crate) fn oldest_write(&self) -> Option<Instant> {
         let requests = self.requests.iter().map(|(_, it)| it);
@@ -271,24 +366,19 @@ impl Engine {
     }
 
     /// Forgets every request, so that none is ever answered (R9). The blocks that they wrote are remembered as marks.
-    pub(crate) fn drop_guests(&mut self, out: &mut Outbox) {
+    pub(crate) fn drop_guests(&mut self, rounds: &mut FlushRounds, out: &mut Outbox) {
         self.queues.held.clear();
-        self.forget_suspend();
+        self.forget_suspend(rounds);
         // One by one, so that their keys stay invalid: writes in flight still hold them.
         for key in self.requests.keys() {
             self.requests.remove(key);
         }
         out.push(Action::DropClients);
     }
-
-    fn in_range(&self, kind: &GuestKind) -> bool {
-        let volume = self.offered_blocks().bytes();
-        place_of(kind).is_none_or(|(offset, len)| byte_range_within(offset, len, volume))
-    }
 }
 
 /// Offset and length of what a request reads or writes; `None` for a flush.
-pub(crate) fn place_of(kind: &GuestKind) -> Option<(ByteOffset, ByteLen)> {
+pub(super) fn place_of(kind: &GuestKind) -> Option<(ByteOffset, ByteLen)> {
     match kind {
         GuestKind::Flush => None,
         GuestKind::Write {

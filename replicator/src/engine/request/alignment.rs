@@ -40,7 +40,7 @@ pub(crate) enum Content {
 
 impl Content {
     /// Bytes that stay in memory until both replicas have them.
-    pub(crate) fn payload_len(&self) -> u64 {
+    pub(super) fn payload_len(&self) -> u64 {
         match self {
             Self::Whole(payload) | Self::Partial { bytes: payload, .. } => payload.len() as u64,
             Self::Reread(_) | Self::Zeroes { .. } => 0,

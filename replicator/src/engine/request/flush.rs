@@ -11,7 +11,7 @@
 //! (`strict`), the FLUSH joins a round after all, with a barrier (R19, interleavings F5b).
 
 use super::admission::Asks;
-use super::write::Leg;
+use super::pending_write::Leg;
 use crate::engine::disk::ops::DiskOp;
 use crate::engine::replication::rounds::RoundTerms;
 use crate::engine::{DiskCommand, Engine, Outbox};
@@ -22,7 +22,7 @@ use crate::types::{DiskError, RequestId, WriteEpoch};
 impl Engine {
     pub(super) fn begin_flush(&mut self, id: RequestId, out: &mut Outbox) {
         self.counters.flushes += 1;
-        let request = self.begin_request(id, Asks::Flush, 1);
+        let request = self.guests.begin_request(self.now, id, Asks::Flush, 1);
         if self.flushes_here_only() || (self.peer.is_replicating() && self.needs_no_peer()) {
             // Every acknowledged write has completed on this disk.
             self.submit_io(DiskOp::GuestFlush(request), DiskCommand::Flush, out);
@@ -50,7 +50,7 @@ impl Engine {
         let counts = self.flushes_here_only() || self.needs_no_peer();
         if result.is_ok() && counts && self.may_reply() {
             self.end_part(request, Ok(None), out);
-        } else if self.requests.get(request).is_some() {
+        } else if self.guests.requests.get(request).is_some() {
             crate::rare!(
                 "a flush of this disk alone is no longer enough (R19)",
                 if result.is_ok() && !counts
@@ -166,7 +166,7 @@ impl Engine {
         // Guests whose data are not durable yet, because the peer went away or became needed, wait for a later round.
         // After a step-down none are left, and a Secondary has no round that they could wait for.
         for guest in round.guests {
-            if self.requests.get(guest).is_some() {
+            if self.guests.requests.get(guest).is_some() {
                 self.rounds.queue_guest(guest);
             }
         }
@@ -183,7 +183,8 @@ impl Engine {
         }
         if round.suspend {
             let there = round.peer == Leg::Done && round.equal;
-            self.on_suspend_round(retired && (there || !self.strict()), out);
+            self.guests
+                .on_suspend_round(retired && (there || !self.strict()), out);
         }
     }
 
@@ -219,7 +220,7 @@ impl Engine {
     }
 
     /// Starts a round when one is due although no guest flushes, so that memory and the activity log do not fill up.
-    pub(crate) fn round_when_due(&mut self, out: &mut Outbox) {
+    pub(super) fn round_when_due(&mut self, out: &mut Outbox) {
         let idle = self.now >= self.write_log.idle_at();
         let due = self.write_log.unretired_is_long()
             || (self.closes_when_idle() && idle)
@@ -266,7 +267,7 @@ impl Engine {
     pub(crate) fn tidy_secondary(&mut self, out: &mut Outbox) {
         let quiet = !self.authority.is_active()
             && self.disk.is_attached()
-            && self.writes.is_empty()
+            && self.guests.writes.is_empty()
             && !self.rounds.is_running()
             && self.disk.ops().meta_ops() == 0;
         let unclean = self

@@ -52,12 +52,7 @@ impl Engine {
         if self.leaving() {
             return Err(Closed::Held(HeldReason::NoData));
         }
-        let full = self.writes.len() >= Self::WRITES_MAX
-            || !self.queues.waiting_parts.is_empty()
-            || self.queues.zeroing.is_full()
-            || self.reads.len() >= Self::READS_MAX
-            || self.write_log.is_full()
-            || self.is_many_turns_ahead();
+        let full = self.guests.is_full() || self.write_log.is_full() || self.is_many_turns_ahead();
         if full {
             return Err(Closed::Busy);
         }
@@ -75,7 +70,7 @@ impl Engine {
         match self.may_admit() {
             Err(Closed::Held(reason)) => Some(reason),
             Ok(()) | Err(_) if self.disk.is_silent() => Some(HeldReason::Disk),
-            Ok(()) | Err(Closed::Busy) if self.is_suspended() => Some(HeldReason::User),
+            Ok(()) | Err(Closed::Busy) if self.guests.is_suspended() => Some(HeldReason::User),
             Ok(()) | Err(Closed::NotPrimary | Closed::Busy) => None,
         }
     }

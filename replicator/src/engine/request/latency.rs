@@ -3,36 +3,32 @@
 use core::time::Duration;
 
 use super::admission::Asks;
-use crate::engine::Engine;
+use crate::engine::Waits;
 use crate::types::Instant;
 
-impl Engine {
-    /// A guest's request was answered; it was admitted at `began`.
-    pub(super) fn note_waited(&mut self, asks: Asks, began: Instant) {
-        let latency = self.now.since(began);
-        match asks {
-            Asks::Read => {}
-            Asks::Write => {
-                self.note_write_latency(latency);
-                self.waits.write.note(latency);
-            }
-            Asks::Flush => self.waits.flush.note(latency),
-        }
-    }
-
+impl Waits {
     /// This disk has completed a part of a write.
-    pub(super) fn note_local_leg(&mut self, submitted: Instant) {
-        self.waits.local.note(self.now.since(submitted));
+    pub(super) fn note_local_leg(&mut self, now: Instant, submitted: Instant) {
+        self.local.note(now.since(submitted));
     }
 
     /// The peer's disk has completed a part of a write, `took` after its arrival there; zero: the peer does not say.
-    pub(super) fn note_peer_leg(&mut self, submitted: Instant, took: Duration) {
+    pub(super) fn note_peer_leg(&mut self, now: Instant, submitted: Instant, took: Duration) {
         if took.is_zero() {
             return;
         }
         // The peer's clock may run a little faster, and it reports whole microseconds.
-        let wire = self.now.since(submitted).saturating_sub(took);
-        self.waits.peer_disk.note(took);
-        self.waits.wire.note(wire);
+        let wire = now.since(submitted).saturating_sub(took);
+        self.peer_disk.note(took);
+        self.wire.note(wire);
+    }
+
+    /// A guest's request was answered after `latency`.
+    pub(super) fn note_request(&mut self, asks: Asks, latency: Duration) {
+        match asks {
+            Asks::Read => {}
+            Asks::Write => self.write.note(latency),
+            Asks::Flush => self.flush.note(latency),
+        }
     }
 }

@@ -7,9 +7,170 @@ pub(super) mod gate;
 pub(super) mod latency;
 pub(super) mod no_quorum;
 pub(super) mod overlap;
+pub(super) mod pending_write;
 pub(super) mod queues;
 pub(super) mod read;
 pub(super) mod suspend;
 pub(super) mod trim;
 pub(super) mod write;
 pub(super) mod zeroing;
+
+use self::admission::{Request, place_of};
+use self::no_quorum::NoQuorum;
+use self::pending_write::{Write, WriteTotals};
+use self::queues::Queues;
+use self::read::{Read, RemoteRead};
+use self::suspend::Suspend;
+use self::trim::Unmapping;
+use super::{Engine, GuestKind, GuestRequest, Memory};
+use crate::types::slab::{Key, Slab};
+use crate::types::{BlockCount, BlockRange, Instant};
+
+/// Guests' requests from their arrival to their answer: those under way, and those that wait.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct GuestIo {
+    queues: Queues,
+    suspend: Suspend,
+    /// Admitted, and not answered yet.
+    requests: Slab<Request>,
+    /// Parts of requests, and repairs. One may outlive its answer.
+    writes: Slab<Write>,
+    reads: Slab<Read>,
+    remote_reads: Slab<RemoteRead>,
+    unmapping: Unmapping,
+    no_quorum: NoQuorum,
+}
+
+impl GuestIo {
+    /// Whether a request was admitted and is not answered yet.
+    pub(super) fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// Whether no admitted write is under way, or waits for room.
+    pub(super) fn writes_have_ended(&self) -> bool {
+        self.writes.is_empty() && self.queues.waiting_parts.is_empty()
+    }
+
+    /// Whether nothing is under way. The rest of long zeroes waits, like the requests at the gate.
+    pub(super) fn is_quiet(&self) -> bool {
+        self.requests.len() == self.queues.zeroing.unfinished_len()
+            && self.writes.is_empty()
+            && self.reads.is_empty()
+    }
+
+    /// Whether anything waits in a queue.
+    pub(super) fn has_queued(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
+    pub(super) fn has_remote_reads(&self) -> bool {
+        !self.remote_reads.is_empty()
+    }
+
+    /// Whether a table or queue has no room for a further request.
+    pub(super) fn is_full(&self) -> bool {
+        self.writes.len() >= Engine::WRITES_MAX
+            || !self.queues.waiting_parts.is_empty()
+            || self.queues.zeroing.is_full()
+            || self.reads.len() >= Engine::READS_MAX
+    }
+
+    /// Since when the oldest write has been waiting, if writes wait for the activity log, or zeroes for room.
+    /// `is_quiescing`: zeroes wait by order.
+    pub(super) fn blocked_since(&self, is_quiescing: bool) -> Option<Instant> {
+        let zeroes = !self.queues.zeroing.is_empty() && !is_quiescing && !self.is_suspended();
+        let waits = zeroes || !self.queues.cold.is_empty();
+        waits.then(|| self.oldest_write()).flatten()
+    }
+
+    /// The requests that were not admitted yet.
+    fn held(&self) -> impl Iterator<Item = &GuestRequest> {
+        let held = self.queues.held.iter().chain(self.queues.zeroing.held());
+        held.chain(self.suspend.held())
+    }
+
+    /// Number of requests that guests wait for, admitted or not.
+    pub(super) fn inflight(&self) -> usize {
+        self.requests.len()
+            + self.queues.held.len()
+            + self.suspend.held().count()
+            + self.queues.zeroing.held().count()
+    }
+
+    /// Entries of all tables.
+    pub(super) fn under_way(&self) -> usize {
+        self.requests.len() + self.writes.len() + self.reads.len() + self.remote_reads.len()
+    }
+
+    pub(super) fn count_memory(&self, memory: &mut Memory) {
+        memory.requests += self.requests.len();
+        for guest in self.held() {
+            memory.requests += 1;
+            memory.guest_bytes += payload_len(guest);
+        }
+        for (_, part, _) in &self.queues.waiting_parts {
+            memory.guest_bytes += part.content.payload_len();
+        }
+        self.count_writes(memory);
+    }
+
+    /// Returns the sums that other parts keep of the writes.
+    pub(super) fn check_invariants(&self, is_active: bool) -> WriteTotals {
+        let is_waited_for =
+            self.has_requests() || !self.queues.held.is_empty() || self.is_suspended();
+        assert!(
+            is_active || !is_waited_for,
+            "a request outlives its activation (R9)"
+        );
+        self.suspend.check_invariants();
+        WriteTotals::of(&self.writes)
+    }
+
+    #[cfg(test)]
+    pub(super) fn queues(&self) -> &Queues {
+        &self.queues
+    }
+
+    #[cfg(test)]
+    pub(super) fn write_keys(&self) -> Vec<Key> {
+        self.writes.keys()
+    }
+
+    #[cfg(test)]
+    pub(super) fn forget_keys(&mut self) {
+        (self.requests, self.writes) = Default::default();
+    }
+
+    /// Whether anything is left of a request for blocks from `end` on. Its client may be gone.
+    pub(super) fn has_requests_beyond(&self, end: BlockCount) -> bool {
+        let is_beyond = |range: BlockRange| range.end().0 > end.0;
+        let asks_beyond = |guest: &GuestRequest| {
+            place_of(&guest.kind).is_some_and(|(at, len)| at.0 + len.0 > end.bytes().0)
+        };
+        let queues = &self.queues;
+        queues
+            .held
+            .iter()
+            .chain(self.suspend.held())
+            .any(asks_beyond)
+            || queues.zeroing.reaches_beyond(end.bytes())
+            || queues
+                .waiting_parts
+                .iter()
+                .any(|(_, part, _)| is_beyond(part.range))
+            || self.writes.iter().any(|(_, write)| is_beyond(write.range))
+            || self.reads.iter().any(|(_, read)| is_beyond(read.range))
+    }
+}
+
+fn payload_len(guest: &GuestRequest) -> u64 {
+    match &guest.kind {
+        GuestKind::Write { payload, .. } => payload.len() as u64,
+        _ => 0,
+    }
+}

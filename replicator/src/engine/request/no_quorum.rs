@@ -6,51 +6,59 @@
 
 use core::time::Duration;
 
-use crate::engine::{Action, Engine, GuestError, Outbox};
+use super::GuestIo;
+use crate::engine::role::authority::Authority;
+use crate::engine::{Action, EngineConfig, GuestError, Outbox};
 use crate::types::Instant;
 
-impl Engine {
-    /// Time from the end of the lease until guests get errors. The lease may run out just before the Remove of a
-    /// dead peer is decided, and an error makes a guest's filesystem read-only. This is several times as long as
-    /// a majority needs to decide.
-    ///
-    /// It counts from when the engine finds the lease over. If the process was stopped for longer, nobody could renew
-    /// the lease meanwhile, and that may take only a moment now.
-    pub(crate) const NO_QUORUM_GRACE: Duration = Duration::from_secs(1);
+/// Time from the end of the lease until guests get errors. The lease may run out just before the Remove of a
+/// dead peer is decided, and an error makes a guest's filesystem read-only. This is several times as long as
+/// a majority needs to decide.
+///
+/// It counts from when the engine finds the lease over. If the process was stopped for longer, nobody could renew
+/// the lease meanwhile, and that may take only a moment now.
+pub(crate) const NO_QUORUM_GRACE: Duration = Duration::from_secs(1);
 
-    /// Notes since when the lease is over that this activation had and needs. Before the first one guests wait, since
-    /// the peer that grants it was only just asked.
-    fn note_lost_lease(&mut self) {
-        let had_one = self.authority.lease_end() != Instant::ZERO;
-        let lost = self.config.error_without_quorum && had_one && !self.lease_holds();
-        self.lease_lost_at = lost.then(|| self.lease_lost_at.unwrap_or(self.now));
+/// Since when guests have been without the lease that they need.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct NoQuorum {
+    /// When the engine found the lease over.
+    lost_at: Option<Instant>,
+}
+
+impl NoQuorum {
+    /// Notes whether the lease is `lost` now, and returns whether the grace time is over.
+    pub(crate) fn note(&mut self, now: Instant, lost: bool) -> bool {
+        self.lost_at = lost.then(|| self.lost_at.unwrap_or(now));
+        self.lost_at
+            .is_some_and(|at| now >= at.plus(NO_QUORUM_GRACE))
     }
+}
 
-    /// Whether guests' requests fail now.
-    fn fails_guests(&self) -> bool {
-        let serving = self.authority.is_serving();
-        let lost = self.lease_lost_at;
-        serving && lost.is_some_and(|at| self.now >= at.plus(Self::NO_QUORUM_GRACE))
-    }
-
+impl GuestIo {
     /// When the end of the lease must be noted, and then, when waiting requests will be answered with an error.
-    pub(crate) fn no_quorum_deadline(&self) -> Option<Instant> {
+    pub(crate) fn no_quorum_deadline(
+        &self,
+        now: Instant,
+        config: &EngineConfig,
+        authority: &Authority,
+        strict: bool,
+    ) -> Option<Instant> {
         let waits = !(self.requests.is_empty() && self.queues.held.is_empty());
-        let due = match self.lease_lost_at {
-            None => self.authority.lease_end(),
-            Some(at) if waits => at.plus(Self::NO_QUORUM_GRACE),
+        let due = match self.no_quorum.lost_at {
+            None => authority.lease_end(),
+            Some(at) if waits => at.plus(NO_QUORUM_GRACE),
             Some(_) => return None,
         };
-        let counts = self.config.error_without_quorum && self.strict();
-        (counts && due > self.now).then_some(due)
+        let counts = config.error_without_quorum && strict;
+        (counts && due > now).then_some(due)
     }
 
-    /// Answers all waiting requests with an error if [`Self::fails_guests`] says so. Writes held by `suspend-io`
-    /// keep waiting for the operator.
-    pub(crate) fn pump_no_quorum(&mut self, out: &mut Outbox) {
-        self.note_lost_lease();
-        if !self.fails_guests() || self.queues.held.is_empty() && self.requests.is_empty() {
-            return;
+    /// Answers all waiting requests with an error, and returns whether there were any. Writes held by `suspend-io` keep
+    /// waiting for the operator.
+    pub(super) fn fail_all(&mut self, out: &mut Outbox) -> bool {
+        if self.queues.held.is_empty() && self.requests.is_empty() {
+            return false;
         }
         let mut told: Vec<_> = self
             .queues
@@ -68,10 +76,11 @@ impl Engine {
             crate::rare!("a write without its edge fails for want of a quorum");
             self.writes.remove(key);
         }
-        self.note_gate(false);
+
         for request in told {
             let result = Err(GuestError::NoQuorum);
             out.push(Action::Complete { request, result });
         }
+        true
     }
 }

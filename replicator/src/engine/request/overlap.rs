@@ -8,7 +8,6 @@
 use core::fmt;
 use std::collections::VecDeque;
 
-use crate::engine::{Engine, Outbox};
 use crate::types::BlockRange;
 use crate::types::slab::Key;
 
@@ -105,7 +104,7 @@ impl fmt::Debug for UsedBlocks {
 /// All holders and waiters, in order of arrival. A plain list: usually a few dozen entries, at most some
 /// thousands (bounded by the requests in flight), and at that size one pass over it is faster than a tree.
 #[derive(Clone, Debug)]
-pub(crate) struct Overlap<Owner> {
+struct Overlap<Owner> {
     /// The front ones usually end first, and those behind them then stay where they are in memory.
     entries: VecDeque<Entry<Owner>>,
     used: UsedBlocks,
@@ -197,48 +196,59 @@ pub(crate) enum LockOwner {
     Digests(Key),
 }
 
-impl Engine {
-    /// Releases a lock, and starts the operations that waited for it. Some of them may end at once and release
-    /// more locks: a list holds what follows, so that a long chain does not exhaust the stack.
-    pub(crate) fn release_lock(&mut self, ticket: Ticket, out: &mut Outbox) {
-        self.overlap.release(ticket, &mut self.granted);
-        if core::mem::replace(&mut self.granting, true) {
-            crate::rare!("an operation ends as soon as it gets its lock");
-            return;
-        }
-        while let Some(owner) = self.next_granted() {
-            match owner {
-                LockOwner::Write(key) => self.on_write_locked(key, out),
-                LockOwner::Read(key) => self.on_read_locked(key, out),
-                LockOwner::Peer(key) => self.on_peer_locked(key, out),
-                LockOwner::Source(key) => self.on_source_locked(key, out),
-                LockOwner::Target(key) => self.on_target_locked(key, out),
-                LockOwner::OwnCopy(key) => self.on_own_copy_locked(key, out),
-                LockOwner::Verify(key) => self.on_verify_locked(key, out),
-                LockOwner::Digests(key) => self.on_digests_locked(key, out),
-            }
-        }
-        self.granting = false;
+/// The locks on blocks of all operations of an engine.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RangeLocks {
+    overlap: Overlap<LockOwner>,
+    /// Owners that got their blocks and have not started yet; see `Engine::release_lock`.
+    granted: VecDeque<LockOwner>,
+    /// A caller is starting those owners.
+    granting: bool,
+}
+
+impl RangeLocks {
+    /// Asks for `range`. The flag says whether `owner` holds it at once; if not, [`Self::next_granted`] returns it
+    /// later.
+    pub(crate) fn acquire(
+        &mut self,
+        range: BlockRange,
+        access: Access,
+        owner: LockOwner,
+    ) -> (Ticket, bool) {
+        self.overlap.acquire(range, access, owner)
     }
 
-    fn next_granted(&mut self) -> Option<LockOwner> {
+    /// Returns whether the caller must start what [`Self::next_granted`] returns; otherwise one of its callers does.
+    pub(crate) fn release(&mut self, ticket: Ticket) -> bool {
+        self.overlap.release(ticket, &mut self.granted);
+        let is_nested = core::mem::replace(&mut self.granting, true);
+        crate::rare!("an operation ends as soon as it gets its lock", if is_nested);
+        !is_nested
+    }
+
+    /// The next owner that has got its blocks. `None` ends what [`Self::release`] began.
+    pub(crate) fn next_granted(&mut self) -> Option<LockOwner> {
         // Allowed: all of them hold their blocks at the same time, so none has to be before another.
         if self.granted.len() > 1 && crate::buggify!("operations begin in another order") {
             return self.granted.pop_back();
         }
-        self.granted.pop_front()
+        let owner = self.granted.pop_front();
+        self.granting = owner.is_some();
+        owner
     }
 
-    /// Releases several locks. Their owners must have been removed from their tables, because the operations that
-    /// are started now look there.
-    pub(crate) fn release_locks(
-        &mut self,
-        tickets: impl IntoIterator<Item = Ticket>,
-        out: &mut Outbox,
-    ) {
-        for ticket in tickets {
-            self.release_lock(ticket, out);
-        }
+    /// `owners`: how many operations there are that may hold a lock, or wait for one.
+    pub(crate) fn check_invariants(&self, owners: usize) {
+        assert!(
+            !self.granting && self.granted.is_empty(),
+            "an operation has its lock, and was not started"
+        );
+        let entries = &self.overlap.entries;
+        assert!(entries.len() <= owners, "a lock has outlived its owner");
+        assert!(
+            entries.front().is_none_or(|first| first.ahead == 0),
+            "the oldest entry waits"
+        );
     }
 }
 

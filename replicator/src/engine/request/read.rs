@@ -1,8 +1,8 @@
 //! Guest reads: from the local disk, or from the peer when the local disk cannot serve them.
 
 use super::admission::Asks;
-use super::alignment;
 use super::overlap::{Access, LockOwner, Ticket};
+use super::{GuestIo, alignment};
 use crate::engine::disk::ops::DiskOp;
 use crate::engine::{CloseReason, DiskCommand, Engine, Outbox};
 use crate::protocol::{Message, WriteId};
@@ -51,7 +51,7 @@ impl Engine {
     ) {
         self.counters.reads += 1;
         self.counters.read_bytes += len.0;
-        let request = self.begin_request(id, Asks::Read, 1);
+        let request = self.guests.begin_request(self.now, id, Asks::Read, 1);
         let asked = ByteRange::new(offset, len).expect("checked against the volume at admission");
         if asked.is_empty() {
             self.end_part(request, Ok(Some(Payload::default())), out);
@@ -59,7 +59,7 @@ impl Engine {
         }
         let range = asked.blocks_outward();
         let ticket = Ticket::default();
-        let key = self.reads.insert(Read {
+        let key = self.guests.reads.insert(Read {
             request,
             asked,
             range,
@@ -71,9 +71,9 @@ impl Engine {
 
     fn lock_read(&mut self, key: Key, range: BlockRange, out: &mut Outbox) {
         let (ticket, held) = self
-            .overlap
+            .locks
             .acquire(range, Access::Shared, LockOwner::Read(key));
-        if let Some(read) = self.reads.get_mut(key) {
+        if let Some(read) = self.guests.reads.get_mut(key) {
             read.ticket = ticket;
         }
         if held {
@@ -81,8 +81,8 @@ impl Engine {
         }
     }
 
-    pub(super) fn on_read_locked(&mut self, key: Key, out: &mut Outbox) {
-        let Some(read) = self.reads.get_mut(key) else {
+    pub(crate) fn on_read_locked(&mut self, key: Key, out: &mut Outbox) {
+        let Some(read) = self.guests.reads.get_mut(key) else {
             return;
         };
         read.started = true;
@@ -114,7 +114,7 @@ impl Engine {
             self.on_guest_blocks(what, Err(error), out);
             return;
         }
-        self.queues.parked_reads.push_back(ParkedRead {
+        self.guests.queues.parked_reads.push_back(ParkedRead {
             for_op: what,
             range,
             error,
@@ -140,7 +140,7 @@ impl Engine {
         self.note_debt();
         let pieces = remote_pieces(parked.range);
         let wanted: Vec<_> = pieces.iter().map(|(piece, _)| *piece).collect();
-        let key = self.remote_reads.insert(RemoteRead {
+        let key = self.guests.remote_reads.insert(RemoteRead {
             for_op: parked.for_op,
             range: parked.range,
             error: parked.error,
@@ -169,7 +169,7 @@ impl Engine {
             return;
         }
         let key = Key::from_u64(id.0);
-        let Some(remote) = self.remote_reads.get_mut(key) else {
+        let Some(remote) = self.guests.remote_reads.get_mut(key) else {
             return;
         };
         if remote.pieces.iter().all(|(piece, _)| *piece != range) {
@@ -189,7 +189,7 @@ impl Engine {
             Err(error) => {
                 crate::rare!("the peer cannot read a block either");
                 let what = remote.for_op;
-                self.remote_reads.remove(key);
+                self.guests.remote_reads.remove(key);
                 self.on_guest_blocks(what, Err(error), out);
                 return;
             }
@@ -202,7 +202,7 @@ impl Engine {
             }
         }
         if remote.pieces.iter().all(|(_, data)| data.is_some()) {
-            let Some(remote) = self.remote_reads.remove(key) else {
+            let Some(remote) = self.guests.remote_reads.remove(key) else {
                 return;
             };
             if matches!(remote.for_op, DiskOp::Read(_)) {
@@ -213,21 +213,15 @@ impl Engine {
         }
     }
 
-    /// Whether the peer reads blocks that guests wait for. What is copied to this Primary's own disk does not count: a
-    /// bad sector may take minutes, and would then cost one session after the other.
-    pub(crate) fn guests_read_there(&self) -> bool {
-        let mut reads = self.remote_reads.iter();
-        reads.any(|(_, remote)| !matches!(remote.for_op, DiskOp::OwnRead(_)))
-    }
-
     /// The session ended: reads that the peer has not answered wait for the next session, or fail.
     pub(crate) fn lose_remote_reads(&mut self, session: SessionId, out: &mut Outbox) {
-        for key in self.remote_reads.keys() {
+        for key in self.guests.remote_reads.keys() {
             let lost = self
+                .guests
                 .remote_reads
                 .get(key)
                 .is_some_and(|remote| remote.session == session);
-            if lost && let Some(remote) = self.remote_reads.remove(key) {
+            if lost && let Some(remote) = self.guests.remote_reads.remove(key) {
                 crate::rare!("a read from the peer is asked again");
                 let RemoteRead {
                     for_op,
@@ -241,25 +235,19 @@ impl Engine {
     }
 
     /// Sends waiting reads to the peer as far as its window allows, or fails them if the peer cannot answer any more.
-    pub(crate) fn pump_parked_reads(&mut self, out: &mut Outbox) {
-        while let Some(parked) = self.queues.parked_reads.front().copied() {
+    pub(super) fn pump_parked_reads(&mut self, out: &mut Outbox) {
+        while let Some(parked) = self.guests.queues.parked_reads.front().copied() {
             let answerable = self.peer_may_answer();
-            if answerable && self.remote_window_fits(parked.range) {
-                self.queues.parked_reads.pop_front();
+            if answerable && self.guests.remote_window_fits(parked.range) {
+                self.guests.queues.parked_reads.pop_front();
                 self.ask_peer(parked, out);
             } else if answerable || self.waits_for_a_disk() {
                 return;
             } else {
-                self.queues.parked_reads.pop_front();
+                self.guests.queues.parked_reads.pop_front();
                 self.on_guest_blocks(parked.for_op, Err(parked.error), out);
             }
         }
-    }
-
-    /// Whether the peer may be asked for `range` as well. A single request may have any size.
-    fn remote_window_fits(&self, range: BlockRange) -> bool {
-        let asked: usize = self.remote_reads.iter().map(|(_, r)| r.pieces.len()).sum();
-        asked == 0 || asked + remote_pieces(range).len() <= Self::WRITES_MAX
     }
 
     /// A local read failed: tries the peer. The replica stays in use, since an unreadable block breaks none of
@@ -268,12 +256,14 @@ impl Engine {
         self.counters.io_errors += 1;
         self.counters.read_errors += 1;
         let range = match what {
-            DiskOp::Read(key) => self.reads.get(key).map(|read| read.range),
+            DiskOp::Read(key) => self.guests.reads.get(key).map(|read| read.range),
             DiskOp::Edge { write, edge } => {
-                self.note_unreadable_edge(write);
+                self.guests.note_unreadable_edge(write);
                 // A verify has just found that the peer's block differs, so it is no replacement.
-                let is_for_verify = self.repairs_for_verify(write);
-                self.edge_block(write, edge).filter(|_| !is_for_verify)
+                let is_for_verify = self.guests.repairs_for_verify(write);
+                self.guests
+                    .edge_block(write, edge)
+                    .filter(|_| !is_for_verify)
             }
             _ => None,
         };
@@ -300,20 +290,20 @@ impl Engine {
 
     fn on_guest_read(&mut self, key: Key, result: Result<Payload, DiskError>, out: &mut Outbox) {
         let may_show_data = self.may_show_data();
-        let Some(read) = self.reads.get_mut(key) else {
+        let Some(read) = self.guests.reads.get_mut(key) else {
             return;
         };
-        let wanted = self.requests.get(read.request).is_some();
+        let wanted = self.guests.requests.get(read.request).is_some();
         if wanted && !may_show_data {
             crate::rare!("a read may not be told yet (R15)");
             // Drops the data and releases the lock: the resync may be waiting for it.
             read.started = false;
             let ticket = read.ticket;
-            self.queues.blocked_reads.push(key);
+            self.guests.queues.blocked_reads.push(key);
             self.release_lock(ticket, out);
             return;
         }
-        let Some(read) = self.reads.remove(key) else {
+        let Some(read) = self.guests.reads.remove(key) else {
             return;
         };
         self.release_lock(read.ticket, out);
@@ -331,12 +321,12 @@ impl Engine {
     }
 
     /// Repeats the reads whose results could not be given to their guests.
-    pub(crate) fn pump_blocked_reads(&mut self, out: &mut Outbox) {
-        if self.queues.blocked_reads.is_empty() || !self.may_show_data() {
+    pub(super) fn pump_blocked_reads(&mut self, out: &mut Outbox) {
+        if self.guests.queues.blocked_reads.is_empty() || !self.may_show_data() {
             return;
         }
-        for key in core::mem::take(&mut self.queues.blocked_reads) {
-            if let Some(range) = self.reads.get(key).map(|read| read.range) {
+        for key in core::mem::take(&mut self.guests.queues.blocked_reads) {
+            if let Some(range) = self.guests.reads.get(key).map(|read| read.range) {
                 self.lock_read(key, range, out);
             }
         }
@@ -345,12 +335,27 @@ impl Engine {
     /// Step-down: forgets reads that have not reached the disk. Those on the disk end by themselves.
     pub(crate) fn drop_waiting_reads(&mut self, out: &mut Outbox) {
         // The requests are gone already; this only releases the locks.
-        for parked in core::mem::take(&mut self.queues.parked_reads) {
+        for parked in core::mem::take(&mut self.guests.queues.parked_reads) {
             self.on_guest_blocks(parked.for_op, Err(parked.error), out);
         }
-        self.queues.blocked_reads.clear();
-        let gone = self.reads.remove_where(|read| !read.started);
+        self.guests.queues.blocked_reads.clear();
+        let gone = self.guests.reads.remove_where(|read| !read.started);
         self.release_locks(gone.into_iter().map(|read| read.ticket), out);
+    }
+}
+
+impl GuestIo {
+    /// Whether the peer reads blocks that guests wait for. What is copied to this Primary's own disk does not count: a
+    /// bad sector may take minutes, and would then cost one session after the other.
+    pub(crate) fn reads_from_peer(&self) -> bool {
+        let mut reads = self.remote_reads.iter();
+        reads.any(|(_, remote)| !matches!(remote.for_op, DiskOp::OwnRead(_)))
+    }
+
+    /// Whether the peer may be asked for `range` as well. A single request may have any size.
+    fn remote_window_fits(&self, range: BlockRange) -> bool {
+        let asked: usize = self.remote_reads.iter().map(|(_, r)| r.pieces.len()).sum();
+        asked == 0 || asked + remote_pieces(range).len() <= Engine::WRITES_MAX
     }
 }
 

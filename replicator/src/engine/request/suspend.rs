@@ -12,9 +12,9 @@
 
 use std::collections::VecDeque;
 
-use crate::engine::{
-    Action, Engine, Event, GuestError, GuestKind, GuestRequest, Outbox, Suspension,
-};
+use super::GuestIo;
+use crate::engine::replication::rounds::FlushRounds;
+use crate::engine::{Action, Event, GuestError, GuestKind, GuestRequest, Outbox, Suspension};
 use crate::types::RequestId;
 
 /// State of a suspension.
@@ -41,25 +41,50 @@ enum Stage {
 
 impl Suspend {
     /// The requests that wait here.
-    pub(crate) fn held(&self) -> impl Iterator<Item = &GuestRequest> {
+    pub(super) fn held(&self) -> impl Iterator<Item = &GuestRequest> {
         self.held.iter()
+    }
+
+    /// Counts a resume once there is a lease. Returns whether the round is due now, because no write is under way.
+    pub(super) fn advance(&mut self, has_lease: bool, is_idle: bool, out: &mut Outbox) -> bool {
+        if self.unproven && has_lease {
+            self.unproven = false;
+            self.resumes += 1;
+            out.push(Action::Event(Event::Changed));
+        }
+        if self.stage == Some(Stage::Writes) && is_idle {
+            self.stage = Some(Stage::Flush);
+            return true;
+        }
+        false
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        assert!(
+            self.stage.is_some() || self.held.is_empty(),
+            "nothing would release these requests"
+        );
     }
 }
 
-impl Engine {
+impl GuestIo {
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.suspend.stage.is_some()
+    }
+
     pub(crate) fn begin_suspend(&mut self, out: &mut Outbox) {
-        if self.authority.is_active() && self.suspend.stage.is_none() {
+        if self.suspend.stage.is_none() {
             self.suspend.stage = Some(Stage::Writes);
             out.push(Action::Event(Event::Changed));
         }
     }
 
-    pub(crate) fn end_suspend(&mut self, out: &mut Outbox) {
+    pub(crate) fn end_suspend(&mut self, rounds: &mut FlushRounds, out: &mut Outbox) {
         if self.suspend.stage.take().is_none() {
             return;
         }
         self.suspend.unproven = true;
-        self.rounds.forget_suspend();
+        rounds.forget_suspend();
         // These requests came before the ones that wait at the gate now.
         let mut held = core::mem::take(&mut self.suspend.held);
         held.append(&mut self.queues.held);
@@ -68,12 +93,25 @@ impl Engine {
     }
 
     /// Forgets any suspension, since an activation begins or ends.
-    pub(crate) fn forget_suspend(&mut self) {
+    pub(crate) fn forget_suspend(&mut self, rounds: &mut FlushRounds) {
         self.suspend = Suspend {
             resumes: self.suspend.resumes,
             ..Suspend::default()
         };
-        self.rounds.forget_suspend();
+        rounds.forget_suspend();
+    }
+
+    /// Lets reads go on that only waited for `forgotten`, which was held at place `at`. A process that dies may have
+    /// thousands of requests here, so no other reads are compared with all writes.
+    fn admit_overtaken(&mut self, mut at: usize, forgotten: &GuestRequest) {
+        while let Some(guest) = self.suspend.held.get(at) {
+            let waited = reads_what_is_written(&guest.kind, [forgotten]);
+            if waited && !reads_what_is_written(&guest.kind, self.suspend.held.iter().take(at)) {
+                self.queues.held.extend(self.suspend.held.remove(at));
+            } else {
+                at += 1;
+            }
+        }
     }
 
     /// Forgets a held request whose client is gone, so that it does not reach the disk when the next client uses
@@ -95,19 +133,6 @@ impl Engine {
         self.admit_overtaken(at, &forgotten);
     }
 
-    /// Lets reads go on that only waited for `forgotten`, which was held at place `at`. A process that dies may have
-    /// thousands of requests here, so no other reads are compared with all writes.
-    fn admit_overtaken(&mut self, mut at: usize, forgotten: &GuestRequest) {
-        while let Some(guest) = self.suspend.held.get(at) {
-            let waited = reads_what_is_written(&guest.kind, [forgotten]);
-            if waited && !reads_what_is_written(&guest.kind, self.suspend.held.iter().take(at)) {
-                self.queues.held.extend(self.suspend.held.remove(at));
-            } else {
-                at += 1;
-            }
-        }
-    }
-
     pub(crate) fn suspension(&self) -> Option<Suspension> {
         self.suspend.stage.map(|stage| match stage {
             Stage::Writes | Stage::Flush => Suspension::Settling,
@@ -119,29 +144,6 @@ impl Engine {
     /// served since the suspension began.
     pub(crate) fn resumes(&self) -> u64 {
         self.suspend.resumes
-    }
-
-    /// Number of requests that the suspension holds.
-    pub(crate) fn suspended_len(&self) -> usize {
-        self.suspend.held.len()
-    }
-
-    /// Bytes of write payloads that a suspension holds, also of those behind zeroes that pause.
-    #[must_use]
-    pub fn suspended_bytes(&self) -> usize {
-        if !self.is_suspended() {
-            return 0;
-        }
-        let held = self.suspend.held.iter().chain(self.queues.zeroing.held());
-        let len = |guest: &GuestRequest| match &guest.kind {
-            GuestKind::Write { payload, .. } => payload.len(),
-            _ => 0,
-        };
-        held.map(len).sum()
-    }
-
-    pub(crate) fn is_suspended(&self) -> bool {
-        self.suspend.stage.is_some()
     }
 
     /// Holds a request if the suspension requires it, and returns it otherwise.
@@ -160,20 +162,6 @@ impl Engine {
         None
     }
 
-    pub(crate) fn pump_suspend(&mut self, out: &mut Outbox) {
-        if self.suspend.unproven && self.lease_holds() {
-            self.suspend.unproven = false;
-            self.suspend.resumes += 1;
-            out.push(Action::Event(Event::Changed));
-        }
-        let idle = self.writes.is_empty() && self.queues.waiting_parts.is_empty();
-        if self.suspend.stage == Some(Stage::Writes) && idle {
-            self.suspend.stage = Some(Stage::Flush);
-            self.rounds.queue_suspend();
-            self.pump_round(out);
-        }
-    }
-
     /// The flush round that began after the last write has ended. It settles nothing if it retired nothing, or
     /// did not reach a peer that counts by now.
     pub(super) fn on_suspend_round(&mut self, durable: bool, out: &mut Outbox) {
@@ -188,6 +176,18 @@ impl Engine {
         };
         self.suspend.stage = Some(stage);
         out.push(Action::Event(Event::Changed));
+    }
+
+    pub(crate) fn suspended_bytes(&self) -> usize {
+        if !self.is_suspended() {
+            return 0;
+        }
+        let held = self.suspend.held.iter().chain(self.queues.zeroing.held());
+        let len = |guest: &GuestRequest| match &guest.kind {
+            GuestKind::Write { payload, .. } => payload.len(),
+            _ => 0,
+        };
+        held.map(len).sum()
     }
 }
 

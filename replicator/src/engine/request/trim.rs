@@ -7,7 +7,8 @@
 //! Invariant: the Primary decides, and both replicas hold the same afterwards. What is known of the disks only
 //! says whether a trim is worthwhile; one that is carried out reads as zeroes on any disk.
 
-use crate::engine::Engine;
+use super::GuestIo;
+use crate::engine::EngineConfig;
 use crate::types::{ByteLen, ByteOffset, ByteRange, Places};
 
 /// The volumes on whose disks unmapping frees space.
@@ -29,35 +30,31 @@ impl Default for Unmapping {
     }
 }
 
-impl Unmapping {
-    pub(crate) fn own(&self) -> Places {
-        self.own
+impl GuestIo {
+    /// The volumes on whose disks here unmapping frees space.
+    pub(crate) fn own_unmaps(&self) -> Places {
+        self.unmapping.own
     }
 
-    pub(crate) fn set_own(&mut self, own: Places) {
-        self.own = own;
+    pub(crate) fn set_own_unmaps(&mut self, own: Places) {
+        self.unmapping.own = own;
     }
 
-    pub(crate) fn set_peer(&mut self, peer: Places) {
-        self.peer = peer;
+    pub(crate) fn peer_unmaps(&self) -> Places {
+        self.unmapping.peer
     }
-}
 
-impl Engine {
+    pub(crate) fn set_peer_unmaps(&mut self, peer: Places) {
+        self.unmapping.peer = peer;
+    }
+
     /// Whether a trim of these bytes is carried out: on both replicas, or on none.
-    pub(crate) fn trims(&self, offset: ByteOffset, len: ByteLen) -> bool {
+    pub(crate) fn trims(&self, config: &EngineConfig, offset: ByteOffset, len: ByteLen) -> bool {
         let Unmapping { own, peer } = self.unmapping;
         let Some(range) = ByteRange::new(offset, len).filter(|range| range.len().0 > 0) else {
             return false;
         };
-        let mut pieces = self.config.row.pieces(range.blocks_outward());
+        let mut pieces = config.row.pieces(range.blocks_outward());
         pieces.all(|(place, _)| own.has(place) && peer.has(place))
-    }
-
-    /// Whether the peer's disk of the volume at `place` frees space that is unmapped, as the peer last reported. Any
-    /// other disk may have to write zeroes out.
-    #[must_use]
-    pub fn peer_unmaps(&self, place: usize) -> bool {
-        self.unmapping.peer.has(place)
     }
 }

@@ -13,129 +13,18 @@
 //! ```
 //! A write that may not be answered yet (lease over, peer lost while strict) waits in `blocked`.
 
-mod early;
-
 use core::time::Duration;
 
-use super::alignment;
 use super::alignment::{Content, Part};
 use super::overlap::{Access, LockOwner, Ticket};
+use super::pending_write::{AnsweredEarly, Leg, Submitted, Write};
 use crate::engine::disk::ops::DiskOp;
-use crate::engine::replication::write_order::Turn;
 use crate::engine::verify::repair::{RepairOutcome, RepairReason};
 use crate::engine::{CloseReason, DiskCommand, Engine, Outbox};
 use crate::meta::ReplicaState;
 use crate::protocol::{DataKind, Message, WriteId, WriteTerms};
-use crate::types::slab::{Key, Slab};
-use crate::types::{
-    BlockCount, BlockIndex, BlockRange, DiskError, InSync, Instant, Payload, ReplicationProtocol,
-    View, WriteEpoch,
-};
-
-/// One part of a guest write in progress.
-#[derive(Clone, Debug)]
-pub(crate) struct Write {
-    request: Key,
-    pub(crate) range: BlockRange,
-    content: Content,
-    fua: bool,
-    /// Set if no guest asked for this write: it repairs a block.
-    repair: Option<RepairReason>,
-    /// This disk could not read an edge block of the write.
-    unreadable: bool,
-    ticket: Ticket,
-    /// The edge blocks of a partial write that have been read.
-    edge: [Option<Payload>; 2],
-    edges_pending: usize,
-    /// Error of an edge block that could not be read.
-    edge_error: Option<DiskError>,
-    pub(crate) submitted: Option<Submitted>,
-}
-
-impl Write {
-    /// The blocks that must be read before the write can be submitted; `None` if it has whole blocks.
-    fn wanted_edges(&self) -> Option<[Option<BlockIndex>; 2]> {
-        match &self.content {
-            Content::Partial { skip, bytes } => {
-                Some(alignment::edges(self.range, *skip, bytes.len()))
-            }
-            Content::Reread(_) => Some([Some(self.range.start()), None]),
-            Content::Whole(_) | Content::Zeroes { .. } => None,
-        }
-    }
-
-    fn merge_edges(&mut self) {
-        let edge = [self.edge[0].as_ref(), self.edge[1].as_ref()];
-        let whole = match &self.content {
-            Content::Partial { skip, bytes } => alignment::merge(self.range, *skip, bytes, edge),
-            Content::Reread(_) => alignment::merge(self.range, 0, &[], edge),
-            Content::Whole(_) | Content::Zeroes { .. } => return,
-        };
-        self.content = Content::Whole(whole);
-        self.edge = [None, None];
-    }
-}
-
-/// State of a write since it was submitted to both replicas in one step.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Submitted {
-    pub(crate) epoch: WriteEpoch,
-    turn: Turn,
-    /// When the write was submitted, or last sent to the peer.
-    at: Instant,
-    pub(crate) local: Leg,
-    pub(crate) peer: Leg,
-    /// The peer has done what the guest's answer needs of it, even if its leg is not over: the write was sent
-    /// (protocol A) or received (B). Means nothing once the session has ended.
-    promised: bool,
-    /// The protocol that the write was sent under.
-    pub(crate) protocol: ReplicationProtocol,
-    answered_early: AnsweredEarly,
-    /// Its extents are referenced in the activity log.
-    pub(crate) logged: bool,
-    /// Its lock and its references in the activity log were released.
-    released: bool,
-}
-
-impl Submitted {
-    /// Whether both legs are over.
-    fn is_over(&self) -> bool {
-        self.local != Leg::Pending && self.peer != Leg::Pending
-    }
-
-    /// Whether the guest was answered under protocol A, and the peer has yet to confirm the write.
-    fn is_only_sent(&self) -> bool {
-        let ahead = matches!(self.answered_early, AnsweredEarly::Ahead { .. });
-        ahead && self.peer == Leg::Pending && self.protocol == ReplicationProtocol::A
-    }
-}
-
-/// Whether the guest was answered while the peer still worked on the write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum AnsweredEarly {
-    No,
-    /// The guest was answered at `since`, when the peer had done what the protocol promises.
-    Ahead {
-        since: Instant,
-    },
-    /// The guest was answered, and nothing was promised on the peer's behalf.
-    Trailing,
-}
-
-/// One replica's share of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Leg {
-    /// The write was not requested from this replica.
-    Unneeded,
-    /// Under way.
-    Pending,
-    /// Completed there.
-    Done,
-    /// It failed there.
-    Failed(DiskError),
-    /// The session ended before the peer answered. The peer may lack the write, and its blocks are marked here.
-    Lost,
-}
+use crate::types::slab::Key;
+use crate::types::{BlockCount, BlockRange, DiskError, InSync, Payload, ReplicationProtocol, View};
 
 impl Engine {
     /// Begins a part of a write, and returns its key in `writes`, where it stays until it has ended.
@@ -151,7 +40,7 @@ impl Engine {
             Content::Reread(reason) => Some(reason),
             _ => None,
         };
-        let key = self.writes.insert(Write {
+        let key = self.guests.writes.insert(Write {
             request,
             range,
             content: part.content,
@@ -170,9 +59,9 @@ impl Engine {
 
     fn lock_write(&mut self, key: Key, range: BlockRange, out: &mut Outbox) {
         let (ticket, held) = self
-            .overlap
+            .locks
             .acquire(range, Access::Exclusive, LockOwner::Write(key));
-        if let Some(write) = self.writes.get_mut(key) {
+        if let Some(write) = self.guests.writes.get_mut(key) {
             write.ticket = ticket;
         }
         if held {
@@ -180,8 +69,8 @@ impl Engine {
         }
     }
 
-    pub(super) fn on_write_locked(&mut self, key: Key, out: &mut Outbox) {
-        let Some(write) = self.writes.get_mut(key) else {
+    pub(crate) fn on_write_locked(&mut self, key: Key, out: &mut Outbox) {
+        let Some(write) = self.guests.writes.get_mut(key) else {
             return;
         };
         let Some(wanted) = write.wanted_edges() else {
@@ -197,12 +86,6 @@ impl Engine {
         }
     }
 
-    /// The block that is read for edge `edge` (0 or 1) of a partial write.
-    pub(super) fn edge_block(&self, key: Key, edge: usize) -> Option<BlockRange> {
-        let block = self.writes.get(key)?.wanted_edges()?[edge]?;
-        Some(BlockRange::new(block, BlockCount(1)))
-    }
-
     pub(super) fn on_edge_read(
         &mut self,
         key: Key,
@@ -210,7 +93,7 @@ impl Engine {
         result: Result<Payload, DiskError>,
         out: &mut Outbox,
     ) {
-        let Some(write) = self.writes.get_mut(key) else {
+        let Some(write) = self.guests.writes.get_mut(key) else {
             return;
         };
         write.edges_pending -= 1;
@@ -232,7 +115,7 @@ impl Engine {
             // This disk can read the block after all: there is nothing to repair.
             crate::rare!("a block to be repaired can be read after all");
             let ticket = write.ticket;
-            self.writes.remove(key);
+            self.guests.writes.remove(key);
             self.end_repair(reason, RepairOutcome::NotNeeded, out);
             self.release_lock(ticket, out);
             return;
@@ -244,15 +127,16 @@ impl Engine {
     /// An edge block could not be read. Nothing was written anywhere: the request fails, but the replica does not.
     fn on_edges_failed(&mut self, key: Key, error: DiskError, out: &mut Outbox) {
         let may_show_data = self.may_show_data();
-        let Some(write) = self.writes.get_mut(key) else {
+        let Some(write) = self.guests.writes.get_mut(key) else {
             return;
         };
-        let is_answered = write.repair.is_none() && self.requests.get(write.request).is_none();
+        let is_answered =
+            write.repair.is_none() && self.guests.requests.get(write.request).is_none();
         if is_answered {
             crate::rare!("an edge fails for a write that was answered");
             // The guest already got an error for want of a quorum, and may have written these blocks again since.
             let ticket = write.ticket;
-            self.writes.remove(key);
+            self.guests.writes.remove(key);
             self.release_lock(ticket, out);
             return;
         }
@@ -262,45 +146,32 @@ impl Engine {
             crate::rare!("a write waits for an edge that only the peer has");
             write.edge = [None, None];
             let ticket = write.ticket;
-            self.queues.blocked_edges.push(key);
+            self.guests.queues.blocked_edges.push(key);
             self.release_lock(ticket, out);
             return;
         }
-        let Some(write) = self.writes.remove(key) else {
+        let Some(write) = self.guests.writes.remove(key) else {
             return;
         };
         if let Some(reason) = write.repair {
             self.end_repair(reason, RepairOutcome::Interrupted, out);
         } else {
-            self.queues.failed_parts.push((write.request, error));
+            self.guests.queues.failed_parts.push((write.request, error));
         }
         self.release_lock(write.ticket, out);
         self.pump_failed_parts(out);
     }
 
     /// Starts writes again whose edge blocks could not be read while guests could not be answered.
-    pub(crate) fn pump_blocked_edges(&mut self, out: &mut Outbox) {
-        if self.queues.blocked_edges.is_empty() || !self.may_show_data() {
+    pub(super) fn pump_blocked_edges(&mut self, out: &mut Outbox) {
+        if self.guests.queues.blocked_edges.is_empty() || !self.may_show_data() {
             return;
         }
-        for key in core::mem::take(&mut self.queues.blocked_edges) {
-            if let Some(range) = self.writes.get(key).map(|write| write.range) {
+        for key in core::mem::take(&mut self.guests.queues.blocked_edges) {
+            if let Some(range) = self.guests.writes.get(key).map(|write| write.range) {
                 self.lock_write(key, range, out);
             }
         }
-    }
-
-    /// Notes that this disk could not read an edge block of the write.
-    pub(super) fn note_unreadable_edge(&mut self, key: Key) {
-        if let Some(write) = self.writes.get_mut(key) {
-            write.unreadable = true;
-        }
-    }
-
-    /// Whether the write copies this side's block to the peer because a verify has found a difference.
-    pub(super) fn repairs_for_verify(&self, key: Key) -> bool {
-        let write = self.writes.get(key);
-        write.is_some_and(|write| matches!(write.repair, Some(RepairReason::Differs(_))))
     }
 
     /// A write that repairs a block has ended.
@@ -325,7 +196,7 @@ impl Engine {
         let protocol = self.protocol_now();
         let here_only = self.flushes_here_only();
 
-        let Some(write) = self.writes.get_mut(key) else {
+        let Some(write) = self.guests.writes.get_mut(key) else {
             return;
         };
         let kind = data_kind(&write.content);
@@ -386,7 +257,7 @@ impl Engine {
         result: Result<(), DiskError>,
         out: &mut Outbox,
     ) {
-        let fua = self.writes.get(key).is_some_and(|write| write.fua);
+        let fua = self.guests.writes.get(key).is_some_and(|write| write.fua);
         if result.is_ok() && fua && self.local_usable() {
             // The local leg ends with this flush.
             self.submit_io(DiskOp::WriteFlush(key), DiskCommand::Flush, out);
@@ -417,7 +288,7 @@ impl Engine {
 
     fn end_local_leg(&mut self, key: Key, result: Result<(), DiskError>) {
         let usable = self.local_usable();
-        let Some(write) = self.writes.get_mut(key) else {
+        let Some(write) = self.guests.writes.get_mut(key) else {
             return;
         };
         let Some(submitted) = &mut write.submitted else {
@@ -434,7 +305,7 @@ impl Engine {
             Err(error) => Leg::Failed(error),
         };
         let at = submitted.at;
-        self.note_local_leg(at);
+        self.waits.note_local_leg(self.now, at);
     }
 
     /// The only replica failed to take a write. The guest gets the error, as from any disk, and everything else
@@ -447,7 +318,7 @@ impl Engine {
             if self.peer.session().is_some()
         );
         self.counters.io_errors += 1;
-        if let Some(range) = self.writes.get(key).map(|write| write.range) {
+        if let Some(range) = self.guests.writes.get(key).map(|write| write.range) {
             self.disk.mark_dirty(range);
         }
         self.end_session(CloseReason::DiskChanged, out);
@@ -455,17 +326,17 @@ impl Engine {
 
     pub(crate) fn on_write_ack(&mut self, id: WriteId, took: Duration, out: &mut Outbox) {
         let key = Key::from_u64(id.0);
-        if let Some(submitted) = self.submitted_mut(key)
+        if let Some(submitted) = self.guests.submitted_mut(key)
             && submitted.peer == Leg::Pending
         {
             submitted.peer = Leg::Done;
             let (at, epoch, turn) = (submitted.at, submitted.epoch, submitted.turn);
             self.write_log.record_acked(turn);
-            self.note_peer_leg(at, took);
+            self.waits.note_peer_leg(self.now, at, took);
             self.rounds.note_barrier_passed(self.now, epoch);
 
             self.peer.note_disk_answer(self.now);
-            if let Some(write) = self.writes.get(key) {
+            if let Some(write) = self.guests.writes.get(key) {
                 self.peer.note_delivered(write.range);
             }
             self.settle_write(key, out);
@@ -478,7 +349,7 @@ impl Engine {
         let key = Key::from_u64(id.0);
         // A write that timed out may still land, so no error may say that it did not.
         let reports_error = self.authority.peer_is_only_in_sync() && error != DiskError::Timeout;
-        match self.submitted_mut(key).filter(|_| reports_error) {
+        match self.guests.submitted_mut(key).filter(|_| reports_error) {
             Some(submitted) if submitted.peer == Leg::Pending => {
                 submitted.peer = Leg::Failed(error);
                 self.write_log.record_refused();
@@ -493,7 +364,7 @@ impl Engine {
     /// Protocol B: the peer has received the write, and will write it to its disk even if the session ends.
     pub(crate) fn on_receive_ack(&mut self, id: WriteId, out: &mut Outbox) {
         let key = Key::from_u64(id.0);
-        let Some(write) = self.writes.get_mut(key) else {
+        let Some(write) = self.guests.writes.get_mut(key) else {
             return;
         };
         let fua = write.fua;
@@ -517,14 +388,10 @@ impl Engine {
         session.map_or(ReplicationProtocol::C, |it| self.protocol_of(it))
     }
 
-    pub(crate) fn submitted_mut(&mut self, key: Key) -> Option<&mut Submitted> {
-        self.writes.get_mut(key)?.submitted.as_mut()
-    }
-
     /// Releases what the write held once both legs are over, and answers the guest once policy and gate allow it.
     pub(crate) fn settle_write(&mut self, key: Key, out: &mut Outbox) {
         let strict = self.strict();
-        let Some(write) = self.writes.get_mut(key) else {
+        let Some(write) = self.guests.writes.get_mut(key) else {
             return;
         };
         let Some(submitted) = &mut write.submitted else {
@@ -543,12 +410,12 @@ impl Engine {
         if first_time {
             self.release_write(key, out);
         }
-        let waits = self.requests.get(request).is_some()
+        let waits = self.guests.requests.get(request).is_some()
             && !self.answer_if_allowed(key, request, submitted, out);
         if over && !waits {
-            self.writes.remove(key);
-        } else if over && !self.queues.blocked.contains(&key) {
-            self.queues.blocked.push(key);
+            self.guests.writes.remove(key);
+        } else if over && !self.guests.queues.blocked.contains(&key) {
+            self.guests.queues.blocked.push(key);
         } else if !over && waits && submitted.promised && submitted.local == Leg::Done {
             self.congestion
                 .wait_for_lag(&self.config, &self.write_log, key, submitted.protocol);
@@ -558,7 +425,7 @@ impl Engine {
     /// Releases what the write held until both legs were over: its extents in the activity log, its bytes in the lag,
     /// its place in the epoch, and its lock.
     fn release_write(&mut self, key: Key, out: &mut Outbox) {
-        let Some(write) = self.writes.get(key) else {
+        let Some(write) = self.guests.writes.get(key) else {
             return;
         };
         let Some(submitted) = write.submitted else {
@@ -609,7 +476,7 @@ impl Engine {
         };
         self.end_part(request, result.map(|()| None), out);
         if !submitted.is_over() {
-            if let Some(write) = self.writes.get_mut(key) {
+            if let Some(write) = self.guests.writes.get_mut(key) {
                 write.request = Key::default();
             }
             if submitted.promised {
@@ -665,41 +532,28 @@ impl Engine {
         (mine || !mine_counts).then_some(Ok(()))
     }
 
-    /// The peer was made equal: it has the writes whose answers were lost with an earlier session, and those
-    /// submitted while there was none.
-    pub(crate) fn settle_equalised(&mut self) {
-        for key in self.writes.keys() {
-            if let Some(Submitted { local, peer, .. }) = self.submitted_mut(key)
-                && *local == Leg::Done
-                && matches!(peer, Leg::Lost | Leg::Unneeded)
-            {
-                *peer = Leg::Done;
-            }
-        }
-        self.write_log.set_ahead_lost(false);
-    }
-
     /// Step-down: forgets writes that were not submitted. Submitted ones end by themselves.
     pub(crate) fn drop_waiting_writes(&mut self, out: &mut Outbox) {
-        self.queues.cold.clear();
-        self.queues.blocked.clear();
+        self.guests.queues.cold.clear();
+        self.guests.queues.blocked.clear();
         self.congestion.forget_waiting();
-        self.queues.waiting_parts.clear();
-        self.queues.zeroing.forget();
-        self.queues.failed_parts.clear();
-        self.queues.blocked_edges.clear();
+        self.guests.queues.waiting_parts.clear();
+        self.guests.queues.zeroing.forget();
+        self.guests.queues.failed_parts.clear();
+        self.guests.queues.blocked_edges.clear();
         let gone = self
+            .guests
             .writes
             .remove_where(|write| write.submitted.is_none_or(|submitted| submitted.released));
         self.release_locks(gone.into_iter().map(|write| write.ticket), out);
     }
 
     /// Tries again to answer writes that waited for a lease, a Remove, a Leave or the peer.
-    pub(crate) fn pump_blocked(&mut self, out: &mut Outbox) {
-        if self.queues.blocked.is_empty() || !self.may_reply() {
+    pub(super) fn pump_blocked(&mut self, out: &mut Outbox) {
+        if self.guests.queues.blocked.is_empty() || !self.may_reply() {
             return;
         }
-        for key in core::mem::take(&mut self.queues.blocked) {
+        for key in core::mem::take(&mut self.guests.queues.blocked) {
             self.settle_write(key, out);
         }
     }
@@ -709,6 +563,7 @@ impl Engine {
     /// earlier one whose bytes it was merged with.
     pub(crate) fn resend_forwarded(&mut self, out: &mut Outbox) {
         let mut unanswered: Vec<(Ticket, Key)> = self
+            .guests
             .writes
             .iter()
             .filter(|(_, write)| write.submitted.is_some())
@@ -717,7 +572,7 @@ impl Engine {
         unanswered.sort_unstable();
         for (_, key) in unanswered {
             self.note_debt();
-            let Some(write) = self.writes.get_mut(key) else {
+            let Some(write) = self.guests.writes.get_mut(key) else {
                 continue;
             };
             let range = write.range;
@@ -755,40 +610,40 @@ impl Engine {
             self.submit_write(key, false, out);
             return;
         }
-        if self.queues.cold.is_empty() && self.try_hot(key) {
+        if self.guests.queues.cold.is_empty() && self.try_hot(key) {
             self.submit_write(key, true, out);
             return;
         }
-        self.queues.cold.push_back(key);
+        self.guests.queues.cold.push_back(key);
         self.pump_activity_log(out);
     }
 
     fn try_hot(&mut self, key: Key) -> bool {
-        let write = self.writes.get(key);
+        let write = self.guests.writes.get(key);
         write.is_none_or(|write| self.disk.acquire_extents(write.range))
     }
 
     /// Submits waiting writes in order of arrival: none can overtake a large one for ever (interleavings F19).
-    pub(crate) fn pump_activity_log(&mut self, out: &mut Outbox) {
+    pub(super) fn pump_activity_log(&mut self, out: &mut Outbox) {
         // The activity log cannot list the write, and the peer keeps marks for this replica only once the Leave is
         // prepared. If it were sent now, the write could be there and not here, without any record (promise 4).
         if self.leaving() {
             return;
         }
-        while let Some(key) = self.queues.cold.front().copied() {
-            let logged = self.writes.get(key).is_some() && self.local_usable();
+        while let Some(key) = self.guests.queues.cold.front().copied() {
+            let logged = self.guests.writes.get(key).is_some() && self.local_usable();
             if logged && !self.try_hot(key) {
                 break;
             }
-            self.queues.cold.pop_front();
+            self.guests.queues.cold.pop_front();
             self.submit_write(key, logged, out);
         }
-        if self.queues.cold.is_empty() {
+        if self.guests.queues.cold.is_empty() {
             return;
         }
         // Not collected: every input comes here, and while a transaction is being written nobody looks at them.
-        let cold = self.queues.cold.iter();
-        let waiting = cold.filter_map(|key| Some(self.writes.get(*key)?.range));
+        let cold = self.guests.queues.cold.iter();
+        let waiting = cold.filter_map(|key| Some(self.guests.writes.get(*key)?.range));
         let starved = self.disk.log_extents(self.now, waiting, out);
         self.rounds.note_starved(starved);
     }
@@ -799,31 +654,17 @@ impl Engine {
         self.pump_quiesce(out);
     }
 
-    /// Notes that the peer will never answer the writes of this session. `pump` settles them at the end of this
-    /// step, after `mark_unretired`: blocks are marked before anything can be answered.
-    pub(crate) fn lose_legs(&mut self) {
-        let mut ahead_lost = false;
-        for key in self.writes.keys() {
-            if let Some(submitted) = self.submitted_mut(key)
-                && submitted.peer == Leg::Pending
-            {
-                let gone = submitted.is_only_sent();
-                submitted.peer = Leg::Lost;
-                ahead_lost |= gone;
-                crate::rare!("guests know of writes that the peer never got", if gone);
-                self.queues.lost_legs.push(key);
-            }
-        }
-        self.write_log.lose_session(ahead_lost);
-    }
-
     /// Whether only this disk may have some acknowledged writes (protocol A): they are on their way to the peer, or
     /// were lost with their session.
     pub(crate) fn alone_has_answered(&self) -> bool {
         if !self.authority.is_active() {
             return self.left_peer_behind();
         }
-        let mut submitted = self.writes.iter().filter_map(|(_, write)| write.submitted);
+        let mut submitted = self
+            .guests
+            .writes
+            .iter()
+            .filter_map(|(_, write)| write.submitted);
         self.write_log.ahead_lost() || submitted.any(|it| it.is_only_sent())
     }
 
@@ -835,6 +676,52 @@ impl Engine {
         let is_whole = matches!(self.disk.replica_state(), Some(ReplicaState::InSync { .. }));
         let has_more = self.disk.says_ahead() && self.disk.dirty_blocks() > 0;
         self.authority.view().is_some_and(is_last) && is_whole && has_more
+    }
+
+    /// Releases the lock of a write that was answered ahead of the peer. The guest may now write the same blocks
+    /// again: here this write has ended, and on the peer the next write begins after it.
+    fn answer_ahead(&mut self, key: Key, out: &mut Outbox) {
+        let now = self.now;
+        let Some(write) = self.guests.writes.get_mut(key) else {
+            return;
+        };
+        let (ticket, len) = (write.ticket, write.range.len().0);
+        if let Some(submitted) = &mut write.submitted {
+            submitted.answered_early = AnsweredEarly::Ahead { since: now };
+            self.write_log.answer_ahead(submitted.turn, len);
+        }
+        self.congestion.note_late(self.now, len);
+        self.release_lock(ticket, out);
+    }
+
+    /// Releases the lock of a write that was answered although a resyncing peer has not written its blocks yet.
+    /// Later writes and resync reads reach the peer after this one, on the same stream. Before the view counts on
+    /// the peer, a barrier covers the write (R19).
+    ///
+    /// If no block is marked, the peer has a whole, if old, copy that an operator may come to need. It must stay
+    /// a prefix of the acknowledged writes, as under protocols A and B.
+    fn note_trailing(&mut self, key: Key, out: &mut Outbox) {
+        let is_whole = self.disk.dirty_blocks() == 0;
+        if let Some(write) = self.guests.writes.get_mut(key)
+            && let Some(submitted) = &mut write.submitted
+        {
+            submitted.answered_early = AnsweredEarly::Trailing;
+            let turn = is_whole.then_some(submitted.turn);
+            let (ticket, len) = (write.ticket, write.range.len().0);
+            self.write_log
+                .answer_trailing(turn, write.content.payload_len());
+            self.congestion.note_late(self.now, len);
+            self.release_lock(ticket, out);
+        }
+    }
+
+    /// The peer's disk, the only one that counts, failed to take a write. This one may have taken it.
+    fn note_refused_by_peer(&mut self, write: Key) {
+        let range = self.guests.writes.get(write).map(|write| write.range);
+        if let Some(range) = range.filter(|_| self.resyncs_own()) {
+            crate::rare!("only the Primary's new disk takes a write");
+            self.disk.mark_dirty(range);
+        }
     }
 }
 
@@ -856,41 +743,5 @@ pub(crate) fn disk_command(range: BlockRange, kind: DataKind) -> DiskCommand {
     match kind {
         DataKind::Write(payload) => DiskCommand::Write { range, payload },
         DataKind::Zeroes { may_unmap } => DiskCommand::Zeroes { range, may_unmap },
-    }
-}
-
-/// The sums that other parts keep of the writes under way, counted anew.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct WriteTotals {
-    /// Writes that the peer has not answered.
-    pub(crate) awaiting_peer: usize,
-    /// Submitted writes that are not over on both replicas.
-    pub(crate) unreleased: usize,
-    /// How many of those were acknowledged to their guests.
-    pub(crate) answered_early: usize,
-    pub(crate) ahead_bytes: u64,
-    pub(crate) trailing_bytes: u64,
-}
-
-impl WriteTotals {
-    pub(crate) fn of(writes: &Slab<Write>) -> Self {
-        let mut totals = Self::default();
-        for (_, write) in writes.iter().take(writes.len()) {
-            let Some(submitted) = &write.submitted else {
-                continue;
-            };
-            totals.awaiting_peer += usize::from(submitted.peer == Leg::Pending);
-            if submitted.released {
-                continue;
-            }
-            totals.unreleased += 1;
-            totals.answered_early += usize::from(submitted.answered_early != AnsweredEarly::No);
-            match submitted.answered_early {
-                AnsweredEarly::No => {}
-                AnsweredEarly::Ahead { .. } => totals.ahead_bytes += write.range.len().0,
-                AnsweredEarly::Trailing => totals.trailing_bytes += write.content.payload_len(),
-            }
-        }
-        totals
     }
 }

@@ -12,11 +12,13 @@
 use core::ops::Range;
 use std::collections::VecDeque;
 
-use super::admission::{Asks, place_of};
-use super::alignment::ZeroParts;
+use super::GuestIo;
+use super::admission::place_of;
+use super::alignment::{Part, ZeroParts};
+use crate::engine::replication::write_log::WriteLog;
 use crate::engine::{Action, Engine, GuestError, GuestKind, GuestRequest, Outbox};
 use crate::types::slab::Key;
-use crate::types::{ByteLen, RequestId};
+use crate::types::{ByteLen, DiskError, Instant, RequestId};
 
 /// Requests for zeroes that have not begun all their parts, and requests that wait for these.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +54,17 @@ struct Zeroes {
     fua: bool,
     /// The request with the lowest turn begins its next part first, and then gets a new turn.
     turn: u64,
+}
+
+/// What leaves the queue next.
+#[derive(Debug)]
+pub(crate) enum Dequeued {
+    /// A read or a data write.
+    Request(GuestRequest),
+    /// A part of this request for zeroes, and whether it is FUA.
+    Part(Key, Part, bool),
+    /// A part of this request has failed, so the rest is left out.
+    Failed(Key, DiskError),
 }
 
 impl Asked {
@@ -92,18 +105,18 @@ impl Zeroing {
     }
 
     /// Number of requests for zeroes that have not begun all their parts.
-    pub(crate) fn unfinished_len(&self) -> usize {
+    pub(super) fn unfinished_len(&self) -> usize {
         let is_zeroes = |it: &&Waiting| matches!(it.asked, Asked::Zeroes(_));
         self.queue.iter().filter(is_zeroes).count()
     }
 
     /// Whether anything here is about bytes from `end` on.
-    pub(crate) fn reaches_beyond(&self, end: ByteLen) -> bool {
+    pub(super) fn reaches_beyond(&self, end: ByteLen) -> bool {
         self.queue.iter().any(|it| it.asked.bytes().end > end.0)
     }
 
     /// The reads and data writes that wait here.
-    pub(crate) fn held(&self) -> impl Iterator<Item = &GuestRequest> {
+    pub(super) fn held(&self) -> impl Iterator<Item = &GuestRequest> {
         self.queue.iter().filter_map(|it| match &it.asked {
             Asked::Zeroes(_) => None,
             Asked::Other(guest) => Some(guest),
@@ -164,99 +177,25 @@ impl Zeroing {
         };
         self.queue.drain(..).filter_map(other).collect()
     }
-}
 
-impl Engine {
-    pub(super) fn begin_zeroes(
-        &mut self,
-        id: RequestId,
-        parts: ZeroParts,
-        fua: bool,
-        out: &mut Outbox,
-    ) {
-        let request = self.begin_request(id, Asks::Write, 1);
-        if parts.is_empty() {
-            self.end_part(request, Ok(None), out);
-            return;
-        }
-        let turn = self.queues.zeroing.next_turn();
-        self.queues.zeroing.push(Asked::Zeroes(Zeroes {
+    /// Queues the parts of an admitted request for zeroes.
+    pub(super) fn add(&mut self, request: Key, parts: ZeroParts, fua: bool) {
+        let turn = self.next_turn();
+        self.push(Asked::Zeroes(Zeroes {
             request,
             parts,
             fua,
             turn,
         }));
-        self.pump_zeroing(out);
     }
 
-    /// Begins more parts of zeroes, and what waits for zeroes that have begun, as far as there is room.
-    pub(crate) fn pump_zeroing(&mut self, out: &mut Outbox) {
-        while let Some(at) = self.next_in_zeroing() {
-            let Some(Waiting { asked, .. }) = self.queues.zeroing.queue.remove(at) else {
-                return;
-            };
-            match asked {
-                Asked::Zeroes(zeroes) => self.begin_next_zeroes(at, zeroes, out),
-                Asked::Other(guest) => {
-                    self.queues
-                        .zeroing
-                        .let_pass(at, &bytes_of(&guest.kind), &(0..0));
-                    self.begin_guest(guest, out);
-                }
-            }
-        }
+    /// A part of zeroes has begun as the write `key`.
+    pub(super) fn note_begun(&mut self, key: Key) {
+        self.begun.push(key);
     }
+}
 
-    /// Begins the next part of a request that was taken from place `at` of the queue.
-    fn begin_next_zeroes(&mut self, at: usize, mut zeroes: Zeroes, out: &mut Outbox) {
-        let (request, fua, before) = (zeroes.request, zeroes.fua, zeroes.parts.bytes());
-        if let Some(error) = self.failure_of(request) {
-            crate::rare!("the rest of failed zeroes is left out");
-            // The guest gets the error in any case. On a full disk each further part would fail, too.
-            self.queues.zeroing.let_pass(at, &before, &(0..0));
-            self.queues.failed_parts.push((request, error));
-            self.pump_failed_parts(out);
-            return;
-        }
-        let Some(part) = zeroes.parts.next() else {
-            return;
-        };
-        self.queues
-            .zeroing
-            .let_pass(at, &before, &zeroes.parts.bytes());
-        if !zeroes.parts.is_empty() {
-            self.add_part(request);
-            zeroes.turn = self.queues.zeroing.next_turn();
-            let asked = Asked::Zeroes(zeroes);
-            self.queues
-                .zeroing
-                .queue
-                .insert(at, Waiting { asked, ahead: 0 });
-        }
-        let key = self.begin_write(request, part, fua, out);
-        self.queues.zeroing.begun.push(key);
-    }
-
-    /// Place in the queue of the request that may begin now.
-    fn next_in_zeroing(&mut self) -> Option<usize> {
-        // The waiting parts are of an earlier write, and have no lock yet.
-        let has_room = self.queues.waiting_parts.is_empty()
-            && self.writes.len() < Self::WRITES_MAX
-            && self.reads.len() < Self::READS_MAX;
-        let is_held = self.quiesce.holds_guests() || self.authority.adds_own();
-        if self.queues.zeroing.is_empty() || !has_room || is_held {
-            return None;
-        }
-        let (turn, at) = self.queues.zeroing.next_free(self.is_suspended())?;
-        (turn == 0 || self.has_room_for_zeroes()).then_some(at)
-    }
-
-    /// Whether no further zeroes begin for now. Guests are held until a snapshot is taken or the role has moved, and
-    /// that must not take as long as zeroes over a whole disk.
-    pub(crate) fn holds_zeroes(&self) -> bool {
-        self.quiesce.holds_guests() || self.is_suspended()
-    }
-
+impl GuestIo {
     /// Forgets a request whose client is gone, if it waits here during a suspension. The next client would have to wait
     /// for it.
     pub(super) fn forget_paused(&mut self, gone: RequestId, out: &mut Outbox) {
@@ -288,14 +227,71 @@ impl Engine {
         });
     }
 
-    fn has_room_for_zeroes(&mut self) -> bool {
+    fn has_room_for_zeroes(&mut self, write_log: &WriteLog) -> bool {
         let mut under_way = 0;
         self.queues.zeroing.begun.retain(|key| {
             let write = self.writes.get(*key);
             under_way += write.map_or(0, |write| write.range.count().0);
             write.is_some()
         });
-        under_way < Self::ZERO_BLOCKS_MAX && !self.write_log.unretired_is_full_for_zeroes()
+        under_way < Engine::ZERO_BLOCKS_MAX && !write_log.unretired_is_full_for_zeroes()
+    }
+
+    /// Place in the queue of the request that may begin now.
+    fn next_in_zeroing(&mut self, write_log: &WriteLog, is_held: bool) -> Option<usize> {
+        // The waiting parts are of an earlier write, and have no lock yet.
+        let has_room = self.queues.waiting_parts.is_empty()
+            && self.writes.len() < Engine::WRITES_MAX
+            && self.reads.len() < Engine::READS_MAX;
+        if self.queues.zeroing.is_empty() || !has_room || is_held {
+            return None;
+        }
+        let (turn, at) = self.queues.zeroing.next_free(self.is_suspended())?;
+        (turn == 0 || self.has_room_for_zeroes(write_log)).then_some(at)
+    }
+
+    /// The next part of a request that was taken from place `at` of the queue.
+    fn next_zeroes(&mut self, now: Instant, at: usize, mut zeroes: Zeroes) -> Option<Dequeued> {
+        let (request, fua, before) = (zeroes.request, zeroes.fua, zeroes.parts.bytes());
+        if let Some(error) = self.failure_of(request) {
+            crate::rare!("the rest of failed zeroes is left out");
+            // The guest gets the error in any case. On a full disk each further part would fail, too.
+            self.queues.zeroing.let_pass(at, &before, &(0..0));
+            return Some(Dequeued::Failed(request, error));
+        }
+        let part = zeroes.parts.next()?;
+        self.queues
+            .zeroing
+            .let_pass(at, &before, &zeroes.parts.bytes());
+        if !zeroes.parts.is_empty() {
+            self.add_part(now, request);
+            zeroes.turn = self.queues.zeroing.next_turn();
+            let asked = Asked::Zeroes(zeroes);
+            self.queues
+                .zeroing
+                .queue
+                .insert(at, Waiting { asked, ahead: 0 });
+        }
+        Some(Dequeued::Part(request, part, fua))
+    }
+
+    /// Takes what may begin now out of the queue of zeroes. `is_held`: an order holds guests' requests.
+    pub(super) fn dequeue_zeroing(
+        &mut self,
+        now: Instant,
+        write_log: &WriteLog,
+        is_held: bool,
+    ) -> Option<Dequeued> {
+        let at = self.next_in_zeroing(write_log, is_held)?;
+        match self.queues.zeroing.queue.remove(at)?.asked {
+            Asked::Zeroes(zeroes) => self.next_zeroes(now, at, zeroes),
+            Asked::Other(guest) => {
+                self.queues
+                    .zeroing
+                    .let_pass(at, &bytes_of(&guest.kind), &(0..0));
+                Some(Dequeued::Request(guest))
+            }
+        }
     }
 }
 

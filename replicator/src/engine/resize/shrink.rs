@@ -7,9 +7,8 @@
 //! Invariant: when the shorter view is proposed, nothing of the volume is under way on either node, and nothing can
 //! begin until it is known how that ended. So its disks may be released as soon as a node knows the view.
 
-use crate::engine::request::admission::place_of;
-use crate::engine::{Action, CloseReason, Engine, Event, GuestRequest, Outbox, VerifyEnd};
-use crate::types::{BlockCount, BlockRange, View, ViewNumber};
+use crate::engine::{Action, CloseReason, Engine, Event, Outbox, VerifyEnd};
+use crate::types::{BlockCount, View, ViewNumber};
 
 /// The order under way, and how many have ended.
 #[derive(Clone, Copy, Debug, Default)]
@@ -69,7 +68,7 @@ impl Engine {
         if self.mirrored_view() != Some(order.view) {
             return self.end_shorten(out);
         }
-        if self.has_requests_beyond(order.to) {
+        if self.guests.has_requests_beyond(order.to) {
             return;
         }
         // The reads that found these have ended, and no other can.
@@ -87,27 +86,6 @@ impl Engine {
         });
         let (view, size_blocks) = (order.view.next(), order.to.0);
         out.push(Action::Event(Event::ResizePrepared { view, size_blocks }));
-    }
-
-    /// Whether anything is left of a request for blocks from `end` on. Its client may be gone.
-    fn has_requests_beyond(&self, end: BlockCount) -> bool {
-        let is_beyond = |range: BlockRange| range.end().0 > end.0;
-        let asks_beyond = |guest: &GuestRequest| {
-            place_of(&guest.kind).is_some_and(|(at, len)| at.0 + len.0 > end.bytes().0)
-        };
-        let queues = &self.queues;
-        queues
-            .held
-            .iter()
-            .chain(self.suspend.held())
-            .any(asks_beyond)
-            || queues.zeroing.reaches_beyond(end.bytes())
-            || queues
-                .waiting_parts
-                .iter()
-                .any(|(_, part, _)| is_beyond(part.range))
-            || self.writes.iter().any(|(_, write)| is_beyond(write.range))
-            || self.reads.iter().any(|(_, read)| is_beyond(read.range))
     }
 
     /// Ends the order if the view that this Primary has committed decides it.

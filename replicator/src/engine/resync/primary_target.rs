@@ -135,8 +135,7 @@ impl Engine {
     /// `adds_own`, none begins either.
     pub(crate) fn own_is_settled(&self) -> bool {
         self.own_is_whole()
-            && self.writes.is_empty()
-            && self.queues.waiting_parts.is_empty()
+            && self.guests.writes_have_ended()
             && self.write_log.unretired_len() == 0
     }
 
@@ -317,7 +316,7 @@ impl Engine {
         let ticket = Ticket::default();
         let key = self.own_resync.copies.insert(OwnCopy { range, ticket });
         let owner = LockOwner::OwnCopy(key);
-        let (ticket, held) = self.overlap.acquire(range, Access::Exclusive, owner);
+        let (ticket, held) = self.locks.acquire(range, Access::Exclusive, owner);
         if let Some(copy) = self.own_resync.copies.get_mut(key) {
             copy.ticket = ticket;
         }
@@ -397,15 +396,6 @@ impl Engine {
         let gone = self.own_resync.copies.remove_where(|_| true);
         self.own_resync.restart(Stage::None);
         self.release_locks(gone.into_iter().map(|copy| copy.ticket), out);
-    }
-
-    /// The peer's disk, the only one that counts, failed to take a write. This one may have taken it.
-    pub(crate) fn note_refused_by_peer(&mut self, write: Key) {
-        let range = self.writes.get(write).map(|write| write.range);
-        if let Some(range) = range.filter(|_| self.resyncs_own()) {
-            crate::rare!("only the Primary's new disk takes a write");
-            self.disk.mark_dirty(range);
-        }
     }
 
     /// Number of copies under way.

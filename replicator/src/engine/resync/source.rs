@@ -240,7 +240,7 @@ impl Engine {
         };
         let key = self.source_reads.insert(read);
         let (ticket, held) = self
-            .overlap
+            .locks
             .acquire(range, Access::Shared, LockOwner::Source(key));
         if let Some(read) = self.source_reads.get_mut(key) {
             read.ticket = ticket;

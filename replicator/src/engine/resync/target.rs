@@ -311,7 +311,7 @@ impl Engine {
         };
         let key = self.target_writes.insert(write);
         let owner = LockOwner::Target(key);
-        let (ticket, held) = self.overlap.acquire(range, Access::Exclusive, owner);
+        let (ticket, held) = self.locks.acquire(range, Access::Exclusive, owner);
         if let Some(write) = self.target_writes.get_mut(key) {
             write.ticket = ticket;
         }

@@ -54,7 +54,7 @@ impl Latencies {
         weights: [0; LATENCY_BUCKETS],
     };
 
-    fn note(&mut self, latency: Duration) {
+    pub(crate) fn note(&mut self, latency: Duration) {
         let weight = &mut self.weights[latency_bucket(latency)];
         *weight = weight.saturating_add(Self::FRESH);
     }
@@ -181,7 +181,7 @@ impl Throttle {
         });
     }
 
-    fn note(&mut self, now: Instant, latency: Duration) {
+    pub(crate) fn note(&mut self, now: Instant, latency: Duration) {
         if let Some(window) = &mut self.window {
             window.writes += 1;
             window.felt.note(now, latency);
@@ -349,11 +349,6 @@ fn rate_of(blocks: u64, time: Duration) -> u64 {
 }
 
 impl Engine {
-    /// A guest's write was answered.
-    pub(crate) fn note_write_latency(&mut self, latency: Duration) {
-        self.throttle.note(self.now, latency);
-    }
-
     pub(crate) fn throttle_deadline(&self) -> Option<Instant> {
         self.throttle.window.map(|window| window.ends)
     }
@@ -401,7 +396,7 @@ impl Engine {
                     Err(Closed::NotPrimary | Closed::Held(_)) => {
                         self.throttle.turn_unfelt(now, moved)
                     }
-                    _ if self.is_suspended() => self.throttle.turn_unfelt(now, moved),
+                    _ if self.guests.is_suspended() => self.throttle.turn_unfelt(now, moved),
                     Ok(()) | Err(Closed::Busy) => {
                         let target = self.config.guest_latency_target;
                         self.throttle.turn(now, target, moved, self.longest_wait())
@@ -434,7 +429,7 @@ impl Engine {
 
     /// How long the oldest write has been waiting, under way or at the gate.
     fn longest_wait(&self) -> Duration {
-        let waits = [self.oldest_write(), self.throttle.busy_since];
+        let waits = [self.guests.oldest_write(), self.throttle.busy_since];
         let since = waits.into_iter().flatten().min();
         since.map_or(Duration::ZERO, |since| self.now.since(since))
     }

@@ -24,7 +24,7 @@ impl Engine {
         }
         self.end_session(CloseReason::RoleChanged, out);
         self.lose_shorten(out);
-        self.forget_suspend();
+        self.guests.forget_suspend(&mut self.rounds);
         self.forget_snapshot();
         self.missed = None;
         self.disk.begin_era();
@@ -110,7 +110,7 @@ impl Engine {
         if !self.authority.step_down() {
             return;
         }
-        self.drop_guests(out);
+        self.guests.drop_guests(&mut self.rounds, out);
         // This comes first, or these writes would get the locks that a verify or a resync releases.
         self.drop_waiting_writes(out);
         self.forget_own_resync(out);
@@ -327,11 +327,8 @@ impl Engine {
     }
 
     pub(crate) fn pump_quiesce(&mut self, out: &mut Outbox) {
-        // The rest of long zeroes waits, like the requests at the gate.
-        let ended = self.requests.len() == self.queues.zeroing.unfinished_len();
-        let idle = ended && self.writes.is_empty() && self.reads.is_empty();
-        if idle && self.quiesce.begin_flush() {
-            crate::rare!("a demotion leaves the rest of long zeroes", if !self.requests.is_empty());
+        if self.guests.is_quiet() && self.quiesce.begin_flush() {
+            crate::rare!("a demotion leaves the rest of long zeroes", if self.guests.has_requests());
 
             self.rounds.queue_quiesce();
             self.pump_round(out);

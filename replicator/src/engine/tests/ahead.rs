@@ -664,7 +664,7 @@ fn a_word_that_nobody_asked_for_ends_the_session() {
     pair.hold_disk(B, true);
     let request = pair.write(A, 1, 0x11);
     pair.run();
-    let writes: Vec<_> = pair.nodes[0].engine.writes.keys().into_iter().collect();
+    let writes: Vec<_> = pair.nodes[0].engine.guests.write_keys();
     let write = crate::protocol::WriteId(writes[0].to_u64());
     pair.inject(A, Message::ReceiveAck { write });
     pair.run();

@@ -83,7 +83,7 @@ fn a_request_for_a_whole_volume_of_zeroes_goes_in_windows() {
     assert_eq!(pair.disk_ops(B).len() as u64, parts);
     let engine = &pair.nodes[0].engine;
     assert!(
-        engine.queues.waiting_parts.is_empty(),
+        engine.guests.queues().waiting_parts.is_empty(),
         "the rest is no list"
     );
     pair.end_all_without_effect();
@@ -113,7 +113,7 @@ fn a_step_down_in_the_middle_of_a_huge_request_forgets_its_rest() {
     pair.hold_inbox(B, false);
     pair.end_all_without_effect();
     let engine = &pair.nodes[0].engine;
-    assert!(engine.writes.is_empty() && engine.queues.zeroing.is_empty());
+    assert!(!engine.guests.has_writes() && engine.guests.queues().zeroing.is_empty());
 }
 
 #[test]
@@ -140,12 +140,15 @@ fn large_reads_of_a_diskless_primary_do_not_overrun_the_peer() {
     assert!(pair.link.is_some(), "the peer did not hang up");
     assert!(pair.disk_ops(B).len() <= Engine::WRITES_MAX);
     // The next read in line uses what an answer frees.
-    let waiting = pair.nodes[0].engine.queues.parked_reads.len();
+    let waiting = pair.nodes[0].engine.guests.queues().parked_reads.len();
     for _ in 0..16 {
         pair.end_disk_op(B, 0);
     }
     pair.run();
-    assert_eq!(pair.nodes[0].engine.queues.parked_reads.len(), waiting - 1);
+    assert_eq!(
+        pair.nodes[0].engine.guests.queues().parked_reads.len(),
+        waiting - 1
+    );
     assert_eq!(pair.nodes[0].unanswered.len(), 199);
 }
 

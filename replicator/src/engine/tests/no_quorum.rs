@@ -3,6 +3,7 @@
 use super::pair::Shape;
 use super::*;
 use crate::engine::request::alignment::ZERO_PART_LEN_MAX;
+use crate::engine::request::no_quorum::NO_QUORUM_GRACE;
 
 const FAILING: Shape = Shape {
     error_without_quorum: true,
@@ -16,7 +17,7 @@ fn without_a_lease_requests_fail_at_once_and_with_it_they_go_on() {
     let mut pair = Pair::in_sync_shaped(FAILING);
     pair.written(A, 1, 1);
     pair.lapse_lease(A);
-    pair.pass(Engine::NO_QUORUM_GRACE);
+    pair.pass(NO_QUORUM_GRACE);
     let (write, read, flush) = (pair.write(A, 1, 2), pair.read(A, 1), pair.flush(A));
     for request in [write, read, flush] {
         assert_eq!(pair.answer(request), ERROR);
@@ -42,10 +43,10 @@ fn who_waits_when_the_lease_ends_is_told_then() {
     pair.now = until;
     pair.input(A, Input::Tick);
     // A Remove that takes a little longer than the lease must not cause an error.
-    pair.now = until.plus(Engine::NO_QUORUM_GRACE / 2);
+    pair.now = until.plus(NO_QUORUM_GRACE / 2);
     pair.input(A, Input::Tick);
     assert_eq!(pair.answer(write), None);
-    let lost = until.plus(Engine::NO_QUORUM_GRACE);
+    let lost = until.plus(NO_QUORUM_GRACE);
     let asked = pair.nodes[0].engine.next_deadline();
     assert!(asked.is_some_and(|asked| asked <= lost), "{asked:?}");
     pair.now = lost;
@@ -104,7 +105,7 @@ fn who_is_held_when_the_lease_ends_is_told_then() {
     assert_eq!(pair.answer(write), None);
     let asked = pair.nodes[0].engine.next_deadline();
     assert!(
-        asked.is_some_and(|asked| asked <= until.plus(Engine::NO_QUORUM_GRACE)),
+        asked.is_some_and(|asked| asked <= until.plus(NO_QUORUM_GRACE)),
         "{asked:?}"
     );
     lose_quorum(&mut pair, until);
@@ -183,7 +184,7 @@ fn a_process_that_was_stopped_first_tries_to_renew_its_lease() {
     pair.hold_disk(B, true);
     let write = pair.write(A, 5, 5);
     pair.run();
-    pair.now = until.plus(Engine::NO_QUORUM_GRACE * 2);
+    pair.now = until.plus(NO_QUORUM_GRACE * 2);
     pair.input(A, Input::Tick);
     assert_eq!(pair.answer(write), None);
     pair.renew_lease(A);
@@ -195,7 +196,7 @@ fn a_process_that_was_stopped_first_tries_to_renew_its_lease() {
 
 /// Lets time pass until guests get errors. The engine is woken when the lease ends, and again when they are due.
 fn lose_quorum(pair: &mut Pair, until: Instant) {
-    for now in [until, until.plus(Engine::NO_QUORUM_GRACE)] {
+    for now in [until, until.plus(NO_QUORUM_GRACE)] {
         pair.now = now;
         pair.input(A, Input::Tick);
     }

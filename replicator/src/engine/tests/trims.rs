@@ -120,9 +120,14 @@ fn each_volume_counts_for_itself_and_zeroes_are_always_made() {
     let row = [VolumeId(0), VolumeId(1)].into_iter().zip(row).collect();
     let engine = &mut pair.state(A).engine;
     engine.config.row = VolumeRow::from_starts(row).unwrap();
-    engine.unmapping.set_peer([1].into_iter().collect());
-    let trims =
-        |block: u64, count: u64| engine.trims(ByteOffset(block * BLOCK), ByteLen(count * BLOCK));
+    engine.guests.set_peer_unmaps([1].into_iter().collect());
+    let trims = |block: u64, count: u64| {
+        engine.guests.trims(
+            &engine.config,
+            ByteOffset(block * BLOCK),
+            ByteLen(count * BLOCK),
+        )
+    };
     assert!(trims(second, 1) && !trims(0, second));
     assert!(!trims(second - 1, 2), "a part of it may not be trimmed");
     assert!(!trims(second, 0));

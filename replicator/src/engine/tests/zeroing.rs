@@ -280,5 +280,5 @@ fn long_zeroes_that_get_on_do_not_count_as_a_write_that_waits() {
     // Some parts end on both disks, and others begin.
     pair.step(100);
     assert_eq!(pair.answer(asked), None);
-    assert!(pair.state(A).engine.oldest_write() > Some(later));
+    assert!(pair.state(A).engine.guests.oldest_write() > Some(later));
 }

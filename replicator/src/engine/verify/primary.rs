@@ -226,7 +226,7 @@ impl Engine {
         }
         while self.verify.run.is_some()
             && self.may_admit().is_ok()
-            && !self.is_suspended()
+            && !self.guests.is_suspended()
             && self.advance_verify(out)
         {}
         self.end_verify_when_done(out);
@@ -234,7 +234,7 @@ impl Engine {
 
     /// Begins one look or pass; `false` if there is nothing to begin now.
     fn advance_verify(&mut self, out: &mut Outbox) -> bool {
-        let busy = !self.requests.is_empty();
+        let busy = self.guests.has_requests();
         let (volume, now) = (self.volume_blocks(), self.now);
         let passes = self.verify.compares.len();
         // Reads and requests of a stopped verify may still be under way.
@@ -317,7 +317,7 @@ impl Engine {
             theirs: None,
         });
         let owner = LockOwner::Verify(key);
-        let (ticket, held) = self.overlap.acquire(range, Access::Shared, owner);
+        let (ticket, held) = self.locks.acquire(range, Access::Shared, owner);
         if let Some(compare) = self.verify.compares.get_mut(key) {
             compare.kind = Kind::Look { ticket, differed };
         }
@@ -447,7 +447,7 @@ impl Engine {
     }
 
     fn end_look(&mut self, compare: &Compare, differed: bool, out: &mut Outbox) {
-        let held = self.is_suspended()
+        let held = self.guests.is_suspended()
             || matches!(self.may_admit(), Err(Closed::Held(_) | Closed::NotPrimary));
         let assumed = self.disk.is_assumed_equal();
         let Verify {

@@ -64,7 +64,7 @@ impl Engine {
                 self.repair.waiting.clear();
                 return;
             }
-            if self.may_admit().is_err() || self.is_suspended() {
+            if self.may_admit().is_err() || self.guests.is_suspended() {
                 return;
             }
             let Some(block) = self.repair.next() else {

@@ -62,7 +62,7 @@ impl Engine {
         });
         let held = if in_turn {
             let owner = LockOwner::Digests(key);
-            let (ticket, held) = self.overlap.acquire(range, Access::Shared, owner);
+            let (ticket, held) = self.locks.acquire(range, Access::Shared, owner);
             if let Some(digesting) = self.digesting.get_mut(key) {
                 digesting.ticket = Some(ticket);
             }

@@ -388,7 +388,7 @@ impl Engine {
         self.counters = Counters::default();
         *self.waits = Waits::default();
         if self.disk.forget_past(self.under_way() == 0) {
-            (self.requests, self.writes) = Default::default();
+            self.guests.forget_keys();
             self.secondary.forget_keys();
             self.source_reads = Default::default();
             (self.target_requests, self.target_writes) = Default::default();
