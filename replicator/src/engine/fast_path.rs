@@ -61,13 +61,12 @@ impl Engine {
 
     /// Whether nothing waits that an input of the stream may have left waiting.
     fn nobody_waits(&self) -> bool {
-        let repairs = self.repair_waits();
+        let repairs = self.repair.has_waiting();
         let rounds = !self.rounds.is_running()
             && !self.rounds.is_starved()
             && !self.write_log.unretired_is_long();
         // The first mark must be reported to the controller.
-        let marks = self.disk.replica().map(|it| !it.bitmap.is_empty());
-        let told = self.facts_reported.map(|facts| facts.unclean) == marks;
+        let told = self.reports.knows_of_marks(&self.disk);
         let lag = !self.lag_is_due() && !self.congestion.has_waiting();
         !self.guests.has_queued() && !repairs && rounds && told && lag
     }
@@ -93,11 +92,12 @@ impl Engine {
             || self.peer.is_recording()
             || self.rounds.is_awaited()
             || self.guests.is_suspended()
-            || self.invalidate_is_pending()
-            || self.grow_runs()
-            || self.is_shortening();
-        let compares =
-            self.is_verifying() || self.disk.ops().comparing_ops() > 0 || self.owes_digests();
+            || self.invalidate.is_pending()
+            || self.grow.is_running()
+            || self.shrink.is_running();
+        let compares = self.verify.is_running()
+            || self.disk.ops().comparing_ops() > 0
+            || self.verify.owes_digests();
         let disk = self.disk.is_attached() && !self.disk.is_late();
         replicates && serves && disk && !orders && !compares && self.disk.ops().meta_ops() == 0
     }

@@ -3,7 +3,6 @@
 //! Everything is counted where it lies, and not taken from the sums that the gate goes by: so the result can show that
 //! one of those is wrong. That takes time, so nothing here is for the path of a write.
 
-use super::Engine;
 use crate::types::SessionId;
 
 /// Bytes of payload, and entries of the tables that have a limit.
@@ -41,27 +40,4 @@ pub struct Memory {
     pub resync_reads: usize,
     /// Pages of the integrity map.
     pub map_pages: usize,
-}
-
-impl Engine {
-    /// Counts what is in memory now.
-    #[must_use]
-    pub fn memory(&self) -> Memory {
-        let session = self.peer.session();
-        let mut memory = Memory {
-            session: session.map(|it| it.id),
-            resync_bytes: self.target_bytes(),
-
-            unretired: self.write_log.unretired_len(),
-            peer_work: self.secondary.len(),
-            deferred: session.map_or(0, |it| it.deferred.len()),
-            resync_requests: self.target_requests.len().max(self.own_copies()),
-            resync_reads: self.source_reads.len(),
-            map_pages: self.disk.map_pages(),
-            ..Memory::default()
-        };
-        self.guests.count_memory(&mut memory);
-        self.secondary.count_memory(&self.peer, &mut memory);
-        memory
-    }
 }

@@ -50,22 +50,20 @@ use self::replication::write_log::WriteLog;
 use self::request::GuestIo;
 use self::request::overlap::{LockOwner, RangeLocks, Ticket};
 use self::resize::grow::Grow;
-use self::resize::shrink::Shorten;
-use self::resync::control::ResyncOrders;
+use self::resize::shrink::Shrink;
+use self::resync::Resync;
 use self::resync::invalidate::Invalidate;
-use self::resync::missed_writes::Missed;
+use self::resync::missed_writes::MissedWrites;
 use self::resync::primary_target::OwnResync;
-use self::resync::source::SourceRead;
-use self::resync::target::{TargetRequest, TargetWrite};
-use self::resync::target_snapshot::BeforeResync;
+use self::resync::target_snapshot::TargetSnapshot;
 use self::resync::throttle::Throttle;
 use self::role::authority::Authority;
 use self::role::leave::Leave;
 use self::role::quiesce::Quiesce;
-use self::verify::primary::Verify;
+use self::role::reports::Reports;
+use self::verify::Verify;
 use self::verify::repair::Repair;
-use self::verify::secondary::Digesting;
-use crate::types::slab::{Key, Slab};
+use crate::types::slab::Key;
 use crate::types::{
     AheadTerms, Instant, NodeId, ReplicationProtocol, ResourceId, ResyncRate, VolumeId, VolumeRow,
 };
@@ -136,33 +134,18 @@ pub struct Engine {
     now: Instant,
     /// Whether that input is `Input::Tick`.
     is_tick: bool,
-    /// Since when a read for an online verify has been overdue.
-    comparing_late_since: Option<Instant>,
-
-    peer_lost_reported: bool,
-    /// Since when this Primary has had marks: the peer lacks acknowledged writes.
-    marked_since: Option<Instant>,
-    facts_reported: Option<ReplicaFacts>,
 
     ahead_record: AheadRecord,
     congestion: Congestion,
 
-    source_reads: Slab<SourceRead>,
-    target_requests: Slab<TargetRequest>,
-    target_writes: Slab<TargetWrite>,
     own_resync: OwnResync,
-    /// What this Primary's own disk misses since an operator took it away.
-    missed: Option<Missed>,
-    progress: Option<Progress>,
-    resync_orders: ResyncOrders,
     throttle: Throttle,
     invalidate: Invalidate,
-    before_resync: BeforeResync,
+    target_snapshot: TargetSnapshot,
     grow: Grow,
-    shorten: Shorten,
+    shrink: Shrink,
     verify: Verify,
     repair: Repair,
-    digesting: Slab<Digesting>,
     /// Until this time a mere stream of reads and writes needs no full check; see `fast_path`.
     calm_until: Instant,
 
@@ -176,6 +159,9 @@ pub struct Engine {
     secondary: Secondary,
     guests: GuestIo,
     locks: RangeLocks,
+    resync: Resync,
+    missed: MissedWrites,
+    reports: Reports,
     counters: Counters,
     waits: Box<Waits>,
 }
@@ -187,27 +173,16 @@ impl Engine {
         Self {
             now: Instant::ZERO,
             is_tick: false,
-            comparing_late_since: None,
-            peer_lost_reported: false,
-            marked_since: None,
-            facts_reported: None,
             ahead_record: AheadRecord::default(),
             congestion: Congestion::default(),
-            source_reads: Slab::default(),
-            target_requests: Slab::default(),
-            target_writes: Slab::default(),
             own_resync: OwnResync::default(),
-            missed: None,
-            progress: None,
-            resync_orders: ResyncOrders::default(),
             throttle: Throttle::new(),
             invalidate: Invalidate::default(),
-            before_resync: BeforeResync::default(),
+            target_snapshot: TargetSnapshot::default(),
             grow: Grow::default(),
-            shorten: Shorten::default(),
+            shrink: Shrink::default(),
             verify: Verify::default(),
             repair: Repair::default(),
-            digesting: Slab::default(),
             calm_until: Instant::ZERO,
             authority: Authority::new(config.node),
             quiesce: Quiesce::default(),
@@ -219,6 +194,9 @@ impl Engine {
             secondary: Secondary::default(),
             guests: GuestIo::default(),
             locks: RangeLocks::default(),
+            resync: Resync::default(),
+            missed: MissedWrites::default(),
+            reports: Reports::default(),
             counters: Counters::default(),
             waits: Box::default(),
             config,
@@ -284,9 +262,9 @@ impl Engine {
             self.session_deadline(),
             self.target_deadline(),
             self.own_resync_deadline(),
-            self.verify_deadline(),
-            self.comparing_deadline(),
-            self.throttle_deadline(),
+            self.verify.deadline(),
+            self.verify.read_deadline(&self.config),
+            self.throttle.deadline(),
             self.guests
                 .no_quorum_deadline(self.now, &self.config, &self.authority, self.strict()),
             self.congestion_deadline(),
@@ -316,10 +294,10 @@ impl Engine {
             }
             AdminRequest::Resync(order) => self.handle_resync_order(order, out),
             AdminRequest::Verify(order) => self.handle_verify_order(order, out),
-            AdminRequest::SnapshotFirst(wanted) => self.set_snapshot_first(wanted),
-            AdminRequest::SnapshotDone { asked } => self.on_snapshot_done(asked, out),
-            AdminRequest::Invalidate => self.begin_invalidate(out),
-            AdminRequest::KeepData => self.end_invalidate(out),
+            AdminRequest::SnapshotFirst(wanted) => self.target_snapshot.set_wanted(wanted),
+            AdminRequest::SnapshotDone { asked } => self.target_snapshot.on_done(asked, out),
+            AdminRequest::Invalidate => self.invalidate.begin(out),
+            AdminRequest::KeepData => self.invalidate.cancel(out),
             AdminRequest::GiveWay => self.disk.give_way(self.now, out),
             AdminRequest::Measured { device, meta } => self.note_room(device, meta, out),
             AdminRequest::Grow { to, joins } => self.begin_grow(to, joins, out),
@@ -375,57 +353,29 @@ impl Engine {
         self.report_lost_peer(out);
     }
 
-    /// Reports the facts about the replica to the controller whenever they change: it decides from them.
-    fn report_facts(&mut self, out: &mut Outbox) {
-        self.note_marks();
-        let facts = self.replica_facts();
-        if facts != self.facts_reported
-            && let Some(facts) = facts
-        {
-            out.push(Action::Event(Event::Replica(facts)));
-        }
-        self.facts_reported = facts;
-    }
-
-    /// Reports to the controller, once each time, that guests wait for the peer or its Remove. A peer that is being
-    /// made equal again is not lost, unless that takes long or is impossible because of a block that cannot be read.
-    /// One that needs a resync as a stranger is lost even while connected, because only a Remove and an Add can make
-    /// it a replica again.
-    fn report_lost_peer(&mut self, out: &mut Outbox) {
-        let serving = self.authority.is_serving();
-        let awaited = self.peer.equality_awaited_until();
-        let equalising = awaited.is_some_and(|until| self.now < until);
-        // A new session may be waiting for this side's own disk. That is no reason to do without the replica that may
-        // answer.
-        let own_fault =
-            !self.peer.is_replicating() && !self.peer.is_source() && !self.disk.is_quiet();
-        let lost = serving && self.strict() && !self.peer.is_equal() && !equalising && !own_fault;
-        if lost && !self.peer_lost_reported {
-            out.push(Action::Event(Event::PeerLost));
-        }
-        if self.peer_lost_reported && self.peer.is_equal() {
-            out.push(Action::Event(Event::PeerBack));
-        }
-        self.peer_lost_reported = lost;
-    }
-
     /// Panics if a part contradicts itself or another one. Builds with debug assertions call this after every input.
     fn check_invariants(&self) {
+        let is_active = self.authority.is_active();
         self.authority.check_invariants();
+        self.disk.check_invariants();
         self.peer.check_invariants();
         self.secondary.check_invariants();
-        let writes = self.guests.check_invariants(self.authority.is_active());
+        let writes = self.guests.check_invariants(is_active);
         self.write_log.check_invariants(&writes);
         self.rounds.check_invariants(&writes);
         self.congestion.check_invariants(&writes);
-        self.disk.check_invariants();
-        let has_session = self.peer.session().is_some();
+        self.resync.check_invariants(&self.peer);
+        self.own_resync.check_invariants(is_active);
+        self.verify.check_invariants(&self.peer);
+        self.grow.check_invariants(is_active);
+        self.locks
+            .check_invariants(self.under_way() + self.verify.under_way());
+        assert!(is_active || !(self.quiesce.holds_guests() || self.shrink.is_running()));
+        let awaits_peer = self.owes_disk() || self.write_log.unretired_len() > 0;
         assert!(
-            has_session || (!self.owes_disk() && self.write_log.unretired_len() == 0),
+            self.peer.session().is_some() || !awaits_peer,
             "writes of a lost session are not marked (R21)"
         );
-        let is_active = self.authority.is_active();
-        assert!(is_active || !self.quiesce.holds_guests());
     }
 
     /// Releases a lock, and starts the operations that waited for it. Some of them may end at once and release

@@ -2,7 +2,8 @@
 
 use super::disk::AttachState;
 use super::replication::session::{Phase, Session};
-use super::{Engine, MarkRun, Progress, ReplicaFacts, Snapshot};
+use super::verify::assume_clean::equality;
+use super::{Engine, MarkRun, Memory, Progress, ReplicaFacts, Snapshot};
 use crate::meta::{ReplicaState, Superblock};
 use crate::types::{
     BlockCount, BlockRange, DiskState, NodeId, ReplicationState, Role, View, ViewNumber,
@@ -45,11 +46,11 @@ impl Engine {
             peer_disk: self.peer_disk_state(),
             view: self.view_number(),
             out_of_sync_blocks: self.disk.dirty_blocks() + self.own_resync_left(),
-            resync: self.awaited_resync().or(self.progress),
-            sync_paused: self.sync_is_paused_here(),
+            resync: self.awaited_resync().or(self.resync.progress()),
+            sync_paused: self.resync.orders().is_paused(),
             peer_sync_paused: self.peer.has_paused_resync(),
-            sync_waits: self.resync_orders.waits,
-            resync_rate: self.resync_rate(),
+            sync_waits: self.resync.orders().waits(),
+            resync_rate: self.resync.orders().rate(&self.config),
             resync_pace: self.told_pace(),
             throttled: self.throttled(),
             outside_writes: self
@@ -57,17 +58,17 @@ impl Engine {
                 .superblock()
                 .is_some_and(|it| it.has_outside_writes()),
             blank: self.disk.superblock().is_some_and(|it| it.is_new()),
-            invalidate_pending: self.invalidate_is_pending(),
-            invalidations: self.invalidations(),
-            snapshot_accepted: self.snapshot_accepted(),
+            invalidate_pending: self.invalidate.is_pending(),
+            invalidations: self.invalidate.count(),
+            snapshot_accepted: self.target_snapshot.accepted(),
             rule: self.peer.rule(),
-            equality: self.equality(),
-            verify: self.verify_report().cloned(),
-            verifies_begun: self.verifies_begun(),
+            equality: equality(&self.config, &self.peer, &self.disk, self.claim()),
+            verify: self.verify.report().cloned(),
+            verifies_begun: self.verify.begun(),
             held: self.held_reason(),
-            room: self.room(),
-            grow: self.grow_report(),
-            shortenings: self.shortenings(),
+            room: self.grow.room(),
+            grow: self.grow.report(),
+            shortenings: self.shrink.count(),
             integrity: self.checks_integrity(),
             suspension: self.guests.suspension(),
             resumes: self.guests.resumes(),
@@ -75,7 +76,7 @@ impl Engine {
             rtt: self.peer.session().and_then(|session| session.rtt),
             lag_bytes: self.write_log.ahead_bytes(),
             lag_since: self.guests.ahead_since(&self.write_log),
-            marked_since: self.marked_since,
+            marked_since: self.reports.marked_since(),
             inflight: self.guests.inflight(),
             counters: self.disk.complete_counters(self.counters),
             waits: self.waits.clone(),
@@ -86,16 +87,10 @@ impl Engine {
     /// one that stayed would never be freed.
     #[must_use]
     pub fn under_way(&self) -> usize {
-        let for_resyncs =
-            self.source_reads.len() + self.target_requests.len() + self.target_writes.len();
-        self.guests.under_way() + for_resyncs + self.own_copies() + self.secondary.len()
-    }
-
-    /// Keeps `marked_since` up to date. The first mark, and the end of the last one, always lead to a call at once.
-    pub(super) fn note_marks(&mut self) {
-        let behind = self.authority.is_active() && self.disk.dirty_blocks() > 0;
-        let since = self.marked_since.or(Some(self.now));
-        self.marked_since = since.filter(|_| behind);
+        self.guests.under_way()
+            + self.resync.under_way()
+            + self.own_resync.copies()
+            + self.secondary.len()
     }
 
     /// What the controller must know of the local replica; `None` while none is attached.
@@ -155,7 +150,10 @@ impl Engine {
     #[must_use]
     pub fn marks(&self, range: BlockRange, count_max: usize) -> Option<Vec<MarkRun>> {
         // While everything is copied to this disk, it is not the peer that lacks something.
-        let replica = self.disk.replica().filter(|_| !self.resyncs_own());
+        let replica = self
+            .disk
+            .replica()
+            .filter(|_| !self.own_resync.is_running());
         let bitmap = &replica?.bitmap;
         let mut runs = Vec::new();
         let mut at = range.start();
@@ -181,7 +179,7 @@ impl Engine {
     pub fn marked_blocks(&self, range: BlockRange) -> BlockCount {
         let replica = self.disk.replica();
         let marked = replica.map_or(0, |replica| replica.bitmap.count_in(range).0);
-        BlockCount((marked + self.own_resync_left_in(range)).min(range.count().0))
+        BlockCount((marked + self.own_resync.left_in(range)).min(range.count().0))
     }
 
     /// Size of all volumes together: as the view says, but never more than the replica has.
@@ -268,7 +266,7 @@ impl Engine {
     fn replication_state(&self) -> ReplicationState {
         match self.peer.phase() {
             // Its turn has come, and must not go to another one meanwhile.
-            None | Some(Phase::Greeting) if self.waits_for_snapshot() => {
+            None | Some(Phase::Greeting) if self.target_snapshot.is_awaited() => {
                 ReplicationState::WFBitMapT
             }
             Some(Phase::Idle) if self.peer.awaits_turn() && self.authority.is_active() => {
@@ -288,11 +286,13 @@ impl Engine {
             Some(Phase::SyncTarget(target)) if !target.pulling => ReplicationState::WFBitMapT,
             Some(Phase::SyncTarget(_)) if self.sync_is_paused() => ReplicationState::PausedSyncT,
             Some(Phase::SyncTarget(_)) => ReplicationState::SyncTarget,
-            Some(Phase::ForwardSource) if self.resyncs_own() && self.sync_is_paused() => {
+            Some(Phase::ForwardSource) if self.own_resync.is_running() && self.sync_is_paused() => {
                 ReplicationState::PausedSyncT
             }
-            Some(Phase::ForwardSource) if self.resyncs_own() => ReplicationState::SyncTarget,
-            Some(Phase::MirrorSource) if self.is_verifying() => ReplicationState::VerifyS,
+            Some(Phase::ForwardSource) if self.own_resync.is_running() => {
+                ReplicationState::SyncTarget
+            }
+            Some(Phase::MirrorSource) if self.verify.is_running() => ReplicationState::VerifyS,
             Some(Phase::MirrorTarget) if self.peer.verifies() => ReplicationState::VerifyT,
             Some(_) => ReplicationState::Established,
         }
@@ -315,6 +315,27 @@ impl Engine {
     #[must_use]
     pub fn peer_unmaps(&self, place: usize) -> bool {
         self.guests.peer_unmaps().has(place)
+    }
+
+    /// Counts what is in memory now.
+    #[must_use]
+    pub fn memory(&self) -> Memory {
+        let session = self.peer.session();
+        let mut memory = Memory {
+            session: session.map(|it| it.id),
+            resync_bytes: self.resync.target_bytes(),
+
+            unretired: self.write_log.unretired_len(),
+            peer_work: self.secondary.len(),
+            deferred: session.map_or(0, |it| it.deferred.len()),
+            resync_requests: self.resync.requests().max(self.own_resync.copies()),
+            resync_reads: self.resync.reads(),
+            map_pages: self.disk.map_pages(),
+            ..Memory::default()
+        };
+        self.guests.count_memory(&mut memory);
+        self.secondary.count_memory(&self.peer, &mut memory);
+        memory
     }
 }
 

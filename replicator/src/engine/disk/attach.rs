@@ -46,7 +46,7 @@ impl Engine {
     pub(crate) fn attach(&mut self, request: AttachRequest, out: &mut Outbox) {
         if request.filled {
             // Even if this attempt is refused: the next one may not know of it.
-            self.missed = None;
+            self.missed.forget();
         }
         if matches!(
             self.disk.state,
@@ -93,11 +93,11 @@ impl Engine {
     }
 
     fn forget_replica(&mut self) {
-        self.note_left();
+        self.missed.note_left(&self.disk);
         self.disk.replica = None;
-        self.forget_snapshot();
-        self.forget_room();
-        self.forget_repairs();
+        self.target_snapshot.forget();
+        self.grow.forget_room();
+        self.repair.forget();
         self.guests.forget_logged();
     }
 
@@ -137,7 +137,7 @@ impl Engine {
     /// places before anything depends on it (R23).
     pub(crate) fn fail_local_disk(&mut self, error: DiskError, out: &mut Outbox) {
         self.counters.io_errors += 1;
-        self.missed = None;
+        self.missed.forget();
         if !matches!(
             self.disk.state,
             AttachState::Attached | AttachState::Detaching
@@ -189,13 +189,13 @@ impl Engine {
 
     /// Stops using the disk until the next attach.
     pub(crate) fn stop_local_disk(&mut self, error: DiskError, out: &mut Outbox) {
-        let was_copied_to = self.resyncs_own();
+        let was_copied_to = self.own_resync.is_running();
         self.forget_own_resync(out);
         self.disk.set_state(AttachState::Failed, out);
         out.push(Action::Event(Event::DiskFailed(error)));
         self.rounds.fail_local(error);
         self.end_verify(VerifyEnd::DiskFailed, out);
-        self.end_grow(GrowEnd::DiskFailed(error), out);
+        self.grow.end(GrowEnd::DiskFailed(error), out);
         // An activation that this replica could not record yet goes on with the peer's.
         if let Some(view) = self.authority.activation() {
             self.on_activation_recorded(view, out);
@@ -256,7 +256,7 @@ impl Engine {
                 self.submit_io(DiskOp::DetachFlush, DiskCommand::Flush, out);
             }
             AttachState::LettingGo => {
-                self.tell_left(out);
+                self.missed.tell_left(&mut self.disk, out);
                 self.disk.set_state(AttachState::Diskless, out);
                 out.push(Action::Event(Event::Detached));
             }

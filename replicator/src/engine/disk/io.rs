@@ -9,6 +9,7 @@ use super::integrity::Run;
 use super::ops::{DiskOp, MetaThen};
 use super::stall::Devices;
 use crate::engine::replication::session::Phase;
+use crate::engine::resync::bitmap_base::name_base;
 use crate::engine::{
     Action, AttachError, CloseReason, DiskCommand, DiskReply, Engine, Event, Outbox, ReplicaMark,
 };
@@ -149,7 +150,7 @@ impl Engine {
                     self.on_closed(out);
                 }
                 if then == MetaThen::Invalidated {
-                    self.on_invalidated(false, out);
+                    self.invalidate.on_recorded(false, out);
                 }
                 self.fail_local_disk(error, out);
                 if then == MetaThen::MapOpened {
@@ -188,7 +189,7 @@ impl Engine {
                     self.disk.set_state(AttachState::Attached, out);
                     out.push(Action::Event(Event::Attached(Ok(replica))));
                     self.align_with_view(out);
-                    self.want_own_resync();
+                    self.own_resync.on_attached(&self.authority);
                 }
             }
             MetaThen::PutBack => self.on_put_back_recorded(out),
@@ -214,7 +215,7 @@ impl Engine {
                 self.peer.on_protocol_recorded(protocol, of, out);
             }
             MetaThen::AheadRecorded(change) => self.ahead_record.on_recorded(change),
-            MetaThen::Invalidated => self.on_invalidated(true, out),
+            MetaThen::Invalidated => self.invalidate.on_recorded(true, out),
             MetaThen::GrowPages(run) => self.write_growth(run, out),
             MetaThen::Grown(run) => self.on_growth_recorded(run, out),
             MetaThen::GrownTwice(run) => self.on_growth_kept(run, out),
@@ -448,7 +449,7 @@ impl Engine {
     /// wait until no operation is under way.
     pub(crate) fn pump_writeback(&mut self, out: &mut Outbox) {
         if self.peer.is_greeted() && self.disk.write_next_slice(self.now, out) {
-            self.name_base(out);
+            name_base(self.now, &mut self.peer, &mut self.disk, out);
         }
     }
 }

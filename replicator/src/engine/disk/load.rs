@@ -13,6 +13,7 @@ use super::replica_identity::{Arrival, attach_error, check_identity};
 use super::writeback::{Writeback, surplus};
 use super::{AttachState, LocalDisk, Replica};
 use crate::engine::resize::volumes::recorded_row;
+use crate::engine::resync::primary_target::check_own_resync;
 use crate::engine::{
     Action, AttachError, AttachRequest, Engine, EngineConfig, Event, MetaPage, OtherDevice, Outbox,
 };
@@ -111,7 +112,7 @@ impl Engine {
     fn judge(&self, found: &Recovered, request: &AttachRequest) -> Result<Judgement, AttachError> {
         let superblock = found.superblock.current();
         let arrival = check_identity(&self.config, superblock, request)?;
-        self.check_own_resync(superblock, request)?;
+        check_own_resync(&self.authority, superblock, request)?;
         let is_longer = |agreed: u64| agreed > superblock.size.0;
         if found.copy_unreadable && request.known.blocks.is_some_and(is_longer) {
             // The copy that cannot be read may know of a larger volume, so nothing may be written over it. (Only with
@@ -162,7 +163,7 @@ impl Engine {
         let volumes = self.config.row.up_to(judged.reaches).count();
         let is_same = are_recognised(&superblock.devices, &request.devices, volumes);
         let is_doubtful = doubted || judged.reverted || judged.unvouched || judged.one_copy;
-        self.note_back(superblock, is_same && !is_doubtful);
+        self.missed.note_back(superblock, is_same && !is_doubtful);
         let was_closed = judged.unvouched && !superblock.open;
         // Most likely the disk holds the same data: if it was only moved, comparing costs reads, not writes.
         self.disk.coarse = superblock.bits_coarse || doubted || judged.reverted || judged.unvouched;

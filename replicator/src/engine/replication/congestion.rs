@@ -357,7 +357,7 @@ impl Engine {
         let session = self.peer.session.as_ref().filter(|it| it.is_replicating());
         let session = session.filter(|_| !self.strict() && self.owes_disk())?;
         let admitted = self.guests.blocked_since(self.quiesce.holds_guests());
-        let waiting = earliest(self.waiting_since(), admitted)?;
+        let waiting = earliest(self.throttle.busy_since(), admitted)?;
         // Zeroes over a disk may have begun hours ago, before the peer returned or owed anything.
         let since = waiting.max(session.disk_idle_since());
         Some(since.plus(Congestion::PATIENCE))

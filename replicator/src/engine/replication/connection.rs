@@ -8,10 +8,12 @@ use super::handshake;
 use super::handshake::{Rule, SyncDecision};
 use super::session::{Phase, Session};
 use crate::engine::disk::AttachState;
+use crate::engine::resize::volumes::{awaits_view_of, means_same_volumes, resource_id_for_peer};
+use crate::engine::role::split_brain::{known_view, serves_in_other_view, was_forced_apart_from};
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox, VerifyEnd};
 use crate::protocol::{Hello, Message, Refusal, ReplicaClaim};
 use crate::types::time::earliest;
-use crate::types::{InSync, Instant, ReplicationProtocol, SessionId, View, ViewNumber};
+use crate::types::{InSync, Instant, ReplicationProtocol, SessionId, View};
 
 impl Engine {
     pub(crate) fn handle_link_up(&mut self, id: SessionId, out: &mut Outbox) {
@@ -46,7 +48,7 @@ impl Engine {
         if !waiting
             || !self.is_drained()
             || !self.role_and_disk_are_settled()
-            || self.waits_for_snapshot()
+            || self.target_snapshot.is_awaited()
             || self.awaits_add()
             || self.greeting_delayed_until().is_some()
         {
@@ -90,20 +92,6 @@ impl Engine {
         (!changes || self.leaves_own_aside()) && !self.authority.is_starting()
     }
 
-    /// The newest view that this side knows, from its controller or its superblock. After a start it may not have
-    /// heard again of the view that it served in. What it decided alone must not outrank others that it follows: then
-    /// they would refuse it for ever, and no operator could choose one of the two histories.
-    pub(crate) fn known_view(&self) -> ViewNumber {
-        let told = self.authority.view_number();
-        let recorded = self.disk.replica().map_or(ViewNumber::NONE, |replica| {
-            replica.superblock.current().last_view
-        });
-        match self.follows_others() {
-            true => told,
-            false => told.max(recorded),
-        }
-    }
-
     /// Ends the session if `view` is held or has another Primary than the peer, whose writes this side takes.
     pub(crate) fn leave_superseded(&mut self, view: &View, out: &mut Outbox) {
         let superseded = self
@@ -129,10 +117,10 @@ impl Engine {
         }
         Hello {
             node: self.config.node,
-            resource: self.resource_id_for_peer(),
+            resource: resource_id_for_peer(&self.config, &self.authority, &self.disk),
             volume: self.config.volume,
             replica,
-            view: self.known_view(),
+            view: known_view(&self.authority, &self.disk),
             in_sync,
             active: self.authority.active_view().map(|view| view.number),
             seal: self.authority.seal(),
@@ -228,20 +216,21 @@ impl Engine {
         let (Some(own), Some(peer)) = (&session.hello_sent, &session.hello_received) else {
             return;
         };
-        if self.awaits_view_of(own, peer) {
+        if awaits_view_of(&self.config, own, peer) {
             // A refusal would last until an operator connects the nodes. They greet again by themselves.
             return self.end_session(CloseReason::RoleChanged, out);
         }
-        let (mut decision, mut rule) = match self.means_same_volumes(own, peer) {
+        let (mut decision, mut rule) = match means_same_volumes(&self.config, own, peer) {
             true => handshake::decide(own, peer),
             false => (SyncDecision::Refuse(Refusal::Foreign), Rule::Foreign),
         };
-        if decision == SyncDecision::ForwardTarget && self.was_forced_apart_from(peer) {
+        if decision == SyncDecision::ForwardTarget && was_forced_apart_from(&self.disk, peer) {
             // Without its disk the Primary does not say which history its guests know.
             (decision, rule) = (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
         }
         let is_refused = matches!(decision, SyncDecision::Refuse(_));
-        let has_other_history = !is_refused && self.serves_in_other_view(peer);
+        let has_other_history =
+            !is_refused && serves_in_other_view(&self.config, &self.authority, &self.disk, peer);
         if has_other_history {
             (decision, rule) = (SyncDecision::Refuse(Refusal::Diverged), Rule::Diverged);
         }
@@ -303,7 +292,9 @@ impl Engine {
             }
             SyncDecision::ForwardSource if !self.peer_is_recorded() => self.enter(Phase::Idle, out),
             SyncDecision::ForwardSource => {
-                self.check_missed();
+                if !self.missed.check_peer(&self.peer) {
+                    self.copy_all_again();
+                }
                 self.enter(Phase::ForwardSource, out);
             }
             SyncDecision::ForwardTarget => {
@@ -521,7 +512,7 @@ impl Engine {
         };
         if reason == CloseReason::Protocol && self.peer.awaits_turn() {
             // An older version on the peer does not know that a target may wait, and has begun to copy.
-            self.resync_orders.waits = false;
+            self.resync.stop_waiting();
         }
         out.push(Action::CloseLink {
             session: session.id,
@@ -552,7 +543,7 @@ impl Engine {
         self.lose_verify(out);
         self.drop_peer_work(out);
         self.drop_digests(out);
-        self.lose_grow(out);
+        self.grow.lose_session(out);
         self.lose_remote_reads(session.id, out);
         self.abort_add(out);
         out.push(Action::Event(Event::Disconnected));
@@ -618,7 +609,10 @@ impl Engine {
     /// Whether guests may be waiting for something that the peer has to do.
     fn peer_owes(&self) -> bool {
         let equalising = self.peer.resync().is_some_and(|sync| sync.equalise);
-        self.owes_disk() || self.guests.reads_from_peer() || equalising || self.owes_digests()
+        self.owes_disk()
+            || self.guests.reads_from_peer()
+            || equalising
+            || self.verify.owes_digests()
     }
 
     /// Whether the peer's disk has something to write or to flush for this side.
@@ -690,5 +684,15 @@ impl Engine {
         out.push(Action::Event(Event::PeerDiskFailed));
         self.end_verify(VerifyEnd::DiskFailed, out);
         self.end_session(CloseReason::DiskChanged, out);
+    }
+
+    /// Primary: has the controller remove the Secondary from `in_sync`. It stays equal until then, or until its
+    /// session ends.
+    fn leave_peer_out(&mut self, out: &mut Outbox) {
+        // A Secondary that the view leaves out already will hear of that. A Primary whose own disk failed has no
+        // other replica, and cannot propose a Remove (R18).
+        if self.authority.peer_in_sync() && self.local_usable() {
+            out.push(Action::Event(Event::PeerGivesUpData));
+        }
     }
 }

@@ -301,7 +301,7 @@ enum Base {
     Unknown,
 }
 
-fn bitmap_base(source: &ReplicaClaim, target: &ReplicaClaim) -> Base {
+pub(crate) fn bitmap_base(source: &ReplicaClaim, target: &ReplicaClaim) -> Base {
     if target.blank && source.bitmap_base == Some(target.replica) {
         // An earlier session recorded the base at the source, and ended before the target recorded its own.
         return Base::Same;

@@ -15,7 +15,8 @@ use self::handshake::{Rule, Sync};
 use self::link_health::LinkHealth;
 use self::protocol_switch::Switch;
 use self::session::{Phase, Session};
-use super::resync::source::{SourceSync, TargetSync};
+use super::resync::source::SourceSync;
+use super::resync::target::TargetSync;
 use super::resync::throttle::Advice;
 use super::{Action, Engine, EngineConfig, Outbox};
 use crate::protocol::{Hello, Message, Refusal, ReplicaClaim};
@@ -266,7 +267,7 @@ impl PeerLink {
     // --- Changes -----------------------------------------------------------------------------
 
     /// Sends in the current session, if there is one.
-    pub(super) fn send(&mut self, message: Message, out: &mut Outbox) {
+    pub(super) fn send(&self, message: Message, out: &mut Outbox) {
         if let Some(session) = &self.session {
             out.push(Action::Send {
                 session: session.id,
@@ -345,7 +346,7 @@ impl PeerLink {
     }
 
     pub(super) fn on_protocol_recorded(
-        &mut self,
+        &self,
         protocol: ReplicationProtocol,
         of: SessionId,
         out: &mut Outbox,

@@ -4,7 +4,8 @@
 
 use super::handshake::Rule;
 use super::protocol_switch::Switch;
-use crate::engine::resync::source::{SourceSync, TargetSync};
+use crate::engine::resync::source::SourceSync;
+use crate::engine::resync::target::TargetSync;
 use crate::engine::resync::throttle::Advice;
 use crate::protocol::{Hello, Message, ReplicaClaim};
 use crate::types::{

@@ -62,7 +62,7 @@ impl Engine {
             Err(Closed::Busy) if self.guests.passes_writes(&guest.kind) => self.admit(guest, out),
             Err(Closed::Busy) => {
                 self.guests.queues.held.push_back(guest);
-                self.note_gate(true);
+                self.throttle.note_gate(self.now, true);
             }
         }
     }
@@ -73,14 +73,14 @@ impl Engine {
             match self.may_admit() {
                 Ok(()) => {}
                 // They may have been held for another reason until now.
-                Err(Closed::Busy) => return self.note_gate(true),
+                Err(Closed::Busy) => return self.throttle.note_gate(self.now, true),
                 Err(Closed::NotPrimary | Closed::Held(_)) => return,
             }
             if let Some(guest) = self.guests.queues.held.pop_front() {
                 self.admit(guest, out);
             }
         }
-        self.note_gate(false);
+        self.throttle.note_gate(self.now, false);
     }
 
     fn admit(&mut self, guest: GuestRequest, out: &mut Outbox) {
@@ -247,7 +247,7 @@ impl Engine {
         let lost = self.config.error_without_quorum && had_lease && !self.lease_holds();
         let is_due = self.guests.no_quorum.note(self.now, lost);
         if is_due && self.authority.is_serving() && self.guests.fail_all(out) {
-            self.note_gate(false);
+            self.throttle.note_gate(self.now, false);
         }
     }
 

@@ -88,7 +88,7 @@ impl Engine {
             can_answer: self.round_can_answer(),
             can_close: self.round_can_close(),
             local_usable: self.local_usable(),
-            resyncs_own: self.resyncs_own(),
+            resyncs_own: self.own_resync.is_running(),
             replicating: self.peer.is_replicating(),
             peer_is_equal: self.peer.is_equal(),
         };
@@ -132,7 +132,7 @@ impl Engine {
         }
         // If the replica has failed meanwhile, for instance by the flush of a durable write, a flush that succeeds
         // proves nothing.
-        let result = result.and(match self.local_usable() || self.resyncs_own() {
+        let result = result.and(match self.local_usable() || self.own_resync.is_running() {
             true => Ok(()),
             false => Err(DiskError::Gone),
         });

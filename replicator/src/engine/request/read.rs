@@ -206,7 +206,8 @@ impl Engine {
                 return;
             };
             if matches!(remote.for_op, DiskOp::Read(_)) {
-                self.note_unreadable(remote.range, remote.error);
+                self.repair
+                    .note_unreadable(self.local_usable(), remote.range, remote.error);
             }
             let whole = join(remote.pieces);
             self.on_guest_blocks(remote.for_op, Ok(whole), out);

@@ -46,7 +46,7 @@ impl Suspend {
     }
 
     /// Counts a resume once there is a lease. Returns whether the round is due now, because no write is under way.
-    pub(super) fn advance(&mut self, has_lease: bool, is_idle: bool, out: &mut Outbox) -> bool {
+    pub(crate) fn advance(&mut self, has_lease: bool, is_idle: bool, out: &mut Outbox) -> bool {
         if self.unproven && has_lease {
             self.unproven = false;
             self.resumes += 1;

@@ -19,6 +19,7 @@ use super::alignment::{Content, Part};
 use super::overlap::{Access, LockOwner, Ticket};
 use super::pending_write::{AnsweredEarly, Leg, Submitted, Write};
 use crate::engine::disk::ops::DiskOp;
+use crate::engine::resync::bitmap_exchange::send_late_marks;
 use crate::engine::verify::repair::{RepairOutcome, RepairReason};
 use crate::engine::{CloseReason, DiskCommand, Engine, Outbox};
 use crate::meta::ReplicaState;
@@ -178,9 +179,9 @@ impl Engine {
     fn end_repair(&mut self, reason: RepairReason, outcome: RepairOutcome, out: &mut Outbox) {
         let repaired = outcome == RepairOutcome::Repaired;
         match reason {
-            RepairReason::Differs(verify) => self.on_verify_repair_ended(verify, repaired),
+            RepairReason::Differs(verify) => self.verify.on_repair_ended(verify, repaired),
             RepairReason::UnreadableInVerify(verify, block) => {
-                self.on_verify_repair_ended(verify, repaired);
+                self.verify.on_repair_ended(verify, repaired);
                 if repaired {
                     self.note_repaired(block, out);
                 }
@@ -191,7 +192,7 @@ impl Engine {
 
     /// Submits the write to both replicas in one step. Its extents are in the activity log, or there is no local disk.
     fn submit_write(&mut self, key: Key, logged: bool, out: &mut Outbox) {
-        let goes_here = self.local_usable() || self.resyncs_own();
+        let goes_here = self.local_usable() || self.own_resync.is_running();
         let replicating = self.peer.is_replicating();
         let protocol = self.protocol_now();
         let here_only = self.flushes_here_only();
@@ -234,13 +235,13 @@ impl Engine {
             self.peer.send(message, out);
         } else {
             self.disk.mark_dirty(range);
-            self.send_late_marks(range, out);
+            send_late_marks(&mut self.peer, &self.disk, range, out);
         }
         if goes_here {
             let command = disk_command(range, kind);
             self.submit_io(DiskOp::Write(key), command, out);
         } else {
-            self.note_missed(range);
+            self.missed.note_write(range);
         }
 
         if submitted.local == Leg::Unneeded && submitted.peer == Leg::Unneeded {
@@ -718,7 +719,7 @@ impl Engine {
     /// The peer's disk, the only one that counts, failed to take a write. This one may have taken it.
     fn note_refused_by_peer(&mut self, write: Key) {
         let range = self.guests.writes.get(write).map(|write| write.range);
-        if let Some(range) = range.filter(|_| self.resyncs_own()) {
+        if let Some(range) = range.filter(|_| self.own_resync.is_running()) {
             crate::rare!("only the Primary's new disk takes a write");
             self.disk.mark_dirty(range);
         }

@@ -77,7 +77,7 @@ impl Asked {
     }
 
     /// Reads and data writes go before all zeroes.
-    fn turn(&self) -> u64 {
+    pub(crate) fn turn(&self) -> u64 {
         match self {
             Self::Zeroes(zeroes) => zeroes.turn,
             Self::Other(_) => 0,

@@ -22,15 +22,18 @@
 //! On disk the pages of the larger bitmap are written first, then the superblock with the new size. Both superblock
 //! copies and the activity log stay where they are.
 
+use super::volumes::joining;
 use crate::engine::disk::growth::{Growth, GrowthStep};
 use crate::engine::disk::ops::{DiskOp, MetaThen};
 use crate::engine::replication::session::Phase;
 use crate::engine::request::alignment;
+use crate::engine::role::split_brain::known_view;
 use crate::engine::{Action, CloseReason, DiskCommand, Engine, Event, Outbox};
 use crate::meta::{BitmapPageNr, Layout, MetaOptions};
 use crate::protocol::{Message, WriteId};
 use crate::types::{
-    BlockCount, BlockIndex, BlockRange, ByteLen, DiskError, InSync, View, ViewNumber,
+    BlockCount, BlockIndex, BlockRange, ByteLen, DiskError, DiskState, InSync, View, ViewNumber,
+    VolumeRow,
 };
 
 /// How long the devices of the attached replica are.
@@ -114,6 +117,91 @@ pub(crate) struct Grow {
     granted: Option<(ViewNumber, BlockIndex)>,
 }
 
+impl Grow {
+    pub(crate) fn forget_room(&mut self) {
+        self.room = None;
+        self.run = None;
+    }
+
+    pub(crate) fn room(&self) -> Option<Room> {
+        self.room
+    }
+
+    fn has_room(&self, to: BlockIndex) -> bool {
+        self.room.is_some_and(|room| to.0 <= room.blocks().0)
+    }
+
+    pub(crate) fn report(&self) -> Option<GrowReport> {
+        self.report
+    }
+
+    fn end_report(&mut self, end: GrowEnd, out: &mut Outbox) {
+        if let Some(report) = &mut self.report {
+            report.end = Some(end);
+        }
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// Ends the order; a piece that is being zeroed ends by itself.
+    pub(crate) fn end(&mut self, end: GrowEnd, out: &mut Outbox) {
+        self.run = None;
+        let Some(order) = self.order.take() else {
+            return;
+        };
+        let known = matches!(end, GrowEnd::Done | GrowEnd::ViewChanged);
+        let end = if order.told && !known {
+            crate::rare!("a growth may have been decided");
+            self.granted = Some((order.view, order.range.end()));
+            GrowEnd::Undecided
+        } else {
+            end
+        };
+        self.end_report(end, out);
+    }
+
+    /// The session ended. If both replicas are ready, the view with the new size may still be decided.
+    pub(crate) fn lose_session(&mut self, out: &mut Outbox) {
+        self.run = None;
+        if self.order.as_ref().is_some_and(|order| !order.told) {
+            self.end(GrowEnd::SessionLost, out);
+        }
+    }
+
+    fn begin_run(&mut self, range: BlockRange, asked: Option<WriteId>) {
+        self.runs += 1;
+        self.run = Some(Run {
+            range,
+            stage: Stage::Zeroing(range.start()),
+            asked,
+        });
+    }
+
+    /// Whether the volume is being made larger, on this side or the peer's.
+    pub(crate) fn is_running(&self) -> bool {
+        self.run.is_some() || self.order.is_some()
+    }
+
+    fn stage_of(&self, run: u64) -> Option<(Stage, BlockRange)> {
+        let found = self.run.as_ref().filter(|_| run == self.runs)?;
+        Some((found.stage, found.range))
+    }
+
+    fn set_stage(&mut self, stage: Stage) {
+        if let Some(run) = &mut self.run {
+            run.stage = stage;
+        }
+    }
+
+    pub(crate) fn check_invariants(&self, is_active: bool) {
+        assert!(
+            is_active || self.order.is_none(),
+            "a growth outlives its activation"
+        );
+        let is_unended = self.report.is_some_and(|it| it.end.is_none());
+        assert_eq!(self.order.is_some(), is_unended);
+    }
+}
+
 /// What this node does for a growth.
 #[derive(Clone, Debug)]
 struct Run {
@@ -191,24 +279,7 @@ impl Engine {
         }
     }
 
-    pub(crate) fn forget_room(&mut self) {
-        self.grow.room = None;
-        self.grow.run = None;
-    }
-
-    pub(crate) fn room(&self) -> Option<Room> {
-        self.grow.room
-    }
-
-    fn has_room(&self, to: BlockIndex) -> bool {
-        self.grow.room.is_some_and(|room| to.0 <= room.blocks().0)
-    }
-
     // --- The Primary's order -----------------------------------------------------------------
-
-    pub(crate) fn grow_report(&self) -> Option<GrowReport> {
-        self.grow.report
-    }
 
     /// Starts to make the volume larger. `joins`: what [`Self::joining`] returns if the volumes that join are the
     /// intended ones.
@@ -226,15 +297,15 @@ impl Engine {
             new_blocks: range.count().0,
             end: None,
         });
-        let Some(view) = self.mirrored_view().filter(|_| !self.is_shortening()) else {
-            return self.end_report(GrowEnd::NotMirrored, out);
+        let Some(view) = self.mirrored_view().filter(|_| !self.shrink.is_running()) else {
+            return self.grow.end_report(GrowEnd::NotMirrored, out);
         };
         if range.is_empty() {
-            return self.end_report(GrowEnd::Done, out);
+            return self.grow.end_report(GrowEnd::Done, out);
         }
         // Another volume may wait there since the order was given, and its disk may hold data.
-        if joins != self.joining(range) {
-            return self.end_report(GrowEnd::OtherVolumes, out);
+        if joins != joining(&self.config, range) {
+            return self.grow.end_report(GrowEnd::OtherVolumes, out);
         }
         // After a promotion by force the replica may have less than the view says: guests would see new blocks before
         // the peer has them.
@@ -242,8 +313,8 @@ impl Engine {
             .authority
             .view()
             .is_some_and(|view| view.size_blocks == from.0);
-        if !whole || !self.has_room(range.end()) {
-            return self.end_report(GrowEnd::NoRoom, out);
+        if !whole || !self.grow.has_room(range.end()) {
+            return self.grow.end_report(GrowEnd::NoRoom, out);
         }
         let id = WriteId(number);
         self.grow.order = Some(Order {
@@ -255,7 +326,7 @@ impl Engine {
             told: false,
         });
         self.peer.send(Message::Grow { id, range, joins }, out);
-        self.begin_run(range, None);
+        self.grow.begin_run(range, None);
         out.push(Action::Event(Event::Changed));
     }
 
@@ -283,7 +354,7 @@ impl Engine {
         }
         match result {
             Ok(()) => order.there = true,
-            Err(error) => return self.end_grow(GrowEnd::PeerFailed(error), out),
+            Err(error) => return self.grow.end(GrowEnd::PeerFailed(error), out),
         }
         self.tell_growth(out);
     }
@@ -300,7 +371,7 @@ impl Engine {
             return;
         };
         if now != Some(order.view) {
-            return self.end_grow(GrowEnd::ViewChanged, out);
+            return self.grow.end(GrowEnd::ViewChanged, out);
         }
         order.told = true;
         let (view, size_blocks) = (order.view.next(), order.range.end().0);
@@ -321,42 +392,10 @@ impl Engine {
         } else {
             GrowEnd::ViewChanged
         };
-        self.end_grow(end, out);
+        self.grow.end(end, out);
         if grown {
-            self.widen_verify();
+            self.verify.widen(self.volume_blocks());
         }
-    }
-
-    /// The session ended. If both replicas are ready, the view with the new size may still be decided.
-    pub(crate) fn lose_grow(&mut self, out: &mut Outbox) {
-        self.grow.run = None;
-        if self.grow.order.as_ref().is_some_and(|order| !order.told) {
-            self.end_grow(GrowEnd::SessionLost, out);
-        }
-    }
-
-    /// Ends the order; a piece that is being zeroed ends by itself.
-    pub(crate) fn end_grow(&mut self, end: GrowEnd, out: &mut Outbox) {
-        self.grow.run = None;
-        let Some(order) = self.grow.order.take() else {
-            return;
-        };
-        let known = matches!(end, GrowEnd::Done | GrowEnd::ViewChanged);
-        let end = if order.told && !known {
-            crate::rare!("a growth may have been decided");
-            self.grow.granted = Some((order.view, order.range.end()));
-            GrowEnd::Undecided
-        } else {
-            end
-        };
-        self.end_report(end, out);
-    }
-
-    fn end_report(&mut self, end: GrowEnd, out: &mut Outbox) {
-        if let Some(report) = &mut self.grow.report {
-            report.end = Some(end);
-        }
-        out.push(Action::Event(Event::Changed));
     }
 
     // --- The Secondary is asked --------------------------------------------------------------
@@ -370,33 +409,19 @@ impl Engine {
         if !mirrors || range.is_empty() || range.start().0 < self.volume_blocks().0 {
             return self.end_session(CloseReason::Protocol, out);
         }
-        let same_volumes = joins == self.joining(range);
-        if !self.disk.is_attached() || !self.has_room(range.end()) || !same_volumes {
+        let same_volumes = joins == joining(&self.config, range);
+        if !self.disk.is_attached() || !self.grow.has_room(range.end()) || !same_volumes {
             crate::rare!("a peer cannot grow");
             let result = Err(DiskError::NoSpace.into());
             return self.peer.send(Message::Grown { id, range, result }, out);
         }
-        self.begin_run(range, Some(id));
+        self.grow.begin_run(range, Some(id));
     }
 
     // --- What each side does -----------------------------------------------------------------
 
-    fn begin_run(&mut self, range: BlockRange, asked: Option<WriteId>) {
-        self.grow.runs += 1;
-        self.grow.run = Some(Run {
-            range,
-            stage: Stage::Zeroing(range.start()),
-            asked,
-        });
-    }
-
-    /// Whether the volume is being made larger, on this side or the peer's.
-    pub(crate) fn grow_runs(&self) -> bool {
-        self.grow.run.is_some() || self.grow.order.is_some()
-    }
-
     /// How far the next view may reach, as far as this node knows; `None` while a growth is under way.
-    pub(super) fn next_view_reaches(&self) -> Option<BlockCount> {
+    fn next_view_reaches(&self) -> Option<BlockCount> {
         let known = self.authority.view_number();
         let granted = self.grow.granted.filter(|(view, _)| *view >= known);
         let granted = granted.map_or(0, |(_, end)| end.0);
@@ -404,24 +429,13 @@ impl Engine {
             .authority
             .view()
             .map_or(self.volume_blocks().0, |view| view.size_blocks);
-        (!self.grow_runs()).then_some(BlockCount(blocks.max(granted)))
-    }
-
-    fn stage_of(&self, run: u64) -> Option<(Stage, BlockRange)> {
-        let found = self.grow.run.as_ref().filter(|_| run == self.grow.runs)?;
-        Some((found.stage, found.range))
-    }
-
-    fn set_stage(&mut self, stage: Stage) {
-        if let Some(run) = &mut self.grow.run {
-            run.stage = stage;
-        }
+        (!self.grow.is_running()).then_some(BlockCount(blocks.max(granted)))
     }
 
     /// Zeroes the next piece, once none of an earlier growth can still land on it.
     pub(crate) fn pump_grow(&mut self, out: &mut Outbox) {
         let run = self.grow.runs;
-        let Some((Stage::Zeroing(at), range)) = self.stage_of(run) else {
+        let Some((Stage::Zeroing(at), range)) = self.grow.stage_of(run) else {
             return;
         };
         if self.grow.zeroing || !self.disk.is_attached() {
@@ -429,7 +443,7 @@ impl Engine {
         }
         let rest = BlockRange::between(at, range.end());
         let Some(piece) = alignment::pieces(rest, Self::GROW_PIECE_BLOCKS).next() else {
-            self.set_stage(Stage::Flushing);
+            self.grow.set_stage(Stage::Flushing);
             return self.submit_io(DiskOp::GrowFlush(run), DiskCommand::Flush, out);
         };
         self.grow.zeroing = true;
@@ -447,7 +461,7 @@ impl Engine {
         out: &mut Outbox,
     ) {
         self.grow.zeroing = false;
-        let Some((Stage::Zeroing(at), range)) = self.stage_of(run) else {
+        let Some((Stage::Zeroing(at), range)) = self.grow.stage_of(run) else {
             return;
         };
         if let Err(error) = result {
@@ -456,7 +470,7 @@ impl Engine {
             return self.end_run(Err(error), out);
         }
         let next = BlockIndex(at.0.saturating_add(Self::GROW_PIECE_BLOCKS)).min(range.end());
-        self.set_stage(Stage::Zeroing(next));
+        self.grow.set_stage(Stage::Zeroing(next));
         let zeroed = next.0 - range.start().0;
         if self.grow.order.is_some()
             && let Some(report) = &mut self.grow.report
@@ -479,25 +493,25 @@ impl Engine {
             // A flush covers the whole device: writes to the volume that were in its cache may be lost (promise 6).
             return self.fail_local_disk(error, out);
         }
-        let Some((Stage::Flushing, _)) = self.stage_of(run) else {
+        let Some((Stage::Flushing, _)) = self.grow.stage_of(run) else {
             return;
         };
         let Some(replica) = self.disk.replica() else {
             return;
         };
         let first = replica.bitmap.first_growth_page();
-        self.set_stage(Stage::Pages(first));
+        self.grow.set_stage(Stage::Pages(first));
         self.write_growth(run, out);
     }
 
     /// Writes the next pages of the larger bitmap, and after the last one the superblock.
     pub(crate) fn write_growth(&mut self, run: u64, out: &mut Outbox) {
-        let Some((Stage::Pages(next), range)) = self.stage_of(run) else {
+        let Some((Stage::Pages(next), range)) = self.grow.stage_of(run) else {
             return;
         };
         // This node may not have heard of the Primary's view yet.
         let view = self.peer.hello().map_or(ViewNumber::NONE, |peer| peer.view);
-        let view = view.max(self.known_view());
+        let view = view.max(known_view(&self.authority, &self.disk));
         let growth = Growth {
             run,
             size: BlockCount(range.end().0),
@@ -507,8 +521,8 @@ impl Engine {
             .disk
             .write_growth(self.now, &self.config, growth, next, out)
         {
-            Some(GrowthStep::Pages(end)) => self.set_stage(Stage::Pages(end)),
-            Some(GrowthStep::Recording) => self.set_stage(Stage::Recording),
+            Some(GrowthStep::Pages(end)) => self.grow.set_stage(Stage::Pages(end)),
+            Some(GrowthStep::Recording) => self.grow.set_stage(Stage::Recording),
             Some(GrowthStep::Ended(result)) => self.end_run(result, out),
             None => {}
         }
@@ -526,7 +540,7 @@ impl Engine {
 
     /// The second copy of the superblock records the new size, too.
     pub(crate) fn on_growth_kept(&mut self, run: u64, out: &mut Outbox) {
-        if let Some((Stage::Recording, _)) = self.stage_of(run) {
+        if let Some((Stage::Recording, _)) = self.grow.stage_of(run) {
             self.end_run(Ok(()), out);
         }
     }
@@ -537,20 +551,45 @@ impl Engine {
         };
         out.push(Action::Event(Event::Changed));
         if let Some(id) = run.asked {
-            let granted = result.is_ok().then(|| (self.known_view(), run.range.end()));
+            let granted = result
+                .is_ok()
+                .then(|| (known_view(&self.authority, &self.disk), run.range.end()));
             // An earlier grant that reaches further still counts: its view may be committed without this node knowing.
             self.grow.granted = self.grow.granted.max(granted);
             let (range, result) = (run.range, result.map_err(Into::into));
             return self.peer.send(Message::Grown { id, range, result }, out);
         }
         match result {
-            Err(error) => self.end_grow(GrowEnd::DiskFailed(error), out),
+            Err(error) => self.grow.end(GrowEnd::DiskFailed(error), out),
             Ok(()) => {
                 if let Some(order) = &mut self.grow.order {
                     order.here = true;
                 }
                 self.tell_growth(out);
             }
+        }
+    }
+
+    /// Whether the engine may be configured with these volumes from now on. Volumes may be added behind the end
+    /// of the view, and waiting ones removed, but not while the next view may be about to include them. Nor
+    /// during an attach: that was asked for with what the voter store knew of the present row.
+    #[must_use]
+    pub fn may_take_row(&self, row: &VolumeRow) -> bool {
+        self.disk_state() != DiskState::Attaching && self.row_fits(row)
+    }
+
+    fn row_fits(&self, row: &VolumeRow) -> bool {
+        self.next_view_reaches()
+            .is_some_and(|blocks| row.up_to(blocks) == self.config.row.up_to(blocks))
+    }
+
+    /// Takes over this row of volumes, if it still fits the view.
+    pub(crate) fn set_row(&mut self, row: VolumeRow, out: &mut Outbox) {
+        if self.row_fits(&row) {
+            self.disk.watch_devices(row.count());
+            self.config.row = row;
+            self.disk
+                .forget_devices(self.now, &self.config, self.authority.view_number(), out);
         }
     }
 }

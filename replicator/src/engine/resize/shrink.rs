@@ -12,9 +12,33 @@ use crate::types::{BlockCount, View, ViewNumber};
 
 /// The order under way, and how many have ended.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Shorten {
+pub(crate) struct Shrink {
     order: Option<Order>,
     ended: u64,
+}
+
+impl Shrink {
+    pub(crate) fn is_running(&self) -> bool {
+        self.order.is_some()
+    }
+
+    /// How many such orders have ended, in whichever way.
+    pub(crate) fn count(&self) -> u64 {
+        self.ended
+    }
+
+    pub(crate) fn end(&mut self, out: &mut Outbox) {
+        self.order = None;
+        self.ended += 1;
+        out.push(Action::Event(Event::Changed));
+    }
+
+    /// Ends the order, if there is one, because this node is not Primary any more.
+    pub(crate) fn abort(&mut self, out: &mut Outbox) {
+        if self.is_running() {
+            self.end(out);
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -30,49 +54,40 @@ struct Order {
 impl Engine {
     /// Closes the volume that begins at block `to`, if it is the last one, and `view` is still that of this Primary.
     pub(crate) fn begin_shorten(&mut self, to: BlockCount, view: ViewNumber, out: &mut Outbox) {
-        if self.is_shortening() {
+        if self.shrink.is_running() {
             return;
         }
         let row = self.config.row.up_to(self.volume_blocks());
         let is_last = row.is_several() && row.start(row.last_place()).0 == to.0;
-        if !is_last || self.mirrored_view() != Some(view) || self.grow_runs() {
-            return self.end_shorten(out);
+        if !is_last || self.mirrored_view() != Some(view) || self.grow.is_running() {
+            return self.shrink.end(out);
         }
         // It would go on into the volume, and its repairs are writes.
         self.end_verify(VerifyEnd::Stopped, out);
         let told = false;
-        self.shorten.order = Some(Order { to, view, told });
+        self.shrink.order = Some(Order { to, view, told });
         out.push(Action::Event(Event::VolumeClosed));
-    }
-
-    pub(crate) fn is_shortening(&self) -> bool {
-        self.shorten.order.is_some()
-    }
-
-    /// How many such orders have ended, in whichever way.
-    pub(crate) fn shortenings(&self) -> u64 {
-        self.shorten.ended
     }
 
     /// Blocks that guests may use: those of all volumes, but for one that is leaving.
     #[must_use]
     pub fn offered_blocks(&self) -> BlockCount {
-        let order = self.shorten.order;
+        let order = self.shrink.order;
         order.map_or_else(|| self.volume_blocks(), |order| order.to)
     }
 
     pub(crate) fn pump_shorten(&mut self, out: &mut Outbox) {
-        let Some(order) = self.shorten.order.filter(|it| !it.told) else {
+        let Some(order) = self.shrink.order.filter(|it| !it.told) else {
             return;
         };
         if self.mirrored_view() != Some(order.view) {
-            return self.end_shorten(out);
+            return self.shrink.end(out);
         }
         if self.guests.has_requests_beyond(order.to) {
             return;
         }
         // The reads that found these have ended, and no other can.
-        self.forget_repairs();
+        self.repair.forget();
         if self.write_log.unretired().any(|it| it.end().0 > order.to.0) {
             if !self.rounds.is_running() {
                 self.want_round(out);
@@ -80,7 +95,7 @@ impl Engine {
             return;
         }
         crate::rare!("a volume leaves while the others are served");
-        self.shorten.order = Some(Order {
+        self.shrink.order = Some(Order {
             told: true,
             ..order
         });
@@ -90,26 +105,13 @@ impl Engine {
 
     /// Ends the order if the view that this Primary has committed decides it.
     pub(crate) fn note_view_of_shortening(&mut self, view: &View, out: &mut Outbox) {
-        let Some(order) = self.shorten.order.filter(|it| it.view != view.number) else {
+        let Some(order) = self.shrink.order.filter(|it| it.view != view.number) else {
             return;
         };
         if view.size_blocks <= order.to.0 && !self.peer.is_mirroring() {
             // A resync has begun since the proposal, with the old size. The next one leaves the volume out.
             self.end_session(CloseReason::DiskChanged, out);
         }
-        self.end_shorten(out);
-    }
-
-    /// Ends the order, if there is one, because this node is not Primary any more.
-    pub(crate) fn lose_shorten(&mut self, out: &mut Outbox) {
-        if self.is_shortening() {
-            self.end_shorten(out);
-        }
-    }
-
-    fn end_shorten(&mut self, out: &mut Outbox) {
-        self.shorten.order = None;
-        self.shorten.ended += 1;
-        out.push(Action::Event(Event::Changed));
+        self.shrink.end(out);
     }
 }

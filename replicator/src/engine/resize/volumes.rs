@@ -7,10 +7,12 @@
 //! Invariant: the configuration and the replica agree about every volume of the view, or the replica is neither
 //! attached nor serves. Two sides that mean different volumes have no session.
 
-use crate::engine::{Engine, EngineConfig, Outbox};
+use crate::engine::EngineConfig;
+use crate::engine::disk::LocalDisk;
+use crate::engine::role::authority::Authority;
 use crate::meta::Superblock;
 use crate::protocol::Hello;
-use crate::types::{BlockCount, BlockRange, DiskState, ResourceId, ViewNumber, VolumeRow};
+use crate::types::{BlockCount, BlockRange, ResourceId, ViewNumber, VolumeRow};
 
 /// The volumes that the metadata were last written for; `None`: the metadata belong to another resource.
 pub(crate) fn recorded_row(
@@ -37,88 +39,6 @@ fn is_new(own: &Hello) -> bool {
     own.active.is_none() && own.replica.is_none() && own.view == ViewNumber::NONE
 }
 
-impl Engine {
-    /// Whether the engine may be configured with these volumes from now on. Volumes may be added behind the end
-    /// of the view, and waiting ones removed, but not while the next view may be about to include them. Nor
-    /// during an attach: that was asked for with what the voter store knew of the present row.
-    #[must_use]
-    pub fn may_take_row(&self, row: &VolumeRow) -> bool {
-        self.disk_state() != DiskState::Attaching && self.row_fits(row)
-    }
-
-    fn row_fits(&self, row: &VolumeRow) -> bool {
-        self.next_view_reaches()
-            .is_some_and(|blocks| row.up_to(blocks) == self.config.row.up_to(blocks))
-    }
-
-    /// Takes over this row of volumes, if it still fits the view.
-    pub(crate) fn set_row(&mut self, row: VolumeRow, out: &mut Outbox) {
-        if self.row_fits(&row) {
-            self.disk.watch_devices(row.count());
-            self.config.row = row;
-            self.disk
-                .forget_devices(self.now, &self.config, self.authority.view_number(), out);
-        }
-    }
-
-    /// The id by which this side names the resource to its peer. It depends on the volumes: those of the view or,
-    /// before this engine has heard of a view, of the one that was known when the replica was attached. The metadata
-    /// may name further volumes, which never joined.
-    pub(crate) fn resource_id_for_peer(&self) -> ResourceId {
-        let (row, resource) = (&self.config.row, self.config.resource);
-        match (self.authority.view(), self.disk.replica()) {
-            (Some(view), _) if view.size_blocks > 0 => {
-                row.up_to(BlockCount(view.size_blocks)).identity(resource)
-            }
-            (_, Some(replica)) => row.up_to(replica.reaches).identity(resource),
-            _ => row.identity(resource),
-        }
-    }
-
-    /// Whether this side must hear of the peer's view before it can judge that hello. A Primary without a disk does not
-    /// say how far its view reaches: a volume that waits here may be configured where the last one has grown.
-    pub(crate) fn awaits_view_of(&self, own: &Hello, peer: &Hello) -> bool {
-        let is_silent = peer.active.is_some() && peer.replica.is_none();
-        is_silent && self.config.row.is_several() && peer.view > own.view && !is_new(own)
-    }
-
-    /// Whether both hellos mean the same volumes. The side with the older view may not know yet that a volume has
-    /// joined. The peer checks its own side: a session needs both.
-    pub(crate) fn means_same_volumes(&self, own: &Hello, peer: &Hello) -> bool {
-        let row = &self.config.row;
-        let is_meant = |it: VolumeRow| it.identity(self.config.resource) == peer.resource;
-        let (equal, lags) = (peer.resource == own.resource, peer.view != own.view);
-        // Without a Primary nothing is written in this session, and a node that becomes Primary starts another one.
-        // Until then one side may count a volume whose view it has only accepted.
-        let is_idle = own.active.is_none() && peer.active.is_none();
-        match (&peer.active, &peer.replica) {
-            // This side has just started without a replica, and knows only its configuration files. A refusal now
-            // would be final, though a Primary without a disk may need this node.
-            _ if is_new(own) => true,
-            // The peer writes as far as its view reaches, so up to there both must mean the same volumes.
-            (Some(_), Some(claim)) => {
-                (equal || lags) && is_meant(row.up_to(BlockCount(claim.size_blocks)))
-            }
-            // The peer has just started without a replica, and knows only its configuration files, which may name
-            // a volume that waits. It greets again once it has its replica.
-            (None, None) if peer.view == ViewNumber::NONE => true,
-            _ => equal || ((lags || is_idle) && row.beginnings().any(is_meant)),
-        }
-    }
-
-    /// The value of `joins` in a `Grow` message for these blocks: it identifies the row that results if volumes
-    /// join with them; 0: none does.
-    pub(super) fn joining(&self, range: BlockRange) -> u32 {
-        let row = &self.config.row;
-        let until = |block: crate::types::BlockIndex| row.up_to(BlockCount(block.0));
-        let (before, after) = (until(range.start()), until(range.end()));
-        match before == after {
-            true => 0,
-            false => after.check(self.config.resource),
-        }
-    }
-}
-
 /// The volumes recorded in a replica, if they match the configured ones as far as a view of `blocks` reaches.
 pub(crate) fn row_of_replica(
     config: &EngineConfig,
@@ -128,4 +48,65 @@ pub(crate) fn row_of_replica(
     let row = &config.row;
     recorded_row(superblock, config.resource, row)
         .filter(|recorded| recorded.up_to(blocks) == row.up_to(blocks))
+}
+
+/// The id by which this side names the resource to its peer. It depends on the volumes: those of the view or,
+/// before this engine has heard of a view, of the one that was known when the replica was attached. The metadata
+/// may name further volumes, which never joined.
+pub(crate) fn resource_id_for_peer(
+    config: &EngineConfig,
+    authority: &Authority,
+    disk: &LocalDisk,
+) -> ResourceId {
+    let (row, resource) = (&config.row, config.resource);
+    match (authority.view(), disk.replica()) {
+        (Some(view), _) if view.size_blocks > 0 => {
+            row.up_to(BlockCount(view.size_blocks)).identity(resource)
+        }
+        (_, Some(replica)) => row.up_to(replica.reaches).identity(resource),
+        _ => row.identity(resource),
+    }
+}
+
+/// Whether this side must hear of the peer's view before it can judge that hello. A Primary without a disk does not
+/// say how far its view reaches: a volume that waits here may be configured where the last one has grown.
+pub(crate) fn awaits_view_of(config: &EngineConfig, own: &Hello, peer: &Hello) -> bool {
+    let is_silent = peer.active.is_some() && peer.replica.is_none();
+    is_silent && config.row.is_several() && peer.view > own.view && !is_new(own)
+}
+
+/// Whether both hellos mean the same volumes. The side with the older view may not know yet that a volume has
+/// joined. The peer checks its own side: a session needs both.
+pub(crate) fn means_same_volumes(config: &EngineConfig, own: &Hello, peer: &Hello) -> bool {
+    let row = &config.row;
+    let is_meant = |it: VolumeRow| it.identity(config.resource) == peer.resource;
+    let (equal, lags) = (peer.resource == own.resource, peer.view != own.view);
+    // Without a Primary nothing is written in this session, and a node that becomes Primary starts another one.
+    // Until then one side may count a volume whose view it has only accepted.
+    let is_idle = own.active.is_none() && peer.active.is_none();
+    match (&peer.active, &peer.replica) {
+        // This side has just started without a replica, and knows only its configuration files. A refusal now
+        // would be final, though a Primary without a disk may need this node.
+        _ if is_new(own) => true,
+        // The peer writes as far as its view reaches, so up to there both must mean the same volumes.
+        (Some(_), Some(claim)) => {
+            (equal || lags) && is_meant(row.up_to(BlockCount(claim.size_blocks)))
+        }
+        // The peer has just started without a replica, and knows only its configuration files, which may name
+        // a volume that waits. It greets again once it has its replica.
+        (None, None) if peer.view == ViewNumber::NONE => true,
+        _ => equal || ((lags || is_idle) && row.beginnings().any(is_meant)),
+    }
+}
+
+/// The value of `joins` in a `Grow` message for these blocks: it identifies the row that results if volumes
+/// join with them; 0: none does.
+pub(super) fn joining(config: &EngineConfig, range: BlockRange) -> u32 {
+    let row = &config.row;
+    let until = |block: crate::types::BlockIndex| row.up_to(BlockCount(block.0));
+    let (before, after) = (until(range.start()), until(range.end()));
+    match before == after {
+        true => 0,
+        false => after.check(config.resource),
+    }
 }

@@ -8,48 +8,60 @@
 //! Invariant: the superblock names a base only when every block that differs from it is marked on one of the two disks,
 //! or is in an activity log.
 
+use crate::engine::Outbox;
+use crate::engine::disk::LocalDisk;
 use crate::engine::disk::ops::MetaThen;
-use crate::engine::{Engine, Outbox};
+use crate::engine::replication::PeerLink;
+use crate::types::Instant;
 
-impl Engine {
-    /// Source: makes the marks relative to the connected peer's replica. `full`: every block is marked.
-    pub(super) fn record_base(&mut self, full: bool, out: &mut Outbox) {
-        let peer = self.peer.replica();
-        if !full {
-            self.disk.begin_writeback(self.now, out);
-        }
-        self.disk.record(
-            self.now,
-            |superblock| {
-                superblock.bitmap_base = peer.filter(|_| !full);
-                superblock.zero_proven = false;
-                superblock.full_sync_needed = false;
-                superblock.assumed_equal &= !full;
-            },
-            MetaThen::Nothing,
-            out,
-        );
-        if full {
-            self.begin_full_bitmap(out);
-        }
+/// Starts to write the bitmap of a full resync. Every block is marked, and the superblock names no base.
+pub(super) fn begin_full_bitmap(
+    now: Instant,
+    peer: &mut PeerLink,
+    disk: &mut LocalDisk,
+    out: &mut Outbox,
+) {
+    if peer.session().is_some() {
+        peer.await_base();
+        disk.begin_writeback(now, out);
     }
+}
 
-    /// Starts to write the bitmap of a full resync. Every block is marked, and the superblock names no base.
-    pub(super) fn begin_full_bitmap(&mut self, out: &mut Outbox) {
-        if self.peer.session().is_some() {
-            self.peer.await_base();
-            self.disk.begin_writeback(self.now, out);
-        }
+/// Source: makes the marks relative to the connected peer's replica. `full`: every block is marked.
+pub(super) fn record_base(
+    now: Instant,
+    peer: &mut PeerLink,
+    disk: &mut LocalDisk,
+    full: bool,
+    out: &mut Outbox,
+) {
+    let base = peer.replica();
+    if !full {
+        disk.begin_writeback(now, out);
     }
+    disk.record(
+        now,
+        |superblock| {
+            superblock.bitmap_base = base.filter(|_| !full);
+            superblock.zero_proven = false;
+            superblock.full_sync_needed = false;
+            superblock.assumed_equal &= !full;
+        },
+        MetaThen::Nothing,
+        out,
+    );
+    if full {
+        begin_full_bitmap(now, peer, disk, out);
+    }
+}
 
-    /// Records the base of a full resync, if that is still due. The disk must lack no mark: all pages are written, or the
-    /// resync is over.
-    pub(crate) fn name_base(&mut self, out: &mut Outbox) {
-        if !self.peer.take_due_base() {
-            return;
-        }
-        let peer = self.peer.replica();
-        let change = |superblock: &mut crate::meta::Superblock| superblock.bitmap_base = peer;
-        self.disk.record(self.now, change, MetaThen::Nothing, out);
+/// Records the base of a full resync, if that is still due. The disk must lack no mark: all pages are written, or the
+/// resync is over.
+pub(crate) fn name_base(now: Instant, peer: &mut PeerLink, disk: &mut LocalDisk, out: &mut Outbox) {
+    if !peer.take_due_base() {
+        return;
     }
+    let base = peer.replica();
+    let change = |superblock: &mut crate::meta::Superblock| superblock.bitmap_base = base;
+    disk.record(now, change, MetaThen::Nothing, out);
 }

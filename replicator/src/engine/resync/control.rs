@@ -15,22 +15,12 @@
 use core::num::NonZeroU64;
 use core::time::Duration;
 
+use super::throttle::Advice;
+use crate::engine::replication::session::Phase;
+use crate::engine::request::gate::Closed;
 use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
 use crate::protocol::{Message, RateOrder};
 use crate::types::{BLOCK_LEN, BlockCount, Instant, ResyncRate};
-
-/// Orders about this resource's resyncs, and what the pace allows.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ResyncOrders {
-    /// An operator paused resyncs on this node.
-    paused: bool,
-    /// Resyncs into this node wait until those of other resources are done. Does not count while it is Primary.
-    pub(crate) waits: bool,
-    /// The newest order about the speed, given on either node.
-    rate: Option<RateOrder>,
-    /// When the pace allows the next request.
-    pub(crate) due: Instant,
-}
 
 /// An order about this resource's resyncs, given on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,9 +49,6 @@ pub struct ResyncPolicy {
 }
 
 impl Engine {
-    /// How much lost time a paced resync may make up for. After a delay by timers or full windows, requests follow
-    /// each other at once until the average pace is reached again.
-    const PACE_BURST: Duration = Duration::from_millis(100);
     /// Lowest number of requests a second, so that a slow resync is even: they become smaller instead, down to one
     /// block.
     const PACED_REQUESTS_PER_SECOND: u64 = 8;
@@ -71,13 +58,11 @@ impl Engine {
 
     pub(crate) fn handle_resync_order(&mut self, order: ResyncOrder, out: &mut Outbox) {
         match order {
-            ResyncOrder::Pause => self.resync_orders.paused = true,
-            ResyncOrder::Resume => self.resync_orders.paused = false,
-            ResyncOrder::Wait(waits) => self.resync_orders.waits = waits,
+            ResyncOrder::Pause => self.resync.orders.set_paused(true),
+            ResyncOrder::Resume => self.resync.orders.set_paused(false),
+            ResyncOrder::Wait(waits) => self.resync.orders.set_waits(waits),
             ResyncOrder::Rate(rate) => {
-                let number = self.resync_orders.rate.map_or(0, |known| known.number);
-                let number = number.saturating_add(1);
-                self.resync_orders.rate = Some(RateOrder { number, rate });
+                self.resync.orders.order_rate(rate);
                 self.begin_pace();
             }
             ResyncOrder::Configured(policy) => {
@@ -102,7 +87,7 @@ impl Engine {
 
     /// Target: begins the resync that has waited for its turn, unless it still has to.
     pub(crate) fn begin_in_turn(&mut self, out: &mut Outbox) {
-        if !self.authority.is_active() && !self.resync_orders.waits {
+        if !self.authority.is_active() && !self.resync.orders.waits() {
             self.begin_awaited(out);
         }
     }
@@ -118,31 +103,24 @@ impl Engine {
 
     /// Applies a new limit at once, without waiting for what was requested under the old one.
     fn begin_pace(&mut self) {
-        self.resync_orders.due = self.now;
-        self.begin_verify_pace();
-    }
-
-    /// Applies a new pace soon: what was requested at the old one delays the next request by `PACE_BURST` at most.
-    pub(super) fn shorten_pace_wait(&mut self) {
-        self.resync_orders.due = self.resync_orders.due.min(self.now.plus(Self::PACE_BURST));
+        self.resync.orders.restart_pace(self.now);
+        self.verify.restart_pace(self.now);
     }
 
     /// Sends the orders known here when a session begins, if there are any.
     pub(crate) fn begin_resync_control(&mut self, out: &mut Outbox) {
-        self.resync_orders.due = self.now;
-        let ResyncOrders { paused, rate, .. } = self.resync_orders;
-        if paused || self.sync_waits_here() || rate.is_some() || self.peer.awaits_turn() {
+        self.resync.orders.restart_pace(self.now);
+        if self.resync.orders.is_paused()
+            || self.sync_waits_here()
+            || self.resync.orders.has_rate()
+            || self.peer.awaits_turn()
+        {
             self.send_resync_control(out);
         }
     }
 
     fn send_resync_control(&mut self, out: &mut Outbox) {
-        let ResyncOrders { paused, rate, .. } = self.resync_orders;
-        let message = Message::ResyncControl {
-            paused,
-            waits: self.sync_waits_here(),
-            rate,
-        };
+        let message = self.resync.orders.message(self.sync_waits_here());
         self.peer.send(message, out);
     }
 
@@ -157,8 +135,7 @@ impl Engine {
             return;
         }
         self.peer.note_resync_control(paused, waits);
-        if rate.is_some_and(|theirs| self.is_newer(theirs)) {
-            self.resync_orders.rate = rate;
+        if rate.is_some_and(|theirs| self.resync.orders.take_rate(theirs)) {
             self.begin_pace();
         }
         out.push(Action::Event(Event::Changed));
@@ -168,46 +145,30 @@ impl Engine {
         self.pull(out);
     }
 
-    fn is_newer(&self, theirs: RateOrder) -> bool {
-        self.resync_orders.rate.is_none_or(|own| {
-            let slower = theirs.rate < own.rate;
-            theirs.number > own.number || (theirs.number == own.number && slower)
-        })
-    }
-
-    /// Whether an operator paused resyncs on this node.
-    pub(crate) fn sync_is_paused_here(&self) -> bool {
-        self.resync_orders.paused
-    }
-
     /// Whether resyncs into this node wait for their turn.
     fn sync_waits_here(&self) -> bool {
-        self.resync_orders.waits && !self.authority.is_active()
+        self.resync.orders.waits() && !self.authority.is_active()
     }
 
     /// Whether a resync that no guest waits for is held, by an order or for its turn.
     pub(crate) fn sync_is_paused(&self) -> bool {
         let waits = self.sync_waits_here() || self.peer.lets_others_first();
         let waits = waits && self.disk.dirty_blocks() > Self::BRIEF_BLOCKS;
-        let paused = self.sync_is_paused_here() || self.peer.has_paused_resync() || waits;
+        let paused = self.resync.orders.is_paused() || self.peer.has_paused_resync() || waits;
         paused && self.resyncs_at_leisure()
     }
 
     /// Whether a resync runs that guests do not wait for.
     fn resyncs_at_leisure(&self) -> bool {
-        self.resyncs_own() || self.peer.resync().is_some_and(|sync| !sync.equalise)
-    }
-
-    /// How fast resyncs may go: by the newest order, else by the configuration.
-    pub(crate) fn resync_rate(&self) -> ResyncRate {
-        self.resync_orders
-            .rate
-            .map_or(self.config.resync_rate, |order| order.rate)
+        self.own_resync.is_running() || self.peer.resync().is_some_and(|sync| !sync.equalise)
     }
 
     /// The lower of what orders and what guests allow for resyncs and verifies, in bytes a second; `None`: no limit.
     pub(crate) fn limit(&self) -> Option<u64> {
-        let (ordered, left) = (self.resync_rate().limit(), self.advice().pace);
+        let (ordered, left) = (
+            self.resync.orders.rate(&self.config).limit(),
+            self.advice().pace,
+        );
         let limits = [ordered, left].into_iter().flatten();
         limits.map(NonZeroU64::get).min()
     }
@@ -223,14 +184,19 @@ impl Engine {
         let pace = self.pace()?;
         match self.throttled() {
             Some(_) => Some(pace),
-            None => self.resync_rate().limit().map(NonZeroU64::get),
+            None => self
+                .resync
+                .orders
+                .rate(&self.config)
+                .limit()
+                .map(NonZeroU64::get),
         }
     }
 
     /// When the pace allows the next request; `None`: now.
     pub(super) fn pace_due(&self) -> Option<Instant> {
         self.pace()?;
-        Some(self.resync_orders.due).filter(|due| *due > self.now)
+        Some(self.resync.orders.due()).filter(|due| *due > self.now)
     }
 
     /// Largest request at the present pace, in blocks.
@@ -244,28 +210,112 @@ impl Engine {
     /// Notes that a request for `blocks` is sent, and when the pace allows the next one.
     pub(super) fn note_paced(&mut self, blocks: BlockCount) {
         if let Some(pace) = self.pace() {
-            let age = self.now.since(Instant::ZERO.plus(Self::PACE_BURST));
-            let from = self.resync_orders.due.max(Instant::ZERO.plus(age));
-            self.resync_orders.due = from.plus(time_of(blocks, pace));
+            self.resync.orders.note_request(self.now, blocks, pace);
         }
     }
-}
 
-/// How long `blocks` take at `pace` bytes a second.
-pub(crate) fn time_of(blocks: BlockCount, pace: u64) -> Duration {
-    let nanos = u128::from(blocks.0) * u128::from(BLOCK_LEN) * 1_000_000_000 / u128::from(pace);
-    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-}
+    // --- For the sake of guests --------------------------------------------------------------
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    /// The limit that guests' writes set for what this side requests.
+    pub(super) fn advice(&self) -> Advice {
+        if self.resync.orders.rate(&self.config) == ResyncRate::Unlimited {
+            Advice::NONE
+        } else if self.authority.is_active() {
+            self.throttle.advice()
+        } else {
+            let session = self.peer.session().filter(|_| self.resync_copies());
+            session.map_or(Advice::NONE, |session| session.advice)
+        }
+    }
 
-    #[test]
-    fn the_time_of_blocks_never_overflows() {
-        assert_eq!(time_of(BlockCount(256), 1 << 20), Duration::from_secs(1));
-        assert_eq!(time_of(BlockCount(1), u64::MAX), Duration::ZERO);
-        let longest = time_of(BlockCount(u64::MAX), 1);
-        assert_eq!(longest, Duration::from_nanos(u64::MAX));
+    /// The write latency of guests for which copying is slowed down now; `None` if it is not, or only rests for a
+    /// moment.
+    pub(crate) fn throttled(&self) -> Option<Duration> {
+        let advice = self.advice();
+        let held = advice.pace.is_some() && advice.latency > Duration::ZERO;
+        held.then_some(advice.latency)
+    }
+
+    /// Starts the throttle when there is something to copy, ends its windows, and stops it when nothing is copied
+    /// any more.
+    pub(crate) fn pump_throttle(&mut self, out: &mut Outbox) {
+        if !self.guests_come_first() {
+            if self.throttle.stop() {
+                // A target with a limit would otherwise keep to it after a pause.
+                self.pass_advice_on(out);
+            }
+            return;
+        }
+        let (now, moved) = (self.now, self.moved_blocks());
+        if !self.throttle.ends_window(now, moved) {
+            return;
+        }
+        let changed = match self.may_admit() {
+            Err(Closed::NotPrimary | Closed::Held(_)) => self.throttle.turn_unfelt(now, moved),
+            _ if self.guests.is_suspended() => self.throttle.turn_unfelt(now, moved),
+            Ok(()) | Err(Closed::Busy) => {
+                let target = self.config.guest_latency_target;
+                self.throttle.turn(now, target, moved, self.longest_wait())
+            }
+        };
+        if changed {
+            self.pass_advice_on(out);
+        }
+    }
+
+    /// Whether guests are served here while something is copied or compared that they do not wait for.
+    fn guests_come_first(&self) -> bool {
+        let served = self.authority.is_serving();
+        let wanted = self.resync.orders.rate(&self.config) != ResyncRate::Unlimited;
+        served && wanted && (self.resync_copies() || self.verify.is_running())
+    }
+
+    /// Whether a resync copies blocks now that guests do not wait for, and that no operator holds.
+    fn resync_copies(&self) -> bool {
+        let copies = match self.peer.phase() {
+            Some(Phase::SyncSource(source)) => !source.is_exchanging() && !source.sync.equalise,
+            Some(Phase::SyncTarget(target)) => target.pulling && !target.sync.equalise,
+            Some(Phase::ForwardSource) => self.own_resync_left() > 0,
+            _ => false,
+        };
+        copies && !self.sync_is_paused()
+    }
+
+    /// How long the oldest write has been waiting, under way or at the gate.
+    fn longest_wait(&self) -> Duration {
+        let waits = [self.guests.oldest_write(), self.throttle.busy_since()];
+        let since = waits.into_iter().flatten().min();
+        since.map_or(Duration::ZERO, |since| self.now.since(since))
+    }
+
+    fn moved_blocks(&self) -> u64 {
+        let resynced = self
+            .resync
+            .progress
+            .map_or(0, |progress| progress.done_blocks);
+        let verified = self
+            .verify
+            .report()
+            .map_or(0, |report| report.checked_blocks);
+        resynced + verified
+    }
+
+    fn pass_advice_on(&mut self, out: &mut Outbox) {
+        if self.peer.is_source() {
+            let Advice { pace, latency } = self.throttle.advice();
+            self.peer.send(Message::ResyncAdvice { pace, latency }, out);
+        }
+    }
+
+    /// The Primary has sent the limit that its guests' writes set for this side's resync.
+    pub(crate) fn on_resync_advice(
+        &mut self,
+        pace: Option<NonZeroU64>,
+        latency: Duration,
+        out: &mut Outbox,
+    ) {
+        self.peer.note_advice(Advice::received(pace, latency));
+        self.resync.orders.shorten_wait(self.now);
+        self.pull(out);
     }
 }

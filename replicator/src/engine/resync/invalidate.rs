@@ -9,8 +9,11 @@
 //! The order is only in memory. A crash before the record leaves a replica as good as its view says, a crash after it
 //! a resync target.
 
-use crate::engine::disk::ops::MetaThen;
-use crate::engine::{Action, CloseReason, Engine, Event, Outbox};
+use crate::engine::disk::LocalDisk;
+use crate::engine::replication::PeerLink;
+use crate::engine::role::authority::Authority;
+use crate::engine::role::split_brain::follows_others;
+use crate::engine::{Action, EngineConfig, Event, Outbox};
 use crate::meta::ReplicaState;
 use crate::protocol::Message;
 use crate::types::{SessionId, ViewNumber};
@@ -34,146 +37,115 @@ pub(crate) struct Invalidate {
     recorded: u64,
 }
 
-impl Engine {
+impl Invalidate {
     /// Gives this Secondary's data up, now or as soon as the view allows it.
-    pub(crate) fn begin_invalidate(&mut self, out: &mut Outbox) {
-        self.invalidate.wanted = true;
-        self.invalidate.waited = false;
-        self.invalidate.compare = false;
-        self.invalidate.asked = None;
+    pub(crate) fn begin(&mut self, out: &mut Outbox) {
+        self.wanted = true;
+        self.waited = false;
+        self.compare = false;
+        self.asked = None;
         out.push(Action::Event(Event::Changed));
     }
 
     /// Makes the resync that follows compare every block first.
-    pub(crate) fn compare_when_invalid(&mut self) {
-        self.invalidate.compare = true;
+    pub(super) fn compare_first(&mut self) {
+        self.compare = true;
     }
 
     /// Takes the order back, unless it is already being recorded.
-    pub(crate) fn end_invalidate(&mut self, out: &mut Outbox) {
-        self.invalidate.wanted = false;
+    pub(crate) fn cancel(&mut self, out: &mut Outbox) {
+        self.wanted = false;
         out.push(Action::Event(Event::Changed));
     }
 
     /// Whether an order waits for a view without this replica, or is being recorded.
-    pub(crate) fn invalidate_is_pending(&self) -> bool {
-        self.invalidate.wanted || self.invalidate.recording
+    pub(crate) fn is_pending(&self) -> bool {
+        self.wanted || self.recording
     }
 
     /// How often this replica's data were given up durably since the engine began.
-    pub(crate) fn invalidations(&self) -> u64 {
-        self.invalidate.recorded
-    }
-
-    pub(crate) fn pump_invalidate(&mut self, out: &mut Outbox) {
-        if !self.invalidate.wanted {
-            return;
-        }
-        if self.authority.is_active() || !self.disk.is_attached() {
-            // Guests read this replica, or there is none.
-            self.invalidate.wanted = false;
-        } else if !self.is_left_out() {
-            self.invalidate.waited = true;
-            self.ask_to_be_left_out(out);
-        } else if self
-            .peer
-            .primary_has_disk()
-            .unwrap_or(!self.invalidate.waited)
-        {
-            self.invalidate.wanted = false;
-            self.record_invalid(out);
-        }
-    }
-
-    /// Whether the newest known view leaves this replica out, and no newer one can name it yet. The view is known by
-    /// gossip, or from the hello of the Primary that serves in it. Only an Add could name this replica again, and
-    /// that needs a record by this very replica first (R19): it has none for a newer view.
-    fn is_left_out(&self) -> bool {
-        let node = self.config.node;
-        let known = self
-            .authority
-            .view()
-            .map(|view| (view.number, view.in_sync));
-        let told = self
-            .peer
-            .hello()
-            .and_then(|peer| Some((peer.active?, peer.in_sync)));
-        let newest = known.into_iter().chain(told).max_by_key(|(view, _)| *view);
-        let Some((view, in_sync)) = newest else {
-            return false;
-        };
-        let Some(replica) = self.disk.replica() else {
-            return false;
-        };
-        let superblock = replica.superblock.current();
-        let recorded = match superblock.state {
-            ReplicaState::InSync { since } => since,
-            _ => ViewNumber::NONE,
-        };
-        let promised = superblock.in_sync_from.unwrap_or(ViewNumber::NONE);
-        let heard_of = superblock.last_view.max(recorded).max(promised);
-        !in_sync.contains(node) && (heard_of <= view || self.follows_others())
-    }
-
-    fn ask_to_be_left_out(&mut self, out: &mut Outbox) {
-        let known = self.authority.view_number();
-        let Some(session) = self.peer.session() else {
-            return;
-        };
-        let asked = (session.id, known);
-        if self.invalidate.asked != Some(asked) && session.is_replica() && !self.peer.is_recording()
-        {
-            self.invalidate.asked = Some(asked);
-            self.peer.send(Message::Invalidate, out);
-        }
-    }
-
-    fn record_invalid(&mut self, out: &mut Outbox) {
-        self.end_session(CloseReason::DiskChanged, out);
-        // This replica gives its lineage up, which may be why the session was refused.
-        self.peer.forget_refusal();
-        self.invalidate.recording = true;
-        if self.invalidate.compare {
-            self.disk.set_coarse(true);
-        }
-        let devices = self.disk.take_devices();
-        let known = self.known_view();
-        self.disk.record(
-            self.now,
-            |superblock| {
-                superblock.devices = devices;
-                // Lower only if this node had decided alone (`follows_others`).
-                superblock.last_view = superblock.last_view.min(known);
-                superblock.state = match superblock.state {
-                    // A failed replica gets a full resync as well, and only a complete one clears that state.
-                    ReplicaState::Failed => ReplicaState::Failed,
-                    _ => ReplicaState::SyncTarget,
-                };
-                superblock.in_sync_from = None;
-                superblock.bitmap_base = None;
-                superblock.data_generation = None;
-                superblock.zero_proven = false;
-                superblock.assumed_equal = false;
-            },
-            MetaThen::Invalidated,
-            out,
-        );
+    pub(crate) fn count(&self) -> u64 {
+        self.recorded
     }
 
     /// The record has ended. If it failed, the replica fails as well.
-    pub(crate) fn on_invalidated(&mut self, durable: bool, out: &mut Outbox) {
-        self.invalidate.recording = false;
-        self.invalidate.recorded += u64::from(durable);
+    pub(crate) fn on_recorded(&mut self, durable: bool, out: &mut Outbox) {
+        self.recording = false;
+        self.recorded += u64::from(durable);
         out.push(Action::Event(Event::Changed));
     }
 
-    /// Primary: has the controller remove the Secondary from `in_sync`. It stays equal until then, or until its
-    /// session ends.
-    pub(crate) fn leave_peer_out(&mut self, out: &mut Outbox) {
-        // A Secondary that the view leaves out already will hear of that. A Primary whose own disk failed has no
-        // other replica, and cannot propose a Remove (R18).
-        if self.authority.peer_in_sync() && self.local_usable() {
-            out.push(Action::Event(Event::PeerGivesUpData));
+    fn ask_to_be_left_out(&mut self, authority: &Authority, peer: &PeerLink, out: &mut Outbox) {
+        let known = authority.view_number();
+        let Some(session) = peer.session() else {
+            return;
+        };
+        let asked = (session.id, known);
+        if self.asked != Some(asked) && session.is_replica() && !peer.is_recording() {
+            self.asked = Some(asked);
+            peer.send(Message::Invalidate, out);
         }
     }
+
+    /// Takes the order a step further. Returns whether it is to be recorded now.
+    pub(crate) fn advance(
+        &mut self,
+        config: &EngineConfig,
+        authority: &Authority,
+        peer: &PeerLink,
+        disk: &LocalDisk,
+        out: &mut Outbox,
+    ) -> bool {
+        if !self.wanted {
+            return false;
+        }
+        if authority.is_active() || !disk.is_attached() {
+            // Guests read this replica, or there is none.
+            self.wanted = false;
+        } else if !is_left_out(config, authority, peer, disk) {
+            self.waited = true;
+            self.ask_to_be_left_out(authority, peer, out);
+        } else if peer.primary_has_disk().unwrap_or(!self.waited) {
+            self.wanted = false;
+            return true;
+        }
+        false
+    }
+
+    /// The order can no longer be taken back. Returns whether the resync is to compare before it copies.
+    pub(super) fn begin_recording(&mut self) -> bool {
+        self.recording = true;
+        self.compare
+    }
+}
+
+/// Whether the newest known view leaves this replica out, and no newer one can name it yet. The view is known by
+/// gossip, or from the hello of the Primary that serves in it. Only an Add could name this replica again, and
+/// that needs a record by this very replica first (R19): it has none for a newer view.
+fn is_left_out(
+    config: &EngineConfig,
+    authority: &Authority,
+    peer: &PeerLink,
+    disk: &LocalDisk,
+) -> bool {
+    let node = config.node;
+    let known = authority.view().map(|view| (view.number, view.in_sync));
+    let told = peer
+        .hello()
+        .and_then(|peer| Some((peer.active?, peer.in_sync)));
+    let newest = known.into_iter().chain(told).max_by_key(|(view, _)| *view);
+    let Some((view, in_sync)) = newest else {
+        return false;
+    };
+    let Some(replica) = disk.replica() else {
+        return false;
+    };
+    let superblock = replica.superblock.current();
+    let recorded = match superblock.state {
+        ReplicaState::InSync { since } => since,
+        _ => ViewNumber::NONE,
+    };
+    let promised = superblock.in_sync_from.unwrap_or(ViewNumber::NONE);
+    let heard_of = superblock.last_view.max(recorded).max(promised);
+    !in_sync.contains(node) && (heard_of <= view || follows_others(authority, disk))
 }

@@ -8,41 +8,43 @@
 //! Invariant: the marks cover every block in which the two disks may differ. What could make them differ in another way
 //! ends the marks: an error of this disk, anything else that was done to it, or doubts about the peer's.
 
-use crate::engine::{Engine, Outbox, ReplicaMark};
+use crate::engine::disk::LocalDisk;
+use crate::engine::replication::PeerLink;
+use crate::engine::replication::write_log::WriteLog;
+use crate::engine::{Outbox, ReplicaMark};
 use crate::meta::{Bitmap, Superblock};
 use crate::protocol::ReplicaClaim;
-use crate::types::{BlockIndex, BlockRange, ReplicaId};
+use crate::types::{BlockCount, BlockIndex, BlockRange, ReplicaId};
 
-/// The marks, and what they are relative to.
-#[derive(Clone, Debug)]
-pub(crate) struct Missed {
-    marks: Bitmap,
-    /// The peer's replica, which has everything.
-    peer: ReplicaId,
-    /// The replica that this engine let go of, and the sequence of its superblock then. Whoever uses the replica
-    /// raises that.
-    left: Option<(ReplicaId, u64)>,
-    /// The replica is attached again, as it was left.
-    is_back: bool,
+/// What this Primary's own disk misses since an operator took it away, if that is known.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MissedWrites {
+    record: Option<Missed>,
 }
 
-impl Engine {
+impl MissedWrites {
     /// The disk is about to leave, and works. Marks what may not be durable on both disks yet: this one may lose its
     /// cache before it comes back.
-    pub(crate) fn begin_missed(&mut self) {
-        self.missed = None;
+    pub(crate) fn begin(
+        &mut self,
+        peer: &PeerLink,
+        disk: &LocalDisk,
+        write_log: &WriteLog,
+        may_differ: bool,
+    ) {
+        self.record = None;
         // Otherwise the disks may differ already, and copying everything makes them equal.
-        let is_known = !self.may_differ() && !self.disk.is_assumed_equal();
-        let peer = self.peer.replica();
-        let (Some(replica), Some(peer)) = (self.disk.replica().filter(|_| is_known), peer) else {
+        let is_known = !may_differ && !disk.is_assumed_equal();
+        let peer = peer.replica();
+        let (Some(replica), Some(peer)) = (disk.replica().filter(|_| is_known), peer) else {
             return;
         };
         let mut marks = replica.bitmap.clone();
         marks.unsettle_all();
-        for range in self.write_log.unretired() {
+        for range in write_log.unretired() {
             marks.set(range);
         }
-        self.missed = Some(Missed {
+        self.record = Some(Missed {
             marks,
             peer,
             left: None,
@@ -51,27 +53,18 @@ impl Engine {
     }
 
     /// A write is submitted, but not to this disk.
-    pub(crate) fn note_missed(&mut self, range: BlockRange) {
-        if let Some(missed) = &mut self.missed {
+    pub(crate) fn note_write(&mut self, range: BlockRange) {
+        if let Some(missed) = &mut self.record {
             missed.marks.set(range);
         }
     }
 
     /// The engine is about to forget its replica.
-    pub(crate) fn note_left(&mut self) {
-        if let (Some(missed), Some(replica)) = (&mut self.missed, self.disk.replica()) {
+    pub(crate) fn note_left(&mut self, disk: &LocalDisk) {
+        if let (Some(missed), Some(replica)) = (&mut self.record, disk.replica()) {
             let superblock = replica.superblock.current();
             missed.left = Some((superblock.replica, superblock.sequence));
             missed.is_back = false;
-        }
-    }
-
-    /// The last operation on the disk has ended. Has the daemon remember the state of the metadata, so that it can tell
-    /// later whether others wrote to the disk.
-    pub(crate) fn tell_left(&mut self, out: &mut Outbox) {
-        if let Some((_, written)) = self.missed.as_ref().and_then(|it| it.left) {
-            self.disk
-                .record_in_store(ReplicaMark::Written(written), out);
         }
     }
 
@@ -79,9 +72,9 @@ impl Engine {
     /// than before.
     pub(crate) fn note_back(&mut self, found: &Superblock, is_same: bool) {
         let found = Some((found.replica, found.sequence));
-        let missed = self.missed.take();
+        let missed = self.record.take();
         let missed = missed.filter(|it| is_same && it.left == found);
-        self.missed = missed.map(|missed| Missed {
+        self.record = missed.map(|missed| Missed {
             is_back: true,
             ..missed
         });
@@ -90,21 +83,19 @@ impl Engine {
     /// The peer serves for this Primary in a new session. If it has another replica, or marks of its own, as after
     /// others wrote to its disk, the marks here do not cover every difference. Nor do they if its marks are coarse: its
     /// disk may be another one, or put back to older data under a new voter store.
-    pub(crate) fn check_missed(&mut self) {
+    /// Returns whether the peer's disk is beyond such doubts.
+    pub(crate) fn check_peer(&mut self, peer: &PeerLink) -> bool {
         let is_sure = |it: &&ReplicaClaim| it.dirty_blocks == 0 && !it.marks_are_coarse;
-        let peer = self.peer.claim().filter(is_sure).map(|it| it.replica);
-        self.missed = self.missed.take().filter(|it| Some(it.peer) == peer);
-        if peer.is_none() {
-            self.copy_all_again();
-        }
+        let peer = peer.claim().filter(is_sure).map(|it| it.replica);
+        self.record = self.record.take().filter(|it| Some(it.peer) == peer);
+        peer.is_some()
     }
 
     /// Takes the marks when the copying begins. From now on this disk misses nothing more. `None`: everything must be
     /// copied.
-    pub(super) fn take_missed(&mut self) -> Option<Bitmap> {
-        let volume = self.volume_blocks();
+    pub(crate) fn take(&mut self, volume: BlockCount) -> Option<Bitmap> {
         let reaches = |it: &Missed| it.marks.size() >= volume;
-        let missed = self.missed.take().filter(|it| it.is_back && reaches(it))?;
+        let missed = self.record.take().filter(|it| it.is_back && reaches(it))?;
         crate::rare!("a disk that comes back to a Primary gets only what it missed");
         let mut marks = missed.marks;
         // The device may be larger than the volume, and the peer has no such blocks.
@@ -112,4 +103,30 @@ impl Engine {
         marks.clear(BlockRange::between(BlockIndex(volume.0), end));
         Some(marks)
     }
+
+    /// The last operation on the disk has ended. Has the daemon remember the state of the metadata, so that it can tell
+    /// later whether others wrote to the disk.
+    pub(crate) fn tell_left(&mut self, disk: &mut LocalDisk, out: &mut Outbox) {
+        if let Some((_, written)) = self.record.as_ref().and_then(|it| it.left) {
+            disk.record_in_store(ReplicaMark::Written(written), out);
+        }
+    }
+
+    /// The marks may not cover every difference any more: everything has to be copied.
+    pub(crate) fn forget(&mut self) {
+        self.record = None;
+    }
+}
+
+/// The marks, and what they are relative to.
+#[derive(Clone, Debug)]
+struct Missed {
+    marks: Bitmap,
+    /// The peer's replica, which has everything.
+    peer: ReplicaId,
+    /// The replica that this engine let go of, and the sequence of its superblock then. Whoever uses the replica
+    /// raises that.
+    left: Option<(ReplicaId, u64)>,
+    /// The replica is attached again, as it was left.
+    is_back: bool,
 }

@@ -5,8 +5,92 @@ pub(super) mod bitmap_exchange;
 pub(super) mod control;
 pub(super) mod invalidate;
 pub(super) mod missed_writes;
+pub(super) mod orders;
 pub(super) mod primary_target;
 pub(super) mod source;
 pub(super) mod target;
 pub(super) mod target_snapshot;
 pub(super) mod throttle;
+
+use self::orders::ResyncOrders;
+use self::source::SourceRead;
+use self::target::{TargetRequest, TargetWrite};
+use super::replication::PeerLink;
+use super::replication::session::Phase;
+use super::{Engine, Progress};
+use crate::types::slab::Slab;
+use crate::types::{BlockCount, BlockRange};
+
+/// The requests of a resync on either side, its progress, and the orders about it. How far it is within its session is
+/// in that session's phase.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Resync {
+    source_reads: Slab<SourceRead>,
+    target_requests: Slab<TargetRequest>,
+    target_writes: Slab<TargetWrite>,
+    /// Of the running resync, or of the last one.
+    progress: Option<Progress>,
+    orders: ResyncOrders,
+}
+
+impl Resync {
+    pub(super) fn progress(&self) -> Option<Progress> {
+        self.progress
+    }
+
+    pub(super) fn orders(&self) -> &ResyncOrders {
+        &self.orders
+    }
+
+    /// This node's resyncs wait for no other resource any more.
+    pub(super) fn stop_waiting(&mut self) {
+        self.orders.set_waits(false);
+    }
+
+    /// Entries of all tables.
+    pub(super) fn under_way(&self) -> usize {
+        self.source_reads.len() + self.target_requests.len() + self.target_writes.len()
+    }
+
+    /// Number of this side's requests for blocks that are under way.
+    pub(super) fn requests(&self) -> usize {
+        self.target_requests.len()
+    }
+
+    /// Number of the peer's requests for blocks that are under way.
+    pub(super) fn reads(&self) -> usize {
+        self.source_reads.len()
+    }
+
+    /// Counts blocks that were copied, and blocks that were found to be the same.
+    fn count_blocks(&mut self, copied: u64, same: u64) {
+        if let Some(progress) = &mut self.progress {
+            progress.copied_blocks += copied;
+            progress.same_blocks += same;
+        }
+    }
+
+    pub(super) fn check_invariants(&self, peer: &PeerLink) {
+        let asked = match peer.phase() {
+            Some(Phase::SyncTarget(target)) => target.requests,
+            _ => 0,
+        };
+        assert_eq!(self.target_requests.len(), asked);
+        assert!(self.source_reads.len() <= Engine::RESYNC_REQUESTS_MAX);
+    }
+
+    #[cfg(test)]
+    pub(super) fn forget_keys(&mut self) {
+        (self.source_reads, self.target_requests, self.target_writes) = Default::default();
+    }
+
+    /// Remembers the block that the source could not read, if the request was for one block only. The last
+    /// requests are.
+    pub(super) fn note_unreadable(&mut self, range: BlockRange) {
+        if let Some(progress) = &mut self.progress
+            && range.count() == BlockCount(1)
+        {
+            progress.unreadable = Some(range.start());
+        }
+    }
+}

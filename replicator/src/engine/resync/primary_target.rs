@@ -19,7 +19,9 @@
 
 use super::source::request_blocks;
 use crate::engine::disk::ops::{DiskOp, MetaThen};
+use crate::engine::replication::PeerLink;
 use crate::engine::request::overlap::{Access, LockOwner, Ticket};
+use crate::engine::role::authority::Authority;
 use crate::engine::verify::digest::{blocks, is_zero};
 use crate::engine::{
     Action, AttachError, AttachRequest, CloseReason, DiskCommand, Engine, Event, Outbox, Progress,
@@ -90,41 +92,68 @@ impl OwnResync {
             missed.clear(range);
         }
     }
+
+    /// Whether this Primary's own disk is being copied to. It then also takes what guests write.
+    pub(crate) fn is_running(&self) -> bool {
+        self.stage == Stage::Runs
+    }
+
+    /// Number of copies under way.
+    pub(crate) fn copies(&self) -> usize {
+        self.copies.len()
+    }
+
+    /// The same, of the blocks in `range`.
+    pub(crate) fn left_in(&self, range: BlockRange) -> u64 {
+        let from = range.start().max(self.cursor);
+        match &self.missed {
+            Some(missed) => missed.count_in(range).0,
+            None if self.is_running() => BlockRange::between(from, range.end()).count().0,
+            None => 0,
+        }
+    }
+
+    /// Notes the replica whose node has recorded that the marks here will be relative to it.
+    pub(crate) fn note_base(&mut self, peer: &PeerLink) {
+        self.base = peer.replica();
+    }
+
+    /// A replica was attached. If this node serves from its peer's, everything will be copied to it.
+    pub(crate) fn on_attached(&mut self, authority: &Authority) {
+        if authority.is_active() {
+            self.restart(Stage::Attached);
+        }
+    }
+
+    pub(crate) fn check_invariants(&self, is_active: bool) {
+        assert!(
+            is_active || self.stage == Stage::None,
+            "only a Primary copies to its own disk"
+        );
+        assert!(self.copies.len() <= Engine::RESYNC_WINDOW);
+    }
 }
 
 impl Engine {
-    /// Whether this Primary's own disk is being copied to. It then also takes what guests write.
-    pub(crate) fn resyncs_own(&self) -> bool {
-        self.own_resync.stage == Stage::Runs
-    }
-
     /// Whether this Primary serves from its peer's disk, and nothing is copied to its own one. No session needs the own
     /// disk then, so guests do not wait for it, even if it hangs while it is attached, or after it has failed.
     pub(crate) fn leaves_own_aside(&self) -> bool {
-        self.authority.is_active() && !self.authority.own_in_sync() && !self.resyncs_own()
+        self.authority.is_active() && !self.authority.own_in_sync() && !self.own_resync.is_running()
     }
 
     /// Blocks that are still to be copied to this Primary's own disk, without the marked ones.
     pub(crate) fn own_resync_left(&self) -> u64 {
         match &self.own_resync.missed {
             Some(missed) => missed.count().0,
-            None => self.own_resync_left_in(BlockRange::new(BlockIndex(0), self.volume_blocks())),
-        }
-    }
-
-    /// The same, of the blocks in `range`.
-    pub(crate) fn own_resync_left_in(&self, range: BlockRange) -> u64 {
-        let from = range.start().max(self.own_resync.cursor);
-        match &self.own_resync.missed {
-            Some(missed) => missed.count_in(range).0,
-            None if self.resyncs_own() => BlockRange::between(from, range.end()).count().0,
-            None => 0,
+            None => self
+                .own_resync
+                .left_in(BlockRange::new(BlockIndex(0), self.volume_blocks())),
         }
     }
 
     /// Whether this Primary's own disk holds what the peer's holds, apart from writes in flight.
     pub(crate) fn own_is_whole(&self) -> bool {
-        self.resyncs_own()
+        self.own_resync.is_running()
             && self.peer.is_equal()
             && self.own_resync_left() == 0
             && self.own_resync.copies.is_empty()
@@ -137,38 +166,6 @@ impl Engine {
         self.own_is_whole()
             && self.guests.writes_have_ended()
             && self.write_log.unretired_len() == 0
-    }
-
-    /// Refuses a replica that must not be overwritten, or has no room, while this node serves from its peer's. What the
-    /// handshake would refuse needs an administrator here, too.
-    pub(crate) fn check_own_resync(
-        &self,
-        superblock: &Superblock,
-        request: &AttachRequest,
-    ) -> Result<(), AttachError> {
-        let Some(view) = self.authority.active_view() else {
-            return Ok(());
-        };
-        let room = BlockCount::whole_blocks_in(request.device_len).min(superblock.size);
-        if room.0 < view.size_blocks {
-            return Err(AttachError::DeviceTooSmall);
-        }
-        // Found to hold data, or declared to hold the same as the peer's disk.
-        let claims_data = superblock.is_new() && superblock.bitmap_base.is_some();
-        let lineage = superblock.data_generation;
-        let has_other_history = lineage.is_some_and(|it| it != view.data_generation)
-            || superblock.only_copy_in.is_some();
-        match claims_data || has_other_history {
-            true => Err(AttachError::Serving),
-            false => Ok(()),
-        }
-    }
-
-    /// A replica was attached. If this node serves from its peer's, everything will be copied to it.
-    pub(crate) fn want_own_resync(&mut self) {
-        if self.authority.is_active() {
-            self.own_resync.restart(Stage::Attached);
-        }
     }
 
     fn begin_own_resync(&mut self, out: &mut Outbox) {
@@ -206,16 +203,16 @@ impl Engine {
             return;
         }
         self.disk.note_opened(out);
-        let missed = self.take_missed();
+        let missed = self.missed.take(self.volume_blocks());
         let total = missed.as_ref().map_or(self.volume_blocks(), Bitmap::count);
         let full = missed.is_none();
         self.own_resync.restart(Stage::Runs);
         self.own_resync.missed = missed;
-        self.progress = Some(Progress {
+        self.resync.progress = Some(Progress {
             total_blocks: total.0,
             // No handshake made it necessary: the rule of this session is about the disk that failed.
             rule: None,
-            full: self.outdate_verify(full),
+            full: self.verify.outdate(full),
             began: self.now,
             ..Progress::default()
         });
@@ -224,14 +221,14 @@ impl Engine {
     }
 
     /// Others may have written to the peer's disk since blocks were copied from it: the copying begins again.
-    pub(super) fn copy_all_again(&mut self) {
-        if !self.resyncs_own() {
+    pub(crate) fn copy_all_again(&mut self) {
+        if !self.own_resync.is_running() {
             return;
         }
         crate::rare!("the copying to the Primary's disk begins again");
         self.own_resync.restart(Stage::Runs);
-        let (total_blocks, full) = (self.volume_blocks().0, self.outdate_verify(true));
-        if let Some(progress) = &mut self.progress {
+        let (total_blocks, full) = (self.volume_blocks().0, self.verify.outdate(true));
+        if let Some(progress) = &mut self.resync.progress {
             (progress.total_blocks, progress.full) = (total_blocks, full);
         }
     }
@@ -295,14 +292,14 @@ impl Engine {
         if self.own_is_whole() && self.own_resync.told != session {
             self.own_resync.told = session;
             self.end_progress();
-            self.settle_verify();
+            self.verify.settle();
             out.push(Action::Event(Event::ResyncDone));
             out.push(Action::Event(Event::Changed));
         }
     }
 
     pub(crate) fn own_resync_deadline(&self) -> Option<Instant> {
-        if !self.resyncs_own() || !self.peer.is_equal() {
+        if !self.own_resync.is_running() || !self.peer.is_equal() {
             return None;
         }
         let left = self.own_resync_left() + self.disk.dirty_blocks();
@@ -346,7 +343,7 @@ impl Engine {
             crate::rare!("a block for the Primary's new disk cannot be read");
             self.own_resync.careful = true;
             self.disk.mark_dirty(range);
-            self.note_unreadable_progress(range);
+            self.resync.note_unreadable(range);
             return self.end_own_copy(key, out);
         };
         let is_empty = blocks(&payload).all(is_zero);
@@ -374,9 +371,7 @@ impl Engine {
             return self.fail_local_disk(error, out);
         }
         self.disk.clear_dirty(range);
-        if let Some(progress) = &mut self.progress {
-            progress.copied_blocks += range.count().0;
-        }
+        self.resync.count_blocks(range.count().0, 0);
         self.note_progress();
         self.end_own_copy(key, out);
     }
@@ -390,17 +385,12 @@ impl Engine {
     /// Ends the resync: the disk has failed, the role ends, or the replica has returned to the view. Operations on the
     /// disk end by themselves (R14).
     pub(crate) fn forget_own_resync(&mut self, out: &mut Outbox) {
-        if self.resyncs_own() {
+        if self.own_resync.is_running() {
             self.end_progress();
         }
         let gone = self.own_resync.copies.remove_where(|_| true);
         self.own_resync.restart(Stage::None);
         self.release_locks(gone.into_iter().map(|copy| copy.ticket), out);
-    }
-
-    /// Number of copies under way.
-    pub(crate) fn own_copies(&self) -> usize {
-        self.own_resync.copies.len()
     }
 
     // --- The way back into the view ----------------------------------------------------------
@@ -431,7 +421,7 @@ impl Engine {
 
     /// The Add of this Primary's own replica is off. Guests' writes go on, and may be missing here after a crash.
     pub(crate) fn void_own_return(&mut self, out: &mut Outbox) {
-        if self.resyncs_own() {
+        if self.own_resync.is_running() {
             crate::rare!("the return of the Primary's disk is off");
             let change = |superblock: &mut Superblock| {
                 superblock.data_generation = None;
@@ -441,14 +431,9 @@ impl Engine {
         }
     }
 
-    /// Notes the replica whose node has recorded that the marks here will be relative to it.
-    pub(crate) fn note_own_base(&mut self) {
-        self.own_resync.base = self.peer.replica();
-    }
-
     /// The view counts on this Primary's own replica again.
     pub(crate) fn end_own_resync(&mut self, view: &View, out: &mut Outbox) {
-        let (is_whole, base) = (self.resyncs_own(), self.own_resync.base);
+        let (is_whole, base) = (self.own_resync.is_running(), self.own_resync.base);
         self.forget_own_resync(out);
         // If its disk has failed meanwhile, it leaves again (`role/leave.rs`). No guest was answered since.
         if is_whole {
@@ -482,5 +467,30 @@ impl Engine {
         let change = |superblock: &mut Superblock| superblock.bitmap_base = base;
         self.disk
             .record(self.now, change, MetaThen::AddRecorded(view, id), out);
+    }
+}
+
+/// Refuses a replica that must not be overwritten, or has no room, while this node serves from its peer's. What the
+/// handshake would refuse needs an administrator here, too.
+pub(crate) fn check_own_resync(
+    authority: &Authority,
+    superblock: &Superblock,
+    request: &AttachRequest,
+) -> Result<(), AttachError> {
+    let Some(view) = authority.active_view() else {
+        return Ok(());
+    };
+    let room = BlockCount::whole_blocks_in(request.device_len).min(superblock.size);
+    if room.0 < view.size_blocks {
+        return Err(AttachError::DeviceTooSmall);
+    }
+    // Found to hold data, or declared to hold the same as the peer's disk.
+    let claims_data = superblock.is_new() && superblock.bitmap_base.is_some();
+    let lineage = superblock.data_generation;
+    let has_other_history =
+        lineage.is_some_and(|it| it != view.data_generation) || superblock.only_copy_in.is_some();
+    match claims_data || has_other_history {
+        true => Err(AttachError::Serving),
+        false => Ok(()),
     }
 }

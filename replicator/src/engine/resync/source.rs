@@ -9,6 +9,8 @@
 
 use std::collections::BTreeSet;
 
+use super::bitmap_base::{name_base, record_base};
+use super::bitmap_exchange::{send_bitmap_slice, word_start};
 use crate::engine::disk::ops::DiskOp;
 use crate::engine::replication::handshake::Sync;
 use crate::engine::replication::session::{Phase, Session};
@@ -50,30 +52,6 @@ enum SourceStage {
     Closing,
 }
 
-/// State of a running resync at its target.
-#[derive(Clone, Debug)]
-pub(crate) struct TargetSync {
-    pub(crate) sync: Sync,
-    /// Where the next slice of this side's marks begins; `None` once all are sent.
-    pub(crate) unsent: Option<BlockIndex>,
-    /// The source's bitmap has arrived: guests' writes may follow.
-    pub(crate) pulling: bool,
-    /// "Resync target" is recorded durably.
-    pub(crate) recorded: bool,
-    /// Where to look for the next marked block.
-    pub(crate) cursor: BlockIndex,
-    /// Number of requests under way.
-    pub(crate) requests: usize,
-    /// When blocks that the source could not read are requested again.
-    pub(crate) retry_at: Option<Instant>,
-    /// Only blocks that could not be read are left. Each request is for one block, so that a bad one spoils no other.
-    pub(crate) careful: bool,
-    /// Only the pace holds up the next request.
-    pub(crate) paced: bool,
-    /// Until when fewer requests are under way, because guests write.
-    pub(crate) guests_busy_until: Instant,
-}
-
 /// A read at the source that the target requested.
 #[derive(Clone, Debug)]
 pub(crate) struct SourceRead {
@@ -82,13 +60,6 @@ pub(crate) struct SourceRead {
     digests: Payload,
     ticket: Ticket,
     started: bool,
-}
-
-impl TargetSync {
-    /// Whether blocks may be requested.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.recorded && self.unsent.is_none()
-    }
 }
 
 impl SourceSync {
@@ -141,17 +112,17 @@ impl Engine {
         let own = self.peer.session().and_then(Session::own_replica);
         let told = own.map_or(0, |replica| replica.size_blocks);
         self.send_bitmap(sync, BlockIndex(told), out);
-        self.record_base(sync.full, out);
+        record_base(self.now, &mut self.peer, &mut self.disk, sync.full, out);
     }
 
     /// This side has sent `BitmapEnd`.
-    pub(super) fn on_bitmap_sent(&mut self, out: &mut Outbox) {
+    fn on_bitmap_sent(&mut self, out: &mut Outbox) {
         let total_blocks = self.disk.dirty_blocks();
         let has_begun = self
             .peer
             .source_mut()
             .is_some_and(|it| it.stage == SourceStage::Recording);
-        if has_begun && let Some(progress) = &mut self.progress {
+        if has_begun && let Some(progress) = &mut self.resync.progress {
             // Guests have marked more blocks since the target's bitmap arrived.
             progress.total_blocks = total_blocks;
         }
@@ -189,10 +160,10 @@ impl Engine {
         }
         let total_blocks = self.disk.dirty_blocks();
         let full = self.peer.resync().is_some_and(|sync| sync.full);
-        self.progress = Some(Progress {
+        self.resync.progress = Some(Progress {
             total_blocks,
             rule: self.peer.session().and_then(|session| session.rule),
-            full: self.outdate_verify(full),
+            full: self.verify.outdate(full),
             began: now,
             ..Progress::default()
         });
@@ -227,7 +198,11 @@ impl Engine {
             .peer
             .source_mut()
             .is_some_and(|source| !source.is_exchanging());
-        if !pulling || !fits || !digested || self.source_reads.len() >= Self::RESYNC_REQUESTS_MAX {
+        if !pulling
+            || !fits
+            || !digested
+            || self.resync.source_reads.len() >= Self::RESYNC_REQUESTS_MAX
+        {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
@@ -238,11 +213,11 @@ impl Engine {
             ticket: Ticket::default(),
             started: false,
         };
-        let key = self.source_reads.insert(read);
+        let key = self.resync.source_reads.insert(read);
         let (ticket, held) = self
             .locks
             .acquire(range, Access::Shared, LockOwner::Source(key));
-        if let Some(read) = self.source_reads.get_mut(key) {
+        if let Some(read) = self.resync.source_reads.get_mut(key) {
             read.ticket = ticket;
         }
         if held {
@@ -251,7 +226,7 @@ impl Engine {
     }
 
     pub(crate) fn on_source_locked(&mut self, key: Key, out: &mut Outbox) {
-        let Some(read) = self.source_reads.get_mut(key) else {
+        let Some(read) = self.resync.source_reads.get_mut(key) else {
             return;
         };
         read.started = true;
@@ -265,7 +240,7 @@ impl Engine {
         result: Result<Payload, DiskError>,
         out: &mut Outbox,
     ) {
-        let Some(read) = self.source_reads.remove(key) else {
+        let Some(read) = self.resync.source_reads.remove(key) else {
             return;
         };
         if self.peer.source_mut().is_some() {
@@ -301,11 +276,9 @@ impl Engine {
                     ResyncReply::Data(data.slice(first * block, (first + count) * block))
                 }
             };
-            if let Some(progress) = &mut self.progress {
-                match kind {
-                    RunKind::Same => progress.same_blocks += count as u64,
-                    RunKind::Zeroes | RunKind::Data => progress.copied_blocks += count as u64,
-                }
+            match kind {
+                RunKind::Same => self.resync.count_blocks(0, count as u64),
+                RunKind::Zeroes | RunKind::Data => self.resync.count_blocks(count as u64, 0),
             }
             let last = nr == last_run;
             self.peer.send(
@@ -341,7 +314,7 @@ impl Engine {
                 out.push(Action::Event(Event::BlockUnreadable(block)));
             }
         }
-        self.note_unreadable_progress(read.range);
+        self.resync.note_unreadable(read.range);
         let message = Message::ResyncData {
             id: read.id,
             range: read.range,
@@ -349,16 +322,6 @@ impl Engine {
             last: true,
         };
         self.peer.send(message, out);
-    }
-
-    /// Remembers the block that the source could not read, if the request was for one block only. The last
-    /// requests are.
-    pub(super) fn note_unreadable_progress(&mut self, range: BlockRange) {
-        if let Some(progress) = &mut self.progress
-            && range.count() == BlockCount(1)
-        {
-            progress.unreadable = Some(range.start());
-        }
     }
 
     /// Whether the target is in `in_sync` and still has every write that it acknowledged.
@@ -439,9 +402,9 @@ impl Engine {
             return;
         }
         self.end_progress();
-        self.settle_verify();
+        self.verify.settle();
         self.disk.set_coarse(false);
-        self.name_base(out);
+        name_base(self.now, &mut self.peer, &mut self.disk, out);
         self.enter(Phase::MirrorSource, out);
         if !equalise {
             out.push(Action::Event(Event::ResyncDone));
@@ -450,7 +413,7 @@ impl Engine {
 
     pub(super) fn note_progress(&mut self) {
         let left = self.disk.dirty_blocks() + self.own_resync_left();
-        if let Some(progress) = &mut self.progress {
+        if let Some(progress) = &mut self.resync.progress {
             progress.done_blocks = progress.total_blocks.saturating_sub(left);
             let is_marked = |block: &BlockIndex| {
                 let replica = self.disk.replica();
@@ -463,7 +426,7 @@ impl Engine {
     pub(super) fn end_progress(&mut self) {
         let now = self.now;
         self.note_progress();
-        if let Some(progress) = &mut self.progress {
+        if let Some(progress) = &mut self.resync.progress {
             progress.ended.get_or_insert(now);
         }
     }
@@ -475,13 +438,32 @@ impl Engine {
             self.end_progress();
         }
         self.disk.unsettle();
-        let gone = self.source_reads.remove_where(|read| !read.started);
+        let gone = self.resync.source_reads.remove_where(|read| !read.started);
         crate::rare!(
             "a session ends while a resync waits for a lock",
             if !gone.is_empty()
         );
         self.release_locks(gone.into_iter().map(|read| read.ticket), out);
         self.abandon_target(out);
+    }
+
+    /// Begins to send this side's marks. In a full resync both sides have marked everything up to `told`, the source's
+    /// size in its greeting, so only marks behind it are sent.
+    pub(super) fn send_bitmap(&mut self, sync: Sync, told: BlockIndex, out: &mut Outbox) {
+        let from = if sync.full { told } else { BlockIndex(0) };
+        if send_bitmap_slice(self.now, &mut self.peer, &self.disk, word_start(from), out) {
+            self.on_bitmap_sent(out);
+        }
+    }
+
+    /// Sends the next slice once the peer has taken the last one.
+    pub(crate) fn pump_exchange(&mut self, out: &mut Outbox) {
+        if let Some(from) = self.peer.unsent().and_then(|unsent| *unsent)
+            && !self.peer.awaits_pong()
+            && send_bitmap_slice(self.now, &mut self.peer, &self.disk, from, out)
+        {
+            self.on_bitmap_sent(out);
+        }
     }
 }
 

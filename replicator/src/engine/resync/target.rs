@@ -1,11 +1,14 @@
 //! Resync, the target's side: record, pull, write, acknowledge.
 
-use super::source::{TargetSync, request_blocks};
+use super::Resync;
+use super::bitmap_base::{begin_full_bitmap, name_base};
+use super::source::request_blocks;
 use crate::engine::disk::ops::{DiskOp, MetaThen};
 use crate::engine::replication::handshake::Sync;
 use crate::engine::replication::session::Phase;
 use crate::engine::request::overlap::{Access, LockOwner, Ticket};
 use crate::engine::request::write::disk_command;
+use crate::engine::role::split_brain::known_view;
 use crate::engine::verify::digest::digests;
 use crate::engine::{CloseReason, DiskCommand, Engine, Outbox, ReplicaMark};
 use crate::meta::ReplicaState;
@@ -61,19 +64,7 @@ impl TargetRequest {
 
 impl Engine {
     pub(crate) fn begin_target(&mut self, sync: Sync, out: &mut Outbox) {
-        let cursor = BlockIndex(0);
-        let target = TargetSync {
-            sync,
-            unsent: Some(cursor),
-            pulling: false,
-            recorded: false,
-            cursor,
-            requests: 0,
-            retry_at: None,
-            careful: false,
-            paced: false,
-            guests_busy_until: Instant::ZERO,
-        };
+        let target = TargetSync::new(sync);
         self.enter(Phase::SyncTarget(Box::new(target)), out);
         let volume = self.peer.claim().map_or(self.volume_blocks(), |source| {
             BlockCount(source.size_blocks)
@@ -90,7 +81,7 @@ impl Engine {
         self.peer.end_recording();
         // After the attach it was not noted that a disk in doubt is in use.
         self.disk.note_opened(out);
-        self.forget_snapshot();
+        self.target_snapshot.forget();
         if let Some(target) = self.peer.target_mut() {
             target.recorded = true;
         }
@@ -131,11 +122,12 @@ impl Engine {
         let are_busy = |it: &mut TargetSync| now < it.guests_busy_until && !it.sync.equalise;
         // The links of protocol A are long, and take the whole window to fill.
         let is_near = self.config.protocol != ReplicationProtocol::A;
-        let come_first = is_near && self.resync_rate() != ResyncRate::Unlimited;
+        let come_first = is_near && self.resync.orders.rate(&self.config) != ResyncRate::Unlimited;
         if !come_first || !self.peer.target_mut().is_some_and(are_busy) {
             return false;
         }
         let blocks = self
+            .resync
             .target_requests
             .iter()
             .map(|(_, it)| it.range.count().0);
@@ -199,7 +191,7 @@ impl Engine {
                 unreadable: false,
                 digesting,
             };
-            let key = self.target_requests.insert(request);
+            let key = self.resync.target_requests.insert(request);
             if digesting {
                 self.submit_io(DiskOp::TargetDigest(key), DiskCommand::Read(range), out);
             } else {
@@ -235,14 +227,14 @@ impl Engine {
         out: &mut Outbox,
     ) {
         let digest_key = self.peer.digest_key(&self.config);
-        let Some(request) = self.target_requests.get_mut(key) else {
+        let Some(request) = self.resync.target_requests.get_mut(key) else {
             return;
         };
         request.digesting = false;
         let range = request.range;
         // A block that the target cannot read has no digest, and is requested without one.
         let answer = result.map_or_else(|_| Payload::default(), |data| digests(&data, &digest_key));
-        if let Some(request) = self.target_requests.get_mut(key) {
+        if let Some(request) = self.resync.target_requests.get_mut(key) {
             request.digested = !answer.is_empty();
         }
         self.request_blocks_of(key, range, answer, out);
@@ -258,6 +250,7 @@ impl Engine {
     ) {
         let key = Key::from_u64(id.0);
         let sane = self
+            .resync
             .target_requests
             .get(key)
             .is_some_and(|request| request.expects(range, &reply, last));
@@ -265,7 +258,7 @@ impl Engine {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        let Some(request) = self.target_requests.get_mut(key) else {
+        let Some(request) = self.resync.target_requests.get_mut(key) else {
             return;
         };
         request.next = range.end();
@@ -277,14 +270,11 @@ impl Engine {
             ResyncReply::Same => (None, 0, count),
             ResyncReply::Unreadable => {
                 request.unreadable = true;
-                self.note_unreadable_progress(range);
+                self.resync.note_unreadable(range);
                 (None, 0, 0)
             }
         };
-        if let Some(progress) = &mut self.progress {
-            progress.copied_blocks += copied;
-            progress.same_blocks += same;
-        }
+        self.resync.count_blocks(copied, same);
         if let Some(kind) = kind {
             self.write_resynced(key, range, kind, out);
         }
@@ -298,7 +288,7 @@ impl Engine {
         kind: DataKind,
         out: &mut Outbox,
     ) {
-        if let Some(request) = self.target_requests.get_mut(request) {
+        if let Some(request) = self.resync.target_requests.get_mut(request) {
             request.writing += 1;
         }
         let ticket = Ticket::default();
@@ -309,10 +299,10 @@ impl Engine {
             ticket,
             started: false,
         };
-        let key = self.target_writes.insert(write);
+        let key = self.resync.target_writes.insert(write);
         let owner = LockOwner::Target(key);
         let (ticket, held) = self.locks.acquire(range, Access::Exclusive, owner);
-        if let Some(write) = self.target_writes.get_mut(key) {
+        if let Some(write) = self.resync.target_writes.get_mut(key) {
             write.ticket = ticket;
         }
         if held {
@@ -320,17 +310,8 @@ impl Engine {
         }
     }
 
-    /// Bytes that were received and are not written yet.
-    pub(crate) fn target_bytes(&self) -> u64 {
-        let len = |write: &TargetWrite| match &write.kind {
-            DataKind::Write(payload) => payload.len() as u64,
-            DataKind::Zeroes { .. } => 0,
-        };
-        self.target_writes.iter().map(|(_, it)| len(it)).sum()
-    }
-
     pub(crate) fn on_target_locked(&mut self, key: Key, out: &mut Outbox) {
-        let Some(write) = self.target_writes.get_mut(key) else {
+        let Some(write) = self.resync.target_writes.get_mut(key) else {
             return;
         };
         write.started = true;
@@ -344,7 +325,7 @@ impl Engine {
         result: Result<(), DiskError>,
         out: &mut Outbox,
     ) {
-        let Some(write) = self.target_writes.remove(key) else {
+        let Some(write) = self.resync.target_writes.remove(key) else {
             return;
         };
         self.release_lock(write.ticket, out);
@@ -353,7 +334,7 @@ impl Engine {
             self.fail_peers_write(error, out);
             return;
         }
-        if let Some(request) = self.target_requests.get_mut(write.request) {
+        if let Some(request) = self.resync.target_requests.get_mut(write.request) {
             request.writing -= 1;
         }
         self.settle_target_request(write.request, out);
@@ -361,13 +342,14 @@ impl Engine {
 
     fn settle_target_request(&mut self, key: Key, out: &mut Outbox) {
         let over = self
+            .resync
             .target_requests
             .get(key)
             .is_some_and(|r| r.answered && r.writing == 0);
         if !over {
             return;
         }
-        let Some(request) = self.target_requests.remove(key) else {
+        let Some(request) = self.resync.target_requests.remove(key) else {
             return;
         };
         if let Some(target) = self.peer.target_mut() {
@@ -400,7 +382,7 @@ impl Engine {
         if done {
             let equalised = target.sync.equalise;
             self.end_progress();
-            self.settle_verify();
+            self.verify.settle();
             self.enter(Phase::MirrorTarget, out);
             if equalised {
                 self.disk.set_coarse(false);
@@ -432,7 +414,7 @@ impl Engine {
     pub(crate) fn target_deadline(&self) -> Option<Instant> {
         match self.peer.phase()? {
             Phase::SyncTarget(target) => {
-                let pace = target.paced.then_some(self.resync_orders.due);
+                let pace = target.paced.then_some(self.resync.orders.due());
                 earliest(target.retry_at, pace)
             }
             _ => None,
@@ -441,8 +423,11 @@ impl Engine {
 
     /// The session ended: pieces that are being written end by themselves, all others are forgotten.
     pub(super) fn abandon_target(&mut self, out: &mut Outbox) {
-        self.target_requests.remove_where(|_| true);
-        let gone = self.target_writes.remove_where(|write| !write.started);
+        self.resync.target_requests.remove_where(|_| true);
+        let gone = self
+            .resync
+            .target_writes
+            .remove_where(|write| !write.started);
         self.release_locks(gone.into_iter().map(|write| write.ticket), out);
     }
 
@@ -461,7 +446,7 @@ impl Engine {
         self.disk.settle();
         self.disk.set_coarse(false);
         self.disk.begin_writeback(self.now, out);
-        self.name_base(out);
+        name_base(self.now, &mut self.peer, &mut self.disk, out);
         self.record_in_sync_from(view, out);
     }
 
@@ -513,7 +498,7 @@ impl Engine {
             out,
         );
         if sync.full {
-            self.begin_full_bitmap(out);
+            begin_full_bitmap(self.now, &mut self.peer, &mut self.disk, out);
         }
     }
 
@@ -589,5 +574,144 @@ impl Engine {
             MetaThen::AddRecorded(view, session),
             out,
         );
+    }
+
+    /// Whether a snapshot must be taken before this resync.
+    pub(crate) fn needs_snapshot(&self, sync: Sync) -> bool {
+        // If the view names both replicas in `in_sync`, there is nothing to go back to: this one may be promoted at
+        // any moment.
+
+        self.target_snapshot.is_due() && !sync.equalise && self.is_whole()
+    }
+
+    /// Whether all blocks are of one moment, as far as is known: the replica may be old, but is of use alone.
+    pub(crate) fn is_whole(&self) -> bool {
+        self.claim().is_some_and(|claim| {
+            claim.data_generation.is_some() && !claim.blank && !claim.inconsistent
+        })
+    }
+
+    /// At most this many blocks are marked, here or at the peer when it greeted.
+    pub(crate) fn marked_on_both(&self) -> u64 {
+        let theirs = self.peer.claim().map_or(0, |it| it.dirty_blocks);
+        let marked = self.disk.dirty_blocks().saturating_add(theirs);
+        marked.min(self.volume_blocks().0)
+    }
+
+    /// Ends the session and asks for a snapshot. The next session sends its hello once that is answered.
+    pub(crate) fn ask_for_snapshot(&mut self, sync: Sync, out: &mut Outbox) {
+        let view = self
+            .peer
+            .hello()
+            .and_then(|it| it.active)
+            .unwrap_or(ViewNumber::NONE);
+        let (all, marked) = (self.volume_blocks().0, self.marked_on_both());
+        let blocks = if sync.full { all } else { marked };
+        self.target_snapshot.ask(self.now, blocks, view, out);
+        self.end_session(CloseReason::SnapshotFirst, out);
+    }
+
+    pub(crate) fn pump_invalidate(&mut self, out: &mut Outbox) {
+        if self
+            .invalidate
+            .advance(&self.config, &self.authority, &self.peer, &self.disk, out)
+        {
+            self.record_invalid(out);
+        }
+    }
+
+    fn record_invalid(&mut self, out: &mut Outbox) {
+        self.end_session(CloseReason::DiskChanged, out);
+        // This replica gives its lineage up, which may be why the session was refused.
+        self.peer.forget_refusal();
+        if self.invalidate.begin_recording() {
+            self.disk.set_coarse(true);
+        }
+        let devices = self.disk.take_devices();
+        let known = known_view(&self.authority, &self.disk);
+        self.disk.record(
+            self.now,
+            |superblock| {
+                superblock.devices = devices;
+                // Lower only if this node had decided alone (`follows_others`).
+                superblock.last_view = superblock.last_view.min(known);
+                superblock.state = match superblock.state {
+                    // A failed replica gets a full resync as well, and only a complete one clears that state.
+                    ReplicaState::Failed => ReplicaState::Failed,
+                    _ => ReplicaState::SyncTarget,
+                };
+                superblock.in_sync_from = None;
+                superblock.bitmap_base = None;
+                superblock.data_generation = None;
+                superblock.zero_proven = false;
+                superblock.assumed_equal = false;
+            },
+            MetaThen::Invalidated,
+            out,
+        );
+    }
+
+    /// Secondary: the Primary found a difference although the replicas were assumed equal. Gives this replica's data
+    /// up.
+    pub(crate) fn on_equality_refuted(&mut self, out: &mut Outbox) {
+        self.invalidate.begin(out);
+        self.invalidate.compare_first();
+    }
+}
+
+impl Resync {
+    /// Bytes that were received and are not written yet.
+    pub(crate) fn target_bytes(&self) -> u64 {
+        let len = |write: &TargetWrite| match &write.kind {
+            DataKind::Write(payload) => payload.len() as u64,
+            DataKind::Zeroes { .. } => 0,
+        };
+        self.target_writes.iter().map(|(_, it)| len(it)).sum()
+    }
+}
+
+/// State of a running resync at its target.
+#[derive(Clone, Debug)]
+pub(crate) struct TargetSync {
+    pub(crate) sync: Sync,
+    /// Where the next slice of this side's marks begins; `None` once all are sent.
+    pub(crate) unsent: Option<BlockIndex>,
+    /// The source's bitmap has arrived: guests' writes may follow.
+    pub(crate) pulling: bool,
+    /// "Resync target" is recorded durably.
+    recorded: bool,
+    /// Where to look for the next marked block.
+    cursor: BlockIndex,
+    /// Number of requests under way.
+    pub(crate) requests: usize,
+    /// When blocks that the source could not read are requested again.
+    retry_at: Option<Instant>,
+    /// Only blocks that could not be read are left. Each request is for one block, so that a bad one spoils no other.
+    careful: bool,
+    /// Only the pace holds up the next request.
+    paced: bool,
+    /// Until when fewer requests are under way, because guests write.
+    guests_busy_until: Instant,
+}
+
+impl TargetSync {
+    /// Whether blocks may be requested.
+    pub(crate) fn is_ready(&self) -> bool {
+        self.recorded && self.unsent.is_none()
+    }
+
+    pub(crate) fn new(sync: Sync) -> Self {
+        Self {
+            sync,
+            unsent: Some(BlockIndex(0)),
+            pulling: false,
+            recorded: false,
+            cursor: BlockIndex(0),
+            requests: 0,
+            retry_at: None,
+            careful: false,
+            paced: false,
+            guests_busy_until: Instant::ZERO,
+        }
     }
 }

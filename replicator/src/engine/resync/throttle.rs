@@ -15,12 +15,9 @@ use core::num::NonZeroU64;
 use core::time::Duration;
 
 use self::rests::{Felt, Loss, Next, Rests};
-use crate::engine::replication::session::Phase;
-use crate::engine::request::gate::Closed;
-use crate::engine::{Engine, Outbox};
-use crate::protocol::Message;
+use crate::engine::Engine;
 use crate::types::latency::{LATENCY_BUCKETS, latency_bound, latency_bucket};
-use crate::types::{BLOCK_LEN, Instant, ResyncRate};
+use crate::types::{BLOCK_LEN, Instant};
 
 mod rests;
 
@@ -38,6 +35,13 @@ impl Advice {
         pace: None,
         latency: Duration::ZERO,
     };
+
+    /// What the Primary has sent, but never less than the lowest pace.
+    pub(super) fn received(pace: Option<NonZeroU64>, latency: Duration) -> Self {
+        let floor = NonZeroU64::new(Throttle::FLOOR);
+        let pace = pace.max(floor.filter(|_| pace.is_some()));
+        Self { pace, latency }
+    }
 }
 
 /// Latencies of guests' writes, counted by bucket. Older ones weigh less.
@@ -159,7 +163,7 @@ impl Throttle {
     }
 
     /// The limit that applies now. In a rest its latency is zero, because guests did not cause it.
-    fn advice(&self) -> Advice {
+    pub(super) fn advice(&self) -> Advice {
         match &self.window {
             Some(window) if window.felt.rests => Advice {
                 pace: NonZeroU64::new(Self::FLOOR),
@@ -191,7 +195,13 @@ impl Throttle {
 
     /// Ends a window and begins the next one. `moved`: blocks copied or compared so far; `waiting`: how long the
     /// oldest write under way has waited. Returns whether the pace has changed.
-    fn turn(&mut self, now: Instant, target: Duration, moved: u64, waiting: Duration) -> bool {
+    pub(crate) fn turn(
+        &mut self,
+        now: Instant,
+        target: Duration,
+        moved: u64,
+        waiting: Duration,
+    ) -> bool {
         let Some(window) = self.window else {
             return false;
         };
@@ -275,7 +285,7 @@ impl Throttle {
     }
 
     /// Ends a window in which no guest could suffer: none is served, or writes are held by order.
-    fn turn_unfelt(&mut self, now: Instant, moved: u64) -> bool {
+    pub(super) fn turn_unfelt(&mut self, now: Instant, moved: u64) -> bool {
         self.latencies = Latencies::EMPTY;
         self.quiet = Self::QUIET;
         if let Some(window) = &mut self.window {
@@ -335,6 +345,44 @@ impl Throttle {
     fn set(&mut self, pace: Option<u64>) {
         self.advice.pace = pace.and_then(|pace| NonZeroU64::new(pace.max(Self::FLOOR)));
     }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.window.map(|window| window.ends)
+    }
+
+    /// Since when requests wait at the gate because too much is in flight.
+    pub(crate) fn busy_since(&self) -> Option<Instant> {
+        self.busy_since
+    }
+
+    /// Notes whether requests wait at the gate because too much is in flight.
+    pub(crate) fn note_gate(&mut self, now: Instant, busy: bool) {
+        let since = self.busy_since.take();
+        self.busy_since = since.or(Some(now)).filter(|_| busy);
+    }
+
+    /// Nothing is copied any more. Returns whether the throttle has worked until now.
+    pub(crate) fn stop(&mut self) -> bool {
+        let was_watching = self.is_watching();
+        if was_watching {
+            *self = Self {
+                busy_since: self.busy_since,
+                ..Self::new()
+            };
+        }
+        was_watching
+    }
+
+    /// Whether a window is over at `now`. Begins the first one if there is none.
+    pub(super) fn ends_window(&mut self, now: Instant, moved: u64) -> bool {
+        match self.window {
+            Some(window) => now >= window.ends,
+            None => {
+                self.begin_window(now, moved, Next::Copy);
+                false
+            }
+        }
+    }
 }
 
 /// Half as much again: two latency buckets more.
@@ -346,133 +394,6 @@ fn beyond(latency: Duration) -> Duration {
 fn rate_of(blocks: u64, time: Duration) -> u64 {
     let bytes = u128::from(blocks) * u128::from(BLOCK_LEN) * 1_000_000;
     u64::try_from(bytes / time.as_micros().max(1)).unwrap_or(u64::MAX)
-}
-
-impl Engine {
-    pub(crate) fn throttle_deadline(&self) -> Option<Instant> {
-        self.throttle.window.map(|window| window.ends)
-    }
-
-    /// The limit that guests' writes set for what this side requests.
-    pub(super) fn advice(&self) -> Advice {
-        if self.resync_rate() == ResyncRate::Unlimited {
-            Advice::NONE
-        } else if self.authority.is_active() {
-            self.throttle.advice()
-        } else {
-            let session = self.peer.session().filter(|_| self.resync_copies());
-            session.map_or(Advice::NONE, |session| session.advice)
-        }
-    }
-
-    /// The write latency of guests for which copying is slowed down now; `None` if it is not, or only rests for a
-    /// moment.
-    pub(crate) fn throttled(&self) -> Option<Duration> {
-        let advice = self.advice();
-        let held = advice.pace.is_some() && advice.latency > Duration::ZERO;
-        held.then_some(advice.latency)
-    }
-
-    /// Starts the throttle when there is something to copy, ends its windows, and stops it when nothing is copied
-    /// any more.
-    pub(crate) fn pump_throttle(&mut self, out: &mut Outbox) {
-        if !self.guests_come_first() {
-            if self.throttle.is_watching() {
-                self.throttle = Throttle {
-                    busy_since: self.throttle.busy_since,
-                    ..Throttle::new()
-                };
-                // A target with a limit would otherwise keep to it after a pause.
-                self.pass_advice_on(out);
-            }
-            return;
-        }
-        let (now, moved) = (self.now, self.moved_blocks());
-        match self.throttle.window {
-            None => self.throttle.begin_window(now, moved, Next::Copy),
-            Some(window) if now < window.ends => {}
-            Some(_) => {
-                let changed = match self.may_admit() {
-                    Err(Closed::NotPrimary | Closed::Held(_)) => {
-                        self.throttle.turn_unfelt(now, moved)
-                    }
-                    _ if self.guests.is_suspended() => self.throttle.turn_unfelt(now, moved),
-                    Ok(()) | Err(Closed::Busy) => {
-                        let target = self.config.guest_latency_target;
-                        self.throttle.turn(now, target, moved, self.longest_wait())
-                    }
-                };
-                if changed {
-                    self.pass_advice_on(out);
-                }
-            }
-        }
-    }
-
-    /// Whether guests are served here while something is copied or compared that they do not wait for.
-    fn guests_come_first(&self) -> bool {
-        let served = self.authority.is_serving();
-        let wanted = self.resync_rate() != ResyncRate::Unlimited;
-        served && wanted && (self.resync_copies() || self.is_verifying())
-    }
-
-    /// Whether a resync copies blocks now that guests do not wait for, and that no operator holds.
-    fn resync_copies(&self) -> bool {
-        let copies = match self.peer.phase() {
-            Some(Phase::SyncSource(source)) => !source.is_exchanging() && !source.sync.equalise,
-            Some(Phase::SyncTarget(target)) => target.pulling && !target.sync.equalise,
-            Some(Phase::ForwardSource) => self.own_resync_left() > 0,
-            _ => false,
-        };
-        copies && !self.sync_is_paused()
-    }
-
-    /// How long the oldest write has been waiting, under way or at the gate.
-    fn longest_wait(&self) -> Duration {
-        let waits = [self.guests.oldest_write(), self.throttle.busy_since];
-        let since = waits.into_iter().flatten().min();
-        since.map_or(Duration::ZERO, |since| self.now.since(since))
-    }
-
-    /// Since when requests wait at the gate because too much is in flight.
-    pub(crate) fn waiting_since(&self) -> Option<Instant> {
-        self.throttle.busy_since
-    }
-
-    /// Notes whether requests wait at the gate because too much is in flight.
-    pub(crate) fn note_gate(&mut self, busy: bool) {
-        let since = self.throttle.busy_since.take();
-        self.throttle.busy_since = since.or(Some(self.now)).filter(|_| busy);
-    }
-
-    fn moved_blocks(&self) -> u64 {
-        let resynced = self.progress.map_or(0, |progress| progress.done_blocks);
-        let verified = self
-            .verify_report()
-            .map_or(0, |report| report.checked_blocks);
-        resynced + verified
-    }
-
-    fn pass_advice_on(&mut self, out: &mut Outbox) {
-        if self.peer.is_source() {
-            let Advice { pace, latency } = self.throttle.advice();
-            self.peer.send(Message::ResyncAdvice { pace, latency }, out);
-        }
-    }
-
-    /// The Primary has sent the limit that its guests' writes set for this side's resync.
-    pub(crate) fn on_resync_advice(
-        &mut self,
-        pace: Option<NonZeroU64>,
-        latency: Duration,
-        out: &mut Outbox,
-    ) {
-        let floor = NonZeroU64::new(Throttle::FLOOR);
-        let pace = pace.max(floor.filter(|_| pace.is_some()));
-        self.peer.note_advice(Advice { pace, latency });
-        self.shorten_pace_wait();
-        self.pull(out);
-    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Role and view: activation, step-down, committed views, drain before a takeover.
 
+use super::split_brain::record_rules_out;
 use crate::engine::disk::AttachState;
 use crate::engine::disk::ops::MetaThen;
 use crate::engine::{Action, CloseReason, Engine, Event, GrowEnd, Outbox, ReplicaMark, VerifyEnd};
-use crate::meta::ReplicaState;
+use crate::meta::{ReplicaState, Superblock};
 use crate::types::{Activation, CommittedView, QuiesceId, ReplicationProtocol, View, ViewNumber};
 
 impl Engine {
@@ -23,10 +24,10 @@ impl Engine {
             return;
         }
         self.end_session(CloseReason::RoleChanged, out);
-        self.lose_shorten(out);
+        self.shrink.abort(out);
         self.guests.forget_suspend(&mut self.rounds);
-        self.forget_snapshot();
-        self.missed = None;
+        self.target_snapshot.forget();
+        self.missed.forget();
         self.disk.begin_era();
         self.quiesce.forget();
         // The peer may still lack writes that an earlier activation acknowledged ahead of it.
@@ -40,7 +41,7 @@ impl Engine {
             "the peer lacks what an earlier activation answered (R17)",
             if self.write_log.ahead_lost()
         );
-        self.peer_lost_reported = false;
+        self.reports.forget_peer();
         self.authority.activate(view, is_first);
         // Guests see the loss when they are served (`note_loss_shown`). If this process dies before that, the next
         // activation must be lossy, too (R17): no boot id is recorded until then.
@@ -115,11 +116,11 @@ impl Engine {
         self.drop_waiting_writes(out);
         self.forget_own_resync(out);
         // Others may write to the peer's disk from now on.
-        self.missed = None;
+        self.missed.forget();
         self.end_verify(VerifyEnd::RoleChanged, out);
-        self.end_grow(GrowEnd::RoleChanged, out);
-        self.lose_shorten(out);
-        self.forget_repairs();
+        self.grow.end(GrowEnd::RoleChanged, out);
+        self.shrink.abort(out);
+        self.repair.forget();
         self.end_session(CloseReason::RoleChanged, out);
         self.write_log.mark_unretired(&mut self.disk);
         self.drop_waiting_writes(out);
@@ -226,7 +227,7 @@ impl Engine {
         self.look_at_devices(&view, out);
         self.disk
             .forget_devices(self.now, &self.config, self.authority.view_number(), out);
-        if self.record_rules_out(&view) {
+        if record_rules_out(&self.config, &self.disk, &view) {
             self.take_own_lineage(out);
         }
         let named = view.in_sync.contains(self.config.node);
@@ -350,5 +351,45 @@ impl Engine {
         {
             self.pump_quiesce(out);
         }
+    }
+
+    /// Records a lineage that no other replica has: neither is copied over the other before an operator has decided.
+    /// Also while the disk is detached or after it has failed: the record that it is outdated follows, and would hide
+    /// this from the next attach.
+    pub(crate) fn take_own_lineage(&mut self, out: &mut Outbox) {
+        let replica = self.disk.replica();
+        let has_data = replica.is_some_and(|it| it.superblock.current().data_generation.is_some());
+        if has_data {
+            self.end_session(CloseReason::DiskChanged, out);
+            self.disk.record(
+                self.now,
+                Superblock::take_own_lineage,
+                MetaThen::Nothing,
+                out,
+            );
+        }
+    }
+
+    /// Reports the facts about the replica to the controller whenever they change: it decides from them.
+    pub(crate) fn report_facts(&mut self, out: &mut Outbox) {
+        let has_marks = self.authority.is_active() && self.disk.dirty_blocks() > 0;
+        self.reports.note_marks(self.now, has_marks);
+        self.reports.tell_facts(self.replica_facts(), out);
+    }
+
+    /// Reports to the controller, once each time, that guests wait for the peer or its Remove. A peer that is being
+    /// made equal again is not lost, unless that takes long or is impossible because of a block that cannot be read.
+    /// One that needs a resync as a stranger is lost even while connected, because only a Remove and an Add can make
+    /// it a replica again.
+    pub(crate) fn report_lost_peer(&mut self, out: &mut Outbox) {
+        let serving = self.authority.is_serving();
+        let awaited = self.peer.equality_awaited_until();
+        let equalising = awaited.is_some_and(|until| self.now < until);
+        // A new session may be waiting for this side's own disk. That is no reason to do without the replica that may
+        // answer.
+        let own_fault =
+            !self.peer.is_replicating() && !self.peer.is_source() && !self.disk.is_quiet();
+        let lost = serving && self.strict() && !self.peer.is_equal() && !equalising && !own_fault;
+        self.reports.tell_peer(lost, self.peer.is_equal(), out);
     }
 }

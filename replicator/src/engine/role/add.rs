@@ -143,7 +143,7 @@ impl Engine {
             || self.authority.is_add_at(AddStage::Prepared, view)
         {
             self.disk.set_coarse(false);
-            self.note_own_base();
+            self.own_resync.note_base(&self.peer);
             self.peer.note_prepared(view);
             self.authority.tell_add_prepared(view, replica, out);
         }

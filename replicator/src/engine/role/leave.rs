@@ -78,7 +78,12 @@ impl Engine {
         self.leave.give_up = self.leave.give_up.filter(|_| self.has_spare_disk());
         if self.leave.give_up == Some(GiveUp::PeerWrites) && self.write_log.ahead_bytes() == 0 {
             self.leave.give_up = None;
-            self.begin_missed();
+            self.missed.begin(
+                &self.peer,
+                &self.disk,
+                &self.write_log,
+                self.verify.may_differ(),
+            );
             self.stop_local_disk(DiskError::Gone, out);
         }
     }
@@ -143,7 +148,7 @@ impl Engine {
         let boot_id = self.config.boot_id;
         let whole = self.disk.kept_volatile();
         // Cancels a pending invalidate, even if a Remove is on its way: this is the only whole copy now.
-        self.end_invalidate(out);
+        self.invalidate.cancel(out);
         self.disk.record(
             self.now,
             |superblock| {

@@ -5,4 +5,5 @@ pub(super) mod add;
 pub(super) mod authority;
 pub(super) mod leave;
 pub(super) mod quiesce;
+pub(super) mod reports;
 pub(super) mod split_brain;

@@ -33,7 +33,7 @@ impl Quiesce {
     }
 
     /// Gives up `order`, and returns whether that ends it all: a later order still holds guests' requests.
-    pub(super) fn cancel(&mut self, order: QuiesceId) -> bool {
+    pub(crate) fn cancel(&mut self, order: QuiesceId) -> bool {
         let is_latest = order >= self.order;
         if is_latest {
             self.forget();

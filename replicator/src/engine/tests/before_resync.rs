@@ -80,7 +80,8 @@ fn a_resync_that_was_cut_goes_on_without_another_snapshot() {
         let touched = !holds(&pair, 60, 1);
         pair.start_link();
         pair.run();
-        let again = asked(&mut pair).is_some_and(|_| pair.state(B).engine.waits_for_snapshot());
+        let again =
+            asked(&mut pair).is_some_and(|_| pair.state(B).engine.target_snapshot.is_awaited());
         // The replica is part old, part new: a snapshot of it would be useless.
         assert!(!(touched && again), "after {steps} steps");
         if again {

@@ -269,7 +269,7 @@ fn a_target_requests_less_at_once_while_guests_write() {
         pair.pass(pause);
         pair.hold_disk(A, true);
         order(&mut pair, B, ResyncOrder::Resume);
-        let requests = pair.nodes[B.index()].engine.target_requests.len();
+        let requests = pair.nodes[B.index()].engine.resync.requests();
         pair.hold_disk(A, false);
         run_until_equal(&mut pair);
         pair.assert_replicas_equal();

@@ -75,7 +75,8 @@ fn scatter(pair: &mut Pair, node: NodeId, first: u64, count: u64) {
 fn is_pulling(pair: &Pair) -> bool {
     pair.nodes[0]
         .engine
-        .progress
+        .resync
+        .progress()
         .is_some_and(|it| it.ended.is_none() && it.copied_blocks > 0)
 }
 

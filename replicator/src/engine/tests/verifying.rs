@@ -209,8 +209,8 @@ fn it_ends_with_its_session_role_or_disk_and_says_so() {
             pair.run();
             assert_eq!(ended(&pair), Some(why), "after {steps}");
             let engine = &pair.nodes[A.index()].engine;
-            assert!(!engine.is_verifying() && !engine.owes_digests());
-            assert!(pair.nodes[B.index()].engine.digesting.is_empty());
+            assert!(!engine.verify.is_running() && !engine.verify.owes_digests());
+            assert_eq!(pair.nodes[B.index()].engine.verify.under_way(), 0);
         }
     }
 }

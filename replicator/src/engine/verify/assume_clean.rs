@@ -12,8 +12,10 @@
 //! One difference disproves the claim for all blocks. Repairing only that block would leave a Secondary with unknown
 //! data in `in_sync`, and a takeover would give guests a mixture of two disks (promise 3).
 
-use crate::engine::{Engine, Outbox, VerifyEnd, VerifyReport};
-use crate::protocol::{Message, ReplicaClaim};
+use crate::engine::disk::LocalDisk;
+use crate::engine::replication::PeerLink;
+use crate::engine::{EngineConfig, VerifyReport};
+use crate::protocol::ReplicaClaim;
 use crate::types::NodeId;
 
 /// Why two replicas count as equal.
@@ -30,62 +32,40 @@ pub enum Equality {
     Different,
 }
 
-impl Engine {
-    /// Why both replicas count as equal, as far as this node knows.
-    pub(crate) fn equality(&self) -> Equality {
-        // A new replica whose disk has failed does not claim to be blank, but still what was said of it.
-        let is_new = |claim: &ReplicaClaim| {
-            claim.blank || (claim.data_generation.is_none() && claim.bitmap_base.is_some())
-        };
-        if let (Some(own), Some(peer)) = (self.claim(), self.peer.claim())
-            && is_new(&own)
-            && is_new(peer)
-        {
-            // A replica that names itself only protects its data (`Superblock::protected`).
-            let said = |claim: &ReplicaClaim| claim.bitmap_base.filter(|it| *it != claim.replica);
-            match (said(&own), said(peer)) {
-                (Some(_), None) => return Equality::SaidOfOne(self.config.node),
-                (None, Some(_)) => return Equality::SaidOfOne(self.config.node.peer()),
-                (own, peer) if own != peer => return Equality::Different,
-                _ => {}
-            }
-        }
-        match self.disk.is_assumed_equal() {
-            true => Equality::Assumed,
-            false => Equality::Known,
-        }
-    }
-
-    /// Primary: whether a verify that ends this way proves that replicas assumed equal are. If so, this is recorded
-    /// here, and the caller must inform the peer.
-    pub(super) fn proves_equality(&mut self, end: VerifyEnd, out: &mut Outbox) -> bool {
-        let is_same = self.verify_report().is_some_and(VerifyReport::is_same);
-        let proven = end == VerifyEnd::Done && is_same && self.disk.is_assumed_equal();
-        if proven {
-            self.disk.record_equal(self.now, out);
-        }
-        proven
-    }
-
-    /// Primary: a block differs although the replicas were assumed equal. Ends the verify and has the Secondary give
-    /// its data up.
-    pub(super) fn refute_equality(&mut self, out: &mut Outbox) {
-        self.end_verify(VerifyEnd::Refuted, out);
-        self.peer.send(Message::Invalidate, out);
-    }
-
-    /// Secondary: the Primary found a difference although the replicas were assumed equal. Gives this replica's data
-    /// up.
-    pub(crate) fn on_equality_refuted(&mut self, out: &mut Outbox) {
-        self.begin_invalidate(out);
-        self.compare_when_invalid();
-    }
-}
-
 impl VerifyReport {
     /// Whether both replicas hold the same now, as far as they were compared: all differences were repaired.
     #[must_use]
     pub fn is_same(&self) -> bool {
         self.differing_blocks + self.unreadable_blocks == self.repaired_blocks
+    }
+}
+
+/// Why both replicas count as equal, as far as this node knows.
+pub(crate) fn equality(
+    config: &EngineConfig,
+    peer: &PeerLink,
+    disk: &LocalDisk,
+    own: Option<ReplicaClaim>,
+) -> Equality {
+    // A new replica whose disk has failed does not claim to be blank, but still what was said of it.
+    let is_new = |claim: &ReplicaClaim| {
+        claim.blank || (claim.data_generation.is_none() && claim.bitmap_base.is_some())
+    };
+    if let (Some(own), Some(peer)) = (own, peer.claim())
+        && is_new(&own)
+        && is_new(peer)
+    {
+        // A replica that names itself only protects its data (`Superblock::protected`).
+        let said = |claim: &ReplicaClaim| claim.bitmap_base.filter(|it| *it != claim.replica);
+        match (said(&own), said(peer)) {
+            (Some(_), None) => return Equality::SaidOfOne(config.node),
+            (None, Some(_)) => return Equality::SaidOfOne(config.node.peer()),
+            (own, peer) if own != peer => return Equality::Different,
+            _ => {}
+        }
+    }
+    match disk.is_assumed_equal() {
+        true => Equality::Assumed,
+        false => Equality::Known,
     }
 }

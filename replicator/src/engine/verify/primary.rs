@@ -22,21 +22,22 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use super::digest::digests;
-use super::repair;
-use super::repair::RepairReason;
+use super::read_timeout::COMPARING_OPS_MAX;
+use super::repair::{RepairOutcome, RepairReason};
+use super::{Verify, repair};
 use crate::engine::disk::ops::DiskOp;
 use crate::engine::replication::session::Phase;
 use crate::engine::request::alignment;
 use crate::engine::request::alignment::Part;
 use crate::engine::request::gate::Closed;
 use crate::engine::request::overlap::{Access, LockOwner, Ticket};
-use crate::engine::resync::control::time_of;
+use crate::engine::resync::orders::time_of;
 use crate::engine::{
     Action, CloseReason, DiskCommand, Engine, Event, Outbox, VerifyEnd, VerifyReport,
 };
 use crate::protocol::frame::DIGEST_LEN;
 use crate::protocol::{Message, WriteId};
-use crate::types::slab::{Key, Slab};
+use crate::types::slab::Key;
 use crate::types::{BlockCount, BlockIndex, BlockRange, DiskError, Instant, Payload};
 
 /// An order for an online verify.
@@ -51,24 +52,8 @@ pub enum VerifyOrder {
     Stop,
 }
 
-/// The running verify, and the result of the last one.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Verify {
-    run: Option<Run>,
-    report: Option<VerifyReport>,
-    /// How many verifies have begun since the engine was made.
-    begun: u64,
-    compares: Slab<Compare>,
-    /// Digest requests of this session that the peer has not answered, including those of stopped verifies.
-    owed: usize,
-    /// Every block was marked since the last verify. Once none is, what it found to differ was copied.
-    outdated: bool,
-    /// An earlier verify found differences that nobody repaired, and no later one has compared every block.
-    unrepaired: bool,
-}
-
 #[derive(Clone, Debug)]
-struct Run {
+pub(crate) struct Run {
     cursor: BlockIndex,
     /// Blocks that differed in a pass and have to be looked at.
     suspects: VecDeque<Suspect>,
@@ -91,7 +76,7 @@ struct Suspect {
 
 /// A range for which both sides compute digests.
 #[derive(Clone, Debug)]
-struct Compare {
+pub(crate) struct Compare {
     range: BlockRange,
     kind: Kind,
     /// When both sides were asked for digests; `None` while the block is not locked yet.
@@ -131,11 +116,12 @@ impl Engine {
             .is_some_and(|session| matches!(session.phase, Phase::MirrorSource));
         // Until the peer has all that was acknowledged, the session still mirrors after this disk failed. Such a disk
         // may have lost its cache: what differs then is no corruption, and no reason to doubt the peer's copy.
-        if !mirrors || !self.local_usable() || self.verify.run.is_some() || self.is_shortening() {
+        if !mirrors || !self.local_usable() || self.verify.run.is_some() || self.shrink.is_running()
+        {
             return;
         }
         self.verify.begun += 1;
-        self.verify.unrepaired = self.is_known_to_differ();
+        self.verify.unrepaired = self.verify.is_known_to_differ();
         self.verify.outdated = false;
         self.verify.report = Some(VerifyReport {
             repair,
@@ -154,68 +140,6 @@ impl Engine {
         let (running, same) = (true, false);
         self.peer.send(Message::VerifyState { running, same }, out);
         out.push(Action::Event(Event::Changed));
-    }
-
-    /// The volume has grown: a running verify compares the new blocks, too.
-    pub(crate) fn widen_verify(&mut self) {
-        let blocks = self.volume_blocks().0;
-        if self.is_verifying()
-            && let Some(report) = &mut self.verify.report
-        {
-            crate::rare!("a volume grows during a verify");
-            report.total_blocks = blocks;
-        }
-    }
-
-    /// A resync begins; `full`: with every block marked. Returns whether everything is copied since the last verify, by
-    /// this resync and those that were interrupted before it.
-    pub(crate) fn outdate_verify(&mut self, full: bool) -> bool {
-        self.verify.outdated |= full;
-        self.verify.outdated
-    }
-
-    /// A resync has copied all marked blocks. Without this the differences that the last verify found would seem to be
-    /// back after the next resync, which copies only a few blocks.
-    pub(crate) fn settle_verify(&mut self) {
-        if core::mem::take(&mut self.verify.outdated)
-            && let Some(report) = &mut self.verify.report
-        {
-            report.repaired_blocks = report.differing_blocks + report.unreadable_blocks;
-            self.verify.unrepaired = false;
-        }
-    }
-
-    fn is_known_to_differ(&self) -> bool {
-        let report = self.verify.report.as_ref();
-        self.verify.unrepaired || report.is_some_and(|it| !it.is_same())
-    }
-
-    /// Whether both disks may differ where no mark says so: a verify found that, or is looking for it.
-    pub(crate) fn may_differ(&self) -> bool {
-        self.is_verifying() || self.is_known_to_differ()
-    }
-
-    /// Report of the running or the last verify.
-    pub(crate) fn verify_report(&self) -> Option<&VerifyReport> {
-        self.verify.report.as_ref()
-    }
-
-    pub(crate) fn verifies_begun(&self) -> u64 {
-        self.verify.begun
-    }
-
-    pub(crate) fn is_verifying(&self) -> bool {
-        self.verify.run.is_some()
-    }
-
-    /// Whether the peer has yet to send digests.
-    pub(crate) fn owes_digests(&self) -> bool {
-        self.verify.owed > 0
-    }
-
-    pub(crate) fn verify_deadline(&self) -> Option<Instant> {
-        let run = self.verify.run.as_ref()?;
-        run.paced.then_some(run.due)
     }
 
     /// Begins looks and passes until their windows are full, as long as a guest's write would be served, too.
@@ -238,7 +162,7 @@ impl Engine {
         let (volume, now) = (self.volume_blocks(), self.now);
         let passes = self.verify.compares.len();
         // Reads and requests of a stopped verify may still be under way.
-        let full = self.disk.ops().comparing_ops() >= Self::COMPARING_OPS_MAX;
+        let full = self.disk.ops().comparing_ops() >= COMPARING_OPS_MAX;
         if full || self.verify.owed >= Self::DIGESTS_MAX / 2 {
             return false;
         }
@@ -282,13 +206,6 @@ impl Engine {
         if let Some(run) = &mut self.verify.run {
             let from = run.due.max(Instant::ZERO.plus(age));
             run.due = from.plus(time_of(blocks, rate));
-        }
-    }
-
-    /// The limit has changed: the next pass does not wait for the old one.
-    pub(crate) fn begin_verify_pace(&mut self) {
-        if let Some(run) = &mut self.verify.run {
-            run.due = self.now;
         }
     }
 
@@ -360,13 +277,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn oldest_verify_read(&self) -> Option<Instant> {
-        let compares = self.verify.compares.iter();
-        let waiting = compares.filter(|(_, it)| it.ours.is_none());
-        waiting.filter_map(|(_, it)| it.asked).min()
-    }
-
-    pub(super) fn give_up_verify_reads(&mut self, patience: Duration, out: &mut Outbox) {
+    fn give_up_verify_reads(&mut self, patience: Duration, out: &mut Outbox) {
         let is_late = |it: &Compare| it.asked.is_some_and(|at| self.now.since(at) >= patience);
         let compares = self.verify.compares.iter();
         let late: Vec<Key> = compares
@@ -422,28 +333,12 @@ impl Engine {
             return;
         };
         match compare.kind {
-            Kind::Pass => self.end_pass(&compare),
+            Kind::Pass => self.verify.end_pass(&compare),
             Kind::Look { ticket, differed } => {
                 self.end_look(&compare, differed, out);
                 self.release_lock(ticket, out);
             }
         }
-    }
-
-    fn end_pass(&mut self, compare: &Compare) {
-        let Verify {
-            run: Some(run),
-            report: Some(report),
-            ..
-        } = &mut self.verify
-        else {
-            return;
-        };
-        report.checked_blocks += compare.range.count().0;
-        let differed = compare.both_read();
-        let suspects = compare.differing();
-        run.suspects
-            .extend(suspects.map(|block| Suspect { block, differed }));
     }
 
     fn end_look(&mut self, compare: &Compare, differed: bool, out: &mut Outbox) {
@@ -501,22 +396,6 @@ impl Engine {
         }
     }
 
-    /// A block was written again for this verify; `both`: on this disk and on the peer's.
-    pub(crate) fn on_verify_repair_ended(&mut self, verify: u64, both: bool) {
-        // A repair for a verify that was stopped may still be under way.
-        if let Verify {
-            run: Some(run),
-            report: Some(report),
-            begun,
-            ..
-        } = &mut self.verify
-            && *begun == verify
-        {
-            run.repairing -= 1;
-            report.repaired_blocks += u64::from(both);
-        }
-    }
-
     fn end_verify_when_done(&mut self, out: &mut Outbox) {
         let volume = self.volume_blocks();
         let done = self.verify.run.as_ref().is_some_and(|run| {
@@ -552,6 +431,68 @@ impl Engine {
             Kind::Pass => None,
         });
         self.release_locks(tickets, out);
+    }
+
+    /// Gives up late reads.
+    pub(crate) fn tick_comparing(&mut self, out: &mut Outbox) {
+        if let Some(patience) = self.verify.take_overdue(self.now, &self.config) {
+            self.give_up_verify_reads(patience, out);
+            self.give_up_digest_reads(patience, out);
+        }
+    }
+
+    /// Primary: whether a verify that ends this way proves that replicas assumed equal are. If so, this is recorded
+    /// here, and the caller must inform the peer.
+    fn proves_equality(&mut self, end: VerifyEnd, out: &mut Outbox) -> bool {
+        let is_same = self.verify.report().is_some_and(VerifyReport::is_same);
+        let proven = end == VerifyEnd::Done && is_same && self.disk.is_assumed_equal();
+        if proven {
+            self.disk.record_equal(self.now, out);
+        }
+        proven
+    }
+
+    /// Primary: a block differs although the replicas were assumed equal. Ends the verify and has the Secondary give
+    /// its data up.
+    fn refute_equality(&mut self, out: &mut Outbox) {
+        self.end_verify(VerifyEnd::Refuted, out);
+        self.peer.send(Message::Invalidate, out);
+    }
+
+    // --- Blocks that this disk could not read for a guest ------------------------------------
+
+    /// Begins to repair the next block, once guests may write.
+    pub(crate) fn pump_repair(&mut self, out: &mut Outbox) {
+        while self.repair.is_due() {
+            if !self.local_usable() || !self.strict() {
+                // The view does not count on the peer any more, or every block has to come from the peer.
+                self.repair.forget_waiting();
+                return;
+            }
+            if self.may_admit().is_err() || self.guests.is_suspended() {
+                return;
+            }
+            let Some(part) = self.repair.begin_next() else {
+                continue;
+            };
+            self.begin_write(Key::default(), part, false, out);
+        }
+    }
+
+    /// Ends the repair of the block with this number.
+    pub(crate) fn on_repair_ended(&mut self, nr: u64, outcome: RepairOutcome, out: &mut Outbox) {
+        let Some(block) = self.repair.end(nr) else {
+            return;
+        };
+        if outcome == RepairOutcome::Repaired {
+            self.note_repaired(block, out);
+        }
+    }
+
+    /// Counts and reports a block that this disk could not read and that was written as the peer has it.
+    pub(crate) fn note_repaired(&mut self, block: BlockIndex, out: &mut Outbox) {
+        self.counters.mended_blocks += 1;
+        out.push(Action::Event(Event::BlockRepaired(block)));
     }
 }
 
@@ -606,6 +547,68 @@ impl VerifyReport {
                     .insert(at, BlockRange::new(block, BlockCount(1)));
             }
             (false, false) => {}
+        }
+    }
+}
+
+impl Verify {
+    /// The volume has grown: a running verify compares the new blocks, too.
+    pub(crate) fn widen(&mut self, blocks: BlockCount) {
+        if self.is_running()
+            && let Some(report) = &mut self.report
+        {
+            crate::rare!("a volume grows during a verify");
+            report.total_blocks = blocks.0;
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let run = self.run.as_ref()?;
+        run.paced.then_some(run.due)
+    }
+
+    /// The limit has changed: the next pass does not wait for the old one.
+    pub(crate) fn restart_pace(&mut self, now: Instant) {
+        if let Some(run) = &mut self.run {
+            run.due = now;
+        }
+    }
+
+    pub(super) fn oldest_read(&self) -> Option<Instant> {
+        let compares = self.compares.iter();
+        let waiting = compares.filter(|(_, it)| it.ours.is_none());
+        waiting.filter_map(|(_, it)| it.asked).min()
+    }
+
+    fn end_pass(&mut self, compare: &Compare) {
+        let Verify {
+            run: Some(run),
+            report: Some(report),
+            ..
+        } = self
+        else {
+            return;
+        };
+        report.checked_blocks += compare.range.count().0;
+        let differed = compare.both_read();
+        let suspects = compare.differing();
+        run.suspects
+            .extend(suspects.map(|block| Suspect { block, differed }));
+    }
+
+    /// A block was written again for this verify; `both`: on this disk and on the peer's.
+    pub(crate) fn on_repair_ended(&mut self, verify: u64, both: bool) {
+        // A repair for a verify that was stopped may still be under way.
+        if let Verify {
+            run: Some(run),
+            report: Some(report),
+            begun,
+            ..
+        } = self
+            && *begun == verify
+        {
+            run.repairing -= 1;
+            report.repaired_blocks += u64::from(both);
         }
     }
 }

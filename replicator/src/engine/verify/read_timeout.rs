@@ -7,46 +7,43 @@
 
 use core::time::Duration;
 
-use crate::engine::{Engine, Outbox};
+use super::Verify;
+use crate::engine::{Engine, EngineConfig};
 use crate::types::Instant;
 use crate::types::time::earliest;
 
-impl Engine {
-    /// Limit for reads of verifies under way, including those that were given up.
-    pub(super) const COMPARING_OPS_MAX: usize = Self::DIGESTS_MAX;
+/// Limit for reads of verifies under way, including those that were given up.
+pub(super) const COMPARING_OPS_MAX: usize = Engine::DIGESTS_MAX;
 
-    /// A verify gives up on a block after this time, even if the disk timeout is longer. It is half the time that
-    /// a session waits for digests, so the sector is reported and the verify continues.
-    const COMPARING_TIME_MAX: Duration = Duration::from_secs(10);
+/// A verify gives up on a block after this time, even if the disk timeout is longer. It is half the time that
+/// a session waits for digests, so the sector is reported and the verify continues.
+const COMPARING_TIME_MAX: Duration = Duration::from_secs(10);
 
-    fn comparing_patience(&self) -> Duration {
-        let most = Self::COMPARING_TIME_MAX;
-        self.config.disk_timeout.map_or(most, |it| it.min(most))
-    }
-
+impl Verify {
     /// When the oldest read that a verify still waits for becomes late.
-    fn comparing_due(&self) -> Option<Instant> {
-        let oldest = earliest(self.oldest_verify_read(), self.oldest_digest_read())?;
-        Some(oldest.plus(self.comparing_patience()))
+    fn read_due(&self, config: &EngineConfig) -> Option<Instant> {
+        let oldest = earliest(self.oldest_read(), self.oldest_digest_read())?;
+        Some(oldest.plus(comparing_patience(config)))
     }
 
-    pub(crate) fn comparing_deadline(&self) -> Option<Instant> {
-        let due = self.comparing_due()?;
-        let late = self.comparing_late_since;
-        Some(late.map_or(due, |since| since.plus(Self::LATE_GRACE)))
+    pub(crate) fn read_deadline(&self, config: &EngineConfig) -> Option<Instant> {
+        let due = self.read_due(config)?;
+        let late = self.late_since;
+        Some(late.map_or(due, |since| since.plus(Engine::LATE_GRACE)))
     }
 
-    /// Gives up late reads. As in `tick_disk`, answers that have arrived unread get a moment to be handled first.
-    pub(crate) fn tick_comparing(&mut self, out: &mut Outbox) {
-        let late = self.comparing_due().is_some_and(|at| at <= self.now);
-        let since = late.then(|| self.comparing_late_since.unwrap_or(self.now));
-        self.comparing_late_since = since;
-        let over = since.is_some_and(|since| self.now >= since.plus(Self::LATE_GRACE));
-        if over {
-            let patience = self.comparing_patience();
-            self.comparing_late_since = None;
-            self.give_up_verify_reads(patience, out);
-            self.give_up_digest_reads(patience, out);
-        }
+    /// The time after which reads count as late, if those are to be given up now. As in `tick_disk`, answers that have
+    /// arrived unread get a moment to be handled first.
+    pub(super) fn take_overdue(&mut self, now: Instant, config: &EngineConfig) -> Option<Duration> {
+        let late = self.read_due(config).is_some_and(|at| at <= now);
+        self.late_since = late.then(|| self.late_since.unwrap_or(now));
+        self.late_since
+            .take_if(|since| now >= since.plus(Engine::LATE_GRACE))?;
+        Some(comparing_patience(config))
     }
+}
+
+fn comparing_patience(config: &EngineConfig) -> Duration {
+    let most = COMPARING_TIME_MAX;
+    config.disk_timeout.map_or(most, |it| it.min(most))
 }

@@ -11,9 +11,10 @@
 use std::collections::VecDeque;
 
 use crate::engine::request::alignment::Part;
-use crate::engine::{Action, Engine, Event, Outbox};
-use crate::types::slab::Key;
 use crate::types::{BlockIndex, BlockRange, DiskError};
+
+/// At most this many ranges are remembered for repair. Any other is found again by the next read of it.
+const REPAIRS_MAX: usize = 64;
 
 /// Why a block is written although no guest wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,70 +36,6 @@ pub(crate) struct Repair {
     begun: u64,
     /// Number and place of the block that is being repaired.
     under_way: Option<(u64, BlockIndex)>,
-}
-
-impl Engine {
-    /// At most this many ranges are remembered for repair. Any other is found again by the next read of it.
-    const REPAIRS_MAX: usize = 64;
-
-    /// Remembers a range that this disk answered with `error`, and that the guest got from the peer.
-    pub(crate) fn note_unreadable(&mut self, range: BlockRange, error: DiskError) {
-        let is_bad = is_bad_sector(error);
-        let known = self.repair.waiting.contains(&range);
-        if is_bad && !known && self.local_usable() && self.repair.waiting.len() < Self::REPAIRS_MAX
-        {
-            self.repair.waiting.push_back(range);
-        }
-    }
-
-    /// Whether ranges wait for their repair.
-    pub(crate) fn repair_waits(&self) -> bool {
-        !self.repair.waiting.is_empty()
-    }
-
-    /// Begins to repair the next block, once guests may write.
-    pub(crate) fn pump_repair(&mut self, out: &mut Outbox) {
-        while !self.repair.waiting.is_empty() && self.repair.under_way.is_none() {
-            if !self.local_usable() || !self.strict() {
-                // The view does not count on the peer any more, or every block has to come from the peer.
-                self.repair.waiting.clear();
-                return;
-            }
-            if self.may_admit().is_err() || self.guests.is_suspended() {
-                return;
-            }
-            let Some(block) = self.repair.next() else {
-                continue;
-            };
-            self.repair.begun += 1;
-            self.repair.under_way = Some((self.repair.begun, block));
-            let part = Part::reread(block, RepairReason::Unreadable(self.repair.begun));
-            self.begin_write(Key::default(), part, false, out);
-        }
-    }
-
-    /// Ends the repair of the block with this number.
-    pub(crate) fn on_repair_ended(&mut self, nr: u64, outcome: RepairOutcome, out: &mut Outbox) {
-        // A repair of an earlier activation may still be under way.
-        let Some((_, block)) = self.repair.under_way.take_if(|(begun, _)| *begun == nr) else {
-            return;
-        };
-        if outcome == RepairOutcome::Repaired {
-            self.note_repaired(block, out);
-        }
-    }
-
-    /// Counts and reports a block that this disk could not read and that was written as the peer has it.
-    pub(crate) fn note_repaired(&mut self, block: BlockIndex, out: &mut Outbox) {
-        self.counters.mended_blocks += 1;
-        out.push(Action::Event(Event::BlockRepaired(block)));
-    }
-
-    /// Forgets what waits, because the role or the disk changes. The next read of a bad block finds it again.
-    pub(crate) fn forget_repairs(&mut self) {
-        self.repair.waiting.clear();
-        self.repair.under_way = None;
-    }
 }
 
 /// Whether writing the block again may help.
@@ -131,5 +68,53 @@ impl Repair {
             self.waiting.push_front(rest);
         }
         Some(block)
+    }
+
+    /// Remembers a range that this disk answered with `error`, and that the guest got from the peer.
+    pub(crate) fn note_unreadable(
+        &mut self,
+        local_usable: bool,
+        range: BlockRange,
+        error: DiskError,
+    ) {
+        let is_bad = is_bad_sector(error);
+        let known = self.waiting.contains(&range);
+        if is_bad && !known && local_usable && self.waiting.len() < REPAIRS_MAX {
+            self.waiting.push_back(range);
+        }
+    }
+
+    /// Whether ranges wait for their repair.
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Forgets what waits, because the role or the disk changes. The next read of a bad block finds it again.
+    pub(crate) fn forget(&mut self) {
+        self.waiting.clear();
+        self.under_way = None;
+    }
+
+    pub(crate) fn forget_waiting(&mut self) {
+        self.waiting.clear();
+    }
+
+    /// Whether a block waits, and no other is being repaired.
+    pub(crate) fn is_due(&self) -> bool {
+        self.has_waiting() && self.under_way.is_none()
+    }
+
+    /// The write that repairs the next block.
+    pub(super) fn begin_next(&mut self) -> Option<Part> {
+        let block = self.next()?;
+        self.begun += 1;
+        self.under_way = Some((self.begun, block));
+        Some(Part::reread(block, RepairReason::Unreadable(self.begun)))
+    }
+
+    /// Ends the repair with this number, and returns its block. One of an earlier activation may end late, and has
+    /// none.
+    pub(crate) fn end(&mut self, nr: u64) -> Option<BlockIndex> {
+        Some(self.under_way.take_if(|(begun, _)| *begun == nr)?.1)
     }
 }

@@ -5,7 +5,9 @@
 
 use core::time::Duration;
 
+use super::Verify;
 use super::digest::digests;
+use super::read_timeout::COMPARING_OPS_MAX;
 use crate::engine::disk::ops::DiskOp;
 use crate::engine::replication::session::Phase;
 use crate::engine::request::overlap::{Access, LockOwner, Ticket};
@@ -49,11 +51,11 @@ impl Engine {
             return;
         };
         let whole = matches!(session.phase, Phase::MirrorTarget);
-        if !fits || !whole || self.digesting.len() >= Self::DIGESTS_MAX {
+        if !fits || !whole || self.verify.digesting.len() >= Self::DIGESTS_MAX {
             self.end_session(CloseReason::Protocol, out);
             return;
         }
-        let key = self.digesting.insert(Digesting {
+        let key = self.verify.digesting.insert(Digesting {
             session: session.id,
             id,
             range,
@@ -63,7 +65,7 @@ impl Engine {
         let held = if in_turn {
             let owner = LockOwner::Digests(key);
             let (ticket, held) = self.locks.acquire(range, Access::Shared, owner);
-            if let Some(digesting) = self.digesting.get_mut(key) {
+            if let Some(digesting) = self.verify.digesting.get_mut(key) {
                 digesting.ticket = Some(ticket);
             }
             held
@@ -76,12 +78,12 @@ impl Engine {
     }
 
     pub(crate) fn on_digests_locked(&mut self, key: Key, out: &mut Outbox) {
-        let Some(digesting) = self.digesting.get_mut(key) else {
+        let Some(digesting) = self.verify.digesting.get_mut(key) else {
             return;
         };
         digesting.began = Some(self.now);
         let range = digesting.range;
-        if self.disk.ops().comparing_ops() >= Self::COMPARING_OPS_MAX {
+        if self.disk.ops().comparing_ops() >= COMPARING_OPS_MAX {
             // A disk that answers none of these reads does not get ever more of them.
             return self.on_digest_read(key, Err(DiskError::Timeout), out);
         }
@@ -94,7 +96,7 @@ impl Engine {
         result: Result<Payload, DiskError>,
         out: &mut Outbox,
     ) {
-        let Some(digesting) = self.digesting.remove(key) else {
+        let Some(digesting) = self.verify.digesting.remove(key) else {
             return;
         };
         if self.peer.session_id() == Some(digesting.session) {
@@ -110,13 +112,9 @@ impl Engine {
         }
     }
 
-    pub(super) fn oldest_digest_read(&self) -> Option<Instant> {
-        self.digesting.iter().filter_map(|(_, it)| it.began).min()
-    }
-
     pub(super) fn give_up_digest_reads(&mut self, patience: Duration, out: &mut Outbox) {
         let is_late = |it: &Digesting| it.began.is_some_and(|at| self.now.since(at) >= patience);
-        let late: Vec<Key> = (self.digesting.iter())
+        let late: Vec<Key> = (self.verify.digesting.iter())
             .filter_map(|(key, it)| is_late(it).then_some(key))
             .collect();
         for key in late {
@@ -126,7 +124,13 @@ impl Engine {
 
     /// Forgets all requests for digests, because the session has ended. Their reads end by themselves.
     pub(crate) fn drop_digests(&mut self, out: &mut Outbox) {
-        let gone = self.digesting.remove_where(|_| true);
+        let gone = self.verify.digesting.remove_where(|_| true);
         self.release_locks(gone.into_iter().filter_map(|it| it.ticket), out);
+    }
+}
+
+impl Verify {
+    pub(super) fn oldest_digest_read(&self) -> Option<Instant> {
+        self.digesting.iter().filter_map(|(_, it)| it.began).min()
     }
 }

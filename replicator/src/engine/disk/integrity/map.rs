@@ -192,7 +192,7 @@ impl IntegrityMap {
         corrupt
     }
 
-    fn is_ready(&self, job: &Job) -> bool {
+    pub(crate) fn is_ready(&self, job: &Job) -> bool {
         pieces(job.range).all(|(nr, _)| {
             let page = &self.pages[&nr];
             page.sums.is_some() && (!job.writes || page.on_disk == OnDisk::Open)

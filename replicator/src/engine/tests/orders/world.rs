@@ -390,8 +390,7 @@ impl Engine {
         if self.disk.forget_past(self.under_way() == 0) {
             self.guests.forget_keys();
             self.secondary.forget_keys();
-            self.source_reads = Default::default();
-            (self.target_requests, self.target_writes) = Default::default();
+            self.resync.forget_keys();
         }
     }
 }

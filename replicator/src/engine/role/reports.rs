@@ -1,0 +1,57 @@
+//! What the controller has been told: it decides from that, and hears of each change once.
+
+use crate::engine::disk::LocalDisk;
+use crate::engine::{Action, Event, Outbox, ReplicaFacts};
+use crate::types::Instant;
+
+/// The last reports about the replica and the peer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reports {
+    peer_lost: bool,
+    /// Since when this Primary has had marks: the peer lacks acknowledged writes.
+    marked_since: Option<Instant>,
+    facts: Option<ReplicaFacts>,
+}
+
+impl Reports {
+    /// Reports the facts about the replica if they have changed; `None`: none is attached.
+    pub(super) fn tell_facts(&mut self, facts: Option<ReplicaFacts>, out: &mut Outbox) {
+        if facts != self.facts
+            && let Some(facts) = facts
+        {
+            out.push(Action::Event(Event::Replica(facts)));
+        }
+        self.facts = facts;
+    }
+
+    /// Whether the controller knows if `disk` has marks.
+    pub(crate) fn knows_of_marks(&self, disk: &LocalDisk) -> bool {
+        self.facts.map(|facts| facts.unclean) == disk.replica().map(|it| !it.bitmap.is_empty())
+    }
+
+    /// Reports when the peer is `lost`, and when a lost one `is_equal` again.
+    pub(super) fn tell_peer(&mut self, lost: bool, is_equal: bool, out: &mut Outbox) {
+        if lost && !self.peer_lost {
+            out.push(Action::Event(Event::PeerLost));
+        }
+        if self.peer_lost && is_equal {
+            out.push(Action::Event(Event::PeerBack));
+        }
+        self.peer_lost = lost;
+    }
+
+    /// A new activation reports a lost peer again.
+    pub(super) fn forget_peer(&mut self) {
+        self.peer_lost = false;
+    }
+
+    /// Notes whether this is a Primary with marks. The first mark, and the end of the last one, always lead to a call
+    /// at once.
+    pub(super) fn note_marks(&mut self, now: Instant, has_marks: bool) {
+        self.marked_since = has_marks.then(|| self.marked_since.unwrap_or(now));
+    }
+
+    pub(crate) fn marked_since(&self) -> Option<Instant> {
+        self.marked_since
+    }
+}
