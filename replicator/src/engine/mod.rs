@@ -15,18 +15,18 @@
 //! | `role` | activation, views, Add and Leave, drain |
 //! | `resize` | a larger volume, a further one, one less |
 //! | `limits` | bounds of queues, and times |
-//! | `fast_path` | what makes the steady state cheap |
+//! | `pump` | the steps that follow each input, and what makes the steady state cheap |
 //! | `status`, `memory` | the state as users see it; what is held in memory |
 //!
 //! Rejected alternatives: one state machine for each role (a node changes its role with operations in flight, R14, so
 //! both would need the same table of them); tasks with channels (their interleavings cannot be enumerated).
 
 mod disk;
-mod fast_path;
 pub mod input;
 mod limits;
 mod memory;
 pub mod output;
+mod pump;
 mod replication;
 mod request;
 mod resize;
@@ -41,6 +41,7 @@ mod tests;
 use core::time::Duration;
 
 use self::disk::LocalDisk;
+use self::pump::is_of_stream;
 use self::replication::PeerLink;
 use self::replication::congestion::Congestion;
 use self::replication::protocol_switch::AheadRecord;
@@ -127,6 +128,17 @@ pub struct EngineConfig {
 }
 
 /// The state machine of one resource on one node.
+///
+/// It is made of parts. Each owns its state, makes its own transitions and checks its own invariants; its methods take
+/// the other parts that they read as parameters, and never call the engine. What concerns several parts, such as a
+/// write or the end of a session, is a method of the engine in the folder of its subject. It can reach only that
+/// folder's fields, and goes through methods for all others.
+///
+/// [`Self::handle`] is one turn of the loop:
+/// 1. The input goes to the flow that it belongs to. A completion is routed by the purpose of its operation, a message
+/// by this side's part in the session, a freed lock by its next owner. 2. The steps of the pump run in a fixed order,
+/// and do what has become possible. During a mere stream of reads and writes they are skipped. 3. With debug
+/// assertions, the invariants are checked.
 #[derive(Clone, Debug)]
 pub struct Engine {
     config: EngineConfig,
@@ -134,36 +146,48 @@ pub struct Engine {
     now: Instant,
     /// Whether that input is `Input::Tick`.
     is_tick: bool,
-
-    ahead_record: AheadRecord,
-    congestion: Congestion,
-
-    own_resync: OwnResync,
-    throttle: Throttle,
-    invalidate: Invalidate,
-    target_snapshot: TargetSnapshot,
-    grow: Grow,
-    shrink: Shrink,
-    verify: Verify,
-    repair: Repair,
-    /// Until this time a mere stream of reads and writes needs no full check; see `fast_path`.
+    /// Until this time a mere stream of reads and writes needs no pump.
     calm_until: Instant,
+    /// Without those that the disk keeps.
+    counters: Counters,
 
-    authority: Authority,
-    quiesce: Quiesce,
-    leave: Leave,
-    disk: LocalDisk,
+    // request/
+    guests: GuestIo,
+    locks: RangeLocks,
+    waits: Box<Waits>,
+
+    // replication/
     peer: PeerLink,
     write_log: WriteLog,
     rounds: FlushRounds,
     secondary: Secondary,
-    guests: GuestIo,
-    locks: RangeLocks,
-    resync: Resync,
-    missed: MissedWrites,
+    congestion: Congestion,
+    ahead_record: AheadRecord,
+
+    // disk/
+    disk: LocalDisk,
+
+    // role/
+    authority: Authority,
+    quiesce: Quiesce,
+    leave: Leave,
     reports: Reports,
-    counters: Counters,
-    waits: Box<Waits>,
+
+    // resync/
+    resync: Resync,
+    throttle: Throttle,
+    own_resync: OwnResync,
+    missed: MissedWrites,
+    invalidate: Invalidate,
+    target_snapshot: TargetSnapshot,
+
+    // verify/
+    verify: Verify,
+    repair: Repair,
+
+    // resize/
+    grow: Grow,
+    shrink: Shrink,
 }
 
 impl Engine {
@@ -173,32 +197,32 @@ impl Engine {
         Self {
             now: Instant::ZERO,
             is_tick: false,
-            ahead_record: AheadRecord::default(),
-            congestion: Congestion::default(),
-            own_resync: OwnResync::default(),
-            throttle: Throttle::new(),
-            invalidate: Invalidate::default(),
-            target_snapshot: TargetSnapshot::default(),
-            grow: Grow::default(),
-            shrink: Shrink::default(),
-            verify: Verify::default(),
-            repair: Repair::default(),
             calm_until: Instant::ZERO,
-            authority: Authority::new(config.node),
-            quiesce: Quiesce::default(),
-            leave: Leave::default(),
-            disk: LocalDisk::new(config.row.count()),
+            counters: Counters::default(),
+            guests: GuestIo::default(),
+            locks: RangeLocks::default(),
+            waits: Box::default(),
             peer: PeerLink::new(),
             write_log: WriteLog::default(),
             rounds: FlushRounds::new(),
             secondary: Secondary::default(),
-            guests: GuestIo::default(),
-            locks: RangeLocks::default(),
-            resync: Resync::default(),
-            missed: MissedWrites::default(),
+            congestion: Congestion::default(),
+            ahead_record: AheadRecord::default(),
+            disk: LocalDisk::new(config.row.count()),
+            authority: Authority::new(config.node),
+            quiesce: Quiesce::default(),
+            leave: Leave::default(),
             reports: Reports::default(),
-            counters: Counters::default(),
-            waits: Box::default(),
+            resync: Resync::default(),
+            throttle: Throttle::new(),
+            own_resync: OwnResync::default(),
+            missed: MissedWrites::default(),
+            invalidate: Invalidate::default(),
+            target_snapshot: TargetSnapshot::default(),
+            verify: Verify::default(),
+            repair: Repair::default(),
+            grow: Grow::default(),
+            shrink: Shrink::default(),
             config,
         }
     }
@@ -212,7 +236,7 @@ impl Engine {
         );
         self.now = now;
         self.is_tick = matches!(input, Input::Tick);
-        let (streams, before) = (Self::is_of_stream(&input), out.len());
+        let (streams, before) = (is_of_stream(&input), out.len());
         match input {
             Input::Guest(guest) => self.handle_guest(guest, out),
             Input::GuestGone(request) => self.guests.forget_guest(request, out),
@@ -237,13 +261,7 @@ impl Engine {
             Input::Admin(request) => self.handle_admin(request, out),
             Input::Tick => {}
         }
-        if streams && self.stays_calm(&out[before..]) {
-            #[cfg(test)]
-            self.assert_calm();
-        } else {
-            self.pump(out);
-            self.note_calm();
-        }
+        self.finish_input(streams, before, out);
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
@@ -252,27 +270,7 @@ impl Engine {
     /// When `Input::Tick` is needed, if no other input comes before.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let closes =
-            self.closes_when_idle() && !self.rounds.is_running() && self.authority.is_active();
-        let deadlines = [
-            closes.then(|| self.write_log.idle_at()),
-            self.peer
-                .equality_awaited_until()
-                .filter(|at| *at > self.now),
-            self.session_deadline(),
-            self.target_deadline(),
-            self.own_resync_deadline(),
-            self.verify.deadline(),
-            self.verify.read_deadline(&self.config),
-            self.throttle.deadline(),
-            self.guests
-                .no_quorum_deadline(self.now, &self.config, &self.authority, self.strict()),
-            self.congestion_deadline(),
-            self.disk.stall_deadline(self.now, &self.config),
-            self.disk
-                .integrity_deadline(self.authority.is_taking_over()),
-        ];
-        deadlines.into_iter().flatten().min()
+        self.first_due()
     }
 
     fn handle_admin(&mut self, request: AdminRequest, out: &mut Outbox) {
@@ -314,43 +312,6 @@ impl Engine {
             AdminRequest::Quiesce(order) => self.begin_quiesce(order, out),
             AdminRequest::Unquiesce(order) => self.end_quiesce(order),
         }
-    }
-
-    /// Does everything that the input may have made possible; cheap if there is nothing. Two passes, because the
-    /// first may open the gate for held requests. What a stream of writes may leave waiting here belongs in
-    /// [`Queues`], or must be checked in `fast_path`.
-    fn pump(&mut self, out: &mut Outbox) {
-        self.tick_disk(out);
-        self.pump_serving(out);
-        self.pump_no_quorum(out);
-        self.pump_give_up(out);
-        self.pump_requests(out);
-        self.tick_comparing(out);
-        self.pump_throttle(out);
-        self.pump_verify(out);
-        self.pump_repair(out);
-        self.disk
-            .tick_integrity(self.now, &self.config, self.authority.is_taking_over(), out);
-        self.tick_session(out);
-        self.pump_exchange(out);
-        self.tick_target(out);
-        self.pump_own_resync(out);
-        self.pump_leave(out);
-        self.pump_invalidate(out);
-        self.pump_grow(out);
-        self.pump_shorten(out);
-        self.pump_switch(out);
-        self.pump_congestion(out);
-        self.pump_detach(out);
-        self.pump_drain(out);
-        self.pump_quiesce(out);
-        self.pump_suspend(out);
-        self.tidy_secondary(out);
-        self.pump_greeting(out);
-        // After all that waits for a moment without a metadata operation.
-        self.pump_writeback(out);
-        self.report_facts(out);
-        self.report_lost_peer(out);
     }
 
     /// Panics if a part contradicts itself or another one. Builds with debug assertions call this after every input.

@@ -18,8 +18,8 @@ use crate::types::{BlockCount, DiskError, Instant, OpId, ReplicaId, View};
 /// An attach in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Attaching {
-    pub(crate) request: AttachRequest,
-    pub(crate) stage: AttachStage,
+    pub(super) request: AttachRequest,
+    pub(super) stage: AttachStage,
 }
 
 /// Stage of an attach before the replica is taken over.
@@ -276,11 +276,7 @@ impl Engine {
             self.disk.close_all_pages(self.now, out);
         }
         // This flush does not bring back writes that an earlier boot lost, or an earlier flush of this detach.
-        let cached = self
-            .disk
-            .replica
-            .as_ref()
-            .is_some_and(|it| !it.lost_volatile);
+        let cached = self.disk.kept_volatile();
         let whole = cached && !self.disk.detach_failed;
         let only = self.authority.is_only_in_sync() || self.alone_has_answered();
         if !clean {

@@ -200,7 +200,7 @@ impl LocalDisk {
         self.note_age(ReplicaMark::Written, out);
     }
 
-    /// Like [`Engine::note_written`], after an attach or when everything is about to be copied to the disk: the voter
+    /// Like [`Self::note_written`], after an attach or when everything is about to be copied to the disk: the voter
     /// store also remembers that the disk is in use.
     pub(crate) fn note_opened(&mut self, out: &mut Outbox) {
         self.note_age(ReplicaMark::Opened, out);

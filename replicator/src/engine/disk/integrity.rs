@@ -84,7 +84,7 @@ impl LocalDisk {
 
     /// Begins to use the map of the replica whose attach is recorded now, if it has one.
     pub(super) fn begin_integrity(&mut self, config: &EngineConfig) {
-        let superblock = self.replica.as_ref().map(|it| it.superblock.current());
+        let superblock = self.superblock();
         self.integrity = superblock.filter(|it| it.options.integrity).and_then(|it| {
             let owner = MapOwner {
                 replica: it.replica,
@@ -138,7 +138,7 @@ impl LocalDisk {
     }
 
     /// Begins to close the pages that rest.
-    pub(crate) fn tick_integrity(
+    pub(super) fn tick_integrity(
         &mut self,
         now: Instant,
         config: &EngineConfig,

@@ -55,7 +55,7 @@ impl Engine {
             return;
         };
         if what.resyncs() {
-            // The resync may end now, or wait for its pace: `fast_path` must not skip the check.
+            // The resync may end now, or wait for its pace: `pump.rs` must not skip the check.
             self.calm_until = Instant::ZERO;
         }
         self.route_disk_result(what, result, out);
@@ -451,6 +451,11 @@ impl Engine {
         if self.peer.is_greeted() && self.disk.write_next_slice(self.now, out) {
             name_base(self.now, &mut self.peer, &mut self.disk, out);
         }
+    }
+
+    pub(crate) fn tick_integrity(&mut self, out: &mut Outbox) {
+        self.disk
+            .tick_integrity(self.now, &self.config, self.authority.is_taking_over(), out);
     }
 }
 

@@ -51,7 +51,7 @@ pub(crate) struct LocalDisk {
 }
 
 impl LocalDisk {
-    pub(super) fn new(devices: usize) -> Self {
+    pub(crate) fn new(devices: usize) -> Self {
         Self {
             state: AttachState::Diskless,
             attaching: None,
@@ -69,11 +69,11 @@ impl LocalDisk {
         }
     }
 
-    pub(super) fn state(&self) -> AttachState {
+    pub(crate) fn state(&self) -> AttachState {
         self.state
     }
 
-    pub(super) fn is_attached(&self) -> bool {
+    pub(crate) fn is_attached(&self) -> bool {
         self.state == AttachState::Attached
     }
 
@@ -82,48 +82,48 @@ impl LocalDisk {
         matches!(self.state, AttachState::Failed | AttachState::LettingGo)
     }
 
-    pub(super) fn replica(&self) -> Option<&Replica> {
+    pub(crate) fn replica(&self) -> Option<&Replica> {
         self.replica.as_ref()
     }
 
     /// The superblock with every change that was requested, durable or not.
-    pub(super) fn superblock(&self) -> Option<&Superblock> {
+    pub(crate) fn superblock(&self) -> Option<&Superblock> {
         Some(self.replica()?.superblock.current())
     }
 
-    pub(super) fn ops(&self) -> &PendingOps {
+    pub(crate) fn ops(&self) -> &PendingOps {
         &self.ops
     }
 
     /// A session or an activation begins: the operations under way are old ones from now on (R14).
-    pub(super) fn begin_era(&mut self) {
+    pub(crate) fn begin_era(&mut self) {
         self.ops.begin_era();
     }
 
     /// Whether a replica is there, and has lost no write that completed without a flush.
-    pub(super) fn kept_volatile(&self) -> bool {
+    pub(crate) fn kept_volatile(&self) -> bool {
         self.replica().is_some_and(|it| !it.lost_volatile)
     }
 
     /// The caller records the same in the superblock's `boot_id`.
-    pub(super) fn set_lost_volatile(&mut self, lost: bool) {
+    pub(crate) fn set_lost_volatile(&mut self, lost: bool) {
         if let Some(replica) = &mut self.replica {
             replica.lost_volatile = lost;
         }
     }
 
     /// Whether marked blocks may be equal, so that a resync compares digests first.
-    pub(super) fn marks_are_coarse(&self) -> bool {
+    pub(crate) fn marks_are_coarse(&self) -> bool {
         self.coarse
     }
 
     /// The next change of the superblock records this, too.
-    pub(super) fn set_coarse(&mut self, coarse: bool) {
+    pub(crate) fn set_coarse(&mut self, coarse: bool) {
         self.coarse = coarse;
     }
 
     /// Completes the engine's `others` with what is counted here.
-    pub(super) fn complete_counters(&self, others: Counters) -> Counters {
+    pub(crate) fn complete_counters(&self, others: Counters) -> Counters {
         Counters {
             superblock_writes: self.counters.superblock_writes,
             bitmap_writes: self.counters.bitmap_writes,
@@ -136,7 +136,7 @@ impl LocalDisk {
 
     /// Whether this replica may be promoted as far as its own record goes (R10). The register
     /// decides whether a view names it.
-    pub(super) fn eligible(&self) -> bool {
+    pub(crate) fn eligible(&self) -> bool {
         let Some(replica) = &self.replica else {
             return false;
         };
@@ -149,7 +149,7 @@ impl LocalDisk {
     /// Whether the attached replica is the one that `view` names for this node. Its disk may have been replaced while
     /// the voters decided, and the controller hears of that later. Also true if the view names none, as in tests: the
     /// controller refuses such a view itself.
-    pub(super) fn is_named_in(&self, config: &EngineConfig, view: &View) -> bool {
+    pub(crate) fn is_named_in(&self, config: &EngineConfig, view: &View) -> bool {
         let attached = self.replica.as_ref();
         let named = view.replicas[config.node.index()];
         named.is_none() || named == attached.map(|it| it.superblock.current().replica)
@@ -157,7 +157,7 @@ impl LocalDisk {
 
     /// Whether the replica has what `view` says that it has. The controller has checked that, but by facts that may be
     /// older than a lost cache or the beginning of a resync, and an activation would erase the record of these.
-    pub(super) fn is_whole_for(&self, view: &View) -> bool {
+    pub(crate) fn is_whole_for(&self, view: &View) -> bool {
         self.replica.as_ref().is_some_and(|replica| {
             let kept = self.eligible() && (view.lossy || !replica.lost_volatile);
             kept || replica.superblock.current().is_new() || view.cause == ViewCause::Forced
@@ -181,7 +181,7 @@ impl LocalDisk {
     }
 
     /// Records in two places that this replica failed (R23).
-    pub(super) fn record_failed(&mut self, now: Instant, out: &mut Outbox) {
+    pub(crate) fn record_failed(&mut self, now: Instant, out: &mut Outbox) {
         crate::rare!("a failed replica is recorded in two places (R23)");
         self.record_in_store(ReplicaMark::Failed, out);
         self.record(now, Superblock::note_failed, MetaThen::Nothing, out);
@@ -189,7 +189,7 @@ impl LocalDisk {
 
     /// Records a replica that had failed before a Remove or Leave, then on its way, made it the only one. It is
     /// recorded as `fail_local_disk` does with an only replica; otherwise no node could ever serve again.
-    pub(super) fn record_only(&mut self, now: Instant, view: ViewNumber, out: &mut Outbox) {
+    pub(crate) fn record_only(&mut self, now: Instant, view: ViewNumber, out: &mut Outbox) {
         // In this order: whoever dies in between must not come back with a replica that seems whole.
         self.record_in_store(ReplicaMark::LostCache, out);
         self.record_in_store(ReplicaMark::Clean, out);
@@ -204,19 +204,17 @@ impl LocalDisk {
         );
     }
 
-    pub(super) fn says_ahead(&self) -> bool {
-        let replica = self.replica.as_ref();
-        replica.is_some_and(|it| it.superblock.current().may_be_ahead)
+    pub(crate) fn says_ahead(&self) -> bool {
+        self.superblock().is_some_and(|it| it.may_be_ahead)
     }
 
     /// Whether both replicas were declared equal and no comparison has proven it yet.
-    pub(super) fn is_assumed_equal(&self) -> bool {
-        let replica = self.replica.as_ref();
-        replica.is_some_and(|it| it.superblock.current().assumed_equal)
+    pub(crate) fn is_assumed_equal(&self) -> bool {
+        self.superblock().is_some_and(|it| it.assumed_equal)
     }
 
     /// Records that both replicas were compared and nothing is assumed any more.
-    pub(super) fn record_equal(&mut self, now: Instant, out: &mut Outbox) {
+    pub(crate) fn record_equal(&mut self, now: Instant, out: &mut Outbox) {
         if self.is_assumed_equal() {
             let change = |it: &mut Superblock| it.assumed_equal = false;
             self.record(now, change, MetaThen::Nothing, out);
@@ -225,7 +223,7 @@ impl LocalDisk {
 
     /// The peer is about to become the first Primary, and the operator has heard what is on this disk: everything may
     /// be copied over it.
-    pub(super) fn give_way(&mut self, now: Instant, out: &mut Outbox) {
+    pub(crate) fn give_way(&mut self, now: Instant, out: &mut Outbox) {
         let replica = self.replica.as_ref();
         if replica.is_some_and(|it| it.superblock.current().is_protected()) {
             self.record(now, Superblock::give_way, MetaThen::Nothing, out);
@@ -234,7 +232,7 @@ impl LocalDisk {
 
     /// Records that the loss in a lossy view has become visible, since guests are served. Nothing waits for this
     /// record: if it is lost, the next activation is only lossy once more.
-    pub(super) fn note_loss_shown(
+    pub(crate) fn note_loss_shown(
         &mut self,
         now: Instant,
         config: &EngineConfig,
@@ -252,7 +250,7 @@ impl LocalDisk {
         );
     }
 
-    pub(super) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         self.ops.check_invariants();
         self.shared_flush.check_invariants();
         match self.state {
@@ -268,7 +266,7 @@ impl LocalDisk {
     /// Forgets the counters, and the keys of operations if `is_idle` and none is under way. Returns whether it has done
     /// both.
     #[cfg(test)]
-    pub(super) fn forget_past(&mut self, is_idle: bool) -> bool {
+    pub(crate) fn forget_past(&mut self, is_idle: bool) -> bool {
         self.counters = Counters::default();
         is_idle && self.ops.forget_keys()
     }
@@ -294,16 +292,16 @@ pub(crate) struct Replica {
     pub(crate) superblock: SuperblockWriter,
     pub(crate) activity_log: ActivityLog,
     pub(crate) bitmap: Bitmap,
-    pub(crate) writeback: Writeback,
+    writeback: Writeback,
     /// The replica was last open in another boot and was not closed: writes that completed without a flush may be lost.
     pub(crate) lost_volatile: bool,
     /// It was closed in order before a new voter store attached it for the first time. So its disk has everything that
     /// was written to it up to the superblock's `last_view`.
     pub(crate) was_closed: bool,
     /// Size of all data devices in blocks, as last measured.
-    pub(crate) device: BlockCount,
+    device: BlockCount,
     /// Identities of the data devices, including those of volumes that wait to join.
-    pub(crate) devices: Vec<DeviceIdentity>,
+    devices: Vec<DeviceIdentity>,
     /// A device is not the one that the metadata know, or was put back to older data (`device_identity.rs`).
     pub(crate) doubted: bool,
     /// Size in blocks of the newest view that this node had recorded when it attached the replica; that of the
@@ -311,8 +309,8 @@ pub(crate) struct Replica {
     pub(crate) reaches: BlockCount,
     /// The newest view that the metadata had heard of when the replica was attached. The next one may include a volume
     /// whose join they record.
-    pub(crate) heard_of: ViewNumber,
+    heard_of: ViewNumber,
     /// Value of `PendingOps::meta_failures` when it was attached. Unless that has grown since, it is known which pages
     /// of the bitmap are on disk.
-    pub(crate) meta_failures: u64,
+    meta_failures: u64,
 }

@@ -176,13 +176,13 @@ impl PendingOps {
     }
 
     /// Forgets a mark that ended. A late answer to a previous engine may carry the key of another operation.
-    pub(crate) fn end_mark(&mut self, key: Key) {
+    pub(super) fn end_mark(&mut self, key: Key) {
         if matches!(self.table.get(key), Some(Op::Mark)) {
             self.table.remove(key);
         }
     }
 
-    pub(crate) fn begin_era(&mut self) {
+    pub(super) fn begin_era(&mut self) {
         self.era += 1;
         self.old_ops = self.awaited();
     }
@@ -212,7 +212,7 @@ impl PendingOps {
         }
     }
 
-    pub(crate) fn contains(&self, key: Key) -> bool {
+    pub(super) fn contains(&self, key: Key) -> bool {
         self.table.get(key).is_some()
     }
 
@@ -224,7 +224,7 @@ impl PendingOps {
         }
     }
 
-    pub(crate) fn disk_ops(&self) -> usize {
+    pub(super) fn disk_ops(&self) -> usize {
         self.disk_ops
     }
 
@@ -257,7 +257,7 @@ impl PendingOps {
         self.disk_ops - self.comparing_ops + self.meta_ops
     }
 
-    pub(crate) fn check_invariants(&self) {
+    pub(super) fn check_invariants(&self) {
         let (mut disk, mut comparing, mut given_up, mut meta, mut old) = (0, 0, 0, 0, 0);
         for (_, op) in self.table.iter().take(self.table.len()) {
             match op {
@@ -283,7 +283,7 @@ impl PendingOps {
 
     /// Forgets which keys were used, if no operation is under way. Returns whether that is so.
     #[cfg(test)]
-    pub(crate) fn forget_keys(&mut self) -> bool {
+    pub(super) fn forget_keys(&mut self) -> bool {
         let is_empty = self.table.is_empty();
         if is_empty {
             self.table = Slab::default();
@@ -334,7 +334,7 @@ impl LocalDisk {
         Some((what, self.checked(now, op, result, out)))
     }
 
-    pub(crate) fn meta(
+    pub(super) fn meta(
         &mut self,
         now: Instant,
         request: MetaRequest,

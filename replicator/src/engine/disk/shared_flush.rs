@@ -64,12 +64,12 @@ impl SharedFlush {
     }
 
     /// Lets the next flush begin. Takes the emptied list back, so that a flush allocates nothing.
-    pub(crate) fn finish(&mut self, emptied: Vec<Key>) {
+    pub(super) fn finish(&mut self, emptied: Vec<Key>) {
         self.riders = emptied;
         self.under_way = None;
     }
 
-    pub(crate) fn check_invariants(&self) {
+    pub(super) fn check_invariants(&self) {
         assert_eq!(self.under_way, self.riders.first().copied());
         let waits = self.unproven || !self.waiting.is_empty();
         assert!(
@@ -109,7 +109,7 @@ impl LocalDisk {
     }
 
     /// Flushes for `what`, now or right after the flush that is under way.
-    pub(crate) fn flush(
+    pub(super) fn flush(
         &mut self,
         now: Instant,
         config: &EngineConfig,

@@ -96,7 +96,7 @@ pub(crate) struct Devices {
 
 impl Devices {
     /// The data devices that a command uses: all of them for a flush.
-    pub(crate) fn of(row: &VolumeRow, command: &DiskCommand) -> Devices {
+    pub(super) fn of(row: &VolumeRow, command: &DiskCommand) -> Devices {
         match command {
             DiskCommand::Flush => Devices {
                 first: 0,
@@ -172,7 +172,7 @@ pub(crate) struct Stall {
 }
 
 impl Stall {
-    pub(crate) fn new(devices: usize) -> Self {
+    pub(super) fn new(devices: usize) -> Self {
         Self {
             devices: vec![DeviceWatch::default(); devices],
             meta: Watch::default(),
@@ -185,7 +185,7 @@ impl Stall {
 
     /// Watches `count` devices from now on. Removed devices stay watched, since they may still have operations
     /// under way.
-    pub(crate) fn watch_devices(&mut self, count: usize) {
+    fn watch_devices(&mut self, count: usize) {
         let count = count.max(self.devices.len());
         self.devices.resize(count, DeviceWatch::default());
     }
@@ -216,7 +216,7 @@ impl Stall {
         self.meta.begin(now, op);
     }
 
-    pub(crate) fn note_disk_answer(
+    pub(super) fn note_disk_answer(
         &mut self,
         now: Instant,
         ops: &PendingOps,
@@ -248,7 +248,7 @@ impl Stall {
     }
 
     /// Notes whether an operation is `late` now, and returns whether its grace time is over.
-    pub(crate) fn note_late(&mut self, now: Instant, late: bool) -> bool {
+    pub(super) fn note_late(&mut self, now: Instant, late: bool) -> bool {
         self.late_since = late.then(|| self.late_since.unwrap_or(now));
         self.is_past_grace(now)
     }

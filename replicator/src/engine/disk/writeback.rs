@@ -128,7 +128,7 @@ impl LocalDisk {
         are_many
     }
 
-    /// A request of [`Engine::write_bitmap_pages`] is durable.
+    /// A request of [`Self::write_bitmap_pages`] is durable.
     pub(super) fn on_bitmap_pages_written(&mut self) {
         if let Some(replica) = &mut self.replica {
             replica.writeback.requests -= 1;

@@ -250,7 +250,7 @@ impl Engine {
         !self.config.ahead.flush_sync && self.protocol_now() == ReplicationProtocol::A
     }
 
-    /// Whether the lag must be checked after an input of the stream (see `fast_path.rs`).
+    /// Whether the lag must be checked after an input of the stream (see `pump.rs`).
     pub(crate) fn lag_is_due(&self) -> bool {
         let old = self.congestion.is_old || self.now >= self.congestion.look_at;
         let lags = self.congestion.bounds_age(&self.config)

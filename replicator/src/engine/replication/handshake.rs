@@ -115,7 +115,7 @@ impl Rule {
 }
 
 /// Decides what the side that sent `local` does with the side that sent `peer`, and by which rule. Both must mean the
-/// same volumes (`Engine::means_same_volumes`).
+/// same volumes (`means_same_volumes`).
 #[must_use]
 pub fn decide(local: &Hello, peer: &Hello) -> (SyncDecision, Rule) {
     if peer.volume != local.volume || peer.node == local.node {
@@ -301,7 +301,7 @@ enum Base {
     Unknown,
 }
 
-pub(crate) fn bitmap_base(source: &ReplicaClaim, target: &ReplicaClaim) -> Base {
+fn bitmap_base(source: &ReplicaClaim, target: &ReplicaClaim) -> Base {
     if target.blank && source.bitmap_base == Some(target.replica) {
         // An earlier session recorded the base at the source, and ended before the target recorded its own.
         return Base::Same;

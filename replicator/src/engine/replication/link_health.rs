@@ -52,7 +52,7 @@ impl LinkHealth {
         (self.delivered, self.window) = (0, None);
     }
 
-    pub(crate) fn note_delivered(&mut self, range: BlockRange) {
+    pub(super) fn note_delivered(&mut self, range: BlockRange) {
         let bytes = range.count().0.saturating_mul(BLOCK_LEN);
         self.delivered = self.delivered.saturating_add(bytes);
     }
@@ -115,7 +115,7 @@ impl LinkHealth {
     }
 
     /// Whether sessions keep failing.
-    pub(crate) fn is_stalled(&self) -> bool {
+    pub(super) fn is_stalled(&self) -> bool {
         self.failures.is_some_and(|it| !it.backoff.is_zero())
     }
 

@@ -40,7 +40,7 @@ pub(crate) struct PeerLink {
 }
 
 impl PeerLink {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             session: None,
             disconnected_at: None,
@@ -51,105 +51,127 @@ impl PeerLink {
         }
     }
 
-    pub(super) fn session(&self) -> Option<&Session> {
+    pub(crate) fn session(&self) -> Option<&Session> {
         self.session.as_ref()
     }
 
-    pub(super) fn session_id(&self) -> Option<SessionId> {
+    pub(crate) fn session_id(&self) -> Option<SessionId> {
         self.session().map(|session| session.id)
     }
 
-    pub(super) fn phase(&self) -> Option<&Phase> {
+    pub(crate) fn phase(&self) -> Option<&Phase> {
         self.session().map(|session| &session.phase)
     }
 
     /// The replica that the peer has named in its hello.
-    pub(super) fn replica(&self) -> Option<ReplicaId> {
+    pub(crate) fn replica(&self) -> Option<ReplicaId> {
         self.session()?.peer_replica()
     }
 
     /// When the last session ended, unless another one has replaced it.
-    pub(super) fn disconnected_at(&self) -> Option<Instant> {
+    pub(crate) fn disconnected_at(&self) -> Option<Instant> {
         self.disconnected_at.filter(|_| !self.is_greeted())
     }
 
     /// Why the last session was refused, by either side.
-    pub(super) fn refusal(&self) -> Option<Refusal> {
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
         self.refused
     }
 
-    pub(super) fn is_recording(&self) -> bool {
+    /// Whether there is a session in which nothing is replicated: it is being greeted, or has no work.
+    pub(crate) fn is_idle(&self) -> bool {
+        matches!(self.phase(), Some(Phase::Greeting | Phase::Idle))
+    }
+
+    /// Whether a Secondary serves for its Primary in this session, whichever of them this side is.
+    pub(crate) fn is_diskless_pair(&self) -> bool {
+        matches!(
+            self.phase(),
+            Some(Phase::ForwardSource | Phase::ForwardTarget)
+        )
+    }
+
+    /// Whether a resync has begun, and its bitmaps are still being exchanged or recorded.
+    pub(crate) fn is_exchanging(&self) -> bool {
+        match self.phase() {
+            Some(Phase::SyncSource(source)) => source.is_exchanging(),
+            Some(Phase::SyncTarget(target)) => !target.pulling,
+            _ => false,
+        }
+    }
+
+    pub(crate) fn is_recording(&self) -> bool {
         self.recording
     }
 
-    pub(super) fn is_greeted(&self) -> bool {
+    pub(crate) fn is_greeted(&self) -> bool {
         self.session
             .as_ref()
             .is_some_and(|session| !matches!(session.phase, Phase::Greeting))
     }
 
-    pub(super) fn is_replicating(&self) -> bool {
+    pub(crate) fn is_replicating(&self) -> bool {
         self.session.as_ref().is_some_and(Session::is_replicating)
     }
 
-    pub(super) fn is_source(&self) -> bool {
+    pub(crate) fn is_source(&self) -> bool {
         self.session
             .as_ref()
             .is_some_and(|s| matches!(s.phase, Phase::MirrorSource | Phase::SyncSource(_)))
     }
 
     /// Whether the peer in the session holds what this replica holds, apart from writes in flight.
-    pub(super) fn is_equal(&self) -> bool {
+    pub(crate) fn is_equal(&self) -> bool {
         self.session.as_ref().is_some_and(Session::is_equal)
     }
 
     /// Whether the peer serves reads and takes writes for this Primary, which has no usable disk.
-    pub(super) fn is_forwarding(&self) -> bool {
+    pub(crate) fn is_forwarding(&self) -> bool {
         self.session.as_ref().is_some_and(Session::is_forwarding)
     }
 
-    pub(super) fn is_mirroring(&self) -> bool {
+    pub(crate) fn is_mirroring(&self) -> bool {
         let session = self.session.as_ref();
         session.is_some_and(|it| matches!(it.phase, Phase::MirrorSource) && it.is_equal())
     }
 
     /// What the peer said of itself in this session.
-    pub(super) fn hello(&self) -> Option<&Hello> {
+    pub(crate) fn hello(&self) -> Option<&Hello> {
         self.session.as_ref()?.hello_received.as_deref()
     }
 
     /// What the peer said of its replica in this session.
-    pub(super) fn claim(&self) -> Option<&ReplicaClaim> {
+    pub(crate) fn claim(&self) -> Option<&ReplicaClaim> {
         self.hello()?.replica.as_ref()
     }
 
     /// Whether the Primary of this session has a replica; `None` without a session with a Primary. The view still
     /// counts on a Primary's disk after it failed, and the report of the failure may have been lost with the link. If
     /// that disk never returns, this copy is the best there is.
-    pub(super) fn primary_has_disk(&self) -> Option<bool> {
+    pub(crate) fn primary_has_disk(&self) -> Option<bool> {
         let hello = self.hello()?;
         hello.active.map(|_| hello.replica.is_some())
     }
 
     /// Whether the peer must leave `in_sync` before anything is copied to it.
-    pub(super) fn waits_for_remove(&self) -> bool {
+    pub(crate) fn waits_for_remove(&self) -> bool {
         let rule = self.session.as_ref().and_then(|session| session.rule);
         matches!(rule, Some(Rule::PeerBehind | Rule::LeavesFirst))
     }
 
     /// Whether the resync of this session has not begun, because its target waits for its turn.
-    pub(super) fn awaits_turn(&self) -> bool {
+    pub(crate) fn awaits_turn(&self) -> bool {
         let session = self.session.as_ref();
         session.is_some_and(|it| it.rule == Some(Rule::AwaitsTurn))
     }
 
     /// Whether the Primary of this session leaves its peer behind.
-    pub(super) fn is_left_behind(&self) -> bool {
+    pub(crate) fn is_left_behind(&self) -> bool {
         let session = self.session.as_ref();
         session.is_some_and(|it| it.rule == Some(Rule::LeftBehind))
     }
 
-    pub(super) fn resync(&self) -> Option<Sync> {
+    pub(crate) fn resync(&self) -> Option<Sync> {
         match &self.session.as_ref()?.phase {
             Phase::SyncSource(source) => Some(source.sync),
             Phase::SyncTarget(target) => Some(target.sync),
@@ -158,40 +180,40 @@ impl PeerLink {
     }
 
     /// Until when guests should wait for a peer that is being made equal.
-    pub(super) fn equality_awaited_until(&self) -> Option<Instant> {
+    pub(crate) fn equality_awaited_until(&self) -> Option<Instant> {
         match &self.session.as_ref()?.phase {
             Phase::SyncSource(source) => source.awaited_until(),
             _ => None,
         }
     }
 
-    pub(super) fn is_copying_to_peer(&self) -> bool {
+    pub(crate) fn is_copying_to_peer(&self) -> bool {
         let phase = self.session.as_ref().map(|session| &session.phase);
         matches!(phase, Some(Phase::SyncSource(source)) if !source.is_exchanging())
     }
 
-    pub(super) fn verifies(&self) -> bool {
+    pub(crate) fn verifies(&self) -> bool {
         self.session
             .as_ref()
             .is_some_and(|session| session.peer_verifies)
     }
 
     /// Whether an operator paused resyncs on the peer, as it reported in this session.
-    pub(super) fn has_paused_resync(&self) -> bool {
+    pub(crate) fn has_paused_resync(&self) -> bool {
         self.session
             .as_ref()
             .is_some_and(|session| session.peer_paused)
     }
 
     /// Whether the peer, as the target, lets resyncs of other resources go first.
-    pub(super) fn lets_others_first(&self) -> bool {
+    pub(crate) fn lets_others_first(&self) -> bool {
         self.session
             .as_ref()
             .is_some_and(|session| session.peer_waits)
     }
 
     /// Whether the Primary of the present session may acknowledge writes to guests before they arrive here.
-    pub(super) fn takes_under_a(&self) -> bool {
+    pub(crate) fn takes_under_a(&self) -> bool {
         let session = self.session.as_ref();
         let forwarded = session.is_some_and(|it| matches!(it.phase, Phase::ForwardTarget));
         !forwarded && session.is_some_and(|it| it.agreed == ReplicationProtocol::A)
@@ -201,7 +223,7 @@ impl PeerLink {
     /// the present session without a flush. Under protocol C they are at least in the host's memory. Under A and B
     /// they may be only in this process's: the id is 0 then, so that any start except after an orderly end finds them
     /// lost (R16), whichever protocol is configured.
-    pub(super) fn volatile_scope_id(&self, config: &EngineConfig) -> u128 {
+    pub(crate) fn volatile_scope_id(&self, config: &EngineConfig) -> u128 {
         let session = self.session.as_ref();
         // A Primary without a disk sends its writes under protocol C.
         let forwarded = session.is_some_and(|it| matches!(it.phase, Phase::ForwardTarget));
@@ -213,7 +235,7 @@ impl PeerLink {
 
     /// The key for block digests. It depends on the session, so that a guest cannot prepare differing blocks with
     /// equal digests.
-    pub(super) fn digest_key(&self, config: &EngineConfig) -> [u8; 32] {
+    pub(crate) fn digest_key(&self, config: &EngineConfig) -> [u8; 32] {
         let id = self.session.as_ref().map_or(0, |session| session.id.0);
         let mut key = [0; 32];
         key[..8].copy_from_slice(&id.to_le_bytes());
@@ -226,7 +248,7 @@ impl PeerLink {
         key
     }
 
-    pub(super) fn connection_state(&self) -> ConnectionState {
+    pub(crate) fn connection_state(&self) -> ConnectionState {
         let greeted = self
             .session
             .as_ref()
@@ -243,7 +265,7 @@ impl PeerLink {
     }
 
     /// The rule of the session, or else the one by which the last session was refused.
-    pub(super) fn rule(&self) -> Option<Rule> {
+    pub(crate) fn rule(&self) -> Option<Rule> {
         let decided = self.session.as_ref().and_then(|session| session.rule);
         decided.or_else(|| Rule::of_refusal(self.refused?))
     }
@@ -260,14 +282,14 @@ impl PeerLink {
     }
 
     /// Whether sessions keep failing, and the present one has not done better yet.
-    pub(super) fn is_stalled(&self, strict: bool) -> bool {
+    pub(crate) fn is_stalled(&self, strict: bool) -> bool {
         self.link_health.is_stalled() && !self.is_proven(strict) && !self.is_equal()
     }
 
     // --- Changes -----------------------------------------------------------------------------
 
     /// Sends in the current session, if there is one.
-    pub(super) fn send(&self, message: Message, out: &mut Outbox) {
+    pub(crate) fn send(&self, message: Message, out: &mut Outbox) {
         if let Some(session) = &self.session {
             out.push(Action::Send {
                 session: session.id,
@@ -277,7 +299,7 @@ impl PeerLink {
     }
 
     /// Sends a ping, unless one is unanswered.
-    pub(super) fn ping(&mut self, now: Instant, out: &mut Outbox) {
+    pub(crate) fn ping(&mut self, now: Instant, out: &mut Outbox) {
         if let Some(session) = self.session.as_mut().filter(|it| it.pinged.is_none()) {
             session.pinged = Some(now);
             self.send(Message::Ping, out);
@@ -285,40 +307,40 @@ impl PeerLink {
     }
 
     /// Whether a ping is unanswered.
-    pub(super) fn awaits_pong(&self) -> bool {
+    pub(crate) fn awaits_pong(&self) -> bool {
         self.session.as_ref().is_some_and(|it| it.pinged.is_some())
     }
 
     /// The peer did something that this side waited for.
-    pub(super) fn note_payment(&mut self, now: Instant) {
+    pub(crate) fn note_payment(&mut self, now: Instant) {
         if let Some(session) = &mut self.session {
             session.last_payment = now;
         }
     }
 
     /// The peer owes nothing that was requested before now.
-    pub(super) fn note_debts_paid(&mut self, now: Instant) {
+    pub(crate) fn note_debts_paid(&mut self, now: Instant) {
         if let Some(session) = &mut self.session {
             session.debts_since = now;
         }
     }
 
     /// The peer's disk has completed something.
-    pub(super) fn note_disk_answer(&mut self, now: Instant) {
+    pub(crate) fn note_disk_answer(&mut self, now: Instant) {
         self.note_payment(now);
         if let Some(session) = &mut self.session {
             session.disk_seen = now;
         }
     }
 
-    pub(super) fn source_mut(&mut self) -> Option<&mut SourceSync> {
+    pub(crate) fn source_mut(&mut self) -> Option<&mut SourceSync> {
         match &mut self.session.as_mut()?.phase {
             Phase::SyncSource(source) => Some(source),
             _ => None,
         }
     }
 
-    pub(super) fn target_mut(&mut self) -> Option<&mut TargetSync> {
+    pub(crate) fn target_mut(&mut self) -> Option<&mut TargetSync> {
         match &mut self.session.as_mut()?.phase {
             Phase::SyncTarget(target) => Some(target),
             _ => None,
@@ -326,7 +348,7 @@ impl PeerLink {
     }
 
     /// Where the next slice begins: `Some(None)` after `BitmapEnd`, `None` outside of a resync.
-    pub(super) fn unsent(&mut self) -> Option<&mut Option<BlockIndex>> {
+    pub(crate) fn unsent(&mut self) -> Option<&mut Option<BlockIndex>> {
         match &mut self.session.as_mut()?.phase {
             Phase::SyncSource(source) => Some(&mut source.unsent),
             Phase::SyncTarget(target) => Some(&mut target.unsent),
@@ -345,7 +367,7 @@ impl PeerLink {
         }
     }
 
-    pub(super) fn on_protocol_recorded(
+    pub(crate) fn on_protocol_recorded(
         &self,
         protocol: ReplicationProtocol,
         of: SessionId,
@@ -357,32 +379,32 @@ impl PeerLink {
     }
 
     /// An operator wants sessions again, whatever was refused or has failed.
-    pub(super) fn connect(&mut self) {
+    pub(crate) fn connect(&mut self) {
         self.connect_wanted = true;
         self.refused = None;
         self.link_health.forget_failures();
     }
 
     /// Accepts no further session. The present one is the caller's to end.
-    pub(super) fn stand_alone(&mut self) {
+    pub(crate) fn stand_alone(&mut self) {
         self.connect_wanted = false;
     }
 
-    pub(super) fn forget_refusal(&mut self) {
+    pub(crate) fn forget_refusal(&mut self) {
         self.refused = None;
     }
 
     /// The peer's messages wait from now on, until [`Self::end_recording`] or the end of the session.
-    pub(super) fn begin_recording(&mut self) {
+    pub(crate) fn begin_recording(&mut self) {
         self.recording = true;
     }
 
-    pub(super) fn end_recording(&mut self) {
+    pub(crate) fn end_recording(&mut self) {
         self.recording = false;
     }
 
     /// The peer has answered for these blocks.
-    pub(super) fn note_delivered(&mut self, range: BlockRange) {
+    pub(crate) fn note_delivered(&mut self, range: BlockRange) {
         self.link_health.note_delivered(range);
     }
 
@@ -393,17 +415,17 @@ impl PeerLink {
     }
 
     /// The peer has recorded itself as in sync from `view` on (R19).
-    pub(super) fn note_prepared(&mut self, view: ViewNumber) {
+    pub(crate) fn note_prepared(&mut self, view: ViewNumber) {
         self.change_session(|session| session.prepared = Some(view));
     }
 
     /// Notes whether the peer has to leave the view before its replica can be relied on.
-    pub(super) fn set_stranger(&mut self, stranger: bool) {
+    pub(crate) fn set_stranger(&mut self, stranger: bool) {
         self.change_session(|session| session.stranger = stranger);
     }
 
     /// This Primary leaves the view: the peer serves for it, under protocol C (R18).
-    pub(super) fn begin_forwarding(&mut self) {
+    pub(crate) fn begin_forwarding(&mut self) {
         self.change_session(|session| {
             session.phase = Phase::ForwardSource;
             session.agreed = ReplicationProtocol::C;
@@ -411,7 +433,7 @@ impl PeerLink {
     }
 
     /// The peer, which is Primary, leaves the view, and sends its writes under protocol C (R18).
-    pub(super) fn note_primary_leaves(&mut self) {
+    pub(crate) fn note_primary_leaves(&mut self) {
         self.change_session(|session| {
             session.agreed = ReplicationProtocol::C;
             session.peer_leaves = true;
@@ -419,7 +441,7 @@ impl PeerLink {
     }
 
     /// Takes out of both hellos that the resync shall wait.
-    pub(super) fn stop_deferring_resync(&mut self) {
+    pub(crate) fn stop_deferring_resync(&mut self) {
         self.change_session(|session| {
             let hellos = [&mut session.hello_sent, &mut session.hello_received];
             for hello in hellos.into_iter().flatten() {
@@ -428,31 +450,31 @@ impl PeerLink {
         });
     }
 
-    pub(super) fn note_resync_control(&mut self, paused: bool, waits: bool) {
+    pub(crate) fn note_resync_control(&mut self, paused: bool, waits: bool) {
         self.change_session(|session| (session.peer_paused, session.peer_waits) = (paused, waits));
     }
 
-    pub(super) fn note_advice(&mut self, advice: Advice) {
+    pub(crate) fn note_advice(&mut self, advice: Advice) {
         self.change_session(|session| session.advice = advice);
     }
 
-    pub(super) fn note_verify_state(&mut self, running: bool) {
+    pub(crate) fn note_verify_state(&mut self, running: bool) {
         self.change_session(|session| session.peer_verifies = running);
     }
 
     /// The base of a full resync is to be recorded once its bitmap is written.
-    pub(super) fn await_base(&mut self) {
+    pub(crate) fn await_base(&mut self) {
         self.change_session(|session| session.base_is_due = true);
     }
 
     /// Whether the base of a full resync is still to be recorded. Returns `true` once.
-    pub(super) fn take_due_base(&mut self) -> bool {
+    pub(crate) fn take_due_base(&mut self) -> bool {
         self.session
             .as_mut()
             .is_some_and(|session| core::mem::take(&mut session.base_is_due))
     }
 
-    pub(super) fn check_invariants(&self) {
+    pub(crate) fn check_invariants(&self) {
         let Some(session) = &self.session else {
             assert!(
                 !self.recording,

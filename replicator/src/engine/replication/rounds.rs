@@ -246,7 +246,7 @@ impl FlushRounds {
     }
 
     /// The session ended: it is unknown what the peer has made durable.
-    pub(crate) fn lose_session(&mut self) {
+    pub(super) fn lose_session(&mut self) {
         if let Some(round) = &mut self.running
             && matches!(round.peer, Leg::Pending | Leg::Done)
         {

@@ -192,13 +192,13 @@ impl PeerEpochs {
     }
 
     /// Returns the epoch of a write that arrives now.
-    pub(crate) fn join(&mut self) -> u64 {
+    fn join(&mut self) -> u64 {
         self.open().pending += 1;
         self.first + self.epochs.len() as u64 - 1
     }
 
     /// A write of `epoch` has ended, so that the flush for the barrier does not wait for it any more.
-    pub(crate) fn leave(&mut self, epoch: u64) {
+    fn leave(&mut self, epoch: u64) {
         let at = epoch
             .checked_sub(self.first)
             .and_then(|at| usize::try_from(at).ok());
@@ -207,17 +207,17 @@ impl PeerEpochs {
         }
     }
 
-    pub(crate) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.epochs.len() >= Engine::PEER_EPOCHS_MAX
     }
 
-    pub(crate) fn close(&mut self, barrier: WriteEpoch) {
+    fn close(&mut self, barrier: WriteEpoch) {
         self.open().barrier = Some(barrier);
         self.epochs.push_back(PeerEpoch::default());
     }
 
     /// Whether the disk is to be flushed now for the oldest epoch. Returns `true` once.
-    pub(crate) fn begin_flush(&mut self) -> bool {
+    fn begin_flush(&mut self) -> bool {
         let is_ready = |epoch: &PeerEpoch| epoch.pending == 0 && epoch.barrier.is_some();
         let begins = !self.flushing && self.epochs.front().is_some_and(is_ready);
         self.flushing |= begins;
@@ -225,12 +225,12 @@ impl PeerEpochs {
     }
 
     /// A flush has ended. Returns whether it was of this session.
-    pub(crate) fn end_flush(&mut self) -> bool {
+    fn end_flush(&mut self) -> bool {
         core::mem::take(&mut self.flushing)
     }
 
     /// Forgets the oldest epoch, which is durable, and returns its barrier.
-    pub(crate) fn retire(&mut self) -> Option<WriteEpoch> {
+    fn retire(&mut self) -> Option<WriteEpoch> {
         let barrier = self.epochs.pop_front()?.barrier?;
         self.first += 1;
         Some(barrier)

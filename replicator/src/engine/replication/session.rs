@@ -20,18 +20,18 @@ pub(crate) struct Session {
     pub(crate) hello_sent: Option<Box<Hello>>,
     /// What this side last reported to the peer: its configured protocol, and the volumes that unmapping frees
     /// space on.
-    pub(crate) reported: (ReplicationProtocol, Places),
+    pub(super) reported: (ReplicationProtocol, Places),
     /// The weakest protocol that the Secondary answers for in this session; see `protocol_switch.rs`.
-    pub(crate) agreed: ReplicationProtocol,
-    pub(crate) switch: Switch,
+    pub(super) agreed: ReplicationProtocol,
+    pub(super) switch: Switch,
     pub(crate) hello_received: Option<Box<Hello>>,
     pub(crate) rule: Option<Rule>,
     /// The bitmap of a full resync is being written, and its base is recorded after that. See `resync/bitmap_base.rs`.
-    pub(crate) base_is_due: bool,
+    pub(super) base_is_due: bool,
     /// The view names the peer in `in_sync`, but its replica cannot be relied on before a Remove and an Add.
     pub(crate) stranger: bool,
     /// The peer, which is Primary, leaves the view, since its disk has failed (R18).
-    pub(crate) peer_leaves: bool,
+    pub(super) peer_leaves: bool,
     pub(super) last_received: Instant,
     /// When the peer last did something that this side waited for, or began to owe something.
     pub(crate) last_payment: Instant,
@@ -45,13 +45,13 @@ pub(crate) struct Session {
     /// The view from which on the peer has recorded itself as in sync (R19).
     pub(crate) prepared: Option<ViewNumber>,
     /// An operator's order on the peer holds resyncs.
-    pub(crate) peer_paused: bool,
+    pub(super) peer_paused: bool,
     /// The peer is the target of the resync, and lets those of other resources go first.
-    pub(crate) peer_waits: bool,
+    pub(super) peer_waits: bool,
     /// The pace that the peer's guests leave for this side's resync.
     pub(crate) advice: Advice,
     /// The peer is Primary and runs an online verify.
-    pub(crate) peer_verifies: bool,
+    pub(super) peer_verifies: bool,
     /// Messages that arrived while this side's record about the session was being made durable.
     pub(crate) deferred: std::collections::VecDeque<Message>,
 }
@@ -78,7 +78,7 @@ pub(crate) enum Phase {
 }
 
 impl Session {
-    pub(crate) fn new(id: SessionId, now: Instant) -> Self {
+    pub(super) fn new(id: SessionId, now: Instant) -> Self {
         Self {
             id,
             reported: (ReplicationProtocol::C, Places::default()),
@@ -113,12 +113,12 @@ impl Session {
         matches!(self.phase, Phase::MirrorSource | Phase::ForwardSource) && !self.stranger
     }
 
-    pub(crate) fn is_forwarding(&self) -> bool {
+    pub(super) fn is_forwarding(&self) -> bool {
         matches!(self.phase, Phase::ForwardSource)
     }
 
     /// Whether guests' writes are sent to the peer.
-    pub(crate) fn is_replicating(&self) -> bool {
+    pub(super) fn is_replicating(&self) -> bool {
         match &self.phase {
             Phase::MirrorSource | Phase::ForwardSource => true,
             Phase::SyncSource(source) => source.unsent.is_none(),

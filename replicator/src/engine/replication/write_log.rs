@@ -197,7 +197,7 @@ struct Unretired {
 }
 
 impl Unretired {
-    pub(crate) fn push(&mut self, epoch: WriteEpoch, range: BlockRange) {
+    fn push(&mut self, epoch: WriteEpoch, range: BlockRange) {
         self.blocks += range.count().0;
         self.writes.push_back((epoch, range));
     }

@@ -44,7 +44,7 @@ impl Turns {
     }
 
     /// A guest was answered, and the peer may not have completed the write, which was sent in `turn`.
-    pub(crate) fn note_answer(&mut self, turn: Turn) {
+    pub(super) fn note_answer(&mut self, turn: Turn) {
         self.is_closed |= turn == self.newest;
     }
 
@@ -61,7 +61,7 @@ impl Turns {
     }
 
     /// The next write must wait for all that were sent.
-    pub(crate) fn close(&mut self) {
+    pub(super) fn close(&mut self) {
         self.is_closed = true;
     }
 }

@@ -21,8 +21,8 @@ pub(crate) const ZERO_PART_LEN_MAX: u64 = 4 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Part {
     /// The blocks that the part locks, tracks and writes.
-    pub(crate) range: BlockRange,
-    pub(crate) content: Content,
+    pub(super) range: BlockRange,
+    pub(super) content: Content,
 }
 
 /// What a part puts into its blocks.
@@ -105,12 +105,12 @@ pub(crate) struct ZeroParts {
 
 impl ZeroParts {
     /// Whether no part is left.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.at >= self.end
     }
 
     /// The bytes that are left.
-    pub(crate) fn bytes(&self) -> Range<u64> {
+    pub(super) fn bytes(&self) -> Range<u64> {
         self.at..self.end
     }
 }

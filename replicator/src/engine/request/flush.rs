@@ -17,7 +17,7 @@ use crate::engine::replication::rounds::RoundTerms;
 use crate::engine::{DiskCommand, Engine, Outbox};
 use crate::protocol::Message;
 use crate::types::slab::Key;
-use crate::types::{DiskError, RequestId, WriteEpoch};
+use crate::types::{DiskError, Instant, RequestId, WriteEpoch};
 
 impl Engine {
     pub(super) fn begin_flush(&mut self, id: RequestId, out: &mut Outbox) {
@@ -215,7 +215,7 @@ impl Engine {
     }
 
     /// Whether a round has something to retire once guests stop writing.
-    pub(crate) fn closes_when_idle(&self) -> bool {
+    fn closes_when_idle(&self) -> bool {
         self.write_log.unretired_len() > 0 || self.activity_log_is_long()
     }
 
@@ -284,5 +284,17 @@ impl Engine {
         let epoch = self.rounds.close_epoch();
         self.disk.retire_extents(epoch);
         self.disk.reset_activity_log(self.now, out);
+    }
+
+    /// Whether a round runs, or a stream of writes has made one necessary.
+    pub(crate) fn needs_round(&self) -> bool {
+        self.rounds.is_running() || self.rounds.is_starved() || self.write_log.unretired_is_long()
+    }
+
+    /// When a round closes the last epoch, if no guest writes until then.
+    pub(crate) fn idle_round_deadline(&self) -> Option<Instant> {
+        let closes =
+            self.closes_when_idle() && !self.rounds.is_running() && self.authority.is_active();
+        closes.then(|| self.write_log.idle_at())
     }
 }

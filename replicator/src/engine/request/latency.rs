@@ -24,7 +24,7 @@ impl Waits {
     }
 
     /// A guest's request was answered after `latency`.
-    pub(crate) fn note_request(&mut self, asks: Asks, latency: Duration) {
+    pub(super) fn note_request(&mut self, asks: Asks, latency: Duration) {
         match asks {
             Asks::Read => {}
             Asks::Write => self.write.note(latency),

@@ -43,37 +43,37 @@ pub(crate) struct GuestIo {
 
 impl GuestIo {
     /// Whether a request was admitted and is not answered yet.
-    pub(super) fn has_requests(&self) -> bool {
+    pub(crate) fn has_requests(&self) -> bool {
         !self.requests.is_empty()
     }
 
-    pub(super) fn has_writes(&self) -> bool {
+    pub(crate) fn has_writes(&self) -> bool {
         !self.writes.is_empty()
     }
 
     /// Whether no admitted write is under way, or waits for room.
-    pub(super) fn writes_have_ended(&self) -> bool {
+    pub(crate) fn writes_have_ended(&self) -> bool {
         self.writes.is_empty() && self.queues.waiting_parts.is_empty()
     }
 
     /// Whether nothing is under way. The rest of long zeroes waits, like the requests at the gate.
-    pub(super) fn is_quiet(&self) -> bool {
+    pub(crate) fn is_quiet(&self) -> bool {
         self.requests.len() == self.queues.zeroing.unfinished_len()
             && self.writes.is_empty()
             && self.reads.is_empty()
     }
 
     /// Whether anything waits in a queue.
-    pub(super) fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self.queues.is_empty()
     }
 
-    pub(super) fn has_remote_reads(&self) -> bool {
+    pub(crate) fn has_remote_reads(&self) -> bool {
         !self.remote_reads.is_empty()
     }
 
     /// Whether a table or queue has no room for a further request.
-    pub(super) fn is_full(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.writes.len() >= Engine::WRITES_MAX
             || !self.queues.waiting_parts.is_empty()
             || self.queues.zeroing.is_full()
@@ -82,7 +82,7 @@ impl GuestIo {
 
     /// Since when the oldest write has been waiting, if writes wait for the activity log, or zeroes for room.
     /// `is_quiescing`: zeroes wait by order.
-    pub(super) fn blocked_since(&self, is_quiescing: bool) -> Option<Instant> {
+    pub(crate) fn blocked_since(&self, is_quiescing: bool) -> Option<Instant> {
         let zeroes = !self.queues.zeroing.is_empty() && !is_quiescing && !self.is_suspended();
         let waits = zeroes || !self.queues.cold.is_empty();
         waits.then(|| self.oldest_write()).flatten()
@@ -95,7 +95,7 @@ impl GuestIo {
     }
 
     /// Number of requests that guests wait for, admitted or not.
-    pub(super) fn inflight(&self) -> usize {
+    pub(crate) fn inflight(&self) -> usize {
         self.requests.len()
             + self.queues.held.len()
             + self.suspend.held().count()
@@ -103,11 +103,11 @@ impl GuestIo {
     }
 
     /// Entries of all tables.
-    pub(super) fn under_way(&self) -> usize {
+    pub(crate) fn under_way(&self) -> usize {
         self.requests.len() + self.writes.len() + self.reads.len() + self.remote_reads.len()
     }
 
-    pub(super) fn count_memory(&self, memory: &mut Memory) {
+    pub(crate) fn count_memory(&self, memory: &mut Memory) {
         memory.requests += self.requests.len();
         for guest in self.held() {
             memory.requests += 1;
@@ -120,7 +120,7 @@ impl GuestIo {
     }
 
     /// Returns the sums that other parts keep of the writes.
-    pub(super) fn check_invariants(&self, is_active: bool) -> WriteTotals {
+    pub(crate) fn check_invariants(&self, is_active: bool) -> WriteTotals {
         let is_waited_for =
             self.has_requests() || !self.queues.held.is_empty() || self.is_suspended();
         assert!(
@@ -132,22 +132,22 @@ impl GuestIo {
     }
 
     #[cfg(test)]
-    pub(super) fn queues(&self) -> &Queues {
+    pub(crate) fn queues(&self) -> &Queues {
         &self.queues
     }
 
     #[cfg(test)]
-    pub(super) fn write_keys(&self) -> Vec<Key> {
+    pub(crate) fn write_keys(&self) -> Vec<Key> {
         self.writes.keys()
     }
 
     #[cfg(test)]
-    pub(super) fn forget_keys(&mut self) {
+    pub(crate) fn forget_keys(&mut self) {
         (self.requests, self.writes) = Default::default();
     }
 
     /// Whether anything is left of a request for blocks from `end` on. Its client may be gone.
-    pub(super) fn has_requests_beyond(&self, end: BlockCount) -> bool {
+    pub(crate) fn has_requests_beyond(&self, end: BlockCount) -> bool {
         let is_beyond = |range: BlockRange| range.end().0 > end.0;
         let asks_beyond = |guest: &GuestRequest| {
             place_of(&guest.kind).is_some_and(|(at, len)| at.0 + len.0 > end.bytes().0)

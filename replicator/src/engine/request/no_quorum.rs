@@ -28,7 +28,7 @@ pub(crate) struct NoQuorum {
 
 impl NoQuorum {
     /// Notes whether the lease is `lost` now, and returns whether the grace time is over.
-    pub(crate) fn note(&mut self, now: Instant, lost: bool) -> bool {
+    pub(super) fn note(&mut self, now: Instant, lost: bool) -> bool {
         self.lost_at = lost.then(|| self.lost_at.unwrap_or(now));
         self.lost_at
             .is_some_and(|at| now >= at.plus(NO_QUORUM_GRACE))

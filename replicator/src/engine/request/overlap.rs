@@ -127,12 +127,7 @@ impl<Owner> Default for Overlap<Owner> {
 impl<Owner: Copy> Overlap<Owner> {
     /// Adds an entry for `range`. The flag says whether it holds its blocks at once; if not, a later `release`
     /// returns its `owner`.
-    pub(crate) fn acquire(
-        &mut self,
-        range: BlockRange,
-        access: Access,
-        owner: Owner,
-    ) -> (Ticket, bool) {
+    fn acquire(&mut self, range: BlockRange, access: Access, owner: Owner) -> (Ticket, bool) {
         let ticket = Ticket(self.next);
         self.next += 1;
         let in_the_way = |earlier: &&Entry<Owner>| earlier.conflicts(range, access);
@@ -154,7 +149,7 @@ impl<Owner: Copy> Overlap<Owner> {
 
     /// Removes an entry, holding or waiting. Owners of entries that now hold their blocks are appended to
     /// `granted`, in order of arrival.
-    pub(crate) fn release(&mut self, ticket: Ticket, granted: &mut VecDeque<Owner>) {
+    fn release(&mut self, ticket: Ticket, granted: &mut VecDeque<Owner>) {
         let Ok(at) = self
             .entries
             .binary_search_by_key(&ticket, |entry| entry.ticket)

@@ -134,7 +134,7 @@ pub(crate) struct WriteTotals {
 }
 
 impl WriteTotals {
-    pub(crate) fn of(writes: &Slab<Write>) -> Self {
+    pub(super) fn of(writes: &Slab<Write>) -> Self {
         let mut totals = Self::default();
         for (_, write) in writes.iter().take(writes.len()) {
             let Some(submitted) = &write.submitted else {

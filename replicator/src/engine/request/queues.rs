@@ -1,7 +1,7 @@
 //! The queues of the engine: requests of guests, and parts of them, that wait for something.
 //!
 //! Owns no rule: each queue is filled and emptied by the file whose requests wait in it. Invariant: while one of them
-//! is not empty, `calm` skips no check.
+//! is not empty, `pump.rs` skips no check.
 
 use std::collections::VecDeque;
 
@@ -16,30 +16,30 @@ use crate::types::slab::Key;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Queues {
     /// Requests that the gate does not admit yet.
-    pub(crate) held: VecDeque<GuestRequest>,
+    pub(super) held: VecDeque<GuestRequest>,
     /// Parts of admitted data writes for which there is no room yet. Each with its request, and whether it is FUA.
     pub(crate) waiting_parts: VecDeque<(Key, Part, bool)>,
     /// Requests to write zeroes, and what must wait for them.
     pub(crate) zeroing: Zeroing,
     /// Parts that failed before they were submitted, and whose guests could not be answered then.
-    pub(crate) failed_parts: Vec<(Key, DiskError)>,
+    pub(super) failed_parts: Vec<(Key, DiskError)>,
     /// Reads that only the peer can answer, and that wait for it.
     pub(crate) parked_reads: VecDeque<ParkedRead>,
     /// Writes that are over on both replicas, and whose guests may not be answered yet.
-    pub(crate) blocked: Vec<Key>,
+    pub(super) blocked: Vec<Key>,
     /// Reads that are repeated once their guests may see the data.
-    pub(crate) blocked_reads: Vec<Key>,
+    pub(super) blocked_reads: Vec<Key>,
     /// Partial writes whose first or last block could not be read, and whose guests must not get that error yet.
-    pub(crate) blocked_edges: Vec<Key>,
+    pub(super) blocked_edges: Vec<Key>,
     /// Writes that the peer will not answer any more, because the session ended.
-    pub(crate) lost_legs: Vec<Key>,
+    pub(super) lost_legs: Vec<Key>,
     /// Writes that wait for the activity log, in order.
-    pub(crate) cold: VecDeque<Key>,
+    pub(super) cold: VecDeque<Key>,
 }
 
 impl Queues {
     /// Whether nothing waits.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         // Every field is named, so that a new queue cannot be forgotten.
         let Self {
             held,

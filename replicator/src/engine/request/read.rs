@@ -17,7 +17,7 @@ use crate::types::{
 pub(crate) struct Read {
     request: Key,
     asked: ByteRange,
-    pub(crate) range: BlockRange,
+    pub(super) range: BlockRange,
     ticket: Ticket,
     started: bool,
 }

@@ -22,7 +22,7 @@ use crate::types::RequestId;
 pub(crate) struct Suspend {
     stage: Option<Stage>,
     /// Held writes, and reads of the blocks that they write, in order of arrival. The sessions limit how many
-    /// requests a guest may have under way, as for `Engine::held`.
+    /// requests a guest may have under way, as for `Queues::held`.
     held: VecDeque<GuestRequest>,
     /// `resume-io` has ended the suspension, and this node has had no lease since: another one may have served.
     unproven: bool,
@@ -46,7 +46,7 @@ impl Suspend {
     }
 
     /// Counts a resume once there is a lease. Returns whether the round is due now, because no write is under way.
-    pub(crate) fn advance(&mut self, has_lease: bool, is_idle: bool, out: &mut Outbox) -> bool {
+    pub(super) fn advance(&mut self, has_lease: bool, is_idle: bool, out: &mut Outbox) -> bool {
         if self.unproven && has_lease {
             self.unproven = false;
             self.resumes += 1;
@@ -59,7 +59,7 @@ impl Suspend {
         false
     }
 
-    pub(crate) fn check_invariants(&self) {
+    pub(super) fn check_invariants(&self) {
         assert!(
             self.stage.is_some() || self.held.is_empty(),
             "nothing would release these requests"

@@ -77,7 +77,7 @@ impl Asked {
     }
 
     /// Reads and data writes go before all zeroes.
-    pub(crate) fn turn(&self) -> u64 {
+    fn turn(&self) -> u64 {
         match self {
             Self::Zeroes(zeroes) => zeroes.turn,
             Self::Other(_) => 0,
@@ -100,7 +100,7 @@ impl Zeroing {
         self.queue.is_empty()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.queue.len() >= Self::QUEUE_MAX
     }
 
@@ -169,7 +169,7 @@ impl Zeroing {
 
     /// Forgets everything that has not begun, and returns the reads and data writes among it. Parts under way end by
     /// themselves.
-    pub(crate) fn forget(&mut self) -> Vec<RequestId> {
+    pub(super) fn forget(&mut self) -> Vec<RequestId> {
         crate::rare!("zeroes that have not begun are dropped", if !self.queue.is_empty());
         let other = |it: Waiting| match it.asked {
             Asked::Zeroes(_) => None,

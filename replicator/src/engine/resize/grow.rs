@@ -281,7 +281,7 @@ impl Engine {
 
     // --- The Primary's order -----------------------------------------------------------------
 
-    /// Starts to make the volume larger. `joins`: what [`Self::joining`] returns if the volumes that join are the
+    /// Starts to make the volume larger. `joins`: what [`joining`] returns if the volumes that join are the
     /// intended ones.
     pub(crate) fn begin_grow(&mut self, to: BlockCount, joins: u32, out: &mut Outbox) {
         if self.grow.order.is_some() {

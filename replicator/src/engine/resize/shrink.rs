@@ -27,7 +27,7 @@ impl Shrink {
         self.ended
     }
 
-    pub(crate) fn end(&mut self, out: &mut Outbox) {
+    fn end(&mut self, out: &mut Outbox) {
         self.order = None;
         self.ended += 1;
         out.push(Action::Event(Event::Changed));

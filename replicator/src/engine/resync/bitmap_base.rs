@@ -14,19 +14,6 @@ use crate::engine::disk::ops::MetaThen;
 use crate::engine::replication::PeerLink;
 use crate::types::Instant;
 
-/// Starts to write the bitmap of a full resync. Every block is marked, and the superblock names no base.
-pub(super) fn begin_full_bitmap(
-    now: Instant,
-    peer: &mut PeerLink,
-    disk: &mut LocalDisk,
-    out: &mut Outbox,
-) {
-    if peer.session().is_some() {
-        peer.await_base();
-        disk.begin_writeback(now, out);
-    }
-}
-
 /// Source: makes the marks relative to the connected peer's replica. `full`: every block is marked.
 pub(super) fn record_base(
     now: Instant,
@@ -52,6 +39,19 @@ pub(super) fn record_base(
     );
     if full {
         begin_full_bitmap(now, peer, disk, out);
+    }
+}
+
+/// Starts to write the bitmap of a full resync. Every block is marked, and the superblock names no base.
+pub(super) fn begin_full_bitmap(
+    now: Instant,
+    peer: &mut PeerLink,
+    disk: &mut LocalDisk,
+    out: &mut Outbox,
+) {
+    if peer.session().is_some() {
+        peer.await_base();
+        disk.begin_writeback(now, out);
     }
 }
 

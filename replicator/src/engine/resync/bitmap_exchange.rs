@@ -19,43 +19,6 @@ use crate::types::{BlockIndex, BlockRange, Instant};
 /// Total [`cost`] of the chunks in a slice: 2,048 scattered marks, or 512 KiB of solid ones.
 const SLICE_COST: usize = 4096;
 
-pub(super) fn word_start(block: BlockIndex) -> BlockIndex {
-    BlockIndex(block.0 - block.0 % 64)
-}
-
-/// What a chunk costs the link and the peer: one for the message, for each run of marks, and for each 128 bytes.
-fn cost(chunk: &BitmapChunk) -> usize {
-    1 + chunk.runs() + chunk.bits.len() / 128
-}
-
-fn next_chunk(disk: &LocalDisk, from: BlockIndex) -> Option<BitmapChunk> {
-    disk.replica()?.bitmap.next_chunk(from)
-}
-
-fn send_chunk(peer: &PeerLink, chunk: BitmapChunk, out: &mut Outbox) {
-    let (first_block, bits) = (chunk.first_block.0, chunk.bits);
-    peer.send(Message::BitmapChunk { first_block, bits }, out);
-}
-
-/// Sends marks that were just set, if the slices have passed them already.
-pub(crate) fn send_late_marks(
-    peer: &mut PeerLink,
-    disk: &LocalDisk,
-    range: BlockRange,
-    out: &mut Outbox,
-) {
-    let Some(passed) = peer.unsent().and_then(|unsent| *unsent) else {
-        return;
-    };
-    let mut from = word_start(range.start());
-    while from < range.end().min(passed)
-        && let Some(chunk) = next_chunk(disk, from)
-    {
-        from = chunk.end();
-        send_chunk(peer, chunk, out);
-    }
-}
-
 /// Sends one slice of marks, and returns whether it was the last one.
 pub(super) fn send_bitmap_slice(
     now: Instant,
@@ -86,4 +49,41 @@ pub(super) fn send_bitmap_slice(
         peer.send(Message::BitmapEnd, out);
     }
     next.is_none()
+}
+
+/// Sends marks that were just set, if the slices have passed them already.
+pub(crate) fn send_late_marks(
+    peer: &mut PeerLink,
+    disk: &LocalDisk,
+    range: BlockRange,
+    out: &mut Outbox,
+) {
+    let Some(passed) = peer.unsent().and_then(|unsent| *unsent) else {
+        return;
+    };
+    let mut from = word_start(range.start());
+    while from < range.end().min(passed)
+        && let Some(chunk) = next_chunk(disk, from)
+    {
+        from = chunk.end();
+        send_chunk(peer, chunk, out);
+    }
+}
+
+fn next_chunk(disk: &LocalDisk, from: BlockIndex) -> Option<BitmapChunk> {
+    disk.replica()?.bitmap.next_chunk(from)
+}
+
+fn send_chunk(peer: &PeerLink, chunk: BitmapChunk, out: &mut Outbox) {
+    let (first_block, bits) = (chunk.first_block.0, chunk.bits);
+    peer.send(Message::BitmapChunk { first_block, bits }, out);
+}
+
+pub(super) fn word_start(block: BlockIndex) -> BlockIndex {
+    BlockIndex(block.0 - block.0 % 64)
+}
+
+/// What a chunk costs the link and the peer: one for the message, for each run of marks, and for each 128 bytes.
+fn cost(chunk: &BitmapChunk) -> usize {
+    1 + chunk.runs() + chunk.bits.len() / 128
 }

@@ -88,7 +88,7 @@ impl Invalidate {
     }
 
     /// Takes the order a step further. Returns whether it is to be recorded now.
-    pub(crate) fn advance(
+    pub(super) fn advance(
         &mut self,
         config: &EngineConfig,
         authority: &Authority,

@@ -93,7 +93,7 @@ impl MissedWrites {
 
     /// Takes the marks when the copying begins. From now on this disk misses nothing more. `None`: everything must be
     /// copied.
-    pub(crate) fn take(&mut self, volume: BlockCount) -> Option<Bitmap> {
+    pub(super) fn take(&mut self, volume: BlockCount) -> Option<Bitmap> {
         let reaches = |it: &Missed| it.marks.size() >= volume;
         let missed = self.record.take().filter(|it| it.is_back && reaches(it))?;
         crate::rare!("a disk that comes back to a Primary gets only what it missed");

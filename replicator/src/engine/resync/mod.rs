@@ -34,31 +34,31 @@ pub(crate) struct Resync {
 }
 
 impl Resync {
-    pub(super) fn progress(&self) -> Option<Progress> {
+    pub(crate) fn progress(&self) -> Option<Progress> {
         self.progress
     }
 
-    pub(super) fn orders(&self) -> &ResyncOrders {
+    pub(crate) fn orders(&self) -> &ResyncOrders {
         &self.orders
     }
 
     /// This node's resyncs wait for no other resource any more.
-    pub(super) fn stop_waiting(&mut self) {
+    pub(crate) fn stop_waiting(&mut self) {
         self.orders.set_waits(false);
     }
 
     /// Entries of all tables.
-    pub(super) fn under_way(&self) -> usize {
+    pub(crate) fn under_way(&self) -> usize {
         self.source_reads.len() + self.target_requests.len() + self.target_writes.len()
     }
 
     /// Number of this side's requests for blocks that are under way.
-    pub(super) fn requests(&self) -> usize {
+    pub(crate) fn requests(&self) -> usize {
         self.target_requests.len()
     }
 
     /// Number of the peer's requests for blocks that are under way.
-    pub(super) fn reads(&self) -> usize {
+    pub(crate) fn reads(&self) -> usize {
         self.source_reads.len()
     }
 
@@ -70,7 +70,7 @@ impl Resync {
         }
     }
 
-    pub(super) fn check_invariants(&self, peer: &PeerLink) {
+    pub(crate) fn check_invariants(&self, peer: &PeerLink) {
         let asked = match peer.phase() {
             Some(Phase::SyncTarget(target)) => target.requests,
             _ => 0,
@@ -80,13 +80,13 @@ impl Resync {
     }
 
     #[cfg(test)]
-    pub(super) fn forget_keys(&mut self) {
+    pub(crate) fn forget_keys(&mut self) {
         (self.source_reads, self.target_requests, self.target_writes) = Default::default();
     }
 
     /// Remembers the block that the source could not read, if the request was for one block only. The last
     /// requests are.
-    pub(super) fn note_unreadable(&mut self, range: BlockRange) {
+    fn note_unreadable(&mut self, range: BlockRange) {
         if let Some(progress) = &mut self.progress
             && range.count() == BlockCount(1)
         {

@@ -97,7 +97,7 @@ impl ResyncOrders {
     }
 
     /// A request for `blocks` is sent, at `pace` bytes a second.
-    pub(crate) fn note_request(&mut self, now: Instant, blocks: BlockCount, pace: u64) {
+    pub(super) fn note_request(&mut self, now: Instant, blocks: BlockCount, pace: u64) {
         let age = now.since(Instant::ZERO.plus(PACE_BURST));
         let from = self.due.max(Instant::ZERO.plus(age));
         self.due = from.plus(time_of(blocks, pace));

@@ -683,7 +683,7 @@ pub(crate) struct TargetSync {
     /// Where to look for the next marked block.
     cursor: BlockIndex,
     /// Number of requests under way.
-    pub(crate) requests: usize,
+    pub(super) requests: usize,
     /// When blocks that the source could not read are requested again.
     retry_at: Option<Instant>,
     /// Only blocks that could not be read are left. Each request is for one block, so that a bad one spoils no other.
@@ -696,11 +696,11 @@ pub(crate) struct TargetSync {
 
 impl TargetSync {
     /// Whether blocks may be requested.
-    pub(crate) fn is_ready(&self) -> bool {
+    fn is_ready(&self) -> bool {
         self.recorded && self.unsent.is_none()
     }
 
-    pub(crate) fn new(sync: Sync) -> Self {
+    fn new(sync: Sync) -> Self {
         Self {
             sync,
             unsent: Some(BlockIndex(0)),

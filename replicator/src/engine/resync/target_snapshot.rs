@@ -61,12 +61,12 @@ impl TargetSnapshot {
     }
 
     /// Whether a snapshot is wanted, and none has been taken of the disk as it is.
-    pub(crate) fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self) -> bool {
         self.wanted && self.step != Step::Done
     }
 
     /// Asks the executor for a snapshot with room for `blocks`.
-    pub(crate) fn ask(&mut self, now: Instant, blocks: u64, view: ViewNumber, out: &mut Outbox) {
+    pub(super) fn ask(&mut self, now: Instant, blocks: u64, view: ViewNumber, out: &mut Outbox) {
         self.asked = now.0;
         self.step = Step::Asked;
         out.push(Action::Event(Event::SnapshotWanted {

@@ -25,9 +25,9 @@ mod rests;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Advice {
     /// Bytes a second; `None`: no limit.
-    pub(crate) pace: Option<NonZeroU64>,
+    pub(super) pace: Option<NonZeroU64>,
     /// The write latency of guests that led to this limit (99th percentile).
-    pub(crate) latency: Duration,
+    pub(super) latency: Duration,
 }
 
 impl Advice {
@@ -58,7 +58,7 @@ impl Latencies {
         weights: [0; LATENCY_BUCKETS],
     };
 
-    pub(crate) fn note(&mut self, latency: Duration) {
+    fn note(&mut self, latency: Duration) {
         let weight = &mut self.weights[latency_bucket(latency)];
         *weight = weight.saturating_add(Self::FRESH);
     }
@@ -195,7 +195,7 @@ impl Throttle {
 
     /// Ends a window and begins the next one. `moved`: blocks copied or compared so far; `waiting`: how long the
     /// oldest write under way has waited. Returns whether the pace has changed.
-    pub(crate) fn turn(
+    pub(super) fn turn(
         &mut self,
         now: Instant,
         target: Duration,
@@ -362,7 +362,7 @@ impl Throttle {
     }
 
     /// Nothing is copied any more. Returns whether the throttle has worked until now.
-    pub(crate) fn stop(&mut self) -> bool {
+    pub(super) fn stop(&mut self) -> bool {
         let was_watching = self.is_watching();
         if was_watching {
             *self = Self {

@@ -271,6 +271,23 @@ impl Engine {
         }
     }
 
+    /// Records a lineage that no other replica has: neither is copied over the other before an operator has decided.
+    /// Also while the disk is detached or after it has failed: the record that it is outdated follows, and would hide
+    /// this from the next attach.
+    pub(crate) fn take_own_lineage(&mut self, out: &mut Outbox) {
+        let replica = self.disk.replica();
+        let has_data = replica.is_some_and(|it| it.superblock.current().data_generation.is_some());
+        if has_data {
+            self.end_session(CloseReason::DiskChanged, out);
+            self.disk.record(
+                self.now,
+                Superblock::take_own_lineage,
+                MetaThen::Nothing,
+                out,
+            );
+        }
+    }
+
     /// The controller reports that the Add or Leave prepared here, or the takeover that this engine drains for, will
     /// never become a view.
     pub(crate) fn on_proposal_aborted(&mut self, out: &mut Outbox) {
@@ -353,22 +370,7 @@ impl Engine {
         }
     }
 
-    /// Records a lineage that no other replica has: neither is copied over the other before an operator has decided.
-    /// Also while the disk is detached or after it has failed: the record that it is outdated follows, and would hide
-    /// this from the next attach.
-    pub(crate) fn take_own_lineage(&mut self, out: &mut Outbox) {
-        let replica = self.disk.replica();
-        let has_data = replica.is_some_and(|it| it.superblock.current().data_generation.is_some());
-        if has_data {
-            self.end_session(CloseReason::DiskChanged, out);
-            self.disk.record(
-                self.now,
-                Superblock::take_own_lineage,
-                MetaThen::Nothing,
-                out,
-            );
-        }
-    }
+    // --- Reports to the controller -----------------------------------------------------------
 
     /// Reports the facts about the replica to the controller whenever they change: it decides from them.
     pub(crate) fn report_facts(&mut self, out: &mut Outbox) {

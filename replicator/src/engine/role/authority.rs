@@ -209,7 +209,7 @@ impl Authority {
     // --- Activation and views ----------------------------------------------------------------
 
     /// Begins an activation, without a lease. `is_first`: the replica is new.
-    pub(crate) fn activate(&mut self, view: View, is_first: bool) {
+    pub(super) fn activate(&mut self, view: View, is_first: bool) {
         self.lease_until = Instant::ZERO;
         self.draining = None;
         self.view = Some(view);
@@ -245,7 +245,7 @@ impl Authority {
     }
 
     /// Ends the activation and its lease. Returns whether there was one.
-    pub(crate) fn step_down(&mut self) -> bool {
+    pub(super) fn step_down(&mut self) -> bool {
         if !self.is_active() {
             return false;
         }
@@ -257,7 +257,7 @@ impl Authority {
 
     /// Takes over a newer view that this activation has committed, which also ends its Add. `None` if the view has
     /// another Primary: the controller will step down, and nothing here may depend on it.
-    pub(crate) fn commit(&mut self, view: View) -> Option<ViewChange> {
+    pub(super) fn commit(&mut self, view: View) -> Option<ViewChange> {
         let (node, peer) = (self.node, self.node.peer());
         let active = self.active.as_mut().filter(|_| view.primary == node)?;
         let before = core::mem::replace(&mut active.view, view).in_sync;
@@ -314,7 +314,7 @@ impl Authority {
 
     /// Returns whether the Add `view` begins; otherwise the controller has its answer, or will get it. `ready`: the
     /// replicas are equal. `prepared`: the replica that has recorded this Add in the present session.
-    pub(crate) fn begin_add(
+    pub(super) fn begin_add(
         &mut self,
         view: ViewNumber,
         attempt: AddId,
@@ -356,7 +356,7 @@ impl Authority {
 
     /// Gives up the Add, and returns whether there was one. The peer stays needed only if the accept may already have
     /// left.
-    pub(crate) fn abort_add(&mut self) -> bool {
+    pub(super) fn abort_add(&mut self) -> bool {
         let (Some(add), Some(active)) = (self.current_add(), &mut self.active) else {
             return false;
         };

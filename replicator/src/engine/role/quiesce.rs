@@ -18,7 +18,7 @@ impl Quiesce {
     }
 
     /// Takes an order, and returns whether it begins to hold requests.
-    pub(crate) fn begin(&mut self, order: QuiesceId, out: &mut Outbox) -> bool {
+    pub(super) fn begin(&mut self, order: QuiesceId, out: &mut Outbox) -> bool {
         if self.stage.is_none() {
             self.stage = Some(Stage::Requests);
             self.order = order;
@@ -33,7 +33,7 @@ impl Quiesce {
     }
 
     /// Gives up `order`, and returns whether that ends it all: a later order still holds guests' requests.
-    pub(crate) fn cancel(&mut self, order: QuiesceId) -> bool {
+    pub(super) fn cancel(&mut self, order: QuiesceId) -> bool {
         let is_latest = order >= self.order;
         if is_latest {
             self.forget();
@@ -41,12 +41,12 @@ impl Quiesce {
         is_latest
     }
 
-    pub(crate) fn forget(&mut self) {
+    pub(super) fn forget(&mut self) {
         self.stage = None;
     }
 
     /// No request is under way. Returns whether the closing round is due now.
-    pub(crate) fn begin_flush(&mut self) -> bool {
+    pub(super) fn begin_flush(&mut self) -> bool {
         let is_due = self.stage == Some(Stage::Requests);
         if is_due {
             self.stage = Some(Stage::Flush);
@@ -56,7 +56,7 @@ impl Quiesce {
 
     /// The closing round has ended. Unless everything is `durable` now, another round must follow. Returns whether the
     /// activity log is next.
-    pub(crate) fn end_flush(&mut self, durable: bool) -> bool {
+    pub(super) fn end_flush(&mut self, durable: bool) -> bool {
         if self.stage != Some(Stage::Flush) {
             return false;
         }
@@ -73,7 +73,7 @@ impl Quiesce {
         self.stage == Some(Stage::ActivityLog)
     }
 
-    pub(crate) fn finish(&mut self, out: &mut Outbox) {
+    pub(super) fn finish(&mut self, out: &mut Outbox) {
         self.stage = Some(Stage::Done);
         out.push(Action::Event(Event::Quiesced(self.order)));
     }

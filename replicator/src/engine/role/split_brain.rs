@@ -20,22 +20,9 @@ use crate::meta::ReplicaState;
 use crate::protocol::Hello;
 use crate::types::{View, ViewNumber};
 
-/// Whether this replica was the only one that counted in the view `number` or an earlier one, and no Add has begun
-/// since. Metadata that were restored may not know of one: they are doubted, or have no base.
-fn was_only_copy_by(disk: &LocalDisk, number: ViewNumber) -> bool {
-    disk.replica().is_some_and(|replica| {
-        let superblock = replica.superblock.current();
-        let is_trusted = !replica.doubted && superblock.bitmap_base.is_some();
-        let is_in_sync = matches!(superblock.state, ReplicaState::InSync { .. });
-        let alone = superblock.only_copy_in;
-        is_trusted && is_in_sync && alone.is_some_and(|alone| alone <= number)
-    })
-}
-
 /// Whether `view`, which was decided, cannot have come about as it should, because of what this replica records.
 pub(super) fn record_rules_out(config: &EngineConfig, disk: &LocalDisk, view: &View) -> bool {
-    let replica = disk.replica();
-    let lineage = replica.and_then(|it| it.superblock.current().data_generation);
+    let lineage = disk.superblock().and_then(|it| it.data_generation);
     lineage == Some(view.data_generation)
         && !view.in_sync.contains(config.node)
         && was_only_copy_by(disk, view.number)
@@ -44,8 +31,7 @@ pub(super) fn record_rules_out(config: &EngineConfig, disk: &LocalDisk, view: &V
 /// Whether this replica records a view that a node decided alone, by force, and this node now follows others that
 /// went on without it. Their views have lower numbers.
 pub(crate) fn follows_others(authority: &Authority, disk: &LocalDisk) -> bool {
-    let replica = disk.replica();
-    let recorded = replica.map(|it| it.superblock.current().last_view);
+    let recorded = disk.superblock().map(|it| it.last_view);
     let known = authority.view().map(|view| view.number);
     known
         .zip(recorded)
@@ -55,8 +41,7 @@ pub(crate) fn follows_others(authority: &Authority, disk: &LocalDisk) -> bool {
 /// Whether `peer` is Primary in a view of an earlier era than this replica records. Then a node decided alone, by
 /// force, and what was written here since belongs to another history than that of the peer's guests.
 pub(crate) fn was_forced_apart_from(disk: &LocalDisk, peer: &Hello) -> bool {
-    let replica = disk.replica();
-    let recorded = replica.map(|it| it.superblock.current().last_view);
+    let recorded = disk.superblock().map(|it| it.last_view);
     peer.active
         .zip(recorded)
         .is_some_and(|(active, recorded)| active.era() < recorded.era())
@@ -88,11 +73,23 @@ pub(crate) fn serves_in_other_view(
 /// they would refuse it for ever, and no operator could choose one of the two histories.
 pub(crate) fn known_view(authority: &Authority, disk: &LocalDisk) -> ViewNumber {
     let told = authority.view_number();
-    let recorded = disk.replica().map_or(ViewNumber::NONE, |replica| {
-        replica.superblock.current().last_view
-    });
+    let recorded = disk
+        .superblock()
+        .map_or(ViewNumber::NONE, |it| it.last_view);
     match follows_others(authority, disk) {
         true => told,
         false => told.max(recorded),
     }
+}
+
+/// Whether this replica was the only one that counted in the view `number` or an earlier one, and no Add has begun
+/// since. Metadata that were restored may not know of one: they are doubted, or have no base.
+fn was_only_copy_by(disk: &LocalDisk, number: ViewNumber) -> bool {
+    disk.replica().is_some_and(|replica| {
+        let superblock = replica.superblock.current();
+        let is_trusted = !replica.doubted && superblock.bitmap_base.is_some();
+        let is_in_sync = matches!(superblock.state, ReplicaState::InSync { .. });
+        let alone = superblock.only_copy_in;
+        is_trusted && is_in_sync && alone.is_some_and(|alone| alone <= number)
+    })
 }

@@ -1,4 +1,4 @@
-//! Checks the shortcut in `fast_path.rs`: whenever the engine skips `pump`, `pump` would have done nothing.
+//! Checks the shortcut in `pump.rs`: whenever the engine skips `pump`, `pump` would have done nothing.
 //!
 //! This runs after inputs of all engine tests, so in every state that one of them reaches.
 

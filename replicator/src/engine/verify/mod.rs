@@ -36,20 +36,20 @@ pub(crate) struct Verify {
 
 impl Verify {
     /// Report of the running or the last verify.
-    pub(super) fn report(&self) -> Option<&VerifyReport> {
+    pub(crate) fn report(&self) -> Option<&VerifyReport> {
         self.report.as_ref()
     }
 
-    pub(super) fn begun(&self) -> u64 {
+    pub(crate) fn begun(&self) -> u64 {
         self.begun
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.run.is_some()
     }
 
     /// Whether the peer has yet to send digests.
-    pub(super) fn owes_digests(&self) -> bool {
+    pub(crate) fn owes_digests(&self) -> bool {
         self.owed > 0
     }
 
@@ -59,20 +59,20 @@ impl Verify {
     }
 
     /// Whether both disks may differ where no mark says so: a verify found that, or is looking for it.
-    pub(super) fn may_differ(&self) -> bool {
+    pub(crate) fn may_differ(&self) -> bool {
         self.is_running() || self.is_known_to_differ()
     }
 
     /// A resync begins; `full`: with every block marked. Returns whether everything is copied since the last verify, by
     /// this resync and those that were interrupted before it.
-    pub(super) fn outdate(&mut self, full: bool) -> bool {
+    pub(crate) fn outdate(&mut self, full: bool) -> bool {
         self.outdated |= full;
         self.outdated
     }
 
     /// A resync has copied all marked blocks. Without this the differences that the last verify found would seem to be
     /// back after the next resync, which copies only a few blocks.
-    pub(super) fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         if core::mem::take(&mut self.outdated)
             && let Some(report) = &mut self.report
         {
@@ -82,11 +82,11 @@ impl Verify {
     }
 
     /// Number of ranges that are being compared or digested.
-    pub(super) fn under_way(&self) -> usize {
+    pub(crate) fn under_way(&self) -> usize {
         self.compares.len() + self.digesting.len()
     }
 
-    pub(super) fn check_invariants(&self, peer: &PeerLink) {
+    pub(crate) fn check_invariants(&self, peer: &PeerLink) {
         assert!(self.run.is_some() || self.compares.is_empty());
         let is_unended = self.report.as_ref().is_some_and(|it| it.end.is_none());
         assert_eq!(self.run.is_some(), is_unended);

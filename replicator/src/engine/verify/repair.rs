@@ -95,12 +95,12 @@ impl Repair {
         self.under_way = None;
     }
 
-    pub(crate) fn forget_waiting(&mut self) {
+    pub(super) fn forget_waiting(&mut self) {
         self.waiting.clear();
     }
 
     /// Whether a block waits, and no other is being repaired.
-    pub(crate) fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self) -> bool {
         self.has_waiting() && self.under_way.is_none()
     }
 
@@ -114,7 +114,7 @@ impl Repair {
 
     /// Ends the repair with this number, and returns its block. One of an earlier activation may end late, and has
     /// none.
-    pub(crate) fn end(&mut self, nr: u64) -> Option<BlockIndex> {
+    pub(super) fn end(&mut self, nr: u64) -> Option<BlockIndex> {
         Some(self.under_way.take_if(|(begun, _)| *begun == nr)?.1)
     }
 }

@@ -84,7 +84,7 @@ pub(crate) struct Run {
 }
 
 impl IntegrityMap {
-    pub(crate) fn new(layout: Layout, owner: MapOwner, pages_max: usize) -> Self {
+    pub(super) fn new(layout: Layout, owner: MapOwner, pages_max: usize) -> Self {
         Self {
             layout,
             owner,
@@ -101,14 +101,14 @@ impl IntegrityMap {
     }
 
     /// The volume is larger now. Nothing is known of its new blocks.
-    pub(crate) fn grow(&mut self, layout: Layout) {
+    pub(super) fn grow(&mut self, layout: Layout) {
         self.layout = layout;
     }
 
     // --- Operations on data ------------------------------------------------------------------
 
     /// Takes a read or write. Returns it if it may go to the disk now; otherwise [`Self::take_ready`] does, later.
-    pub(crate) fn admit(&mut self, op: Key, command: DiskCommand) -> Option<DiskCommand> {
+    pub(super) fn admit(&mut self, op: Key, command: DiskCommand) -> Option<DiskCommand> {
         let (range, writes) = match &command {
             DiskCommand::Read(range) => (*range, false),
             DiskCommand::Write { range, .. } | DiskCommand::Zeroes { range, .. } => (*range, true),
@@ -135,7 +135,7 @@ impl IntegrityMap {
     }
 
     /// The operations that have waited, and may go to the disk now.
-    pub(crate) fn take_ready(&mut self) -> Vec<(Key, DiskCommand)> {
+    pub(super) fn take_ready(&mut self) -> Vec<(Key, DiskCommand)> {
         let waiting = core::mem::take(&mut self.waiting).into_iter();
         let (ready, rest): (Vec<_>, _) =
             waiting.partition(|(op, _)| self.is_ready(&self.jobs[&op.to_u64()]));
@@ -146,7 +146,7 @@ impl IntegrityMap {
         ready
     }
 
-    pub(crate) fn has_waiting(&self) -> bool {
+    pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
@@ -158,7 +158,7 @@ impl IntegrityMap {
 
     /// Ends an operation. `result`: the bytes that were read, none for a write; `None` if it failed. Returns the first
     /// block that was read and is not what was written.
-    pub(crate) fn end(
+    pub(super) fn end(
         &mut self,
         op: Key,
         result: Option<&[u8]>,
@@ -192,7 +192,7 @@ impl IntegrityMap {
         corrupt
     }
 
-    pub(crate) fn is_ready(&self, job: &Job) -> bool {
+    fn is_ready(&self, job: &Job) -> bool {
         pieces(job.range).all(|(nr, _)| {
             let page = &self.pages[&nr];
             page.sums.is_some() && (!job.writes || page.on_disk == OnDisk::Open)
@@ -265,7 +265,7 @@ impl IntegrityMap {
     }
 
     /// The next pages to read, and where they are.
-    pub(crate) fn next_read(&mut self) -> Option<(Run, ByteOffset, ByteLen)> {
+    pub(super) fn next_read(&mut self) -> Option<(Run, ByteOffset, ByteLen)> {
         let first = self.unread.pop_front()?;
         let (offset, mut count) = (self.layout.map_page(first), 1);
         let len = |count: u16| u64::from(count) * PAGE_LEN as u64;
@@ -339,7 +339,7 @@ impl IntegrityMap {
 
     /// Returns the pages to write that last changed before `time`. A flush that began then or later must have succeeded.
     /// Requests for metadata end in order, so a page can be dropped or opened again at once.
-    pub(crate) fn close(&mut self, time: Instant, count_max: usize) -> Vec<MetaPage> {
+    pub(super) fn close(&mut self, time: Instant, count_max: usize) -> Vec<MetaPage> {
         let mut closed = Vec::new();
         let resting = self
             .pages
@@ -357,7 +357,7 @@ impl IntegrityMap {
     }
 
     /// Pages in memory.
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.pages.len()
     }
 }

@@ -55,7 +55,7 @@ impl Felt {
     /// Time after which copying that was requested before a rest has ended. Only writes that begin later are measured.
     const SETTLED: Duration = Duration::from_millis(60);
 
-    pub(crate) fn begin(now: Instant, rests: bool) -> Self {
+    pub(super) fn begin(now: Instant, rests: bool) -> Self {
         Self {
             begun: now,
             rests,
@@ -63,7 +63,7 @@ impl Felt {
         }
     }
 
-    pub(crate) fn note(&mut self, now: Instant, latency: Duration) {
+    pub(super) fn note(&mut self, now: Instant, latency: Duration) {
         if !self.rests || now.since(self.begun) >= latency.saturating_add(Self::SETTLED) {
             self.load.writes += 1;
             self.load.waited = self.load.waited.saturating_add(latency);
@@ -124,7 +124,7 @@ impl Rests {
     const UNTIL_FREE: u32 = 8;
     const NEAR: u32 = 8;
 
-    pub(crate) const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         // The first rest follows the first window with a busy guest: a resync that ends before needs none.
         Self {
             usual: None,
