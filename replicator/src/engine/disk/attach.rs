@@ -10,10 +10,10 @@ use crate::engine::{
     MetaRequest, Outbox, ReplicaMark, VerifyEnd,
 };
 use crate::meta::recovery::note_lost_cache;
-use crate::meta::{Conversion, Loader, Recovered, ReplicaState, Superblock};
-use crate::protocol::{Message, ReplicaClaim, WriteId};
+use crate::meta::{Conversion, Loader, Recovered, ReplicaState};
+use crate::protocol::{Message, WriteId};
 use crate::types::slab::Key;
-use crate::types::{BlockCount, DiskError, Instant, OpId, ReplicaId, View};
+use crate::types::{BlockCount, DiskError, View};
 
 /// An attach in progress.
 #[derive(Clone, Debug)]
@@ -362,62 +362,6 @@ impl LocalDisk {
         self.ops.end_mark(key);
     }
 
-    pub(crate) fn replica_id(&self) -> Option<ReplicaId> {
-        Some(self.replica.as_ref()?.superblock.current().replica)
-    }
-
-    pub(crate) fn replica_state(&self) -> Option<ReplicaState> {
-        Some(self.replica.as_ref()?.superblock.current().state)
-    }
-
-    pub(crate) fn note_whether_failed(&mut self, failed: bool) {
-        self.marked_failed = self.replica_id().map(|replica| (replica, failed));
-    }
-
-    /// Has the voter store record a fact about the replica.
-    pub(crate) fn record_in_store(&mut self, mark: ReplicaMark, out: &mut Outbox) {
-        match mark {
-            ReplicaMark::LostCache => self.lost_cache = self.replica_id(),
-            ReplicaMark::Attached(_) => {
-                // Now the metadata say what is missing. If it counts as failed, that mark follows.
-                self.lost_cache = None;
-                self.note_whether_failed(false);
-            }
-            ReplicaMark::Failed => self.note_whether_failed(true),
-            ReplicaMark::Clean => self.note_whether_failed(false),
-            _ => {}
-        }
-        let key = self.ops.begin_mark();
-        out.push(Action::Mark {
-            op: OpId(key.to_u64()),
-            mark,
-        });
-    }
-
-    /// Changes the superblock and writes it; `then` follows once the change is durable.
-    pub(crate) fn record(
-        &mut self,
-        now: Instant,
-        change: impl FnOnce(&mut Superblock),
-        then: MetaThen,
-        out: &mut Outbox,
-    ) {
-        let coarse = self.coarse;
-        let Some(replica) = &mut self.replica else {
-            return;
-        };
-        // After a failed metadata write it is not known which pages are on disk: the recorded number stays.
-        let is_known = self.ops.meta_failures() == replica.meta_failures;
-        let written = is_known.then(|| replica.bitmap.written_pages());
-        let page = replica.superblock.next_write(|superblock| {
-            superblock.bits_coarse = coarse;
-            superblock.bitmap_pages_written = written.unwrap_or(superblock.bitmap_pages_written);
-            change(superblock);
-        });
-        self.counters.superblock_writes += 1;
-        self.meta_write(now, vec![page], then, out);
-    }
-
     pub(super) fn set_state(&mut self, local: AttachState, out: &mut Outbox) {
         self.state = local;
         out.push(Action::Event(Event::Changed));
@@ -437,33 +381,5 @@ impl LocalDisk {
             Some(replica) if op.superblock => replica.superblock.end_write(),
             Some(_) | None => {}
         }
-    }
-
-    /// What a hello says about the attached replica, if it is to report this `size`.
-    pub(crate) fn claim(&self, size: BlockCount) -> Option<ReplicaClaim> {
-        if !self.is_attached() {
-            return None;
-        }
-        let replica = self.replica()?;
-        let superblock = replica.superblock.current();
-        let failed = superblock.state == ReplicaState::Failed || replica.doubted;
-        // A failure of the disk does not mean that somebody has given up what `create-md` found on it, or was told.
-        let is_new = superblock.is_new() && !replica.doubted;
-        Some(ReplicaClaim {
-            replica: superblock.replica,
-            data_generation: superblock.data_generation,
-            size_blocks: size.0,
-            // Metadata put back to before the first resync must not claim to be new: the source's marks cover only
-            // what this replica has missed since that resync.
-            blank: superblock.state == ReplicaState::Blank && !replica.doubted,
-            zero_proven: superblock.zero_proven && !failed,
-            bitmap_base: superblock.bitmap_base.filter(|_| !failed || is_new),
-            dirty_blocks: replica.bitmap.count().0,
-            marks_are_coarse: self.coarse,
-            inconsistent: failed
-                || (superblock.state == ReplicaState::SyncTarget
-                    && superblock.in_sync_from.is_none()),
-            lost_volatile: replica.lost_volatile,
-        })
     }
 }

@@ -9,9 +9,10 @@ use super::device_identity::{
     keep_age_visible, recorded,
 };
 use super::ops::MetaThen;
+use super::replica::Replica;
 use super::replica_identity::{Arrival, attach_error, check_identity};
 use super::writeback::{Writeback, surplus};
-use super::{AttachState, LocalDisk, Replica};
+use super::{AttachState, LocalDisk};
 use crate::engine::resize::volumes::recorded_row;
 use crate::engine::resync::primary_target::check_own_resync;
 use crate::engine::{

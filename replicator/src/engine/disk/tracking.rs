@@ -3,8 +3,9 @@
 //! The one invariant (promise 4): a block that differs is marked in the bitmap, or its extent is in
 //! the durable activity log, or its write is in the `WriteLog` on a live session.
 
+use super::LocalDisk;
 use super::ops::MetaThen;
-use super::{LocalDisk, Replica};
+use super::replica::Replica;
 use crate::engine::{Engine, Outbox};
 use crate::meta::{Acquire, Begin};
 use crate::types::{

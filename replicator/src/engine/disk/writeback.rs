@@ -80,7 +80,7 @@ impl LocalDisk {
     }
 
     /// Writes all dirty pages at once. There must be no [`surplus`].
-    pub(super) fn persist_bitmap(&mut self, now: Instant, out: &mut Outbox) {
+    pub(crate) fn persist_bitmap(&mut self, now: Instant, out: &mut Outbox) {
         if let Some(replica) = &self.replica {
             self.write_bitmap_pages(now, replica.bitmap.dirty_pages().collect(), out);
         }

@@ -1,4 +1,8 @@
 //! The connection to the peer, and the stream of writes on it.
+//!
+//! `connection` begins and ends a `session` as the `handshake` decides; [`PeerLink`] has its state. On the Primary
+//! `write_log` and `rounds` keep account of the stream, and `congestion` limits the lag. `secondary` carries it out on
+//! the other node.
 
 pub(super) mod congestion;
 pub(super) mod connection;

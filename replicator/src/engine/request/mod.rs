@@ -1,4 +1,8 @@
-//! Guests' requests on the Primary, from admission to the answer.
+//! Guests' requests on the Primary, from admission to the answer. [`GuestIo`] has them all.
+//!
+//! A request passes `gate` and `admission`, is cut into whole blocks (`alignment`), locks them (`overlap`), and goes
+//! its way in `write`, `read` or `flush`. Until then it may wait in one of the `queues`, behind long zeroes (`zeroing`)
+//! or for an operator (`suspend`).
 
 pub(super) mod admission;
 pub(super) mod alignment;
@@ -23,7 +27,7 @@ use self::read::{Read, RemoteRead};
 use self::suspend::Suspend;
 use self::trim::Unmapping;
 use super::{Engine, GuestKind, GuestRequest, Memory};
-use crate::types::slab::{Key, Slab};
+use crate::types::slab::Slab;
 use crate::types::{BlockCount, BlockRange, Instant};
 
 /// Guests' requests from their arrival to their answer: those under way, and those that wait.
@@ -137,7 +141,7 @@ impl GuestIo {
     }
 
     #[cfg(test)]
-    pub(crate) fn write_keys(&self) -> Vec<Key> {
+    pub(crate) fn write_keys(&self) -> Vec<crate::types::slab::Key> {
         self.writes.keys()
     }
 

@@ -76,7 +76,6 @@ impl GuestIo {
             crate::rare!("a write without its edge fails for want of a quorum");
             self.writes.remove(key);
         }
-
         for request in told {
             let result = Err(GuestError::NoQuorum);
             out.push(Action::Complete { request, result });

@@ -1,4 +1,4 @@
-//! Changes to the size and the number of volumes.
+//! Changes to the size and the number of `volumes`: `grow` and `shrink`.
 
 pub(super) mod grow;
 pub(super) mod shrink;

@@ -1,4 +1,7 @@
 //! Copying the blocks in which the replicas differ.
+//!
+//! After the `bitmap_exchange` the `target` requests blocks from the `source`, as fast as `orders` and `throttle` allow
+//! (`control`). A Primary whose own disk was replaced copies to itself (`primary_target`).
 
 pub(super) mod bitmap_base;
 pub(super) mod bitmap_exchange;

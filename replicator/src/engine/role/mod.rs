@@ -1,4 +1,7 @@
 //! Who is Primary, and which replicas the view counts on.
+//!
+//! `authority` has the state, and `activation` acts on what the controller decides. A replica joins `in_sync` by an
+//! `add`, and the Primary's own goes by a `leave`.
 
 pub(super) mod activation;
 pub(super) mod add;

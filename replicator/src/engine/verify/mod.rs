@@ -1,4 +1,6 @@
 //! Online verify, and the repair of single blocks.
+//!
+//! The `primary` compares its digests with those that the `secondary` sends, and writes a block again to `repair` it.
 
 pub(super) mod assume_clean;
 pub(super) mod digest;
