@@ -105,6 +105,8 @@ const ARROWS: &[Arrow] = &[
     arrow("src/explorer/", "replicator", &["types"]),
     arrow("src/guests/", "crate", &["guests", "controller"]),
     arrow("src/guests/", "replicator", &["types"]),
+    arrow("src/policy/", "crate", &["policy", "guests", "controller"]),
+    arrow("src/policy/", "replicator", &["types", "admin"]),
     arrow("src/bridge.rs", "crate", &[]),
     arrow("src/bridge.rs", "replicator", &["engine", "types"]),
     arrow("src/seam.rs", "crate", &["controller"]),

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use replicator::types::Instant;
+use replicator::types::{GuestPhase, Instant};
 
 /// What this node may do with the resource, as of now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +59,14 @@ pub enum Fence {
         /// Why that is not known; `None` while the first try is under way.
         failure: Option<String>,
     },
+}
+
+impl Fence {
+    /// Whether the guest waits until the other host is known to be off.
+    #[must_use]
+    pub fn is_owed(&self) -> bool {
+        matches!(self, Self::Owed { .. })
+    }
 }
 
 /// A process, identified by more than its id, which the system reuses.
@@ -370,25 +378,31 @@ impl State {
     /// The word that `status` shows.
     #[must_use]
     pub fn word(&self) -> &'static str {
+        self.phase().word()
+    }
+
+    /// The state without its reason.
+    #[must_use]
+    pub fn phase(&self) -> GuestPhase {
         match self {
-            Self::Unknown => "unknown",
-            Self::Off | Self::OffByHand | Self::Ended | Self::Left => "off",
-            Self::WaitingForFence { .. } => "waiting-for-fence",
-            Self::WaitingForDisk => "waiting-for-disk",
-            Self::WaitingToRetry { .. } => "waiting-to-retry",
-            Self::Starting => "starting",
-            Self::Running { unguarded: None } => "running",
-            Self::Running { unguarded: Some(_) } => "running-unguarded",
-            Self::Unmirrored(_) => "running-unmirrored",
-            Self::Migrating => "running-migrating",
-            Self::Incoming => "incoming",
-            Self::DiskFails { .. } | Self::Paused(PauseReason::IoError) => "paused-io",
-            Self::Paused(_) => "paused",
-            Self::Frozen => "frozen",
-            Self::Stopping => "stopping",
-            Self::StopFailed => "stop-failed",
-            Self::Killing(_) => "killing",
-            Self::Blocked(_) | Self::Unfenced(_) => "blocked",
+            Self::Unknown => GuestPhase::Unknown,
+            Self::Off | Self::OffByHand | Self::Ended | Self::Left => GuestPhase::Off,
+            Self::WaitingForFence { .. } => GuestPhase::WaitingForFence,
+            Self::WaitingForDisk => GuestPhase::WaitingForDisk,
+            Self::WaitingToRetry { .. } => GuestPhase::WaitingToRetry,
+            Self::Starting => GuestPhase::Starting,
+            Self::Running { unguarded: None } => GuestPhase::Running,
+            Self::Running { unguarded: Some(_) } => GuestPhase::Unguarded,
+            Self::Unmirrored(_) => GuestPhase::Unmirrored,
+            Self::Migrating => GuestPhase::Migrating,
+            Self::Incoming => GuestPhase::Incoming,
+            Self::DiskFails { .. } | Self::Paused(PauseReason::IoError) => GuestPhase::PausedIo,
+            Self::Paused(_) => GuestPhase::Paused,
+            Self::Frozen => GuestPhase::Frozen,
+            Self::Stopping => GuestPhase::Stopping,
+            Self::StopFailed => GuestPhase::StopFailed,
+            Self::Killing(_) => GuestPhase::Killing,
+            Self::Blocked(_) | Self::Unfenced(_) => GuestPhase::Blocked,
         }
     }
 }

@@ -1,3 +1,7 @@
 //! Decisions about safety that lie outside the engine and the controller. Pure: the daemon and the simulator both run them.
 
+pub mod fencing;
+pub mod first_promotion;
+pub mod newer_data;
 pub mod ownership;
+pub mod succession;

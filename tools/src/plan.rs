@@ -164,10 +164,7 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
                 true => "",
                 false => "demote, and ",
             };
-            let runs = resource
-                .guest
-                .iter()
-                .filter(|it| it.state.starts_with("running"));
+            let runs = resource.guest.iter().filter(|it| it.phase().is_running());
             for domain in runs.map(|it| &it.domain) {
                 let how = match restart {
                     true => format!("stop {domain}"),

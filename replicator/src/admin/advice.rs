@@ -22,12 +22,12 @@ use self::unserved::{
 };
 use super::catalogue::ErrorId;
 use super::status::{
-    ClusterStatus, NO_SPACE, OUTSIDE_WRITES, PeerStatus, PeerVolumeStatus, ResourceStatus,
-    STILL_LEAVING, Status, VolumeStatus,
+    ClusterStatus, GuestObstacle, NO_SPACE, OUTSIDE_WRITES, PeerStatus, PeerVolumeStatus,
+    ResourceStatus, STILL_LEAVING, Status, VolumeStatus,
 };
 use super::text::quoted;
 use crate::types::{
-    Ailment, ConnectionState, DiskState, ReplicationProtocol, ReplicationState, Role,
+    Ailment, ConnectionState, DiskState, GuestPhase, ReplicationProtocol, ReplicationState, Role,
 };
 
 /// How long a session may be interrupted before that is a problem. Each change of roles makes a new one, within a
@@ -246,37 +246,32 @@ fn removed(node: &str, resource: &ResourceStatus) -> Option<Advice> {
 fn guest_trouble(node: &str, resource: &ResourceStatus) -> Option<Advice> {
     let guest = resource.guest.as_ref()?;
     let (domain, word) = (&guest.domain, quoted(&guest.domain));
-    let action = match guest.state.as_str() {
-        "blocked" => format!(
+    let action = match guest.phase() {
+        GuestPhase::Blocked => format!(
             "fix that, then run `virsh start {word}` on {node}: twinblk manages it again from then on"
         ),
-        "waiting-to-retry" => "none; twinblk tries again automatically".to_owned(),
-        "running-unguarded" => {
+        GuestPhase::WaitingToRetry => "none; twinblk tries again automatically".to_owned(),
+        GuestPhase::Unguarded => {
             format!(
                 "see the log of {node}; until this is fixed, {domain} keeps running if the daemon hangs"
             )
         }
-        "paused-io"
-            if guest
-                .why
-                .as_ref()
-                .is_some_and(|why| why.contains(": no space")) =>
-        {
+        GuestPhase::PausedIo if guest.obstacle() == Some(GuestObstacle::NoSpace) => {
             "free space for that disk; the guest then continues automatically".to_owned()
         }
         // Without a reason the pause is short: the guest waits for its disk.
-        "paused-io" if guest.why.is_some() => {
+        GuestPhase::PausedIo if guest.why.is_some() => {
             let others = for_paused_guest(node, resource);
             format!(
                 "{others}; or, to pass the error on to {domain}: rerror_policy='report' in its definition, then shut it \
                  down and start it again"
             )
         }
-        "running-unmirrored" => format!(
+        GuestPhase::Unmirrored => format!(
             "find the DISK: virsh domblklist {word}; then bring its data back into the volume: virsh blockcommit {word} \
              DISK --active --pivot"
         ),
-        "stop-failed" => {
+        GuestPhase::StopFailed => {
             format!("shut {domain} down from within the guest, or run the command with --force")
         }
         _ => return None,
@@ -298,7 +293,10 @@ fn guest_idles(node: &str, resource: &ResourceStatus) -> Option<Advice> {
     let guest = resource.guest.as_ref()?;
     let (domain, state) = (&guest.domain, guest.state.as_str());
     let word = quoted(domain);
-    let is_idle = ["paused", "starting", "waiting-for-disk"].contains(&state);
+    let is_idle = matches!(
+        guest.phase(),
+        GuestPhase::Paused | GuestPhase::Starting | GuestPhase::WaitingForDisk
+    );
     // Each guest is in these states for a moment; there is a reason only if it lasts.
     let why = guest.why.as_ref().filter(|_| is_idle)?;
     Some(Advice {
@@ -331,7 +329,8 @@ fn guest_would_not_start(node: &str, resource: &ResourceStatus) -> Option<Advice
             )),
         });
     }
-    let lacks = is_secondary && guest.can_start == Some(true) && guest.state == "unknown";
+    let lacks =
+        is_secondary && guest.can_start == Some(true) && guest.phase() == GuestPhase::Unknown;
     if let Some(why) = guest.why.as_ref().filter(|_| lacks) {
         return Some(Advice {
             problem: Some(ErrorId::GuestTrouble),

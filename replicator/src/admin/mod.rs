@@ -53,11 +53,11 @@ pub use request::{
 };
 pub use status::{
     AilingStore, ArbitratorStatus, ByteSpan, CertificateStatus, ClusterStatus, FailoverStatus,
-    GuestStatus, LastResync, LastVerify, LeasesStatus, NEWEST_ELSEWHERE, NO_SPACE, NOT_FENCED,
-    NodeStatus, OUTSIDE_WRITES, PAUSED_BY_USER, PathStatus, PeerStatus, PeerVolumeStatus,
-    PingStatus, PlacementStatus, ResourceStatus, ResyncSnapshotStatus, ResyncStatus, SCHEMA,
-    STILL_LEAVING, Status, UNREADABLE_BYTE, UnusedFile, VERIFY_DONE, VERIFY_REFUTED, VerifyStatus,
-    VolumeStatistics, VolumeStatus, WatchdogStatus,
+    GuestObstacle, GuestStatus, LastResync, LastVerify, LeasesStatus, NEWEST_ELSEWHERE, NO_SPACE,
+    NOT_FENCED, NodeStatus, OUTSIDE_WRITES, PAUSED_BY_USER, PathStatus, PeerStatus,
+    PeerVolumeStatus, PingStatus, PlacementStatus, ResourceStatus, ResyncSnapshotStatus,
+    ResyncStatus, SCHEMA, STILL_LEAVING, Status, UNREADABLE_BYTE, UnusedFile, VERIFY_DONE,
+    VERIFY_REFUTED, VerifyStatus, VolumeStatistics, VolumeStatus, WatchdogStatus,
 };
 pub use time::{rfc3339_millis, rfc3339_seconds, unix_seconds};
 pub use what_if::{FateKind, FateReport, WHAT_IF_SCHEMA, WhatIfReport};

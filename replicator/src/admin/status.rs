@@ -3,10 +3,12 @@
 //! Within `/1` fields are only added. `None` is JSON `null` and means unknown or not applicable;
 //! sizes are bytes, times seconds, enums the words users see.
 
+mod guest;
 mod node;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::guest::GuestObstacle;
 pub use self::node::{
     AilingStore, ArbitratorStatus, CertificateStatus, LeasesStatus, NodeStatus, PingStatus,
     UnusedFile, WatchdogStatus,

@@ -5,6 +5,7 @@ pub(crate) mod bit_set;
 pub mod device;
 pub mod error;
 pub mod fixed;
+mod guest;
 pub mod histogram;
 pub mod ids;
 pub mod latency;
@@ -22,6 +23,7 @@ pub mod volumes;
 pub use ahead::{AheadTerms, CongestionPolicy};
 pub use device::DeviceIdentity;
 pub use error::{Ailment, DiskError, PathFault, StoreError};
+pub use guest::GuestPhase;
 pub use histogram::Histogram;
 pub use ids::{
     AddId, DataGeneration, NodeId, OpId, QuiesceId, ReplicaId, RequestId, ResourceId, SessionId,

@@ -8,8 +8,9 @@ use super::transitions::Transition;
 use crate::controller::{ControllerEvent, Evidence, StepDownReason};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::state::history::History;
-use crate::daemon::state::hook_state::{FENCE, Witness};
+use crate::daemon::state::hook_state::FENCE;
 use crate::daemon::state::settings::Settings;
+use crate::policy::fencing::Witness;
 
 /// Log level of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

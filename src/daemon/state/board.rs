@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use replicator::admin::{LastVerify, Problem, UnusedFile};
 use replicator::engine::{HeldReason, Snapshot};
-use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewNumber};
+use replicator::types::{
+    DiskError, GuestPhase, Instant, NodeId, ReplicaId, ResourceId, ViewNumber,
+};
 
 use super::counters::Tally;
 use super::hook_state::HookBoard;
@@ -240,6 +242,12 @@ pub struct ActivationBoard {
     pub change: PrimaryChange,
 }
 
+impl GuestShown {
+    pub(crate) fn phase(&self) -> GuestPhase {
+        GuestPhase::of_word(self.word)
+    }
+}
+
 /// A guest as `status` shows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuestShown {
@@ -302,9 +310,13 @@ impl GuestBoard {
 
     /// Whether the guest is on this node or about to start here, as after an order that stopped it and was refused.
     pub fn is_wanted(&self) -> bool {
-        let starts = ["starting", "waiting-for-fence", "waiting-for-disk"];
+        let starts = [
+            GuestPhase::Starting,
+            GuestPhase::WaitingForFence,
+            GuestPhase::WaitingForDisk,
+        ];
         let shown = self.shown.as_ref();
-        shown.is_some_and(|it| it.here || it.went_late || starts.contains(&it.word))
+        shown.is_some_and(|it| it.here || it.went_late || starts.contains(&it.phase()))
     }
 
     /// Records that one more order wants the guest stopped. Returns the number of the wish.

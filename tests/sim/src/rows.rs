@@ -1,4 +1,4 @@
-//! Ninety numbered failure scenarios, as stories that the world plays.
+//! Numbered failure scenarios, as stories that the world plays.
 //!
 //! The stories are in `tests/sim/rows.txt`. Each says what happens and what must hold then; a seed only varies
 //! latencies, requests and moments. All checkers are on, as in any other run.
@@ -25,7 +25,7 @@ use story::Story;
 /// The stories of all rows.
 pub const TABLE: &str = include_str!("../rows.txt");
 /// Number of rows.
-pub const ROWS: u64 = 90;
+pub const ROWS: u64 = 93;
 
 /// How a story went with one seed.
 #[derive(Debug)]

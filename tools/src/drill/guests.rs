@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use replicator::admin::{GuestStatus, Response, Verb};
-use replicator::types::Role;
+use replicator::types::{GuestPhase, Role};
 
 use crate::client::ask;
 use crate::clock::{Deadline, POLL, pause};
@@ -32,7 +32,7 @@ pub(super) fn wait_until_settled(nodes: &[Context], before: &Guests, deadline: D
         let now = observe(nodes);
         let is_settled = |name| {
             now.get(name)
-                .is_some_and(|it| runs(it) || it.state == "blocked")
+                .is_some_and(|it| runs(it) || it.phase() == GuestPhase::Blocked)
         };
         let mut ran = before.iter().filter(|(_, guest)| runs(guest));
         if ran.all(|(name, _)| is_settled(name)) || deadline.is_over() {
@@ -43,7 +43,7 @@ pub(super) fn wait_until_settled(nodes: &[Context], before: &Guests, deadline: D
 }
 
 pub(super) fn runs(guest: &GuestStatus) -> bool {
-    guest.state.starts_with("running")
+    guest.phase().is_running()
 }
 
 /// The node on which the guest's process has ended between two observations. An older daemon reports no process id;

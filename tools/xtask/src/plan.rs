@@ -27,7 +27,7 @@ const TWICE_SEEDS: &str = "50";
 /// Number of runs under load, always the same ones.
 const LOAD_SEEDS: &str = "20";
 
-/// Number of seeds for each story of the ninety scenarios, always the same ones.
+/// Number of seeds for each story of the numbered scenarios, always the same ones.
 const ROW_SEEDS: &str = "3";
 
 /// How many planted bugs each test run looks for: others with each commit.

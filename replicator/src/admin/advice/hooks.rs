@@ -2,7 +2,7 @@
 
 use super::{Advice, names};
 use crate::admin::catalogue::ErrorId;
-use crate::admin::status::{NOT_FENCED, ResourceStatus};
+use crate::admin::status::{GuestObstacle, ResourceStatus};
 
 /// This node would take over, but its hook `pre-promote` refuses.
 pub(super) fn refuses(node: &str, resource: &ResourceStatus) -> Option<Advice> {
@@ -19,9 +19,9 @@ pub(super) fn refuses(node: &str, resource: &ResourceStatus) -> Option<Advice> {
 
 /// The next step for a guest that is `blocked` on `node`. `None` unless it waits for the hook `fence`.
 pub(super) fn step_to_fence(node: &str, resource: &ResourceStatus) -> Option<String> {
-    let why = resource.guest.as_ref()?.why.as_ref()?;
+    let obstacle = resource.guest.as_ref()?.obstacle()?;
     let peer = names(&resource.peers);
-    why.starts_with(NOT_FENCED).then(|| {
+    (obstacle == GuestObstacle::NotFenced).then(|| {
         format!(
             "fix that; twinblk tries again automatically. Or make sure that {peer} is off, then on {node}: twinadm \
              confirm-fenced {peer}"
@@ -33,6 +33,7 @@ pub(super) fn step_to_fence(node: &str, resource: &ResourceStatus) -> Option<Str
 mod tests {
     use super::*;
     use crate::admin::GuestStatus;
+    use crate::admin::NOT_FENCED;
     use crate::admin::samples::healthy;
 
     fn advised(change: impl FnOnce(&mut ResourceStatus)) -> [String; 3] {

@@ -1,18 +1,18 @@
 //! What to do about a guest that is not started, because its newest data are on the other node's host and not in the
 //! volume.
 
-use super::super::status::{GuestStatus, NEWEST_ELSEWHERE};
+use super::super::status::{GuestObstacle, GuestStatus};
 use super::super::text::quoted;
+use crate::types::GuestPhase;
 
 /// The next step on `node`. `None` if there is another reason.
 pub(super) fn step(node: &str, guest: &GuestStatus) -> Option<String> {
-    let why = guest.why.as_ref()?;
-    if !why.contains(NEWEST_ELSEWHERE) {
+    if guest.obstacle()? != GuestObstacle::NewerDataElsewhere {
         return None;
     }
     let word = quoted(&guest.domain);
-    Some(match guest.state.as_str() {
-        "blocked" => format!(
+    Some(match guest.phase() {
+        GuestPhase::Blocked => format!(
             "when that node is back, bring this data into the volume, as /usr/share/doc/twinblk/troubleshooting.md \
              says; or give it up: virsh start {word}, on {node}"
         ),
@@ -25,6 +25,7 @@ pub(super) fn step(node: &str, guest: &GuestStatus) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::NEWEST_ELSEWHERE;
 
     #[test]
     fn who_goes_on_without_the_newest_data_is_told_so() {

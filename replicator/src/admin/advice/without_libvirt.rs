@@ -1,29 +1,30 @@
 //! What to do about a guest that is a plain QEMU process (docs/design.md#guests): `virsh` does not know it.
 
-use super::super::status::ResourceStatus;
+use super::super::status::{GuestObstacle, ResourceStatus};
 use super::super::text::quoted;
 use super::bad_place::for_paused_guest;
+use crate::types::GuestPhase;
 
 /// The next step on `node`. `None` if libvirt has the guest, or if the usual step does not need it.
 pub(super) fn step(node: &str, resource: &ResourceStatus) -> Option<String> {
     let guest = resource.guest.as_ref()?;
     let (domain, program) = (&guest.domain, guest.program.as_ref()?);
-    let is_full = |why: &String| why.contains(": no space");
-    match guest.state.as_str() {
-        "blocked" => Some(format!(
+    let is_full = guest.obstacle() == Some(GuestObstacle::NoSpace);
+    match guest.phase() {
+        GuestPhase::Blocked => Some(format!(
             "fix that, then run `systemd-run --scope setsid -f {}` on {node}: twinblk manages {domain} again \
              from then on",
             quoted(program)
         )),
-        "paused-io" if guest.why.as_ref().is_some_and(|why| !is_full(why)) => Some(format!(
+        GuestPhase::PausedIo if guest.why.is_some() && !is_full => Some(format!(
             "{}; or, to pass the error on to {domain}: rerror=report in {program}, then shut it down and start it \
              again",
             for_paused_guest(node, resource)
         )),
-        "paused" | "starting" | "waiting-for-disk" => Some(format!(
+        GuestPhase::Paused | GuestPhase::Starting | GuestPhase::WaitingForDisk => Some(format!(
             "see the log of {node}; if somebody paused {domain}: `cont` in a monitor of its QEMU"
         )),
-        "unknown" => Some(format!("on {node}, provide {program} as on the other node")),
+        GuestPhase::Unknown => Some(format!("on {node}, provide {program} as on the other node")),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Status};
 use replicator::io::clock;
-use replicator::types::ResourceId;
+use replicator::types::{GuestPhase, ResourceId};
 
 use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::commands::progress::Voice;
@@ -115,7 +115,7 @@ impl Awaited<'_> {
         let here = self.board.read(|board| here(board, id, before));
         match (here, there) {
             (Some(arrival), _) => arrival,
-            (None, Some(guest)) if guest.state.starts_with("running") => {
+            (None, Some(guest)) if guest.phase().is_running() => {
                 self.looks += 1;
                 match self.looks >= LOOKS {
                     true => Arrival::Runs,
@@ -131,7 +131,7 @@ impl Awaited<'_> {
                         Arrival::Astray(Fate::Stays(why))
                     }
                     // In other states it only waits for its turn.
-                    _ => Arrival::Open(why.filter(|_| guest.state == "waiting-to-retry")),
+                    _ => Arrival::Open(why.filter(|_| guest.phase() == GuestPhase::WaitingToRetry)),
                 }
             }
             (None, None) => Arrival::Open(None),

@@ -17,8 +17,8 @@ use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{directory_refusal, names_of};
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::Board;
-use crate::daemon::state::hook_state::Witness;
 use crate::daemon::state::settings::Settings;
+use crate::policy::fencing::Witness;
 
 /// How long a Primary may take to go on without a dead peer, if a majority of the voters is left.
 const LEASE_PATIENCE: Duration = Duration::from_secs(1);

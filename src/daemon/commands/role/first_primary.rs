@@ -1,10 +1,4 @@
-//! The first `primary` of a resource decides whose data count: they are copied over those of the peer. So the disks
-//! of both nodes are examined first (docs/design.md#disk-ownership).
-//!
-//! The order is refused only where data could be lost. They cannot if both disks are empty or seem to hold the same,
-//! or if only this node's disk has data. A peer that is away is left out of account: data that `create-md` found on its
-//! disk are protected by its metadata, until the order is given with the peer there, or its metadata are made anew.
-//! A peer that is alive but does not say what it has is not away: somebody there can find out why (`Said`).
+//! Examines the disks of both nodes before the first `primary` of a resource, for [`crate::policy::first_promotion`].
 
 use core::time::Duration;
 use std::path::PathBuf;
@@ -27,6 +21,7 @@ use crate::daemon::shard::offline_metadata::change_superblock;
 use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::settings::{Settings, timing};
 use crate::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
+use crate::policy::first_promotion::{self, Approval, PeerDisks, Refusal};
 
 /// How long the disks of this node are examined. A hard disk that is busy with a resync needs some seconds for a few
 /// dozen reads.
@@ -37,113 +32,28 @@ const PEER_PATIENCE: Duration = Duration::from_secs(9);
 /// How much longer than usual a peer that did not answer may take to count as lost.
 const LOSS_GRACE: Duration = Duration::from_secs(1);
 
-/// What the peer says about its disks of a new resource.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Said {
-    /// What is on them. Nothing is listed if its replica is not new, was declared equal, or has no metadata yet.
-    Disks(Vec<NewDisk>),
-    /// It examines them, but one does not answer in time.
-    DisksSilent,
-    /// It has no disks to speak for: it is away, or has no such resource yet. `create-md` protects what it finds there.
-    Nothing,
-    /// It is alive, but what is on its disks is not known, for this reason.
-    Unclear(String),
-}
-
-impl Said {
-    /// `is_alive`: whether the peer is still heard. Asked only if it did not answer.
-    fn by(answer: Option<Response>, is_alive: impl Fn() -> bool) -> Self {
-        let report = match answer {
-            Some(Response::Room(room)) if room.disks_silent => return Self::DisksSilent,
-            Some(Response::Room(room)) => return Self::Disks(room.new_disks),
-            Some(Response::Error(report)) => report,
-            Some(_) => return Self::Unclear("its answer is not understood".to_owned()),
-            None if is_alive() => {
-                let reason = "no answer that this version understands came in time";
-                return Self::Unclear(reason.to_owned());
-            }
-            None => return Self::Nothing,
-        };
-        match ErrorId::from_code(&report.id) {
-            Some(ErrorId::NoSuchResource) => Self::Nothing,
-            Some(ErrorId::NodeUnreachable | ErrorId::DaemonGone) if !is_alive() => Self::Nothing,
-            Some(ErrorId::BadRequest) => Self::Unclear(format!(
-                "its daemon may have another version: {}",
-                report.why
-            )),
-            _ => Self::Unclear(format!("{} ({})", report.what, report.why)),
+/// Reads the peer's answer. `is_alive`: whether the peer is still heard. Asked only if it did not answer.
+fn peer_disks(answer: Option<Response>, is_alive: impl Fn() -> bool) -> PeerDisks {
+    let report = match answer {
+        Some(Response::Room(room)) if room.disks_silent => return PeerDisks::TimedOut,
+        Some(Response::Room(room)) => return PeerDisks::Listed(room.new_disks),
+        Some(Response::Error(report)) => report,
+        Some(_) => return PeerDisks::Unknown("its answer is not understood".to_owned()),
+        None if is_alive() => {
+            let reason = "no answer that this version understands came in time";
+            return PeerDisks::Unknown(reason.to_owned());
         }
-    }
-}
-
-/// Why a node should not become the first Primary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Objection<'d> {
-    /// All disks count as zeroed, so nothing would be copied, but this one was written to since.
-    Written { here: bool, disk: &'d str },
-    /// Only the peer's disk holds data.
-    There(&'d NewDisk),
-    /// Both nodes' disks hold data.
-    Both {
-        here: &'d NewDisk,
-        there: &'d NewDisk,
-    },
-    /// This node's disk holds data, and the peer's is smaller. The first view would have the smaller size: guests
-    /// would miss the end of their data, and a later `resize` would overwrite it with zeroes.
-    Shorter {
-        here: &'d NewDisk,
-        there: &'d NewDisk,
-    },
-}
-
-/// Decides by what is on the disks of both nodes. `there`: `None` if that is not known of the peer.
-fn objection<'d>(
-    here: &'d [NewDisk],
-    there: Option<&'d [NewDisk]>,
-    force: bool,
-) -> Option<Objection<'d>> {
-    // One of the replicas is not new, so the view says whose data count.
-    if here.is_empty() || there.is_some_and(<[_]>::is_empty) {
-        return None;
-    }
-    let there = there.unwrap_or_default();
-    let mut all = here.iter().chain(there);
-    if all.all(|it| it.still_zeroes.is_some()) {
-        let written = |disks: &'d [NewDisk]| disks.iter().find(|it| it.still_zeroes == Some(false));
-        let of = |here| {
-            move |it: &'d NewDisk| Objection::Written {
-                here,
-                disk: &it.disk,
-            }
-        };
-        let found = written(here).map(of(true));
-        // `force` does not help here: it decides whose data are copied, and these would not be copied at all.
-        return found.or_else(|| written(there).map(of(false)));
-    }
-    let with_data = |disks: &'d [NewDisk]| disks.iter().find(|it| it.content.is_some());
-    let whose = match (with_data(here), with_data(there)) {
-        _ if force => None,
-        (_, None) => None,
-        (None, Some(there)) => Some(Objection::There(there)),
-        // They are clones of one image, or another mirror kept them equal.
-        _ if are_alike(here, there) => None,
-        (Some(here), Some(there)) => Some(Objection::Both { here, there }),
+        None => return PeerDisks::Absent,
     };
-    // `force` decides whose data count, not how much of them.
-    whose.or_else(|| shorter(here, there))
-}
-
-fn shorter<'d>(here: &'d [NewDisk], there: &'d [NewDisk]) -> Option<Objection<'d>> {
-    let is_cut = |(here, there): &(&NewDisk, &NewDisk)| {
-        here.content.is_some() && (1..here.volume_bytes).contains(&there.volume_bytes)
-    };
-    let (here, there) = here.iter().zip(there).find(is_cut)?;
-    Some(Objection::Shorter { here, there })
-}
-
-fn are_alike(here: &[NewDisk], there: &[NewDisk]) -> bool {
-    let mut pairs = here.iter().zip(there);
-    pairs.all(|(here, there)| here.likeness.is_some() && here.likeness == there.likeness)
+    match ErrorId::from_code(&report.id) {
+        Some(ErrorId::NoSuchResource) => PeerDisks::Absent,
+        Some(ErrorId::NodeUnreachable | ErrorId::DaemonGone) if !is_alive() => PeerDisks::Absent,
+        Some(ErrorId::BadRequest) => PeerDisks::Unknown(format!(
+            "its daemon may have another version: {}",
+            report.why
+        )),
+        _ => PeerDisks::Unknown(format!("{} ({})", report.what, report.why)),
+    }
 }
 
 /// Refuses the first Primary of a resource if that could lose data that the operator did not mention.
@@ -174,29 +84,15 @@ pub(crate) fn check_first_primary(
         };
         peers.ask_for(asker, peer, verb, PEER_PATIENCE)
     };
-    let said = match heard {
-        Some(()) => Said::by(ask(false), || still_hears_peer(settings, board)),
-        None => Said::Nothing,
+    let there = match heard {
+        Some(()) => peer_disks(ask(false), || still_hears_peer(settings, board)),
+        None => PeerDisks::Absent,
     };
-    let there = match said {
-        Said::Disks(disks) => Some(disks),
-        Said::DisksSilent if !force => {
-            return Err(disks_silent(settings, &resource.name, peer));
-        }
-        Said::Unclear(reason) if !force => {
-            return Err(peer_unclear(settings, &resource.name, &reason));
-        }
-        Said::Nothing | Said::DisksSilent | Said::Unclear(_) => None,
-    };
-    let here = match new_disks(settings, resource) {
-        None if !force => return Err(disks_silent(settings, &resource.name, settings.node())),
-        here => here.unwrap_or_default(),
-    };
-    if let Some(objection) = objection(&here, there.as_deref(), force) {
-        return Err(refused_first(settings, &resource.name, objection));
-    }
-    let has_data = |it: &NewDisk| it.content.is_some();
-    if !here.is_empty() && there.is_some_and(|there| there.iter().any(has_data)) {
+    let here = new_disks(settings, resource);
+    let decided = first_promotion::decide(here.as_deref(), &there, force);
+    if decided.map_err(|it| refused_first(settings, &resource.name, it))?
+        == Approval::OverwritesPeer
+    {
         // Without an answer the peer refuses to have its data overwritten, and `status` says what to do.
         ask(true);
     }
@@ -287,7 +183,7 @@ pub(crate) fn new_disks(settings: &Settings, resource: &ResourceConfig) -> Optio
     told.recv_timeout(LOOK_PATIENCE).ok()
 }
 
-fn refused_first(settings: &Settings, name: &str, objection: Objection<'_>) -> ErrorReport {
+fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> ErrorReport {
     let (node, peer) = (settings.name(), settings.peer_name());
     let what = format!("{node} does not become the first Primary of {name}");
     let said = |it: &NewDisk, on: &str| {
@@ -295,8 +191,11 @@ fn refused_first(settings: &Settings, name: &str, objection: Objection<'_>) -> E
         format!("{content} is on {} of {on}", it.disk)
     };
     let primary = format!("twinadm primary {name}");
-    match objection {
-        Objection::Written { here, disk } => {
+    match refusal {
+        Refusal::TimedOut { here: true } => disks_silent(settings, name, settings.node()),
+        Refusal::TimedOut { here: false } => disks_silent(settings, name, settings.peer()),
+        Refusal::PeerUnknown(reason) => peer_unclear(settings, name, reason),
+        Refusal::Written { here, disk } => {
             let on = if here { node } else { peer };
             let why = format!(
                 "{disk} of {on} was all zeroes when it was attached, but was written to since: this data would \
@@ -308,7 +207,7 @@ fn refused_first(settings: &Settings, name: &str, objection: Objection<'_>) -> E
                 ))
                 .next(format!("then, on the node that has the data: {primary}"))
         }
-        Objection::There(there) => {
+        Refusal::There(there) => {
             let why = format!(
                 "{}, but no data is recognised on the disk here, which would be copied over it",
                 said(there, peer)
@@ -320,7 +219,7 @@ fn refused_first(settings: &Settings, name: &str, objection: Objection<'_>) -> E
                     there.disk
                 ))
         }
-        Objection::Both { here, there } => {
+        Refusal::Both { here, there } => {
             let why = format!(
                 "{}, and {}: one would be copied over the other",
                 said(here, node),
@@ -334,7 +233,7 @@ fn refused_first(settings: &Settings, name: &str, objection: Objection<'_>) -> E
                     "if the data of {peer} is good, and that of {node} may be lost, on {peer}: {primary} --force"
                 ))
         }
-        Objection::Shorter { here, there } => {
+        Refusal::Shorter { here, there } => {
             let why = format!(
                 "{}, which has {}, and {} of {peer} has only {}: the end of the data would be cut off",
                 said(here, node),
@@ -442,8 +341,8 @@ mod tests {
     /// empty disk as if kvm-b were off.
     #[test]
     fn only_a_peer_that_is_away_or_has_no_such_resource_has_no_say() {
-        let unclear = |answer: Option<Response>| match Said::by(answer, || true) {
-            Said::Unclear(reason) => reason,
+        let unclear = |answer: Option<Response>| match peer_disks(answer, || true) {
+            PeerDisks::Unknown(reason) => reason,
             other => panic!("its disk may hold data: {other:?}"),
         };
         for id in [
@@ -467,68 +366,26 @@ mod tests {
 
         // Its disk is not used for the resource yet, and `create-md` will find what is on it.
         let unknown = error(ErrorId::NoSuchResource);
-        assert_eq!(Said::by(unknown, || true), Said::Nothing);
+        assert_eq!(peer_disks(unknown, || true), PeerDisks::Absent);
         // It has died since it was last heard.
         for answer in [
             None,
             error(ErrorId::NodeUnreachable),
             error(ErrorId::DaemonGone),
         ] {
-            assert_eq!(Said::by(answer, || false), Said::Nothing);
+            assert_eq!(peer_disks(answer, || false), PeerDisks::Absent);
         }
         // It was alive when it refused.
-        let refused = Said::by(error(ErrorId::NotUp), || false);
-        assert!(matches!(refused, Said::Unclear(_)));
+        let refused = peer_disks(error(ErrorId::NotUp), || false);
+        assert!(matches!(refused, PeerDisks::Unknown(_)));
     }
 
     #[test]
     fn what_the_peer_says_of_its_disks_counts() {
         let alive = || -> bool { panic!("it has answered") };
         let disks = disk(Some("a partition table"), None).to_vec();
-        assert_eq!(Said::by(room(false), alive), Said::Disks(disks));
-        assert_eq!(Said::by(room(true), alive), Said::DisksSilent);
-    }
-
-    #[test]
-    fn only_what_could_be_lost_or_left_out_is_asked_about() {
-        let (empty, table) = (disk(None, None), disk(Some("a partition table"), None));
-        let said = |here: &[_], there: &[_], force| objection(here, Some(there), force).is_some();
-        assert!(!said(&empty, &empty, false));
-        assert!(!said(&table, &empty, false), "`adopt`, and disks by hand");
-        assert!(said(&empty, &table, false) && said(&table, &table, false));
-        assert!(!said(&empty, &table, true) && !said(&table, &table, true));
-        let mut alike = table.clone();
-        alike[0].likeness = Some(7);
-        assert!(!said(&alike, &alike, false) && said(&alike, &table, false));
-        // An empty list stands for a replica that is not new. Right after a start, the view may not say so yet.
-        assert!(!said(&empty, &[], false) && !said(&[], &table, false));
-        // The peer is away or slow.
-        for here in [&empty, &table] {
-            assert_eq!(objection(here, None, false), None);
-        }
-    }
-
-    /// Story: both disks were made by hand, kvm-b's a little smaller, and the files have no `size`.
-    #[test]
-    fn data_are_never_cut_to_the_smaller_disk_of_the_peer() {
-        let (empty, table) = (disk(None, None), disk(Some("a partition table"), None));
-        let with = |disk: &[NewDisk; 1], volume_bytes| {
-            let [disk] = disk.clone();
-            [NewDisk {
-                volume_bytes,
-                ..disk
-            }]
-        };
-        for force in [false, true] {
-            let small = with(&empty, 39 << 30);
-            let found = objection(&table, Some(&small), force);
-            assert!(matches!(found, Some(Objection::Shorter { .. })));
-            // Two new disks have the size of the smaller one. A larger disk, or an old daemon, is no obstacle.
-            assert_eq!(objection(&empty, Some(&small), force), None);
-            for other in [with(&empty, 41 << 30), with(&empty, 0)] {
-                assert_eq!(objection(&table, Some(&other), force), None);
-            }
-        }
+        assert_eq!(peer_disks(room(false), alive), PeerDisks::Listed(disks));
+        assert_eq!(peer_disks(room(true), alive), PeerDisks::TimedOut);
     }
 
     /// Story: kvm-b's disk failed while the resource was new, and works again. Somebody has put data on it, and a first
@@ -560,29 +417,8 @@ mod tests {
         // Everything will be copied, so it does not matter what the disk held when it was made.
         assert_eq!(there[0].still_zeroes, None);
         let here = disk(None, Some(true));
-        let found = objection(&here, Some(&there[..]), false);
-        assert!(matches!(found, Some(Objection::There(_))));
-    }
-
-    #[test]
-    fn zeroes_that_were_written_to_count_only_where_nothing_would_be_copied() {
-        let (zeroes, written) = (disk(None, Some(true)), disk(None, Some(false)));
-        for there in [None, Some(&zeroes[..])] {
-            assert_eq!(objection(&zeroes, there, false), None);
-        }
-        for force in [false, true] {
-            // The peer's disk may count as zeroed, too, when it appears.
-            for there in [None, Some(&zeroes[..])] {
-                let found = objection(&written, there, force);
-                assert!(matches!(found, Some(Objection::Written { here: true, .. })));
-            }
-            let found = objection(&zeroes, Some(&written), force);
-            assert!(matches!(
-                found,
-                Some(Objection::Written { here: false, .. })
-            ));
-        }
-        // The peer's disk does not count as zeroed, so everything is copied to it.
-        assert_eq!(objection(&written, Some(&disk(None, None)), false), None);
+        let there = PeerDisks::Listed(there);
+        let found = first_promotion::decide(Some(&here), &there, false);
+        assert!(matches!(found, Err(Refusal::There(_))));
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    ErrorId, ErrorReport, GuestStatus, NEWEST_ELSEWHERE, Request, Response, Verb,
+    ErrorId, ErrorReport, GuestObstacle, GuestStatus, Request, Response, Verb,
 };
 use replicator::io::clock;
 use replicator::types::{NodeId, Role};
@@ -469,14 +469,14 @@ fn check_guest_follows(
             .next(format!("or shut {domain} down first, then move {name}")));
     }
     let silent = || "libvirt there does not know it, or does not answer".to_owned();
-    let to_room = said.step_to_room(there);
+    let (to_room, obstacle) = (said.step_to_room(there), said.obstacle());
     let why = said.why.unwrap_or_else(silent);
     if let Some(step) = to_room {
         return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
             .next(step)
             .next(format!("or shut {domain} down first, then move {name}")));
     }
-    if why.contains(NEWEST_ELSEWHERE) {
+    if obstacle == Some(GuestObstacle::NewerDataElsewhere) {
         // That was so a moment ago, and is over.
         return Err(ErrorReport::new(ErrorId::GuestStays, what, why).next(format!(
             "{domain} writes to the volume again: {there} knows that within a few seconds, so run the command again"

@@ -1,11 +1,7 @@
-//! The hook `fence`: guests of a silent host wait until it has made sure that this host is off
-//! (docs/design.md#fence-agents).
+//! Ends the wait of guests for a fence: by the hook `fence` while the peer is silent, and by a question to the peer while
+//! it answers. [`crate::policy::fencing`] decides which, and when.
 //!
-//! Which guests wait is decided in `state/hook_state.rs`. Here their wait is ended: by the hook while the peer is silent, and by a
-//! question to the peer while it answers.
-//!
-//! Invariant: the hook runs once at a time, only for a guest whose volume is served here, and is never started while
-//! the peer answers or the arbitrator may hear it. No volume waits for it.
+//! Invariant: the hook runs only for a guest whose volume is served here. No volume waits for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +10,16 @@ use replicator::admin::Status;
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId, ResourceId};
 
-use crate::controller::NodeSnapshot;
 use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_hook;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::history::History;
-use crate::daemon::state::hook_state::{FENCE, HookBoard, Tries, Witness};
+use crate::daemon::state::hook_state::FENCE;
 use crate::daemon::state::settings::Settings;
 use crate::guests::Fence;
+use crate::policy::fencing::{ArbitratorReport, Contact, Method, Step, Witness};
 
 /// Name of its file.
 const NAME: &str = FENCE;
@@ -31,109 +27,55 @@ const NAME: &str = FENCE;
 /// How long it may run: an agent asks for the host's power and then switches it, and has a minute for each.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// By then the arbitrator has missed a dead peer, too, and was asked about it.
-const WITNESS_PATIENCE: Duration = Duration::from_secs(10);
-
-/// Pause after the first failure. It doubles after each, up to `PAUSE_MAX`.
-const PAUSE: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
-
 /// A guest that waits: its resource, and the number of the activation.
 type Waiting = (ResourceId, u64);
-
-/// The two ways to find out that a guest does not run on the other host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
-    Hook,
-    Peer,
-}
-
-impl HookBoard {
-    fn tries(&mut self, way: Way) -> &mut Tries {
-        match way {
-            Way::Hook => &mut self.calls,
-            Way::Peer => &mut self.inquiries,
-        }
-    }
-}
-
-impl Tries {
-    fn is_due(self, now: Instant) -> bool {
-        !self.runs && self.pause_until.is_none_or(|end| now >= end)
-    }
-
-    /// Notes the end of a try. Even a success is followed by a pause: it may have released no guest.
-    fn end(&mut self, now: Instant, has_failed: bool) {
-        let pause = PAUSE.saturating_mul(2_u32.saturating_pow(self.failures));
-        *self = Self {
-            runs: false,
-            failures: if has_failed {
-                self.failures.saturating_add(1)
-            } else {
-                0
-            },
-            pause_until: Some(now.plus(if has_failed {
-                pause.min(PAUSE_MAX)
-            } else {
-                PAUSE
-            })),
-        };
-    }
-}
 
 impl BoardState {
     fn guests_that_wait(&self) -> Vec<Waiting> {
         let waiting = self.resources.iter().filter_map(|(id, known)| {
             let (shown, number) = (known.guest.shown.as_ref()?, known.guest.activation?.number);
-            let waits = known.guest.owes_fence() && shown.awaits_fence;
+            let waits = known.guest.fence.is_owed() && shown.awaits_fence;
             (waits && shown.activation == number).then_some((*id, number))
         });
         waiting.collect()
     }
 
-    /// What to try now for the guests that wait, if anything.
-    fn next_way(&self, peer: NodeId, now: Instant) -> Option<(Way, Vec<Waiting>)> {
+    fn contact(&self, peer: NodeId) -> Option<Contact> {
+        let voters = &self.node.as_ref()?.voters;
+        Some(Contact {
+            is_seen: voters[peer.index()].seen,
+            silent_for: voters[peer.index()].last_seen,
+            arbitrator: match self.witness {
+                _ if !voters[NodeId::ARBITRATOR.index()].configured => {
+                    ArbitratorReport::NoArbitrator
+                }
+                Some(true) => ArbitratorReport::HearsPeer,
+                Some(false) => ArbitratorReport::LostPeer,
+                None => ArbitratorReport::Unknown,
+            },
+        })
+    }
+
+    /// What to do now for the guests that wait, if there are any.
+    fn next_step(&self, peer: NodeId, now: Instant) -> Option<(Step, Vec<Waiting>)> {
         if !self.hooks.installed.fence || self.stopping {
             return None;
         }
-        let (way, tries) = match self.node.as_ref()?.voters[peer.index()].seen {
-            true => (Way::Peer, self.hooks.inquiries),
-            false => (Way::Hook, self.hooks.calls),
-        };
         let waiting = self.guests_that_wait();
-        (tries.is_due(now) && !waiting.is_empty()).then_some((way, waiting))
+        let step = self.hooks.fencing.next(self.contact(peer)?, now);
+        (!waiting.is_empty()).then_some((step, waiting))
     }
 
-    /// Whether the arbitrator, if there is one, says that it does not hear the peer either. Two hosts that only lost each
-    /// other would otherwise fence each other after every boot.
-    fn is_peer_lost_to_all(&self) -> bool {
-        let arbitrator = |it: &NodeSnapshot| it.voters[NodeId::ARBITRATOR.index()].configured;
-        self.witness == Some(false) || !self.node.as_ref().is_none_or(arbitrator)
-    }
-
-    /// Whether the arbitrator has hardly had the time to miss the peer. That wait is part of each takeover, and no problem.
-    fn awaits_witness(&self, peer: NodeId) -> bool {
-        let ago = self
-            .node
-            .as_ref()
-            .and_then(|it| it.voters[peer.index()].last_seen);
-        self.witness.is_none() && ago.is_some_and(|ago| ago < WITNESS_PATIENCE)
-    }
-
-    /// Whether the peer has answered since `then`.
-    fn has_heard_since(&self, peer: NodeId, then: Instant) -> bool {
-        let ago = self
-            .node
-            .as_ref()
-            .and_then(|it| it.voters[peer.index()].last_seen);
-        let both = ago.zip(self.node_at);
-        both.is_some_and(|(ago, at)| ago < at.since(then))
+    fn was_silent_since(&self, peer: NodeId, then: Instant) -> bool {
+        let both = self.contact(peer).zip(self.node_at);
+        both.is_none_or(|(contact, at)| contact.was_silent_for(at.since(then)))
     }
 
     /// Sets what a guest waits for, if it still owes the fence of that activation. Returns whether that is news.
     fn settle(&mut self, (id, number): Waiting, fence: Fence) -> bool {
         let guest = &mut self.resource(id).guest;
-        let is_same = guest.owes_fence() && guest.activation.is_some_and(|it| it.number == number);
+        let is_same =
+            guest.fence.is_owed() && guest.activation.is_some_and(|it| it.number == number);
         is_same && core::mem::replace(&mut guest.fence, fence) != guest.fence
     }
 }
@@ -167,25 +109,20 @@ impl Fencer {
             self.board.update(BoardState::end_void_debts);
         }
         let (peer, now) = (self.settings.peer(), clock::now());
-        let Some((way, waiting)) = self.board.read(|board| board.next_way(peer, now)) else {
-            return;
+        let (method, waiting) = match self.board.read(|board| board.next_step(peer, now)) {
+            None | Some((Step::Wait, _)) => return,
+            Some((Step::Spare, waiting)) => return self.note_spared(&waiting),
+            Some((Step::Attempt(method), waiting)) => (method, waiting),
         };
-        if way == Way::Hook && !self.board.read(BoardState::is_peer_lost_to_all) {
-            if !self.board.read(|board| board.awaits_witness(peer)) {
-                self.note_spared(&waiting);
-            }
-            return;
-        }
-        self.board
-            .update(|board| board.hooks.tries(way).runs = true);
+        self.board.update(|board| board.hooks.fencing.begin(method));
         let end = move |node: &Self, has_failed| {
             node.board
-                .update(|board| board.hooks.tries(way).end(clock::now(), has_failed));
+                .update(|board| board.hooks.fencing.end(method, has_failed, clock::now()));
         };
         let (node, status) = (Arc::clone(self), Arc::clone(status));
-        let run = move || match way {
-            Way::Hook => end(&node, !node.call_fence(&waiting, &status, now)),
-            Way::Peer => {
+        let run = move || match method {
+            Method::Hook => end(&node, !node.call_fence(&waiting, &status, now)),
+            Method::Query => {
                 node.ask_peer_about(&waiting);
                 // A question costs little, so its pauses do not grow.
                 end(&node, false);
@@ -208,7 +145,7 @@ impl Fencer {
         tracing::warn!(peer, "guests wait for the hook {NAME}");
         self.board.update(|board| {
             // What was said of the arbitrator is over. The failure of an earlier call stays.
-            if board.hooks.calls.failures == 0 {
+            if !board.hooks.fencing.has_hook_failed() {
                 for one in waiting {
                     board.settle(*one, Fence::Owed { failure: None });
                 }
@@ -218,8 +155,7 @@ impl Fencer {
             Said::No(why) | Said::Nothing(why) => format!("the hook {NAME} failed: {why}"),
             Said::Yes => {
                 self.board.update(|board| {
-                    // A peer that was back meanwhile may have started guests again.
-                    if !board.has_heard_since(self.settings.peer(), begun) {
+                    if board.was_silent_since(self.settings.peer(), begun) {
                         board.note_dead(Witness::Hook, clock::now());
                     }
                 });
@@ -309,11 +245,11 @@ mod tests {
     use replicator::types::ViewNumber;
 
     use super::*;
-    use crate::controller::VoterSnapshot;
+    use crate::controller::{NodeSnapshot, VoterSnapshot};
     use crate::daemon::report::status::tests::of_a_serving_primary;
     use crate::daemon::state::board::GuestShown;
-    use crate::daemon::state::hook_state::Predecessor;
     use crate::guests::PrimaryChange;
+    use crate::policy::succession::Predecessor;
 
     const VM: ResourceId = ResourceId(1);
 
@@ -348,40 +284,28 @@ mod tests {
         board
     }
 
-    fn way(board: &BoardState, seconds: u64) -> Option<Way> {
-        board.next_way(NodeId::A, at(seconds)).map(|(way, _)| way)
-    }
-
     #[test]
-    fn a_peer_that_answers_is_asked_and_a_silent_one_is_fenced_once_at_a_time() {
-        let (mut back, mut silent) = (board(0), board(9));
-        assert_eq!(way(&silent, 100), Some(Way::Hook));
-        (back.hooks.calls.runs, silent.hooks.calls.runs) = (true, true);
-        assert_eq!(way(&back, 100), Some(Way::Peer));
-        assert_eq!(way(&silent, 100), None);
-        for pause in [1, 2, 4, 8, 16, 30, 30] {
-            silent.hooks.calls.end(at(100), true);
-            assert_eq!(way(&silent, 99 + pause), None);
-            assert_eq!(way(&silent, 100 + pause), Some(Way::Hook));
-        }
-    }
-
-    #[test]
-    fn a_peer_is_fenced_only_on_the_word_of_the_arbitrator_if_there_is_one() {
-        let mut board = board(9);
-        assert!(board.is_peer_lost_to_all());
+    fn the_policy_gets_what_the_board_knows_of_peer_and_arbitrator() {
+        let step = |board: &BoardState| board.next_step(NodeId::A, at(100)).map(|(step, _)| step);
+        assert_eq!(step(&board(0)), Some(Step::Attempt(Method::Query)));
+        let (mut board, hook) = (board(9), Step::Attempt(Method::Hook));
+        assert_eq!(step(&board), Some(hook));
         board.node.as_mut().unwrap().voters[2].configured = true;
-        for (hears, is_lost) in [(None, false), (Some(true), false), (Some(false), true)] {
+        for (hears, wanted) in [
+            (None, Step::Wait),
+            (Some(true), Step::Spare),
+            (Some(false), hook),
+        ] {
             board.witness = hears;
-            assert_eq!(board.is_peer_lost_to_all(), is_lost);
+            assert_eq!(step(&board), Some(wanted));
         }
     }
 
     #[test]
     fn an_answer_counts_only_for_what_was_asked() {
         let mut board = board(9);
-        assert!(board.has_heard_since(NodeId::A, at(90)));
-        assert!(!board.has_heard_since(NodeId::A, at(92)));
+        assert!(!board.was_silent_since(NodeId::A, at(90)));
+        assert!(board.was_silent_since(NodeId::A, at(92)));
         assert!(!board.settle((VM, 0), Fence::Proved), "another activation");
         assert!(board.settle((VM, 1), Fence::Proved));
         let failure = Some("late".to_owned());

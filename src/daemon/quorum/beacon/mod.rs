@@ -1,8 +1,6 @@
 //! The beacon thread: runs the controller. Datagrams and requests in, datagrams and commands out;
 //! no disk, no lock that is held for long, no log that could block (see `log`).
 
-mod succession;
-
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::AsFd;
@@ -18,7 +16,6 @@ use replicator::io::realtime;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, View};
 
-use self::succession::{HandOvers, Successions};
 use super::handle::{Answer, ControllerRequest, Question, QuorumHandle};
 use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
 use super::store::StoreRequest;
@@ -38,11 +35,12 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::counters::Tally;
 use crate::daemon::state::health;
 use crate::daemon::state::history::History;
-use crate::daemon::state::hook_state::Life;
 use crate::daemon::state::lease_margin::LeaseMargin;
 use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
 use crate::identity::sealing::{Seals, named_sender};
+use crate::policy::fencing::PeerProcess;
+use crate::policy::succession::Successions;
 use crate::seam;
 
 /// A turn of the thread renews all snapshots for `status` if they are older than this: what they say of waiting times
@@ -126,9 +124,8 @@ pub(crate) struct Beacon {
     successions: Successions,
     /// What the controller knows of this node's disks.
     health: Health,
-    hand_overs: HandOvers,
     /// The process of the peer that was heard last, and when.
-    peer_life: Option<(Life, Instant)>,
+    peer_life: Option<(PeerProcess, Instant)>,
 }
 
 impl Beacon {
@@ -153,7 +150,6 @@ impl Beacon {
             margin: LeaseMargin::default(),
             successions: Successions::default(),
             health: Health::default(),
-            hand_overs: HandOvers::default(),
             peer_life: None,
         }
     }
@@ -420,7 +416,7 @@ impl Beacon {
             && self.handles.settings.node().is_data()
             && datagram.header.from == self.handles.settings.peer()
         {
-            self.peer_life = Some((Life::of(&datagram.header), clock::now()));
+            self.peer_life = Some((PeerProcess::of(&datagram.header), clock::now()));
         }
         self.step_all([input]);
     }
@@ -439,7 +435,7 @@ impl Beacon {
                     resource,
                     seal,
                     evidence,
-                }) => self.hand_overs.note_sealed(*resource, *seal, *evidence),
+                }) => self.successions.note_sealed(*resource, *seal, *evidence),
                 Action::Engine {
                     resource,
                     command: EngineCommand::Activate(activation),
@@ -550,8 +546,7 @@ impl Beacon {
 
     /// Notes for the resource's guest how the Primary changes with this activation. Called before the engine serves.
     fn begin_activation(&mut self, resource: ResourceId, view: &View) {
-        let came = self.successions.take(resource, view);
-        let predecessor = self.hand_overs.take(resource, view, came.change);
+        let (came, predecessor) = self.successions.activate(resource, view);
         self.handles.board.update(|board| {
             board.note_predecessor(resource, predecessor, clock::now());
             let guest = &mut board.resource(resource).guest;
@@ -653,7 +648,7 @@ impl Beacon {
                 board.resource(resource).controller = Some(snapshot);
             }
             let (life, at) = self.peer_life?;
-            board.hooks.note_heard(life, at)
+            board.hooks.fencing.note_heard(life, at)
         });
         if let Some(witness) = refuted {
             note_alive(&self.handles.settings, &self.handles.history, witness);

@@ -199,7 +199,7 @@ impl Families {
         self.put("twinblk_resource_held", &labels, truth(resource.held));
         self.put("twinblk_resource_lossy", &labels, truth(resource.lossy));
         if let Some(guest) = &resource.guest {
-            let here = guest.node.as_deref() == Some(node) && guest.state.starts_with("running");
+            let here = guest.node.as_deref() == Some(node) && guest.phase().is_running();
             self.put(
                 "twinblk_guest_up",
                 &[("resource", name), ("domain", &guest.domain)],

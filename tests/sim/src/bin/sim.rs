@@ -20,7 +20,7 @@ sim --seeds N [--base B] [--minutes M] [--threads T]   N seeds from B on (B is r
 sim --seed S [-v] [--shrink] [--twice]                 one seed; -v prints the last events
 sim --plan FILE [-v] [--shrink] [--twice]              the plan in FILE, as --shrink writes it
 sim --corpus FILE                                      every seed in FILE
-sim --rows [--seeds N] [--base B] [--table FILE]       the ninety scenarios, each with N seeds from B on
+sim --rows [--seeds N] [--base B] [--table FILE]       the numbered scenarios, each with N seeds from B on
 sim --row R [--seed S [-v]] [--hours H]                one of them; --hours is the length of row 80
 sim --journal FILE                                     what a client of real nodes saw, as chaos records it";
 

@@ -19,6 +19,7 @@ use std::time::Duration;
 use sim::plan::{COMPLETE_FROM, HASTE_FROM, IMPAIRED_FROM, Plan};
 use sim::planted;
 use sim::replay::{How, replay};
+use sim::rows::{TABLE, run_story, story};
 use sim::run::{Stopwatch, campaign, run_plan, run_seed};
 use sim::shrink::shrink;
 
@@ -26,6 +27,8 @@ use sim::shrink::shrink;
 /// fault is added; they lack the kinds that came with `COMPLETE_FROM`.
 const FIRST: u64 = HASTE_FROM;
 const THREADS: usize = 2;
+/// Number of seeds with which each story is played.
+const STORY_SEEDS: u64 = 20;
 
 struct Arguments {
     seeds: u64,
@@ -108,12 +111,12 @@ fn main() -> ExitCode {
                 false => ExitCode::FAILURE,
             };
         }
-        let line = match hunt(
-            &arguments,
-            nr,
-            first_seed(name),
-            known_seed(&arguments.known, name),
-        ) {
+        let known = known_seed(&arguments.known, name);
+        let caught = match row_of(name) {
+            Some(row) => hunt_in_row(nr, row),
+            None => hunt(&arguments, nr, first_seed(name), known),
+        };
+        let line = match caught {
             Ok(catch) => {
                 found += 1;
                 catch
@@ -171,6 +174,42 @@ fn first_seed(name: &str) -> u64 {
     } else {
         FIRST
     }
+}
+
+/// The row whose stories must show the bug, if only stories run its code: plans have no guests.
+fn row_of(name: &str) -> Option<u64> {
+    match name.split_once('-')?.0 {
+        "fence" => Some(82),
+        "founding" => Some(91),
+        "newer" => Some(92),
+        "writer" => Some(93),
+        _ => None,
+    }
+}
+
+/// Like [`hunt`], among the stories of a row.
+fn hunt_in_row(bug: usize, row: u64) -> Result<String, String> {
+    let stories = story::parse(TABLE)?;
+    for seed in 1..=STORY_SEEDS {
+        for story in stories.iter().filter(|it| it.row() == Some(row)) {
+            let violation = |bug| {
+                planted::plant(bug);
+                run_story(story, seed, false).outcome.violation
+            };
+            let Some(found) = violation(Some(bug)) else {
+                continue;
+            };
+            if violation(None).is_some() {
+                return Err(format!("row {row} fails without the bug, too"));
+            }
+            let detail = found.detail.replace(['\t', '\n'], " ");
+            return Ok(format!(
+                "{seed}\t{seed}\t{}\t-\t-\trow {row}: {detail}",
+                found.promise
+            ));
+        }
+    }
+    Err(format!("no story of row {row} shows it"))
 }
 
 /// Whether the plan passes while the bug of this number is switched off.

@@ -41,6 +41,10 @@ pub enum Act {
     Freeze(NodeId),
     /// The guest on this host crashes.
     CrashGuest(NodeId),
+    /// A guest that twinblk does not manage runs on this host, with this process id.
+    Qemu(NodeId, u8),
+    /// The guest on this host writes to an external snapshot, which is merged back at the end.
+    Snapshot(NodeId),
     /// Something is wrong with what runs the guests of this host, or with its hooks.
     Trouble(NodeId, Trouble),
     /// Datagrams in which this node asks to accept a view are held back.
@@ -159,6 +163,13 @@ fn act(words: &[&str]) -> Result<Option<Act>, String> {
         ["fail-agent", at] => Act::Trouble(node(at)?, Trouble::AgentFails),
         ["hang-agent", at] => Act::Trouble(node(at)?, Trouble::AgentHangs),
         ["lying-agent", at] => Act::Trouble(node(at)?, Trouble::AgentLies),
+        ["snapshot", at] => Act::Snapshot(node(at)?),
+        ["qemu", pid, "on", at] => {
+            let pid = pid
+                .parse()
+                .map_err(|_| format!("`{pid}` is no id below 256"))?;
+            Act::Qemu(node(at)?, pid)
+        }
         ["crash-guest", at] => Act::CrashGuest(node(at)?),
         ["hang-hypervisor", at] => Act::Trouble(node(at)?, Trouble::Hangs),
         ["fail-starts", at] => Act::Trouble(node(at)?, Trouble::NoStart),

@@ -55,6 +55,8 @@ pub struct Setup {
     pub(crate) pairs: u64,
     /// Each resource has a guest.
     pub(crate) guests: bool,
+    /// The node whose disk holds data before the first promotion. The resource begins there.
+    pub(crate) data_on: Option<NodeId>,
     /// Hosts have an armed watchdog.
     pub(crate) watchdog: bool,
     /// Hosts have the hook `pre-promote`.
@@ -84,6 +86,7 @@ impl Default for Setup {
             spread: false,
             pairs: 1,
             guests: true,
+            data_on: None,
             watchdog: false,
             pre_promote: false,
             fence: false,
@@ -118,6 +121,7 @@ impl Setup {
             ["half", "on", "B"] => self.spread = true,
             [count, "pairs"] => self.pairs = number(count)?.max(1),
             ["no", "guests"] => self.guests = false,
+            ["data", "on", at] => self.data_on = Some(node(at)?),
             ["watchdog"] => self.watchdog = true,
             ["hook", "pre-promote"] => self.pre_promote = true,
             ["hook", "fence"] => self.fence = true,
@@ -199,7 +203,7 @@ impl Setup {
             // A peer on a narrow link is not to be taken for a silent one.
             peer_timeout: is_behind.then_some(20 * SECS),
             rate_ppm,
-            zero_proven: rng.chance(800),
+            zero_proven: rng.chance(800) && self.data_on.is_none(),
             bad_sectors: true,
             flushes_lose: true,
             nbd: rng.chance(333),

@@ -72,7 +72,7 @@ impl World {
                 .say(self.now, || format!("{node:?} controller < {text}"));
         }
         self.note_heard(node, &input);
-        self.stage.note_input(node, &input, self.now);
+        self.stage.note_input(node, &input, self.local_now(node));
         let mut out = Vec::new();
         let Some(process) = &mut self.node(node).process else {
             return;
@@ -264,7 +264,11 @@ impl World {
             self.readmit_voters();
         }
         match self.writer.newest().copied() {
-            None => self.order(NodeId::A, Order::Primary),
+            None => {
+                if let Some(node) = self.first_primary() {
+                    self.order(node, Order::Primary);
+                }
+            }
             Some(view) if self.healed => self.put_right(view),
             Some(view) => self.promote_again(&view),
         }

@@ -34,7 +34,7 @@
 //! | `volumes` | files that name a further volume, orders to grow |
 //! | `watch`, `lag`, `trailing`, `losses`, `memory`, `writes` | calls of the checkers |
 //! | `atlas` | which faults can cost a copy |
-//! | [`stage`] | the stories of the ninety scenarios, with guests and further resources |
+//! | [`stage`] | the stories of the numbered scenarios, with guests and further resources |
 
 mod agenda;
 mod atlas;
@@ -147,7 +147,7 @@ enum Event {
     Strike,
     /// Checks whether the healed pair has settled.
     Look,
-    /// Something that only a story of the ninety scenarios has.
+    /// Something that only a story of the numbered scenarios has.
     Stage(stage::Turn),
 }
 

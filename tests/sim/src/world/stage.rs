@@ -1,14 +1,16 @@
-//! What the world has beyond a plan when it plays a story of the ninety scenarios (`rows.rs`). In all other runs the
+//! What the world has beyond a plan when it plays a story of the numbered scenarios (`rows.rs`). In all other runs the
 //! stage is off, draws nothing and adds no event.
 //!
 //! | file | carries out |
 //! |---|---|
 //! | `director` | the steps of a story, and whether its facts hold |
 //! | `deeds` | faults and orders |
+//! | `founding` | a resource whose disks hold data before its first promotion |
 //! | `gauges` | what facts are read from |
 //! | `guests` | the production machine of each guest, and the checker that no guest runs twice |
 //! | `hypervisor` | a model of hypervisor, guardian and watchdog |
 //! | `hooks` | a model of the hooks `pre-promote` and `fence`, and of what ends a guest's wait for the other host |
+//! | `writers` | guests that twinblk does not manage, and the checker that a volume has one writer |
 //! | `machines` | a host that is suspended, or under full load |
 //! | `departures` | `move`, with a guest that is shut down or migrated |
 //! | `places` | moves that nobody orders: failback, a lost LAN, a guest that does not start |
@@ -18,12 +20,14 @@ mod bare;
 mod deeds;
 mod departures;
 mod director;
+mod founding;
 mod gauges;
 mod guests;
 mod hooks;
 mod hypervisor;
 mod machines;
 mod places;
+mod writers;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -34,6 +38,7 @@ use twinblk::controller::{
     Action, Configured, ControllerEvent, ControllerSettings, Done, Input, Order, OrderId,
     OrderRefusal, Timing,
 };
+use twinblk::policy::fencing::Witness;
 
 use crate::clock::{MILLIS, SECS, SimTime, nanos};
 use crate::plan::{Op, draw_op};
@@ -119,6 +124,7 @@ pub(super) struct Stage {
     departures: Vec<departures::Departure>,
     places: [places::Places; 2],
     bare: bare::Bare,
+    writers: writers::Writers,
 }
 
 impl Stage {
@@ -129,7 +135,8 @@ impl Stage {
 
     /// The node on which this resource begins.
     fn home(&self, nr: usize) -> NodeId {
-        DATA_NODES[if self.setup.spread { nr % 2 } else { 0 }]
+        let usual = DATA_NODES[if self.setup.spread { nr % 2 } else { 0 }];
+        self.setup.data_on.filter(|_| nr == 0).unwrap_or(usual)
     }
 
     fn number_of(&self, resource: ResourceId) -> Option<usize> {
@@ -193,6 +200,7 @@ impl World {
             ..Stage::default()
         };
         self.begin();
+        self.put_old_data();
         for turn in [Turn::Request, Turn::Tick, Turn::Places] {
             self.schedule(MILLIS, Event::Stage(turn));
         }
@@ -215,6 +223,7 @@ impl World {
             Turn::Tick => {
                 self.tend_bare();
                 self.tend_guests();
+                self.tend_writers();
                 DATA_NODES.into_iter().for_each(|it| self.tend_hooks(it));
                 self.tend_departures();
                 let beacons = DATA_NODES.map(|node| self.timing_of(node).beacon);
@@ -222,7 +231,10 @@ impl World {
             }
             Turn::Places => {
                 self.found_bare();
-                DATA_NODES.into_iter().for_each(|it| self.tend_places(it));
+                for node in DATA_NODES {
+                    self.look_for_newer_data(node);
+                    self.tend_places(node);
+                }
                 PLACES_EVERY
             }
             Turn::Stored { node, life } => return self.bare_stored(node, life),
@@ -271,6 +283,9 @@ impl World {
         }
         if node.is_data() {
             self.show_to_guests(node, actions);
+            actions
+                .iter()
+                .for_each(|it| self.stage.writers.note(node, it));
         }
         actions.retain(|action| !self.carry_on_stage(node, action));
     }
@@ -300,7 +315,7 @@ impl World {
                 let process = self.nodes[node.index()].process.as_ref();
                 let what = process.and_then(|it| it.given.get(order));
                 if result.is_ok() && what == Some(&Order::Fenced) {
-                    self.note_dead(node, hooks::Witness::Operator);
+                    self.note_dead(node, Witness::Operator);
                 }
                 order.0 > BARE_ORDERS
             }

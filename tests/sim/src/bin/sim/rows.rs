@@ -1,4 +1,4 @@
-//! `sim --rows` and `sim --row`: plays the stories of the ninety scenarios, and prints a line for each.
+//! `sim --rows` and `sim --row`: plays the stories of the numbered scenarios, and prints a line for each.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -73,6 +73,8 @@ impl World {
                 self.tell_controller(node, Input::Automation(frozen));
             }
             Act::CrashGuest(node) => self.crash_guests(node),
+            Act::Snapshot(node) => self.stage.guests[0].snapshot_on = Some(node),
+            Act::Qemu(node, pid) => self.stage.writers.start(node, pid.into()),
             Act::DeliverAccepts => {
                 for (to, bytes) in core::mem::take(&mut self.stage.held) {
                     let path = Path::Lan as u8;
@@ -102,6 +104,8 @@ impl World {
                 self.wires.set_options(self.plan.options.net);
             }
             Act::Suspend(node) => self.wake(node),
+            Act::Qemu(_, pid) => self.stage.writers.end(pid.into()),
+            Act::Snapshot(_) => self.stage.guests[0].snapshot_on = None,
             Act::ForeignDisks(_) => {
                 if let Some((node, own)) = self.stage.own_disks.take() {
                     self.kill(node);

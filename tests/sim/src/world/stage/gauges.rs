@@ -73,6 +73,10 @@ impl World {
             "late-answers" => self.limits.late_answers.to_string(),
             "held-accepts" => self.stage.held.len().to_string(),
             "guest" => names(DATA_NODES.into_iter().filter(|it| self.executes(0, *it))),
+            "writer" => {
+                let connected = self.stage.writers.connected();
+                return Some(connected.map(|it| it.to_string()).collect());
+            }
             "boots" => counts.boots.to_string(),
             "paused-ms" => (counts.pause_max / MILLIS).to_string(),
             "migration" => {
@@ -207,7 +211,7 @@ impl World {
             votes && target.record().newest() == newest
         };
         let mut guests = 0..self.stage.guests.len();
-        self.pair() == Some(NodeId::A)
+        self.pair() == Some(self.stage.home(0))
             && NodeId::ALL.into_iter().all(knows)
             && self.stage.bare.mirrored() + 1 == self.stage.resources.len()
             && guests.all(|nr| self.executes(nr, self.stage.home(nr)))

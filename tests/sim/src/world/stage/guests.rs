@@ -6,19 +6,20 @@
 
 use core::time::Duration;
 
-use replicator::types::{Instant, NodeId, Role, View, ViewCause, ViewNumber};
-use twinblk::controller::{Action, ControllerEvent, EngineCommand, Evidence};
+use replicator::types::{Instant, NodeId, Role, View};
+use twinblk::controller::{Action, ControllerEvent, EngineCommand};
 use twinblk::guests::{
-    ActivationFacts, Arrival, Fence, Guest, GuestSettings, GuestTiming, Memo, PrimaryChange,
-    ResourceRole, State, Stop, StopStep, Trial,
+    ActivationFacts, Arrival, Fence, Guest, GuestSettings, GuestTiming, Memo, ResourceRole, State,
+    Stop, StopStep, Trial,
 };
+use twinblk::policy::newer_data::{self, GuestReport, NewestData};
+use twinblk::policy::succession::Succession;
 
 use crate::checkers::Violation;
 use crate::clock::SimTime;
 use crate::world::World;
 
 use super::DATA_NODES;
-use super::hooks::Predecessor;
 use super::hypervisor::Domain;
 
 /// How long a guest has to shut down.
@@ -32,6 +33,10 @@ pub(super) struct Tenant {
     pub(super) domains: [Domain; 2],
     /// What each node keeps in a file about the guest's starts.
     pub(super) trials: [Trial; 2],
+    /// The host with a snapshot's file to which the guest writes instead of its volume.
+    pub(super) snapshot_on: Option<NodeId>,
+    /// Whether each node has noted, in a file, that the guest's newest data are only on the other host.
+    pub(super) newer_there: [bool; 2],
     /// Number of moments in which it executed, on any host, and the last of them.
     moments: (u64, SimTime),
 }
@@ -41,10 +46,6 @@ pub(super) struct Tenant {
 pub(super) struct Watch {
     pub(super) machine: Guest,
     pub(super) view: Option<View>,
-    /// A view that has made this node Primary, and in which it has not served.
-    came: Option<View>,
-    /// The view that the other node has handed over, and that this one has sealed for that reason.
-    handed_over: Option<ViewNumber>,
     /// What is known about the end of the guest on the other host.
     pub(super) fence: Fence,
     pub(super) activation: Option<ActivationFacts>,
@@ -57,64 +58,28 @@ pub(super) struct Watch {
     pub(super) arrival: Arrival,
 }
 
-/// How the Primary changes with a view, and whether the other node was it before.
-fn change_of(view: &View) -> (PrimaryChange, bool) {
-    match view.cause {
-        ViewCause::Founded => (PrimaryChange::Planned, false),
-        ViewCause::Claimed => (PrimaryChange::Planned, true),
-        ViewCause::TookOver => (PrimaryChange::Unplanned, true),
-        ViewCause::Forced => (PrimaryChange::Unplanned, false),
-        _ => (PrimaryChange::None, false),
-    }
-}
-
-/// As `src/daemon/quorum/beacon/succession.rs` and the daemon's board do it.
 impl Watch {
-    fn note_view(&mut self, view: &View, me: NodeId) {
-        self.view = Some(*view);
-        if view.primary != me {
-            self.came = None;
-        } else if change_of(view).0 != PrimaryChange::None {
-            self.came = Some(*view);
-        }
-    }
-
-    pub(super) fn owes_fence(&self) -> bool {
-        matches!(self.fence, Fence::Owed { .. })
-    }
-
-    fn predecessor(&mut self, view: &View, change: PrimaryChange) -> Predecessor {
-        let follows = self.handed_over.take().map(ViewNumber::next) == Some(view.number);
-        // What the previous daemon process knew is lost.
-        let may_owe = self.activation.is_none() && !view.in_sync.contains(view.primary.peer());
-        match change {
-            PrimaryChange::Planned => Predecessor::Ended,
-            PrimaryChange::Unplanned if follows && view.cause == ViewCause::TookOver => {
-                Predecessor::Ended
-            }
-            PrimaryChange::None if !may_owe && !self.owes_fence() => Predecessor::None,
-            PrimaryChange::Unplanned | PrimaryChange::None => Predecessor::Unknown,
-        }
-    }
-
-    fn activate(&mut self, view: &View) -> Predecessor {
-        let ((mut change, mut follows), mut lossy) = (change_of(view), view.lossy);
-        if let Some(earlier) = self.came.take().filter(|_| change == PrimaryChange::None) {
-            (change, follows) = (PrimaryChange::Unplanned, change_of(&earlier).1);
-            lossy |= earlier.lossy;
-        }
-        let predecessor = self.predecessor(view, change);
+    /// As the daemon's board records an activation.
+    fn activate(&mut self, succession: Succession) {
+        let Succession {
+            change,
+            follows_another,
+            lossy,
+        } = succession;
         let (before, taken) = self.activation.map_or((0, 0), |it| (it.number, it.taken));
-        self.has_arrived |= follows;
+        self.has_arrived |= follows_another;
         self.activation = Some(ActivationFacts {
             number: before + 1,
-            taken: if follows || lossy { before + 1 } else { taken },
+            taken: if follows_another || lossy {
+                before + 1
+            } else {
+                taken
+            },
             lossy,
             change,
             serves: false,
             lease: None,
         });
-        predecessor
     }
 
     fn role(&self, me: NodeId, serves: bool) -> ResourceRole {
@@ -168,8 +133,6 @@ impl World {
             tenant.watches[node.index()] = Some(Watch {
                 machine,
                 view: process.and_then(|it| it.controller.snapshot(now, *id)?.view),
-                came: None,
-                handed_over: None,
                 fence: Fence::Bound,
                 activation: None,
                 until: None,
@@ -200,25 +163,30 @@ impl World {
         match action {
             Action::Event(ControllerEvent::ViewChanged { resource, view }) => {
                 let nr = self.stage.number_of(*resource)?;
-                self.watch_of(nr, node)?.note_view(view, node);
+                self.watch_of(nr, node)?.view = Some(*view);
+                (self.stage.hooks[node.index()].successions).note_view(*resource, view, node);
             }
             Action::Event(ControllerEvent::Sealed {
                 resource,
                 seal,
                 evidence,
             }) => {
-                let nr = self.stage.number_of(*resource)?;
-                self.watch_of(nr, node)?.handed_over =
-                    (*evidence == Evidence::HandedOver).then_some(*seal);
+                let hooks = self.stage.hooks.get_mut(node.index())?;
+                hooks.successions.note_sealed(*resource, *seal, *evidence);
             }
             Action::Engine {
                 resource,
                 command: EngineCommand::Activate(activation),
             } => {
                 let nr = self.stage.number_of(*resource)?;
-                let before = self.watch_of(nr, node)?.activate(activation.view());
-                let fence = self.stage.fence_after(node, before, self.local_now(node));
-                self.watch_of(nr, node)?.fence = fence;
+                let (now, stage) = (self.local_now(node), &mut self.stage);
+                let watch = stage.guests.get_mut(nr)?.watches[node.index()].as_mut()?;
+                let hooks = &mut stage.hooks[node.index()];
+                let (succession, before) = hooks.successions.activate(*resource, activation.view());
+                let earlier = watch.activation.map(|_| &watch.fence);
+                watch.fence =
+                    (hooks.fencing).on_activation(before, earlier, stage.setup.fence, now);
+                watch.activate(succession);
             }
             _ => {}
         }
@@ -239,6 +207,23 @@ impl World {
             self.tend_watchdog(node);
         }
         (0..self.stage.guests.len()).for_each(|nr| self.watch_guest(nr));
+    }
+
+    /// Asks the peer, for the guests that it runs, where their newest data are.
+    pub(super) fn look_for_newer_data(&mut self, node: NodeId) {
+        if !self.are_linked() || !self.is_running(node) || !self.is_running(node.peer()) {
+            return;
+        }
+        for tenant in &mut self.stage.guests {
+            let there = tenant.watches[node.peer().index()].as_ref();
+            let report = there.filter(|it| it.until.is_some()).map(|it| GuestReport {
+                phase: it.machine.state().phase(),
+                can_start: Some(it.machine.can_start()),
+            });
+            if let Some(found) = report.and_then(newer_data::locate) {
+                tenant.newer_there[node.index()] = found == NewestData::OnPeer;
+            }
+        }
     }
 
     /// One turn of the daemon's thread for guests.
@@ -283,6 +268,16 @@ impl World {
             return self.fail(Violation::new(PROMISE, detail));
         }
         let tenant = &mut self.stage.guests[nr];
+        if tenant
+            .snapshot_on
+            .is_some_and(|it| [on_a, on_b][it.peer().index()])
+        {
+            let detail = format!("guest {nr} runs without what it wrote last on the other host");
+            return self.fail(Violation::new(
+                "a guest starts from its newest data",
+                detail,
+            ));
+        }
         let vm = tenant.domains[usize::from(on_b)].vm.as_mut();
         let Some(vm) = vm.filter(|_| on_a || on_b) else {
             return;

@@ -1,13 +1,16 @@
-//! The hooks that may say no, and what a daemon knows of the other host's guests: a model of `src/daemon/monitors/hooks`. The
-//! production controller asks `pre-promote`, and the production machine of a guest waits for `fence`.
+//! A model of the hooks `pre-promote` and `fence`, and of the peer's answers about its guests. The production controller
+//! asks the first, and the production policy decides when the second runs and what its success means.
 
-use core::time::Duration;
 use std::collections::BTreeMap;
 
 use replicator::types::{Instant, NodeId};
-use twinblk::controller::Input;
 use twinblk::controller::consent::Reply;
+use twinblk::controller::{Input, VoterSnapshot};
 use twinblk::guests::Fence;
+use twinblk::policy::fencing::{
+    ArbitratorReport, Contact, Fencing, Method, PeerProcess, Step, Witness,
+};
+use twinblk::policy::succession::Successions;
 
 use crate::clock::{MILLIS, SECS, SimTime};
 use crate::draws::Whose;
@@ -24,12 +27,8 @@ const ANSWERS_IN: [u64; 2] = [MILLIS, 30 * MILLIS];
 const PRE_PROMOTE_PATIENCE: u64 = 10 * SECS;
 /// When it gives up on `fence`. That counts as a failure.
 const FENCE_PATIENCE: u64 = 180 * SECS;
-/// Pause after a call of `fence`. The daemon's grows with each failure.
-const PAUSE: u64 = SECS;
 /// How long a host is off after it was fenced.
 const FENCED_FOR: u64 = 5 * SECS;
-/// For how long the word that the peer is dead counts for further takeovers.
-const WORD_COUNTS_FOR: Duration = Duration::from_secs(30);
 
 /// What one daemon process knows about its hooks.
 #[derive(Debug, Default)]
@@ -37,67 +36,29 @@ pub(super) struct Hooks {
     /// For each resource: the last question to `pre-promote`, and its answer with its time until that is given.
     questions: BTreeMap<usize, (u64, Option<(SimTime, bool)>)>,
     call: Option<Call>,
-    /// No call of `fence` begins before this time.
-    pause_until: SimTime,
     /// Number of calls of `fence` that have ended.
     pub(super) calls: u64,
-    /// When the peer was last heard.
-    heard_at: SimTime,
-    /// What says that the peer is dead, and since when, until it is heard again.
-    dead: Option<(Witness, Instant)>,
+    pub(super) fencing: Fencing,
+    pub(super) successions: Successions,
 }
 
 /// A call of `fence` that is under way.
 #[derive(Clone, Copy, Debug)]
 struct Call {
-    began: SimTime,
+    began: Instant,
     ends: SimTime,
     succeeds: bool,
 }
 
-/// What says that the peer is dead.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Witness {
-    Operator,
-    Hook,
-}
-
-/// What became of the other host's guest before an activation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Predecessor {
-    /// There is none, or it was seen to before.
-    None,
-    /// Its node has stopped it, and has given the resource away.
-    Ended,
-    /// It may still run.
-    Unknown,
-}
-
-impl Hooks {
-    fn witness(&self, now: Instant) -> Option<Witness> {
-        let (witness, since) = self.dead?;
-        (now < since.plus(WORD_COUNTS_FOR)).then_some(witness)
-    }
-}
-
 impl Stage {
-    /// What a guest waits for in an activation that begins now.
-    pub(super) fn fence_after(&self, node: NodeId, before: Predecessor, now: Instant) -> Fence {
-        match (before, self.hooks[node.index()].witness(now)) {
-            (Predecessor::Ended, _) | (_, Some(Witness::Operator)) => Fence::Proved,
-            (Predecessor::Unknown, None) if self.setup.fence => Fence::Owed { failure: None },
-            _ => Fence::Bound,
-        }
-    }
-
     /// The controller of `node` is about to handle this.
-    pub(in crate::world) fn note_input(&mut self, node: NodeId, input: &Input, now: SimTime) {
+    pub(in crate::world) fn note_input(&mut self, node: NodeId, input: &Input, now: Instant) {
         if let Input::Received { datagram, .. } = input
             && node.is_data()
             && datagram.header.from == node.peer()
         {
-            let hooks = &mut self.hooks[node.index()];
-            (hooks.heard_at, hooks.dead) = (now, None);
+            let process = PeerProcess::of(&datagram.header);
+            self.hooks[node.index()].fencing.note_heard(process, now);
         }
     }
 }
@@ -152,29 +113,50 @@ impl World {
         (self.stage.hooks[node.index()].questions).insert(nr, (question, answer));
     }
 
-    /// While guests wait, a peer that answers is asked about them, and one that nobody hears is fenced.
+    fn contact(&self, node: NodeId) -> Option<Contact> {
+        let peer = self.voter(node, node.peer())?;
+        Some(Contact {
+            is_seen: peer.seen,
+            silent_for: peer.last_seen,
+            arbitrator: match self.voter(NodeId::ARBITRATOR, node.peer()) {
+                Some(there) if there.seen => ArbitratorReport::HearsPeer,
+                Some(_) => ArbitratorReport::LostPeer,
+                None => ArbitratorReport::Unknown,
+            },
+        })
+    }
+
     fn tend_fence(&mut self, node: NodeId) {
-        let (now, hooks) = (self.now, &mut self.stage.hooks[node.index()]);
-        if let Some(call) = hooks.call.take_if(|it| it.ends <= now) {
-            (hooks.calls, hooks.pause_until) = (hooks.calls + 1, now.plus(PAUSE));
+        let Some(contact) = self.contact(node) else {
+            return;
+        };
+        let (now, hooks) = (self.local_now(node), &mut self.stage.hooks[node.index()]);
+        if let Some(call) = hooks.call.take_if(|it| it.ends <= self.now) {
+            hooks.calls += 1;
+            hooks.fencing.end(Method::Hook, !call.succeeds, now);
             if !call.succeeds {
                 self.note_unfenced(node, "the hook has failed");
-            } else if hooks.heard_at < call.began {
+            } else if contact.was_silent_for(now.since(call.began)) {
                 self.note_dead(node, Witness::Hook);
             }
             return;
         }
-        let is_due = hooks.call.is_none() && hooks.pause_until <= now;
         let waiting = self.guests_that_wait(node);
         if waiting.is_empty() {
             return;
         }
-        if self.sees(node, node.peer()) == Some(true) {
-            waiting.into_iter().for_each(|nr| self.ask_peer(nr, node));
-        } else if self.sees(NodeId::ARBITRATOR, node.peer()) != Some(false) {
-            self.note_unfenced(node, "the arbitrator may still hear the peer");
-        } else if is_due {
-            self.call_fence(node);
+        let fencing = &mut self.stage.hooks[node.index()].fencing;
+        match fencing.next(contact, now) {
+            Step::Wait => {}
+            Step::Spare => self.note_unfenced(node, "the arbitrator may still hear the peer"),
+            Step::Attempt(Method::Hook) => {
+                fencing.begin(Method::Hook);
+                self.call_fence(node);
+            }
+            Step::Attempt(Method::Query) => {
+                fencing.end(Method::Query, false, now);
+                waiting.into_iter().for_each(|nr| self.ask_peer(nr, node));
+            }
         }
     }
 
@@ -184,11 +166,11 @@ impl World {
             .collect()
     }
 
-    /// Whether one voter hears another; `None` if it cannot say.
-    fn sees(&self, node: NodeId, other: NodeId) -> Option<bool> {
+    /// What one voter knows of another; `None` if it cannot say.
+    fn voter(&self, node: NodeId, other: NodeId) -> Option<VoterSnapshot> {
         let process = self.nodes[node.index()].process.as_ref();
         let controller = &process.filter(|_| self.is_running(node))?.controller;
-        Some(controller.node_snapshot(self.local_now(node)).voters[other.index()].seen)
+        Some(controller.node_snapshot(self.local_now(node)).voters[other.index()])
     }
 
     fn call_fence(&mut self, node: NodeId) {
@@ -204,7 +186,7 @@ impl World {
             self.begin_fault(FaultWhat::Power(node.peer()), FENCED_FOR);
         }
         self.stage.hooks[node.index()].call = Some(Call {
-            began: self.now,
+            began: self.local_now(node),
             ends: self.now.plus(takes),
             succeeds,
         });
@@ -215,7 +197,7 @@ impl World {
         let (answers, there) = (self.are_linked(), self.watch_of(nr, node.peer()));
         let knows = there.is_some_and(|it| it.view.is_some_and(|view| view.primary == node));
         let is_gone = answers && knows && self.domain(nr, node.peer()).vm.is_none();
-        if let Some(watch) = self.watch_of(nr, node).filter(|it| it.owes_fence()) {
+        if let Some(watch) = self.watch_of(nr, node).filter(|it| it.fence.is_owed()) {
             let failure = Some("the peer has not reported the end of the guest".to_owned());
             watch.fence = match is_gone {
                 true => Fence::Proved,
@@ -226,26 +208,21 @@ impl World {
 
     fn note_unfenced(&mut self, node: NodeId, why: &str) {
         for nr in self.guests_that_wait(node) {
-            if let Some(watch) = self.watch_of(nr, node).filter(|it| it.owes_fence()) {
+            if let Some(watch) = self.watch_of(nr, node).filter(|it| it.fence.is_owed()) {
                 let failure = Some(why.to_owned());
                 watch.fence = Fence::Owed { failure };
             }
         }
     }
 
-    /// The word of an operator ends every wait. That of the hook only ends the wait for the hook: agents lie.
     pub(super) fn note_dead(&mut self, node: NodeId, witness: Witness) {
-        let (now, hooks) = (self.local_now(node), &mut self.stage.hooks[node.index()]);
-        if witness == Witness::Operator || hooks.witness(now) != Some(Witness::Operator) {
-            hooks.dead = Some((witness, now));
-        }
+        let now = self.local_now(node);
+        self.stage.hooks[node.index()]
+            .fencing
+            .note_dead(witness, now);
         let tenants = self.stage.guests.iter_mut();
         for watch in tenants.filter_map(|it| it.watches[node.index()].as_mut()) {
-            match witness {
-                Witness::Operator => watch.fence = Fence::Proved,
-                Witness::Hook if watch.owes_fence() => watch.fence = Fence::Bound,
-                Witness::Hook => {}
-            }
+            witness.release(&mut watch.fence);
         }
     }
 }

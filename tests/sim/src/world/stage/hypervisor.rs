@@ -110,6 +110,7 @@ impl World {
         let timeout = self.watchdog_timeout(node);
         let host = &mut self.stage.hosts[node.index()];
         (host.boot_id, host.feeder, host.resets_at) = (boot_id, timeout.map(Feeder::new), None);
+        self.stage.writers.boot(node);
         for tenant in &mut self.stage.guests {
             tenant.domains[node.index()] = Domain::default();
         }
@@ -213,10 +214,29 @@ impl World {
             false => Ok(()),
         };
         let result = (answers.clone()).and_then(|()| self.carry_job(nr, node, order));
-        Some((id, result, self.domain(nr, node).seen(answers)))
+        let seen = Seen {
+            astray: self.wrong_disk(nr, node),
+            ..self.domain(nr, node).seen(answers)
+        };
+        Some((id, result, seen))
+    }
+
+    /// What is wrong with the disk of the guest that runs here, or of the one that would be started.
+    fn wrong_disk(&self, nr: usize, node: NodeId) -> Option<Fault> {
+        let tenant = &self.stage.guests[nr];
+        if tenant.newer_there[node.index()] && tenant.domains[node.index()].vm.is_none() {
+            return Some(Fault::NewerThere("the other host".into()));
+        }
+        (tenant.snapshot_on == Some(node)).then(|| Fault::PastMirror {
+            target: "vda".into(),
+            file: "/snapshot".into(),
+        })
     }
 
     fn carry_job(&mut self, nr: usize, node: NodeId, order: Order) -> Result<(), Fault> {
+        if let Some(fault) = self.wrong_disk(nr, node).filter(|_| order == Order::Create) {
+            return Err(fault);
+        }
         let starts = !self.stage.has_trouble(node, Trouble::NoStart);
         let until = self.watch_of(nr, node).and_then(|it| it.until);
         let takes = self.draw(Whose::Node(node), Stream::Client, SHUTS_DOWN_IN);

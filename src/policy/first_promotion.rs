@@ -1,0 +1,245 @@
+//! Whether a node may become the first Primary of a resource, whose data are then copied over those of the peer
+//! (docs/design.md#disk-ownership).
+//!
+//! It is refused only where data could be lost. They cannot if both disks are empty or seem to hold the same, or if only
+//! this node's disk has data. A peer that is away is left out of account: data that `create-md` found on its disk are
+//! protected by its metadata, until the command is given with the peer there, or its metadata are made anew. A peer that
+//! is alive but does not say what it has is not away: somebody there can find out why.
+
+pub use replicator::admin::NewDisk;
+
+/// What the peer says about its disks of a new resource.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PeerDisks {
+    /// What is on them. Nothing is listed if its replica is not new, was declared equal, or has no metadata yet.
+    Listed(Vec<NewDisk>),
+    /// It examines them, but one does not answer in time.
+    TimedOut,
+    /// It has no disks to speak for: it is away, or has no such resource yet. `create-md` protects what it finds there.
+    Absent,
+    /// It is alive, but what is on its disks is not known, for this reason.
+    Unknown(String),
+}
+
+/// The node may become the first Primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Approval {
+    /// No data of the peer are known to be overwritten.
+    Plain,
+    /// The peer's disk holds data, so it must be told to give up their protection.
+    OverwritesPeer,
+}
+
+/// Why a node does not become the first Primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal<'d> {
+    /// A disk does not answer in time.
+    TimedOut {
+        /// It is one of this node.
+        here: bool,
+    },
+    /// The peer is alive, but does not say what its disks hold, for this reason.
+    PeerUnknown(&'d str),
+    /// All disks count as zeroed, so nothing would be copied, but one was written to since.
+    Written {
+        /// It is one of this node.
+        here: bool,
+        /// Its path.
+        disk: &'d str,
+    },
+    /// Only the peer's disk holds data.
+    There(&'d NewDisk),
+    /// Both nodes' disks hold data.
+    Both {
+        /// This node's.
+        here: &'d NewDisk,
+        /// The peer's.
+        there: &'d NewDisk,
+    },
+    /// This node's disk holds data, and the peer's is smaller. The first view would have the smaller size: guests
+    /// would miss the end of their data, and a later `resize` would overwrite it with zeroes.
+    Shorter {
+        /// This node's.
+        here: &'d NewDisk,
+        /// The peer's.
+        there: &'d NewDisk,
+    },
+}
+
+/// Decides. `here`: this node's disks; empty if its replica is not new, `None` if one does not answer in time.
+///
+/// # Errors
+/// If data could be lost that the operator has not given up by `force`.
+pub fn decide<'d>(
+    here: Option<&'d [NewDisk]>,
+    there: &'d PeerDisks,
+    force: bool,
+) -> Result<Approval, Refusal<'d>> {
+    let there = match there {
+        PeerDisks::Listed(disks) => Some(disks.as_slice()),
+        PeerDisks::TimedOut if !force => return Err(Refusal::TimedOut { here: false }),
+        PeerDisks::Unknown(reason) if !force => return Err(Refusal::PeerUnknown(reason)),
+        PeerDisks::Absent | PeerDisks::TimedOut | PeerDisks::Unknown(_) => None,
+    };
+    let here = match here {
+        None if !force => return Err(Refusal::TimedOut { here: true }),
+        here => here.unwrap_or_default(),
+    };
+    if let Some(refusal) = compare(here, there, force) {
+        return Err(refusal);
+    }
+    let has_data = |it: &NewDisk| it.content.is_some();
+    match !here.is_empty() && there.is_some_and(|there| there.iter().any(has_data)) {
+        true => Ok(Approval::OverwritesPeer),
+        false => Ok(Approval::Plain),
+    }
+}
+
+/// Decides by what is on the disks of both nodes. `there`: `None` if that is not known of the peer.
+fn compare<'d>(
+    here: &'d [NewDisk],
+    there: Option<&'d [NewDisk]>,
+    force: bool,
+) -> Option<Refusal<'d>> {
+    // One of the replicas is not new, so the view says whose data count.
+    if here.is_empty() || there.is_some_and(<[_]>::is_empty) {
+        return None;
+    }
+    let there = there.unwrap_or_default();
+    let mut all = here.iter().chain(there);
+    if all.all(|it| it.still_zeroes.is_some()) {
+        let written = |disks: &'d [NewDisk]| disks.iter().find(|it| it.still_zeroes == Some(false));
+        let of = |here| {
+            move |it: &'d NewDisk| Refusal::Written {
+                here,
+                disk: &it.disk,
+            }
+        };
+        let found = written(here).map(of(true));
+        // `force` does not help here: it decides whose data are copied, and these would not be copied at all.
+        return found.or_else(|| written(there).map(of(false)));
+    }
+    let with_data = |disks: &'d [NewDisk]| disks.iter().find(|it| it.content.is_some());
+    let whose = match (with_data(here), with_data(there)) {
+        _ if force => None,
+        (_, None) => None,
+        (None, Some(there)) => Some(Refusal::There(there)),
+        // They are clones of one image, or another mirror kept them equal.
+        _ if are_alike(here, there) => None,
+        (Some(here), Some(there)) => Some(Refusal::Both { here, there }),
+    };
+    // `force` decides whose data count, not how much of them.
+    whose.or_else(|| shorter(here, there))
+}
+
+fn shorter<'d>(here: &'d [NewDisk], there: &'d [NewDisk]) -> Option<Refusal<'d>> {
+    let is_cut = |(here, there): &(&NewDisk, &NewDisk)| {
+        here.content.is_some() && (1..here.volume_bytes).contains(&there.volume_bytes)
+    };
+    let (here, there) = here.iter().zip(there).find(is_cut)?;
+    Some(Refusal::Shorter { here, there })
+}
+
+fn are_alike(here: &[NewDisk], there: &[NewDisk]) -> bool {
+    let mut pairs = here.iter().zip(there);
+    pairs.all(|(here, there)| here.likeness.is_some() && here.likeness == there.likeness)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn disk(content: Option<&str>, still_zeroes: Option<bool>) -> [NewDisk; 1] {
+        [NewDisk {
+            disk: "/dev/vg0/vm-web".to_owned(),
+            content: content.map(str::to_owned),
+            likeness: None,
+            still_zeroes,
+            volume_bytes: 40 << 30,
+        }]
+    }
+
+    #[test]
+    fn only_what_could_be_lost_or_left_out_is_asked_about() {
+        let (empty, table) = (disk(None, None), disk(Some("a partition table"), None));
+        let said = |here: &[_], there: &[_], force| compare(here, Some(there), force).is_some();
+        assert!(!said(&empty, &empty, false));
+        assert!(!said(&table, &empty, false), "`adopt`, and disks by hand");
+        assert!(said(&empty, &table, false) && said(&table, &table, false));
+        assert!(!said(&empty, &table, true) && !said(&table, &table, true));
+        let mut alike = table.clone();
+        alike[0].likeness = Some(7);
+        assert!(!said(&alike, &alike, false) && said(&alike, &table, false));
+        // An empty list stands for a replica that is not new. Right after a start, the view may not say so yet.
+        assert!(!said(&empty, &[], false) && !said(&[], &table, false));
+        // The peer is away or slow.
+        for here in [&empty, &table] {
+            assert_eq!(compare(here, None, false), None);
+        }
+    }
+
+    /// Both disks were made by hand, kvm-b's a little smaller, and the files have no `size`.
+    #[test]
+    fn data_are_never_cut_to_the_smaller_disk_of_the_peer() {
+        let (empty, table) = (disk(None, None), disk(Some("a partition table"), None));
+        let with = |disk: &[NewDisk; 1], volume_bytes| {
+            let [disk] = disk.clone();
+            [NewDisk {
+                volume_bytes,
+                ..disk
+            }]
+        };
+        for force in [false, true] {
+            let small = with(&empty, 39 << 30);
+            let found = compare(&table, Some(&small), force);
+            assert!(matches!(found, Some(Refusal::Shorter { .. })));
+            // Two new disks have the size of the smaller one. A larger disk, or an old daemon, is no obstacle.
+            assert_eq!(compare(&empty, Some(&small), force), None);
+            for other in [with(&empty, 41 << 30), with(&empty, 0)] {
+                assert_eq!(compare(&table, Some(&other), force), None);
+            }
+        }
+    }
+
+    #[test]
+    fn zeroes_that_were_written_to_count_only_where_nothing_would_be_copied() {
+        let (zeroes, written) = (disk(None, Some(true)), disk(None, Some(false)));
+        for there in [None, Some(&zeroes[..])] {
+            assert_eq!(compare(&zeroes, there, false), None);
+        }
+        for force in [false, true] {
+            // The peer's disk may count as zeroed, too, when it appears.
+            for there in [None, Some(&zeroes[..])] {
+                let found = compare(&written, there, force);
+                assert!(matches!(found, Some(Refusal::Written { here: true, .. })));
+            }
+            let found = compare(&zeroes, Some(&written), force);
+            assert!(matches!(found, Some(Refusal::Written { here: false, .. })));
+        }
+        // The peer's disk does not count as zeroed, so everything is copied to it.
+        assert_eq!(compare(&written, Some(&disk(None, None)), false), None);
+    }
+
+    #[test]
+    fn a_disk_that_is_not_known_counts_as_data_unless_forced() {
+        let (empty, table) = (disk(None, None), disk(Some("a partition table"), None));
+        let unknown = PeerDisks::Unknown("busy".to_owned());
+        for (here, there, wanted) in [
+            (Some(&empty[..]), &unknown, Refusal::PeerUnknown("busy")),
+            (
+                Some(&empty[..]),
+                &PeerDisks::TimedOut,
+                Refusal::TimedOut { here: false },
+            ),
+            (None, &PeerDisks::Absent, Refusal::TimedOut { here: true }),
+        ] {
+            assert_eq!(decide(here, there, false), Err(wanted));
+            assert_eq!(decide(here, there, true), Ok(Approval::Plain));
+        }
+        let data = PeerDisks::Listed(table.to_vec());
+        assert_eq!(
+            decide(Some(&empty), &data, true),
+            Ok(Approval::OverwritesPeer)
+        );
+    }
+}
