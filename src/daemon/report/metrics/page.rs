@@ -4,11 +4,14 @@
 use std::fmt::{self, Write as _};
 
 use replicator::admin::text::{Detail, status_text};
-use replicator::admin::{ResourceStatus, Status};
+use replicator::admin::{PeerVolumeStatus, ResourceStatus, Status, VolumeStatus};
 
-const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;margin:2rem;color:#1b1f24;background:#fff}\
-table{border-collapse:collapse}th,td{text-align:left;padding:.3rem .9rem .3rem 0;\
+const STYLE: &str = ":root{color-scheme:light dark}\
+body{font:15px/1.5 system-ui,sans-serif;margin:min(2rem,4vw);color:#1b1f24;background:#fff}\
+div{overflow-x:auto}pre{white-space:pre-wrap;overflow-wrap:anywhere}\
+table{border-collapse:collapse}th,td{text-align:left;padding:.3rem .9rem .3rem 0;white-space:nowrap;\
 border-bottom:1px solid #d8dee4;vertical-align:top}th{font-weight:600}\
+td:last-child{white-space:normal;min-width:16rem}\
 .bad{color:#b3261e;font-weight:600}.small{color:#57606a}\
 @media(prefers-color-scheme:dark){body{color:#e6edf3;background:#0d1117}th,td{border-color:#30363d}\
 .bad{color:#ff7b72}.small{color:#8b949e}}";
@@ -47,14 +50,14 @@ pub(super) fn render(status: &Status) -> String {
     {
         _ = write!(page, " · <span class=bad>{}</span>", Text(why));
     }
-    page.push_str("</p><table><tr><th>resource<th>role<th>disk<th>peer<th>sync<th>guests<th></tr>");
+    page.push_str("</p><div><table><tr><th>resource<th>role<th>disk<th>peer<th>sync<th>clients<th>status</tr>");
     for resource in &status.resources {
         push_row(&mut page, resource);
     }
     let text = status_text(status, Detail::default());
     _ = write!(
         page,
-        "</table><pre>{}</pre><p class=small>{} · <a href=/metrics>metrics</a> · <a href=/status.json>JSON</a></p></html>",
+        "</table></div><pre>{}</pre><p class=small>{} · <a href=/metrics>metrics</a> · <a href=/status.json>JSON</a></p></html>",
         Text(&text),
         Text(&status.generated)
     );
@@ -64,8 +67,8 @@ pub(super) fn render(status: &Status) -> String {
 fn push_row(page: &mut String, resource: &ResourceStatus) {
     let role = resource.role.map_or("down", |role| role.word());
     _ = write!(page, "<tr><td>{}<td>{role}<td>", Text(&resource.name));
-    let disks: Vec<_> = resource.volumes.iter().filter_map(|it| it.disk).collect();
-    push_words(page, disks.iter().map(|disk| disk.word()));
+    let disks = resource.volumes.iter().filter_map(VolumeStatus::shown_disk);
+    push_words(page, disks.map(|disk| disk.word()));
     page.push_str("<td>");
     for peer in &resource.peers {
         _ = write!(page, "{} {} ", Text(&peer.node), peer.connection.word());
@@ -73,17 +76,8 @@ fn push_row(page: &mut String, resource: &ResourceStatus) {
     }
     page.push_str("<td>");
     let volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-    for volume in volumes {
-        match &volume.resync {
-            Some(resync) => {
-                _ = write!(page, "{:.1} %", resync.done_ratio * 100.0);
-                if let Some(eta) = resync.eta_seconds {
-                    _ = write!(page, ", {eta} s left");
-                }
-            }
-            None => page.push_str(volume.replication.word()),
-        }
-    }
+    let states: Vec<_> = volumes.map(sync_text).collect();
+    push_words(page, states.iter().map(String::as_str));
     page.push_str("<td>");
     let clients: u32 = resource
         .volumes
@@ -92,9 +86,22 @@ fn push_row(page: &mut String, resource: &ResourceStatus) {
         .sum();
     _ = write!(page, "{clients}<td>");
     if let Some(why) = &resource.status {
-        _ = write!(page, "<span class=bad>{}</span>", Text(why));
+        let class = resource.problem.as_ref().map_or("small", |_| "bad");
+        _ = write!(page, "<span class={class}>{}</span>", Text(why));
     }
     page.push_str("</tr>");
+}
+
+fn sync_text(volume: &PeerVolumeStatus) -> String {
+    let Some(resync) = &volume.resync else {
+        return volume.replication.word().to_owned();
+    };
+    // Rounded down, so that 100 means finished.
+    let percent = (resync.done_ratio * 1000.0).floor() / 10.0;
+    match resync.eta_seconds {
+        Some(eta) => format!("{percent:.1} %, {eta} s left"),
+        None => format!("{percent:.1} %"),
+    }
 }
 
 fn push_words<'a>(page: &mut String, words: impl Iterator<Item = &'a str>) {
@@ -121,6 +128,8 @@ impl fmt::Display for Text<'_> {
 
 #[cfg(test)]
 mod tests {
+    use replicator::admin::ResyncStatus;
+
     use crate::daemon::report::status::tests::of_a_serving_primary;
 
     use super::*;
@@ -134,5 +143,18 @@ mod tests {
         assert!(!page.contains("<script"));
         // It also has what a terminal shows.
         assert!(page.contains("role:Primary disk:"), "{page}");
+    }
+
+    #[test]
+    fn volumes_are_told_apart_and_only_a_problem_is_red() {
+        let mut status = of_a_serving_primary();
+        let resource = &mut status.resources[0];
+        (resource.status, resource.problem) = (Some("a remark".to_owned()), None);
+        let volumes = &mut resource.peers[0].volumes;
+        volumes.insert(0, volumes[0].clone());
+        volumes[0].resync = Some(ResyncStatus::new(99_999, 100_000, None, None));
+        let page = render(&status);
+        assert!(page.contains("<td>99.9 %, "), "{page}");
+        assert!(page.contains("<span class=small>a remark"), "{page}");
     }
 }
