@@ -1,0 +1,50 @@
+import { useState } from "preact/hooks";
+
+import { names } from "../model/format";
+import type { Problem } from "../model/problems";
+import { NextSteps, Prose } from "./ErrorText";
+import { Alert, Button } from "./patternfly";
+
+/** More would push the resources off the screen. */
+const SHOWN_MAX = 3;
+
+const TONES = { critical: "danger", warning: "warning", note: "info" } as const;
+
+export function Problems({ problems }: { problems: Problem[] }) {
+  const [showsAll, setShowsAll] = useState(false);
+  const hidden = problems.length - SHOWN_MAX;
+  return (
+    <section class="problems" aria-label="Problems" aria-live="polite">
+      {(showsAll ? problems : problems.slice(0, SHOWN_MAX)).map((problem, index) => (
+        <ProblemAlert key={index} problem={problem} />
+      ))}
+      {hidden > 0 && (
+        <Button variant="link" isSmall onClick={() => setShowsAll(!showsAll)}>
+          {showsAll ? "Show fewer" : `Show ${hidden} more`}
+        </Button>
+      )}
+    </section>
+  );
+}
+
+function ProblemAlert({ problem }: { problem: Problem }) {
+  const { id, severity, what, why, next, resources, nodes } = problem;
+  const title = (
+    <>
+      <Prose text={resources.length > 0 ? `${names(resources)}: ${what}` : what} />{" "}
+      <span class="subtle">
+        {id} on {names(nodes)}
+      </span>
+    </>
+  );
+  return (
+    <Alert tone={TONES[severity]} title={title}>
+      {why && (
+        <p>
+          <Prose text={why} />
+        </p>
+      )}
+      <NextSteps steps={next.length === 0 && severity !== "note" ? ["none is needed"] : next} />
+    </Alert>
+  );
+}

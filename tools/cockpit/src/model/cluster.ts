@@ -1,0 +1,62 @@
+// The whole cluster, as the page shows it.
+
+import { type Problem, problemsOf } from "./problems";
+import { type Resource, resourcesOf } from "./resources";
+import type { Reports } from "./status";
+import { type Link, linkBetween, reachableFrom, type Topology, topologyOf } from "./topology";
+
+const MODES = ["maintenance", "frozen", "cut_off", "insecure"] as const;
+
+export type Mode = (typeof MODES)[number];
+
+export interface Cluster extends Topology {
+  name: string;
+  /** The node on which Cockpit runs. */
+  local: string;
+  quorum: { held: boolean; seen: number; voters: number };
+  /** The modes that are on at any node. */
+  modes: Mode[];
+  /** The nodes that run, but whose status is missing. Their problems are not in `problems`. */
+  unreported: string[];
+  /** Whether any data node has answered. If not, nothing is known about resources. */
+  hasHostReport: boolean;
+  resources: Resource[];
+  problems: Problem[];
+  link: (a: string, b: string) => Link;
+}
+
+export function clusterOf(reports: Reports): Cluster {
+  const [local] = reports;
+  const { name, quorum, voters, voters_seen } = local.cluster;
+  const resources = resourcesOf(reports);
+  const topology = topologyOf(reports, resources);
+  const hasReport = (node: string) => reports.some((it) => it.node === node);
+  return {
+    ...topology,
+    name,
+    local: local.node,
+    quorum: { held: quorum, seen: voters_seen, voters },
+    modes: MODES.filter((mode) => reports.some((it) => it.cluster[mode])),
+    unreported: reachableFrom(local).filter((node) => !hasReport(node)),
+    hasHostReport: topology.hosts.some((it) => hasReport(it.name)),
+    resources,
+    problems: problemsOf(reports),
+    link: (a, b) => linkBetween(a, b, reports),
+  };
+}
+
+export type Health =
+  { kind: "healthy" | "unknown" } | { kind: "warning" | "critical"; problems: number };
+
+/** A cluster is healthy only if all of its nodes say so. */
+export function healthOf(cluster: Cluster): Health {
+  const alarms = cluster.problems.filter((it) => it.severity !== "note");
+  if (alarms.length > 0) {
+    const isCritical = alarms.some((it) => it.severity === "critical");
+    return { kind: isCritical ? "critical" : "warning", problems: alarms.length };
+  }
+  const isKnown =
+    cluster.unreported.length === 0 &&
+    cluster.hosts.every((it) => it.state === "online" || it.state === "standby");
+  return { kind: isKnown ? "healthy" : "unknown" };
+}

@@ -1,0 +1,63 @@
+// Numbers and sentences for people. Sizes are binary, as in `twinadm`.
+
+const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
+/** Three digits at most, without trailing zeroes. */
+function rounded(value: number): string {
+  return String(value >= 100 ? Math.round(value) : Number(value.toFixed(1)));
+}
+
+export function bytes(count: number): string {
+  const exponent = Math.floor(Math.log2(Math.max(count, 1)) / 10);
+  const unit = Math.min(exponent, UNITS.length - 1);
+  return `${rounded(count / 1024 ** unit)} ${UNITS[unit] ?? ""}`;
+}
+
+export function rate(bytesPerSecond: number): string {
+  return `${bytes(Math.round(bytesPerSecond))}/s`;
+}
+
+export function latency(seconds: number): string {
+  if (seconds >= 1) return `${rounded(seconds)} s`;
+  return seconds >= 0.001 ? `${rounded(seconds * 1e3)} ms` : `${Math.round(seconds * 1e6)} µs`;
+}
+
+export function duration(seconds: number): string {
+  const whole = Math.round(seconds);
+  if (whole < 60) return `${whole} s`;
+  const minutes = Math.floor(whole / 60);
+  if (minutes < 60) return `${minutes} min ${whole % 60} s`;
+  return `${Math.floor(minutes / 60)} h ${minutes % 60} min`;
+}
+
+/** Rounded down, so that 100 means finished. */
+export function percent(done: number, total: number): number {
+  return total > 0 ? Math.min(Math.floor((100 * done) / total), 100) : 100;
+}
+
+export function count(number: number, noun: string): string {
+  return `${number} ${noun}${number === 1 ? "" : "s"}`;
+}
+
+/** The first few names, and the number of the others. */
+export function names(all: string[], shown = 4): string {
+  if (all.length <= shown) return all.join(", ");
+  return `${all.slice(0, shown - 1).join(", ")} and ${all.length - shown + 1} more`;
+}
+
+/** Why a resync or verify does not run at full speed, from the status field `held`. */
+export function holdReason(held: string): string {
+  const [word, detail = ""] = held.split(" ");
+  switch (word) {
+    case "paused:user":
+      return "paused";
+    case "paused:waiting-for":
+      return `waits for ${detail}`;
+    case "throttled:guest-latency":
+      return "throttled for guests";
+    case "stalled":
+      return `stalled for ${detail}`;
+    default:
+      return held;
+  }
+}

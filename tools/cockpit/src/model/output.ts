@@ -1,0 +1,93 @@
+// Turns what `twinadm -o json` prints, and the way in which it ends, into values.
+
+import { STATUS_SCHEMA, type Status } from "./status";
+
+/** An error as `twinadm` reports it. */
+export interface ErrorReport {
+  id: string | null;
+  what: string;
+  why: string;
+  next: string[];
+}
+
+/** One line of output. */
+export type Line = { kind: "message"; text: string } | { kind: "error"; error: ErrorReport };
+
+/** How a process ended without success: by its exit code, or by a problem of Cockpit's channel. */
+export interface Exit {
+  code: number | null;
+  problem: string | null;
+}
+
+export interface Failure {
+  kind: "daemon-away" | "no-permission" | "not-installed" | "disconnected" | "other";
+  error: ErrorReport;
+}
+
+export type Answer = { ok: true; status: Status } | { ok: false; failure: Failure };
+
+const EXIT_UNREACHABLE = 6;
+const EXIT_PERMISSION = 8;
+
+export function parseLines(output: string): Line[] {
+  return output
+    .split("\n")
+    .filter((line) => line.trim() !== "")
+    .map(parseLine);
+}
+
+function parseLine(line: string): Line {
+  const { message, error } = parseObject(line);
+  if (isObject(error) && typeof error.what === "string") {
+    const id = typeof error.id === "string" ? error.id : null;
+    const why = typeof error.why === "string" ? error.why : "";
+    const next = Array.isArray(error.next) ? error.next.map(String) : [];
+    return { kind: "error", error: { id, what: error.what, why, next } };
+  }
+  return { kind: "message", text: typeof message === "string" ? message : line };
+}
+
+export function parseStatus(output: string): Answer {
+  const document = parseObject(output);
+  if (document.schema === STATUS_SCHEMA) {
+    return { ok: true, status: document as unknown as Status };
+  }
+  const error = {
+    id: null,
+    what: "the output of twinadm is not understood",
+    why: `this page reads ${STATUS_SCHEMA}`,
+    next: ["install the same version of cockpit-twinblk and twinblk-tools"],
+  };
+  return { ok: false, failure: { kind: "other", error } };
+}
+
+export function failureOf(exit: Exit, lines: Line[]): Failure {
+  const reported = lines.find((line) => line.kind === "error")?.error;
+  return { kind: failureKind(exit), error: reported ?? describe(exit) };
+}
+
+function failureKind({ code, problem }: Exit): Failure["kind"] {
+  if (problem === "not-found") return "not-installed";
+  if (problem === "access-denied" || code === EXIT_PERMISSION) return "no-permission";
+  if (problem !== null) return "disconnected";
+  return code === EXIT_UNREACHABLE ? "daemon-away" : "other";
+}
+
+function describe({ code, problem }: Exit): ErrorReport {
+  const ended = code === null ? "twinadm was killed" : `twinadm exited with code ${code}`;
+  const what = problem === null ? ended : `Cockpit reports "${problem}" for twinadm`;
+  return { id: null, what, why: "", next: [] };
+}
+
+function parseObject(text: string): Record<string, unknown> {
+  try {
+    const value: unknown = JSON.parse(text);
+    return isObject(value) ? value : {};
+  } catch {
+    return {};
+  }
+}
+
+function isObject(value: unknown): value is Record<string, unknown> {
+  return typeof value === "object" && value !== null;
+}

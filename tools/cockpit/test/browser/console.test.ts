@@ -1,0 +1,246 @@
+// The page in Cockpit, and the daemon's status page, against one real cluster. The tests run in order, and each leaves
+// the cluster healthy.
+
+import assert from "node:assert/strict";
+import { chownSync, renameSync, rmSync } from "node:fs";
+import { join } from "node:path";
+import { after, before, test } from "node:test";
+
+import type { Browser } from "playwright-core";
+
+import {
+  ConsolePage,
+  DESKTOP,
+  launch,
+  newPage,
+  overflow,
+  PHONE,
+  screenshot,
+  shows,
+} from "./browser";
+import { Cluster, CONFIG_DIR, exportOf, runDir, STATUS_PAGE, statusOf, twinadm } from "./cluster";
+import { Cockpit } from "./cockpit";
+import { DIR, enterSandbox, eventually, logTails, run, start, write } from "./sandbox";
+
+const MARKUP = "<img src=x onerror=alert(1)>&amp;";
+const HAS_MARKUP = /<img src=x onerror=alert\(1\)>&amp;/;
+const NOBODY = 65534;
+
+const cluster = new Cluster();
+const cockpit = new Cockpit();
+let browser: Browser | undefined;
+let ui: ConsolePage;
+let hasFailed = false;
+
+async function open(url: string): Promise<ConsolePage> {
+  assert.ok(browser);
+  const opened = new ConsolePage(await newPage(browser));
+  await opened.page.goto(url);
+  return opened;
+}
+
+/** After a failure the cluster is in no known state, and each further test would only wait for its deadline. */
+function step(name: string, body: () => Promise<void>): void {
+  test(name, async (context) => {
+    if (hasFailed) {
+      context.skip("an earlier test has failed");
+      return;
+    }
+    try {
+      await body();
+      await cluster.waitHealthy();
+      await shows(ui.header, /Healthy/);
+      assert.deepEqual(ui.errors, []);
+    } catch (error) {
+      hasFailed = true;
+      console.error(logTails());
+      await screenshot(ui.page, "failure");
+      throw error;
+    }
+  });
+}
+
+async function roleOf(resource: string, node: "kvm-a" | "kvm-b") {
+  return (await statusOf(node)).resources.find((it) => it.name === resource)?.role;
+}
+
+/** Both pages follow a dark style, and fit a phone. */
+async function lookInEachStyle(): Promise<void> {
+  const { page: statusPage } = await open(STATUS_PAGE);
+  await shows(statusPage.getByRole("row", { name: /^vm-web/ }), /\d %/);
+  await screenshot(ui.page, "light");
+  await screenshot(statusPage, "status-page-light");
+  for (const page of [ui.page, statusPage]) await page.emulateMedia({ colorScheme: "dark" });
+  await eventually(async () => {
+    assert.equal(await ui.main.evaluate((it) => getComputedStyle(it).colorScheme), "dark");
+  });
+  await screenshot(ui.page, "dark");
+  for (const page of [ui.page, statusPage]) await page.setViewportSize(PHONE);
+  for (const part of [ui.main, statusPage.locator("body")]) {
+    await eventually(async () => assert.equal(await overflow(part), 0));
+  }
+  await screenshot(ui.page, "phone");
+  await screenshot(statusPage, "status-page-phone");
+  await statusPage.close();
+  await ui.page.emulateMedia({ colorScheme: "light" });
+  await ui.page.setViewportSize(DESKTOP);
+}
+
+before(async () => {
+  await enterSandbox();
+  cockpit.install();
+  browser = await launch();
+  await cluster.form();
+  ui = await open(await cockpit.session("kvm-a"));
+});
+
+after(async () => {
+  await browser?.close();
+  cockpit.stop();
+  await cluster.stop();
+});
+
+step("nodes, links and new resources appear", async () => {
+  await shows(ui.region("Resources"), /No resources yet/);
+  await cluster.create("kvm-a", "vm-web", "32MiB");
+  await cluster.create("kvm-a", "vm-db", "8MiB", MARKUP);
+  await shows(ui.header, /^lab Healthy Quorum: kvm-a sees 3 of 3 voters$/);
+  await shows(ui.topology("kvm-a"), /\(here\) Online Serves 2 resources/);
+  await shows(ui.topology("arb"), /Online Arbitrator/);
+  await shows(ui.topology("kvm-a to kvm-b"), /^RTT \d/);
+  await shows(ui.topology("kvm-b to arb"), /^up$/);
+  await shows(
+    ui.resource("vm-web"),
+    /32 MiB No client Primary UpToDate Secondary UpToDate In sync/,
+  );
+});
+
+step("writes show as throughput and latency", async () => {
+  const writes = ["-w", "-c", "1000000", "-d", "1", "-s", "4096", "-f", "raw"];
+  const writer = start("writer", "qemu-img", ["bench", ...writes, exportOf("kvm-a", "vm-web")]);
+  try {
+    await shows(ui.resource("vm-web"), /1 NBD client/);
+    await shows(ui.region("Activity"), /Write [1-9][\d.]* [KM]iB\/s.* 99th percentile \d/);
+  } finally {
+    writer.kill("SIGKILL");
+  }
+  await shows(ui.resource("vm-web"), /No client/);
+});
+
+step("a move runs only after its command is confirmed", async () => {
+  await ui.button("Move vm-db to kvm-b").click();
+  await screenshot(ui.page, "dialog");
+  await ui.button("Cancel").click();
+  await ui.command("Move vm-web to kvm-b", "twinadm move vm-web kvm-b");
+  await shows(ui.region("Commands"), /vm-web moved from kvm-a to kvm-b/);
+  await shows(ui.replica("vm-web", "kvm-b"), /^Primary UpToDate$/);
+  assert.equal(await roleOf("vm-web", "kvm-b"), "Primary");
+  assert.equal(await roleOf("vm-db", "kvm-a"), "Primary");
+});
+
+step("a verify runs on the Primary, and its result appears", async () => {
+  await ui.command("Verify vm-web", "twinadm verify vm-web --node kvm-b");
+  await ui.button("Details of vm-web").click();
+  await shows(ui.resource("vm-web"), /Last verify .*: no differences/);
+  await ui.button("Details of vm-web").click();
+});
+
+step("a host is drained and resumed", async () => {
+  await ui.command("Drain kvm-b", "twinadm node drain kvm-b");
+  await shows(ui.region("Commands"), /1 moved to kvm-a/);
+  await shows(ui.topology("kvm-b"), /Standby Serves 0 resources/);
+  await ui.command("Resume kvm-b", "twinadm node resume kvm-b");
+  await shows(ui.topology("kvm-b"), /Online/);
+  await ui.button("Dismiss").click();
+});
+
+step("a resync advances, pauses and finishes", async () => {
+  await run("qemu-io", "-f", "raw", "-c", "write 0 32M", exportOf("kvm-a", "vm-web"));
+  await twinadm("kvm-a", "resync", "vm-web", "--max-rate", "128KiB/s");
+  await twinadm("kvm-b", "invalidate", "vm-web", "--from", "kvm-a", "--yes");
+  const row = ui.resource("vm-web");
+  const done = async () => Number(await row.getByRole("progressbar").getAttribute("aria-valuenow"));
+  const first = await done();
+  await eventually(async () => assert.ok((await done()) > first));
+  await shows(row, /Inconsistent Resync \d+% .* of 32 MiB · [\d.]+ [KM]iB\/s · .* s left/);
+  await shows(ui.region("Problems"), /vm-web: one up-to-date copy.* Next step: /);
+  await ui.command("Pause the resync of vm-web", "twinadm pause-sync vm-web");
+  await shows(row, /of 32 MiB · paused/);
+  await lookInEachStyle();
+  await twinadm("kvm-a", "resync", "vm-web", "--max-rate", "unlimited");
+  await ui.command("Resume resyncs of vm-web", "twinadm resume-sync vm-web");
+  await shows(row, /Secondary UpToDate In sync/);
+});
+
+step("markup in a disk path and in an error message stays text", async () => {
+  const hook = join(CONFIG_DIR, "hooks/pre-promote");
+  write(hook, `#!/bin/sh\necho '${MARKUP}'\nexit 1\n`, 0o755);
+  await eventually(async () => assert.match(await twinadm("kvm-b", "status"), /"pre-promote"/));
+  await ui.command("Move vm-db to kvm-b", "twinadm move vm-db kvm-b");
+  await shows(ui.region("Commands"), HAS_MARKUP);
+  rmSync(hook);
+
+  const disk = join(DIR, "kvm-a", MARKUP, "vm-db.img");
+  await twinadm("kvm-a", "detach", "vm-db");
+  renameSync(disk, `${disk}.away`);
+  await assert.rejects(twinadm("kvm-a", "attach", "vm-db"));
+  await ui.button("Details of vm-db").click();
+  await shows(ui.resource("vm-db"), HAS_MARKUP);
+  await shows(ui.region("Problems"), HAS_MARKUP);
+  assert.equal(await ui.main.locator("img").count(), 0);
+  await screenshot(ui.page, "markup");
+
+  const { page } = await open(STATUS_PAGE);
+  await shows(page.getByRole("row", { name: /^vm-db/ }), HAS_MARKUP);
+  await shows(page.locator("pre"), HAS_MARKUP);
+  await screenshot(page, "status-page-markup");
+  await page.close();
+
+  renameSync(`${disk}.away`, disk);
+  await eventually(() => twinadm("kvm-a", "attach", "vm-db"));
+  await ui.button("Details of vm-db").click();
+  await ui.button("Dismiss").click();
+});
+
+step("a user without administrative access can look at most", async () => {
+  const stranger = await open(await cockpit.session("kvm-a", { uid: NOBODY, gid: NOBODY }));
+  await shows(stranger.main, /You may not read the status.*E0801/);
+  await screenshot(stranger.page, "no-permission");
+  // As if the user's group were `twinblk`.
+  chownSync(join(runDir("kvm-a"), "control.sock"), 0, NOBODY);
+  await shows(stranger.main, /Healthy.* Commands need administrative access/);
+  assert.ok(await stranger.button("Move vm-web to kvm-b").isDisabled());
+  await screenshot(stranger.page, "read-only");
+  await stranger.page.close();
+});
+
+step("a failover appears, on the arbitrator and on the status page too", async () => {
+  await twinadm("kvm-a", "move", "vm-web", "kvm-b");
+  await cluster.waitHealthy();
+  const arbitrator = await open(await cockpit.session("arb"));
+  const { page: statusPage } = await open(STATUS_PAGE);
+  const statusRow = statusPage.getByRole("row", { name: /^vm-web/ });
+  await shows(statusRow, /^vm-web Secondary UpToDate kvm-b Connected UpToDate/);
+  for (const it of [ui, arbitrator])
+    await shows(it.replica("vm-web", "kvm-b"), /^Primary UpToDate$/);
+
+  await cluster.kill("kvm-b");
+  for (const it of [ui, arbitrator]) {
+    await shows(it.replica("vm-web", "kvm-a"), /^Primary UpToDate$/);
+    await shows(it.replica("vm-web", "kvm-b"), /^Unknown/);
+    await shows(it.topology("kvm-b"), /Unreachable/);
+    await shows(it.topology("kvm-a to kvm-b"), /^down$/);
+    await shows(it.region("Problems"), /kvm-b.* Next step: /);
+  }
+  await shows(statusRow, /^vm-web Primary UpToDate kvm-b Connecting/);
+  await screenshot(ui.page, "failover");
+  await statusPage.close();
+
+  await cluster.kill("kvm-a");
+  await shows(ui.main, /^The twinblk daemon does not answer/);
+  await screenshot(ui.page, "daemon-away");
+  await shows(arbitrator.main, /No quorum.* No host has answered/);
+  await screenshot(arbitrator.page, "arbitrator-alone");
+  await arbitrator.page.close();
+  await Promise.all([cluster.start("kvm-a"), cluster.start("kvm-b")]);
+});

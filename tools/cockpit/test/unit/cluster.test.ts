@@ -1,0 +1,49 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { clusterOf, healthOf } from "../../src/model/cluster";
+import { resource, status } from "./samples";
+
+test("a cluster is healthy only once every node has answered", () => {
+  const [a, b, arb] = [status("kvm-a"), status("kvm-b"), status("arb")];
+  assert.deepEqual(healthOf(clusterOf([a, b, arb])), { kind: "healthy" });
+  assert.deepEqual(healthOf(clusterOf([a, arb])), { kind: "unknown" });
+  assert.deepEqual(clusterOf([a, arb]).unreported, ["kvm-b"]);
+});
+
+test("an arbitrator without hosts knows nothing of resources or of the link between them", () => {
+  const cluster = clusterOf([status("arb", [], ["kvm-a", "kvm-b"])]);
+  assert.equal(cluster.arbitrator?.isLocal, true);
+  assert.equal(cluster.hasHostReport, false);
+  assert.equal(healthOf(cluster).kind, "unknown");
+  assert.equal(cluster.link("kvm-a", "kvm-b").state, "unknown");
+});
+
+test("a host that only the arbitrator sees is not shown as dead", () => {
+  const a = status("kvm-a", [], ["kvm-b"]);
+  const cluster = clusterOf([a, status("arb")]);
+  assert.equal(cluster.hosts[1]?.state, "indirect");
+  assert.equal(cluster.link("kvm-a", "kvm-b").state, "down");
+  assert.equal(cluster.link("kvm-b", "arb").state, "up");
+  assert.equal(clusterOf([a, status("arb", [], ["kvm-b"])]).hosts[1]?.state, "unreachable");
+});
+
+test("a link with a lost path is not simply up", () => {
+  const paths = [true, false].map((up) => ({ address: "192.0.2.1:7790", up }));
+  const cluster = clusterOf([status("kvm-a", [resource("kvm-a", {}, { paths })])]);
+  assert.deepEqual(cluster.link("kvm-a", "kvm-b"), { state: "paths-down", up: 1, all: 2 });
+});
+
+test("standby and modes of another node appear", () => {
+  const b = status("kvm-b");
+  Object.assign(b.cluster, { standby: true, maintenance: true });
+  const cluster = clusterOf([status("kvm-a"), b]);
+  assert.equal(cluster.hosts[1]?.state, "standby");
+  assert.deepEqual(cluster.modes, ["maintenance"]);
+});
+
+test("the nodes of a daemon that does not list them come from its resources", () => {
+  const old = status("kvm-a", [resource("kvm-a")]);
+  old.cluster.other_nodes = [];
+  assert.deepEqual(clusterOf([old]).unreported, ["kvm-b", "arb"]);
+});
