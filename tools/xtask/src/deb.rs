@@ -1,5 +1,5 @@
-//! Debian packages: `twinblk` for the data hosts, `twinblk-arbitrator` for the third machine, and
-//! `twinblk-tools` with `twinadm` for both.
+//! Debian packages: `twinblk` for the data hosts, `twinblk-arbitrator` for the third machine,
+//! `twinblk-tools` with `twinadm` for both, and `cockpit-twinblk` with the console.
 //!
 //! This module fills the directories that `dpkg-deb` packs; manual pages and completions come from `twinadm`
 //! itself. Nothing is stripped, so that a crash report has line numbers.
@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Outcome, copy, run};
+use crate::{Outcome, cockpit, copy, run};
 
 /// One package.
 struct Package {
@@ -108,49 +108,90 @@ const DEVELOPER_PAGES: [&str; 8] = [
     "voter-store-format.md",
 ];
 
-/// `cargo xtask deb`: builds the programs and packs them. `--debug` packs what is built already, for tests.
+/// Which programs are packed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Profile {
+    Release,
+    /// Those that are built already, for tests.
+    Debug,
+}
+
+impl Profile {
+    /// Packages for tests take the place of no others: their daemon has switches for tests.
+    fn out(self) -> PathBuf {
+        run::target_dir().join(match self {
+            Self::Release => "deb",
+            Self::Debug => "deb-debug",
+        })
+    }
+}
+
+/// `cargo xtask deb`: builds the programs and the console, and packs them. `--debug` packs the programs that are built
+/// already.
 pub(crate) fn deb(arguments: &[String]) -> Outcome {
-    let debug = arguments.iter().any(|it| it == "--debug");
+    let profile = match arguments.iter().any(|it| it == "--debug") {
+        true => Profile::Debug,
+        false => Profile::Release,
+    };
+    Ok(programs(profile)? && console(profile)?)
+}
+
+/// Makes the packages of [`PACKAGES`], which need no Node.js.
+pub(crate) fn programs(profile: Profile) -> Outcome {
+    let debug = profile == Profile::Debug;
     let build = "build --release --locked -p twinblk -p twinblk-tools --bins";
     if !debug && !run::passes(&mut run::cargo(build))? {
         return Ok(false);
     }
     let programs = run::target_dir().join(if debug { "debug" } else { "release" });
-    // Packages for tests take the place of no others: their daemon has switches for tests.
-    let out = run::target_dir().join(if debug { "deb-debug" } else { "deb" });
-    let mut made = Vec::new();
     for package in PACKAGES {
-        let tree = out.join(package.name);
-        if tree.exists() {
-            fs::remove_dir_all(&tree).map_err(|error| error.to_string())?;
-        }
-        lay_out(package, &programs, &tree).map_err(|error| format!("{}: {error}", package.name))?;
-        let file = out.join(format!(
-            "{}_{}_{}.deb",
-            package.name,
-            VERSION,
-            architecture()?
-        ));
-        let mut pack = Command::new("dpkg-deb");
-        // Packages for tests are not kept, so packing must only be fast.
-        pack.args(if debug {
-            ["-Zgzip", "-z1"]
-        } else {
-            ["-Zxz", "-z6"]
-        });
-        pack.args(["--root-owner-group", "--build"])
-            .arg(&tree)
-            .arg(&file);
-        if !run::passes(&mut pack)? {
+        let fill = |tree: &Path| lay_out(package, &programs, tree);
+        if !pack(profile, package.name, &architecture()?, fill)? {
             return Ok(false);
         }
-        made.push(file);
     }
-    for file in &made {
+    Ok(!debug || check(&profile.out())?)
+}
+
+fn console(profile: Profile) -> Outcome {
+    if let Some(missing) = cockpit::missing_for_build() {
+        println!("{CONSOLE} is not made: it needs {missing}");
+        return Ok(true);
+    }
+    let fill = |tree: &Path| lay_out_console(&cockpit::dir().join("dist"), tree);
+    Ok(cockpit::build()? && pack(profile, CONSOLE, "all", fill)?)
+}
+
+/// Has `fill` lay out a package in an empty directory, packs that, and prints the path of the file.
+fn pack(
+    profile: Profile,
+    name: &str,
+    architecture: &str,
+    fill: impl FnOnce(&Path) -> std::io::Result<()>,
+) -> Outcome {
+    let tree = profile.out().join(name);
+    if tree.exists() {
+        fs::remove_dir_all(&tree).map_err(|error| error.to_string())?;
+    }
+    fill(&tree).map_err(|error| format!("{name}: {error}"))?;
+    let file = tree.with_file_name(format!("{name}_{VERSION}_{architecture}.deb"));
+    let mut pack = Command::new("dpkg-deb");
+    // Packages for tests are not kept, so packing must only be fast.
+    pack.args(match profile {
+        Profile::Debug => ["-Zgzip", "-z1"],
+        Profile::Release => ["-Zxz", "-z6"],
+    });
+    pack.args(["--root-owner-group", "--build"]);
+    let is_made = run::passes(pack.arg(&tree).arg(&file))?;
+    if is_made {
         println!("{}", file.display());
     }
-    Ok(!debug || check(&out)?)
+    Ok(is_made)
 }
+
+const CONSOLE: &str = "cockpit-twinblk";
+
+const MAINTAINER: &str = "twinblk maintainers <maintainers@twinblk.invalid>";
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -164,14 +205,7 @@ fn lay_out(package: &Package, programs: &Path, tree: &Path) -> std::io::Result<(
         )?;
     }
     let documents = tree.join("usr/share/doc").join(package.name);
-    put(
-        &from.join("debian/copyright"),
-        &documents.join("copyright"),
-        0o644,
-    )?;
-    for license in ["LICENSE-MIT", "LICENSE-APACHE"] {
-        put(&run::root().join(license), &documents.join(license), 0o644)?;
-    }
+    lay_out_licenses(&documents)?;
     if let Some((unit, again)) = package.service {
         let units = tree.join("lib/systemd/system");
         put(&from.join("systemd").join(unit), &units.join(unit), 0o644)?;
@@ -187,6 +221,12 @@ fn lay_out(package: &Package, programs: &Path, tree: &Path) -> std::io::Result<(
         let examples = documents.join("examples");
         let rules = from.join("prometheus/twinblk.rules.yml");
         put(&rules, &examples.join("twinblk.rules.yml"), 0o644)?;
+        let dashboard = "twinblk.dashboard.json";
+        put(
+            &rules.with_file_name(dashboard),
+            &examples.join(dashboard),
+            0o644,
+        )?;
         for example in EXAMPLES {
             let file = run::root().join("docs/examples").join(example);
             put(&file, &examples.join(example), 0o644)?;
@@ -215,6 +255,33 @@ fn lay_out(package: &Package, programs: &Path, tree: &Path) -> std::io::Result<(
         &control(package, tree)?,
         0o644,
     )
+}
+
+fn lay_out_licenses(documents: &Path) -> std::io::Result<()> {
+    let copyright = run::root().join("tools/packaging/debian/copyright");
+    put(&copyright, &documents.join("copyright"), 0o644)?;
+    ["LICENSE-MIT", "LICENSE-APACHE"]
+        .into_iter()
+        .try_for_each(|name| put(&run::root().join(name), &documents.join(name), 0o644))
+}
+
+/// The package of the console. It does not pull in Cockpit's web server: opening a port is the administrator's choice.
+fn lay_out_console(page: &Path, tree: &Path) -> std::io::Result<()> {
+    let installed = tree.join("usr/share/cockpit/twinblk");
+    for path in copy::files(page) {
+        put(&page.join(&path), &installed.join(&path), 0o644)?;
+    }
+    lay_out_licenses(&tree.join("usr/share/doc").join(CONSOLE))?;
+    let control = format!(
+        "Package: {CONSOLE}\nVersion: {VERSION}\nArchitecture: all\nSection: admin\nPriority: optional\n\
+         Maintainer: {MAINTAINER}\nInstalled-Size: {}\n\
+         Depends: cockpit-system (>= 287), twinblk-tools (= {VERSION})\nSuggests: cockpit-ws\n\
+         Description: replicated volumes for KVM guests: the page for Cockpit\n \
+         Shows nodes, resources and problems, and runs the daily commands.\n \
+         It includes Preact and PatternFly: see licenses.txt beside the page.\n",
+        kibibytes(tree)?,
+    );
+    write(&tree.join("DEBIAN/control"), &control, 0o644)
 }
 
 /// Adds the administrators' pages and the examples that they link to. Messages name these paths, so the pages come
@@ -286,7 +353,7 @@ fn control(package: &Package, tree: &Path) -> std::io::Result<String> {
     };
     Ok(format!(
         "Package: {}\nVersion: {VERSION}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
-         Maintainer: twinblk maintainers <maintainers@twinblk.invalid>\nInstalled-Size: {}\n\
+         Maintainer: {MAINTAINER}\nInstalled-Size: {}\n\
          Depends: libc6 (>= {libc}), libgcc-s1{own}\n{recommends}Description: {}\n \
          Mirrors block volumes between two hosts in userspace, serves them to guests over\n \
          NBD, and fails guests over when a host dies.\n",
@@ -427,6 +494,25 @@ mod tests {
             assert_eq!(installed(path), Some(fs::read(docs.join(path)).unwrap()));
         }
         assert_eq!(installed("ARCHITECTURE.md"), None);
+    }
+
+    #[test]
+    fn the_console_is_where_cockpit_looks_and_brings_no_web_server() {
+        let dir = TestDir::new("deb-console");
+        let (page, tree) = (dir.join("dist"), dir.join("tree"));
+        write(&page.join("manifest.json"), "{}", 0o600).unwrap();
+        lay_out_console(&page, &tree).unwrap();
+        let manifest = tree.join("usr/share/cockpit/twinblk/manifest.json");
+        assert_eq!(
+            manifest.metadata().unwrap().permissions().mode() & 0o777,
+            0o644
+        );
+        let control = fs::read_to_string(tree.join("DEBIAN/control")).unwrap();
+        let with_server: Vec<_> = control
+            .lines()
+            .filter(|it| it.contains("cockpit-ws"))
+            .collect();
+        assert_eq!(with_server, ["Suggests: cockpit-ws"]);
     }
 
     #[test]

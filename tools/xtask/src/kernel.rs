@@ -2,9 +2,9 @@
 //! how a developer's own machine boots.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use crate::{Outcome, run};
+use crate::{run, unpacked};
 
 /// One of Debian's kernels.
 pub(crate) struct Kernel {
@@ -56,27 +56,8 @@ impl Kernel {
             println!("apt knows no {}: the guest test is skipped", self.package);
             return Ok(false);
         };
-        std::fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         println!("guest kernel: {package}");
-        let mut download = Command::new("apt-get");
-        download.current_dir(&dir).args([
-            "-q=2",
-            "-o",
-            "APT::Sandbox::User=root",
-            "download",
-            &package,
-        ]);
-        if !run::passes(&mut download)? {
-            return Ok(false);
-        }
-        for archive in archives(&dir) {
-            if !unpack(&archive, &dir, self.parts)? {
-                return Ok(false);
-            }
-            std::fs::remove_file(&archive)
-                .map_err(|error| format!("{}: {error}", archive.display()))?;
-        }
-        Ok(has_kernel(&dir))
+        Ok(unpacked::fetch(&package, &dir, self.parts)? && has_kernel(&dir))
     }
 
     fn image_package(&self) -> Option<String> {
@@ -113,27 +94,6 @@ impl Kernel {
     }
 }
 
-/// Unpacks a package completely, or only `parts` of it.
-fn unpack(archive: &Path, dir: &Path, parts: &[&str]) -> Outcome {
-    let mut files = Command::new("dpkg-deb");
-    let mut files = files
-        .arg("--fsys-tarfile")
-        .arg(archive)
-        .stdout(Stdio::piped())
-        .spawn()
-        .map_err(|error| format!("dpkg-deb: {error}"))?;
-    let mut unpack = Command::new("tar");
-    unpack
-        .arg("-x")
-        .current_dir(dir)
-        .arg("--wildcards")
-        .args(parts);
-    unpack.stdin(files.stdout.take().map_or_else(Stdio::null, Stdio::from));
-    let unpacked = run::passes(&mut unpack)?;
-    let read = files.wait().map_err(|error| format!("dpkg-deb: {error}"))?;
-    Ok(unpacked && read.success())
-}
-
 fn has_kernel(dir: &Path) -> bool {
     image_in(dir).is_some()
 }
@@ -158,13 +118,6 @@ pub(crate) fn module_bytes(path: &Path) -> Result<Vec<u8>, String> {
 fn stem(path: &Path) -> String {
     let name = path.file_name().unwrap_or_default();
     name.to_string_lossy().into_owned()
-}
-
-fn archives(dir: &Path) -> Vec<PathBuf> {
-    names(dir)
-        .into_iter()
-        .filter(|path| path.extension().is_some_and(|end| end == "deb"))
-        .collect()
 }
 
 fn names(dir: &Path) -> Vec<PathBuf> {

@@ -9,6 +9,7 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 mod beside;
+mod cockpit;
 mod copy;
 mod counts;
 mod database;
@@ -31,6 +32,7 @@ mod shellcheck;
 #[cfg(test)]
 #[path = "../../../tests/common/test_dir.rs"]
 mod test_dir;
+mod unpacked;
 mod watchdog;
 mod zoo;
 
@@ -157,6 +159,11 @@ const VERBS: &[Verb] = &[
         name: "deb",
         summary: "make Debian packages in target/deb; --debug packs what `cargo build` made, and checks the units",
         run: deb::deb,
+    },
+    Verb {
+        name: "console",
+        summary: "lint and test the Cockpit page, as root also in a browser; screenshots go to target/reports/console",
+        run: plan::console,
     },
     Verb {
         name: "nbd-conformance",

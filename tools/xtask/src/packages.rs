@@ -65,6 +65,16 @@ const PACKAGES: &[Package] = &[
     plain("libxml2-utils", Probe::Program("xmllint")),
     plain("shellcheck", Probe::Program("shellcheck")),
     plain("python3-pip", Probe::Program("pip3")),
+    plain("chromium", Probe::Program("chromium")),
+    // Cockpit's shell and bridge, which have no service, and the libraries of its web server, which is only unpacked.
+    plain(
+        "cockpit-system",
+        Probe::File("/usr/share/cockpit/shell/manifest.json"),
+    ),
+    plain(
+        "libjson-glib-1.0-0",
+        Probe::File("/usr/share/doc/libjson-glib-1.0-0/copyright"),
+    ),
 ];
 
 const fn qemu(name: &'static str, there: Probe) -> Package {

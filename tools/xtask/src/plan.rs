@@ -7,7 +7,7 @@ use crate::Outcome;
 use crate::evidence::FIRST_LOAD_SEED;
 use crate::report::Report;
 use crate::share::Share;
-use crate::{beside, deb, deny, kernel, next, packages as debian, run, shellcheck};
+use crate::{beside, cockpit, deb, deny, kernel, next, packages as debian, run, shellcheck};
 
 /// The profile of the simulator and the explorer: optimised, with assertions.
 const SIM_PROFILE: &str = "--profile sim";
@@ -143,7 +143,7 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
         .stderr(Stdio::null())
         .spawn();
     report.check("packages", || {
-        let all = debian::install()? & kernel::SMALL.fetch()?;
+        let all = packages(&[])?;
         // If packages are missing, tests are skipped; only CI insists on all of them.
         Ok(all || !is_ci())
     });
@@ -175,6 +175,8 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
         command.env("TWINBLK_TEST_PROGRAMS", run::target_dir().join("debug"));
         run::counted(&mut command, failures)
     });
+    report.check("console", cockpit::check);
+    report.check("browser", cockpit::browser_tests);
     for ended in proofs {
         share.note(&ended);
         report.beside(ended);
@@ -311,8 +313,13 @@ pub(crate) fn nbd_conformance(arguments: &[String]) -> Outcome {
     run::passes(command.args(arguments))
 }
 
+pub(crate) fn console(_arguments: &[String]) -> Outcome {
+    let mut programs = run::cargo("build --locked -p twinblk -p twinblk-tools --bins");
+    Ok(cockpit::check()? && run::passes(&mut programs)? && cockpit::browser_tests()?)
+}
+
 pub(crate) fn packages(_arguments: &[String]) -> Outcome {
-    Ok(debian::install()? & kernel::SMALL.fetch()?)
+    Ok(debian::install()? & kernel::SMALL.fetch()? & cockpit::fetch_server()?)
 }
 
 fn optimised(program: &str, arguments: &[String]) -> Outcome {

@@ -63,7 +63,7 @@ fn copy_packages(from: &Path, to: &Path) -> Result<()> {
 }
 
 fn build_current() -> Result<PathBuf> {
-    match deb::deb(&[]).map_err(Error::Unexpected)? {
+    match deb::programs(deb::Profile::Release).map_err(Error::Unexpected)? {
         true => Ok(run::target_dir().join("deb")),
         false => Err(Error::Program("cargo xtask deb".to_owned())),
     }

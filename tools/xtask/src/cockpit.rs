@@ -1,0 +1,125 @@
+//! Builds and tests the console of `tools/cockpit`. npm works in a copy, so that the tree is only read.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::plan::is_ci;
+use crate::{Outcome, copy, run, unpacked};
+
+/// The oldest major versions of Node.js with which esbuild and Playwright run.
+const NODE_BUILD_MIN: u32 = 18;
+const NODE_TEST_MIN: u32 = 20;
+
+/// Cockpit's web server within its package.
+const SERVER: &str = "usr/lib/cockpit/cockpit-ws";
+
+/// The copy of `tools/cockpit`. After [`build`], the page is in its `dist`.
+pub(crate) fn dir() -> PathBuf {
+    run::target_dir().join("cockpit")
+}
+
+/// What this machine lacks to build the page.
+pub(crate) fn missing_for_build() -> Option<String> {
+    missing_node(NODE_BUILD_MIN)
+}
+
+fn missing_node(least: u32) -> Option<String> {
+    let version = run::output(Command::new("node").arg("--version"));
+    let major = version.as_deref().and_then(major_version);
+    (major < Some(least) || !run::has_program("npm"))
+        .then(|| format!("npm and Node.js {least} or newer"))
+}
+
+fn major_version(version: &str) -> Option<u32> {
+    version.strip_prefix('v')?.split('.').next()?.parse().ok()
+}
+
+fn missing_for_browser() -> Option<String> {
+    let programs = ["chromium", "cockpit-bridge", "qemu-io", "ip"];
+    if let Some(program) = programs.into_iter().find(|it| !run::has_program(it)) {
+        return Some(program.to_owned());
+    }
+    if !server_dir().join(SERVER).exists() {
+        return Some("cockpit-ws, which `cargo xtask packages` fetches".to_owned());
+    }
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--net", "--pid", "--fork", "--mount-proc", "true"]);
+    match run::output(&mut unshare) {
+        Some(_) => missing_node(NODE_TEST_MIN),
+        None => Some("root, for namespaces".to_owned()),
+    }
+}
+
+fn server_dir() -> PathBuf {
+    run::target_dir().join("tools/cockpit-ws")
+}
+
+/// Unpacks Cockpit's web server unless it is there. Installing it would open port 9090 on every address.
+pub(crate) fn fetch_server() -> Outcome {
+    Ok(server_dir().join(SERVER).exists()
+        || run::has_program("apt-get") && unpacked::fetch("cockpit-ws", &server_dir(), &[])?)
+}
+
+pub(crate) fn build() -> Outcome {
+    let source = run::root().join("tools/cockpit");
+    let written = copy::update(&source, &dir(), &BTreeMap::new())?;
+    // npm writes this file last.
+    let is_installed = dir().join("node_modules/.package-lock.json").exists()
+        && !written.iter().any(|path| path == "package-lock.json");
+    let install = || run::passes(&mut npm(&["ci", "--include=dev"]));
+    Ok((is_installed || install()?) && run::passes(&mut npm(&["run", "build"]))?)
+}
+
+/// Formatting, types, lints and unit tests.
+pub(crate) fn check() -> Outcome {
+    if let Some(missing) = missing_node(NODE_TEST_MIN) {
+        return Ok(skip(&missing));
+    }
+    Ok(build()? && run::passes(&mut npm(&["run", "check"]))? & run::passes(&mut npm(&["test"]))?)
+}
+
+/// Drives the page in Chromium, against a cluster of the debug programs that are built already.
+pub(crate) fn browser_tests() -> Outcome {
+    if let Some(missing) = missing_for_browser() {
+        return Ok(skip(&missing));
+    }
+    let screenshots = run::target_dir().join("reports/console");
+    // One of an earlier failure would mislead.
+    fs::remove_dir_all(&screenshots).ok();
+    let mut tests = npm(&["run", "test:browser"]);
+    tests.env("TWINBLK_TEST_PROGRAMS", run::target_dir().join("debug"));
+    tests.env("TWINBLK_TEST_COCKPIT_WS", server_dir());
+    tests.env("TWINBLK_TEST_SCREENSHOTS", screenshots);
+    Ok(build()? && run::passes(&mut tests)?)
+}
+
+fn skip(missing: &str) -> bool {
+    println!("skipped: needs {missing}");
+    !is_ci()
+}
+
+fn npm(arguments: &[&str]) -> Command {
+    let mut command = Command::new("npm");
+    command.args(arguments).current_dir(dir());
+    command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_compared_by_its_major_version() {
+        assert_eq!(major_version("v20.20.2\n"), Some(20));
+        assert!(major_version("v8.17.0\n") < Some(NODE_BUILD_MIN));
+        assert_eq!(major_version("node: not found"), None);
+    }
+
+    #[test]
+    fn the_lock_file_works_with_any_registry() {
+        let lock = copy::text_of(&run::root(), "tools/cockpit/package-lock.json").unwrap();
+        assert!(lock.contains("\"integrity\"") && !lock.contains("\"resolved\""));
+    }
+}
