@@ -763,7 +763,7 @@ fn files(top: &Path) -> Vec<String> {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let path = entry.path();
             let name = entry.file_name();
-            if name == "target" || name == ".git" {
+            if name == "target" || name == ".git" || name == "node_modules" {
                 continue;
             }
             if path.is_dir() {

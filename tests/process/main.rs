@@ -22,6 +22,7 @@ mod cgroups;
 mod cluster;
 mod commands;
 mod crowd;
+mod dashboard;
 mod devices;
 mod draining;
 mod drilling;
