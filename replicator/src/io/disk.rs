@@ -9,6 +9,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
@@ -202,6 +203,8 @@ pub struct Disk {
     origin: ByteOffset,
     limit: ByteLen,
     unmapping: Unmapping,
+    /// Held while a clone sets the file's length, so that a shorter request cannot undo a longer one.
+    lengthening: Arc<Mutex<()>>,
 }
 
 impl Disk {
@@ -253,6 +256,7 @@ impl Disk {
             origin: ByteOffset(0),
             limit: ByteLen::ALL,
             unmapping,
+            lengthening: Arc::default(),
         })
     }
 
@@ -299,7 +303,7 @@ impl Disk {
 
     /// Makes a regular file at least `len` bytes long and reserves space for all of it, so that no write inside
     /// can find the filesystem full. Does nothing to a block device. If there is not enough space, the file
-    /// keeps its length.
+    /// keeps its length. Takes time in proportion to the new space.
     ///
     /// # Errors
     /// The kernel's error.
@@ -307,6 +311,10 @@ impl Disk {
         if self.kind == DiskKind::BlockDevice {
             return Ok(());
         }
+        let _alone = self
+            .lengthening
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let before = self.measure()?;
         let signed = |bytes: u64| i64::try_from(bytes).map_err(|_| Errno::EFBIG);
         let (origin, new) = (
@@ -315,7 +323,6 @@ impl Disk {
         );
         let stat = fstat(&self.file)?;
         let old = stat.st_size;
-        // The event loop calls this for a resize, and tmpfs takes its time even for what is reserved already.
         let has_holes = stat.st_blocks.saturating_mul(512) < old;
         let from = if has_holes { origin } else { old.max(origin) };
         if from >= new {
@@ -325,12 +332,9 @@ impl Disk {
         if !self.has_space_for(len)? {
             return Err(Errno::ENOSPC);
         }
-        let reserved = fallocate(
-            &self.file,
-            FallocateFlags::FALLOC_FL_KEEP_SIZE,
-            from,
-            new - from,
-        );
+        let reserved = self.reserve(from, new);
+        // With internal metadata the administrator may have extended the file meanwhile.
+        let old = fstat(&self.file)?.st_size;
         match reserved {
             // This filesystem cannot reserve space. The file is long enough already, and its creator is
             // responsible for its space.
@@ -342,10 +346,20 @@ impl Disk {
             }
             Ok(()) => {}
         }
-        match before < len {
+        match old < new {
             true => ftruncate(&self.file, new),
             false => Ok(()),
         }
+    }
+
+    /// Reserves space in slices, because writes to the file wait for each call.
+    fn reserve(&self, from: i64, to: i64) -> Result<(), Errno> {
+        const SLICE: u32 = 8 << 20;
+        for at in (from..to).step_by(SLICE as usize) {
+            let len = (to - at).min(SLICE.into());
+            fallocate(&self.file, FallocateFlags::FALLOC_FL_KEEP_SIZE, at, len)?;
+        }
+        Ok(())
     }
 
     /// Like [`Self::lengthen`], and [`Self::len`] is the new length afterwards.

@@ -228,6 +228,13 @@ pub enum ShardCommand {
         /// Length that the metadata need for a larger volume; `None`: only measure.
         meta: Option<ByteLen>,
     },
+    /// Lend the metadata device, for slow work on another thread. The answer is `None` if none is attached.
+    LendMeta {
+        /// The resource.
+        resource: ResourceId,
+        /// Has room for one answer, so that the shard never waits.
+        answer: SyncSender<Option<Disk>>,
+    },
     /// Change which volumes the resource has: add some, with these devices, or drop some. Both only concern volumes
     /// that wait behind the end of the view. The answer is whether the shard has done it.
     Volumes {

@@ -39,6 +39,11 @@ impl Shard {
                     self.disks.measure(resources, key, meta);
                 }
             }
+            ShardCommand::LendMeta { resource, answer } => {
+                let key = resources.live_key_of(resource);
+                let disk = key.and_then(|key| self.disks.meta_disk(key));
+                answer.try_send(disk.cloned()).ok();
+            }
             ShardCommand::Volumes {
                 resource,
                 row,

@@ -90,6 +90,7 @@ impl Shards {
             ShardCommand::Remove { resource }
             | ShardCommand::Attach { resource, .. }
             | ShardCommand::Measure { resource, .. }
+            | ShardCommand::LendMeta { resource, .. }
             | ShardCommand::Volumes { resource, .. }
             | ShardCommand::Opened { resource, .. }
             | ShardCommand::Engine { resource, .. }

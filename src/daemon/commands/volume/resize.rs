@@ -2,6 +2,7 @@
 //! room, and leaves the rest to the engines and the controller. Nothing here decides about safety.
 
 use std::path::Path;
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
@@ -373,7 +374,9 @@ pub(crate) fn room_here(
     });
     // A sparse file may be long enough and still have no space allocated.
     if let Some(needed) = needed.filter(|needed| *needed < u64::MAX) {
-        room = measure(settings, board, shards, resource, Some(needed))?;
+        // After a failure the shard tries it too, and then reports the file as too short.
+        let missing = (!lengthen_meta(shards, resource, ByteLen(needed))).then_some(needed);
+        room = measure(settings, board, shards, resource, missing)?;
     }
     let path = |path: &Path| path.display().to_string();
     let paths = resource
@@ -392,6 +395,15 @@ pub(crate) fn room_here(
         disks_silent: new_disks.is_none(),
         new_disks: new_disks.unwrap_or_default(),
     })
+}
+
+/// Lengthens a metadata file on this thread: on the shard, guests would wait for it.
+fn lengthen_meta(shards: &Shards, resource: &ResourceConfig, len: ByteLen) -> bool {
+    let (answer, lent) = sync_channel(1);
+    let resource = resource.id();
+    shards.send(ShardCommand::LendMeta { resource, answer });
+    let disk = lent.recv_timeout(ORDER_TIMEOUT).ok().flatten();
+    disk.is_some_and(|disk| disk.lengthen(len).is_ok())
 }
 
 fn measure(

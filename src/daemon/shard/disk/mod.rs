@@ -225,6 +225,10 @@ impl Disks {
         }
     }
 
+    pub(super) fn meta_disk(&self, key: Key) -> Option<&Disk> {
+        self.replicas.get(key)?.meta_disk()
+    }
+
     /// Begins an engine's operation on its data.
     pub(super) fn begin_disk(
         &mut self,

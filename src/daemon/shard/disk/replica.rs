@@ -240,6 +240,10 @@ impl Replica {
         disks.map(|disk| disk_identity::of(disk.file())).collect()
     }
 
+    pub(super) fn meta_disk(&self) -> Option<&Disk> {
+        self.meta.as_ref().map(MetaQueue::disk)
+    }
+
     /// The usable lengths of the row of volumes and of the metadata area. `meta_len`: first make a metadata file at
     /// least this long.
     pub(super) fn measure(
@@ -248,7 +252,7 @@ impl Replica {
         meta_len: Option<ByteLen>,
     ) -> Option<(ByteLen, ByteLen)> {
         let last = row.last_place();
-        let (disk, meta) = (self.disk.as_ref()?.disk(last)?, self.meta.as_ref()?.disk());
+        let (disk, meta) = (self.disk.as_ref()?.disk(last)?, self.meta_disk()?);
         // A file that cannot get that space is reported as too short, whatever its length: the command that needs it is
         // refused then, and nothing begins that would make this replica fail.
         let most = meta_len.and_then(|len| {
