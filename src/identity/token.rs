@@ -7,6 +7,8 @@
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use thiserror::Error;
 
 use super::message::Fields;
@@ -97,9 +99,7 @@ impl Token {
         }
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
-        let mut text = PREFIX.to_owned();
-        put_base64(&bytes, &mut text);
-        text
+        PREFIX.to_owned() + &BASE64.encode(bytes)
     }
 
     /// Parses a token. White space around it does not matter.
@@ -112,7 +112,7 @@ impl Token {
             return Err(TokenError::Characters);
         }
         let rest = text.strip_prefix(PREFIX).ok_or(TokenError::Foreign)?;
-        let bytes = base64(rest).ok_or(TokenError::Characters)?;
+        let bytes = BASE64.decode(rest).map_err(|_| TokenError::Characters)?;
         let (content, crc) = bytes.split_last_chunk().ok_or(TokenError::Characters)?;
         if crc32c::crc32c(content).to_le_bytes() != *crc {
             return Err(TokenError::Checksum);
@@ -155,43 +155,6 @@ fn address(fields: &mut Fields<'_>) -> Option<SocketAddr> {
         _ => return None,
     };
     Some(SocketAddr::new(ip, u16::from_le_bytes(fields.array()?)))
-}
-
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-
-fn put_base64(bytes: &[u8], text: &mut String) {
-    for group in bytes.chunks(3) {
-        let mut bits = 0_u32;
-        for index in 0..3 {
-            bits = bits << 8 | u32::from(group.get(index).copied().unwrap_or(0));
-        }
-        for index in 0..=group.len() {
-            let digit = bits >> (18 - 6 * index) & 63;
-            text.push(char::from(ALPHABET[digit as usize]));
-        }
-    }
-}
-
-/// Decodes a text. `None` for texts that [`put_base64`] never makes, so that each value has only one text.
-fn base64(text: &str) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3 + 2);
-    for group in text.as_bytes().chunks(4) {
-        let mut bits = 0_u32;
-        for index in 0..4 {
-            let digit = match group.get(index) {
-                Some(letter) => ALPHABET.iter().position(|it| it == letter)?,
-                None => 0,
-            };
-            bits = bits << 6 | u32::try_from(digit).ok()?;
-        }
-        let whole = group.len().checked_sub(1).filter(|count| *count > 0)?;
-        let [_, all @ ..] = bits.to_be_bytes();
-        if all[whole..].iter().any(|byte| *byte != 0) {
-            return None;
-        }
-        bytes.extend_from_slice(&all[..whole]);
-    }
-    Some(bytes)
 }
 
 #[cfg(test)]
@@ -249,17 +212,13 @@ mod tests {
     proptest! {
         #[test]
         fn each_text_of_bytes_is_read_back_and_is_the_only_one(bytes: Vec<u8>) {
-            let mut text = String::new();
-            put_base64(&bytes, &mut text);
-            prop_assert_eq!(base64(&text), Some(bytes));
+            prop_assert_eq!(BASE64.decode(BASE64.encode(&bytes)), Ok(bytes));
         }
 
         #[test]
         fn what_is_read_is_written_the_same(text in "[A-Za-z0-9_-]{0,24}") {
-            if let Some(bytes) = base64(&text) {
-                let mut again = String::new();
-                put_base64(&bytes, &mut again);
-                prop_assert_eq!(again, text);
+            if let Ok(bytes) = BASE64.decode(&text) {
+                prop_assert_eq!(BASE64.encode(bytes), text);
             }
         }
     }
