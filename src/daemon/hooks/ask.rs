@@ -79,7 +79,7 @@ pub(crate) fn ask_hook(
     match is_there(&path) {
         Ok(true) => {}
         Ok(false) => return Said::Nothing("its file is not there".to_owned()),
-        Err(why) => return Said::Nothing(why),
+        Err(refusal) => return Said::Nothing(refusal.to_string()),
     }
     let peer = settings.peer_name();
     // Nothing would enforce its time limit once the daemon is gone.

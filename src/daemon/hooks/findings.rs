@@ -25,7 +25,7 @@ fn hook_finding(settings: &Settings, name: &str) -> Option<ErrorReport> {
     let why = match run::is_there(&path) {
         Ok(false) => return None,
         Ok(true) => defect::find(&path)?.to_string(),
-        Err(why) => why,
+        Err(refusal) => refusal.to_string(),
     };
     let what = format!("{} on {} cannot be run", path.display(), settings.name());
     Some(ErrorReport::new(ErrorId::HookUnusable, what, why))

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use thiserror::Error;
 
 use crate::daemon::os::subprocess::ends_within;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
@@ -21,29 +22,61 @@ const WRITABLE_BY_OTHERS: u32 = 0o022;
 /// Least capacity of a pipe. With no more input than this, a hook that reads nothing cannot block the caller.
 pub(crate) const STDIN_LEN_MAX: usize = 32 * 1024;
 
-/// Whether the hook exists. `Err` says why it must not be run, for example because others than the administrator
-/// could have written it.
-pub(crate) fn is_there(path: &Path) -> Result<bool, String> {
+/// Why a hook's file must not be run.
+#[derive(Debug, Error)]
+pub(crate) enum Refusal {
+    #[error(transparent)]
+    Unreadable(io::Error),
+    #[error("it is not a file")]
+    NotAFile,
+    #[error("it is not executable: chmod +x")]
+    NotExecutable,
+    #[error("other users than its owner may write to it: chmod go-w")]
+    Writable,
+    #[error("other users than its owner may write to its directory: chmod go-w")]
+    DirectoryWritable,
+    #[error("it belongs neither to root nor to the daemon's user")]
+    ForeignOwner,
+}
+
+/// Why a hook did not succeed.
+#[derive(Debug, Error)]
+pub(crate) enum Failure {
+    #[error("{}", cannot_run(.0))]
+    NotStarted(io::Error),
+    #[error(
+        "it was killed after {} s: a hook with more to do must start a background process, and end",
+        .0.as_secs()
+    )]
+    TimedOut(Duration),
+    #[error(transparent)]
+    Wait(io::Error),
+    #[error("it ended with {0}")]
+    Ended(ExitStatus),
+}
+
+/// Whether the hook exists. It is refused if others than the administrator could have written it.
+pub(crate) fn is_there(path: &Path) -> Result<bool, Refusal> {
     let meta = match fs::metadata(path) {
         Ok(meta) => meta,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Err(error) => return Err(error.to_string()),
+        Err(error) => return Err(Refusal::Unreadable(error)),
     };
     let own = nix::unistd::geteuid().as_raw();
     if !meta.is_file() {
-        Err("it is not a file".to_owned())
+        Err(Refusal::NotAFile)
     } else if meta.mode() & 0o111 == 0 {
-        Err("it is not executable: chmod +x".to_owned())
+        Err(Refusal::NotExecutable)
     } else if meta.mode() & WRITABLE_BY_OTHERS != 0 {
-        Err("other users than its owner may write to it: chmod go-w".to_owned())
+        Err(Refusal::Writable)
     } else if path
         .parent()
         .and_then(|dir| fs::metadata(dir).ok())
         .is_some_and(|dir| dir.mode() & WRITABLE_BY_OTHERS != 0)
     {
-        Err("other users than its owner may write to its directory: chmod go-w".to_owned())
+        Err(Refusal::DirectoryWritable)
     } else if meta.uid() != 0 && meta.uid() != own {
-        Err("it belongs neither to root nor to the daemon's user".to_owned())
+        Err(Refusal::ForeignOwner)
     } else {
         Ok(true)
     }
@@ -55,7 +88,7 @@ pub(crate) fn run(
     variables: &[(&str, &str)],
     stdin: &[u8],
     patience: Duration,
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     debug_assert!(stdin.len() <= STDIN_LEN_MAX);
     let mut child = hook
         .envs(variables.iter().copied())
@@ -64,7 +97,7 @@ pub(crate) fn run(
         // One signal ends it and all that it started.
         .process_group(0)
         .spawn()
-        .map_err(cannot_run)?;
+        .map_err(Failure::NotStarted)?;
     if let Some(mut pipe) = child.stdin.take() {
         // A hook need not read it.
         pipe.write_all(stdin).ok();
@@ -75,12 +108,12 @@ pub(crate) fn run(
         let pid = i32::try_from(child.id()).unwrap_or_default();
         killpg(Pid::from_raw(pid), Signal::SIGKILL).ok();
         reap_later(child);
-        return Err(format!(
-            "it was killed after {} s: a hook with more to do must start a background process, and end",
-            patience.as_secs()
-        ));
+        return Err(Failure::TimedOut(patience));
     }
-    judge(child.wait().map_err(|error| error.to_string())?)
+    match child.wait().map_err(Failure::Wait)? {
+        status if status.success() => Ok(()),
+        status => Err(Failure::Ended(status)),
+    }
 }
 
 pub(crate) fn cannot_run(cause: impl Display) -> String {
@@ -91,13 +124,6 @@ pub(crate) fn cannot_run(cause: impl Display) -> String {
 pub(crate) fn reap_later(mut child: Child) {
     // Without a thread it stays a zombie, which does no harm.
     spawn_named("hooks-end", STACK_LEN, move || drop(child.wait())).ok();
-}
-
-fn judge(status: ExitStatus) -> Result<(), String> {
-    match status.success() {
-        true => Ok(()),
-        false => Err(format!("it ended with {status}")),
-    }
 }
 
 #[cfg(test)]
@@ -132,7 +158,7 @@ mod tests {
         );
         let out = script.dir.join("out");
         let variables = [("OUT", out.to_str().unwrap()), ("WORD", "said")];
-        assert_eq!(is_there(&script.path), Ok(true));
+        assert!(is_there(&script.path).unwrap());
         run(
             Command::new(&script.path),
             &variables,
@@ -153,7 +179,8 @@ mod tests {
             &huge,
             Duration::from_millis(300),
         )
-        .unwrap_err();
+        .unwrap_err()
+        .to_string();
         assert!(hung.starts_with("it was killed after"), "{hung}");
         let script = Script::new("hook-fails", "#!/bin/sh\nexit 3\n", 0o755);
         let failed = run(
@@ -162,17 +189,28 @@ mod tests {
             b"",
             Duration::from_secs(20),
         )
-        .unwrap_err();
+        .unwrap_err()
+        .to_string();
         assert!(failed.contains('3'), "{failed}");
     }
 
     #[test]
     fn what_others_may_write_is_not_run() {
         let script = Script::new("hook-mode", "#!/bin/sh\n", 0o775);
-        assert!(is_there(&script.path).unwrap_err().contains("chmod go-w"));
+        assert!(
+            is_there(&script.path)
+                .unwrap_err()
+                .to_string()
+                .contains("chmod go-w")
+        );
         let script = Script::new("hook-plain", "#!/bin/sh\n", 0o644);
-        assert!(is_there(&script.path).unwrap_err().contains("chmod +x"));
+        assert!(
+            is_there(&script.path)
+                .unwrap_err()
+                .to_string()
+                .contains("chmod +x")
+        );
         assert!(is_there(&script.dir).is_err());
-        assert_eq!(is_there(&script.dir.join("none")), Ok(false));
+        assert!(!is_there(&script.dir.join("none")).unwrap());
     }
 }

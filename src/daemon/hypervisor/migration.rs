@@ -94,7 +94,7 @@ impl LiveMigration {
     ///
     /// # Errors
     /// Why it will never end.
-    pub(crate) fn check(&mut self) -> Result<(), String> {
+    pub(crate) fn check(&mut self) -> Result<(), Stuck> {
         let now = clock::now();
         if let Ok(progress) = self.news.try_recv() {
             self.watch.note(now, progress);
@@ -126,6 +126,17 @@ impl LiveMigration {
         self.virsh.run(&words, ANSWER_PATIENCE).ok();
         self.call.end(ABORT_PATIENCE).map(drop)
     }
+}
+
+/// Why a migration will never end.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Stuck {
+    #[error("libvirt has sent nothing of it within {}", duration(.0.as_secs()))]
+    NotBegun(Duration),
+    #[error("nothing was sent for {}", duration(.0.as_secs()))]
+    Stalled(Duration),
+    #[error("it changes its memory faster than the link takes it: {} were sent", size(*.sent))]
+    Diverging { sent: u64 },
 }
 
 /// Starts a thread that asks libvirt for the progress, until the sender is dropped. Libvirt may take seconds to answer,
@@ -185,18 +196,14 @@ impl Watch {
         self.last = Some(progress);
     }
 
-    fn verdict(&self, now: Instant) -> Result<(), String> {
+    fn verdict(&self, now: Instant) -> Result<(), Stuck> {
         let still = now.since(self.moved_at);
-        let time = || duration(still.as_secs());
         match self.last {
-            None if still >= BEGIN_PATIENCE => {
-                Err(format!("libvirt has sent nothing of it within {}", time()))
+            None if still >= BEGIN_PATIENCE => Err(Stuck::NotBegun(still)),
+            Some(_) if still >= STALL_MAX => Err(Stuck::Stalled(still)),
+            Some(last) if last.sent / PASSES_MAX > last.memory => {
+                Err(Stuck::Diverging { sent: last.sent })
             }
-            Some(_) if still >= STALL_MAX => Err(format!("nothing was sent for {}", time())),
-            Some(last) if last.sent / PASSES_MAX > last.memory => Err(format!(
-                "it changes its memory faster than the link takes it: {} were sent",
-                size(last.sent)
-            )),
             None | Some(_) => Ok(()),
         }
     }

@@ -27,16 +27,30 @@ status=$?
 dmsetup message -j "$1" -m "$2" 0 release_metadata_snap && exit $status
 "#;
 
+/// Why the holes of a thin volume are not known.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DumpError {
+    #[error("it no longer zeroes or frees chunks")]
+    Changed,
+    #[error("{0}: {1}")]
+    Link(String, std::io::Error),
+    #[error(transparent)]
+    System(#[from] std::io::Error),
+    #[error("dmsetup or thin_dump failed")]
+    Failed,
+    #[error("dmsetup or thin_dump says {0:?}")]
+    Line(String),
+    #[error("thin_dump prints {found} chunks, and states {stated:?} for its volumes")]
+    Count { found: u64, stated: Vec<(u64, u64)> },
+}
+
 /// The holes among the first `len` bytes of the device with this number, at one moment during the call. May take
 /// seconds, and hangs with the pool.
-///
-/// # Errors
-/// Why they are not known, for the log.
-pub(crate) fn find(number: u64, len: u64) -> Result<Holes, String> {
+pub(crate) fn find(number: u64, len: u64) -> Result<Holes, DumpError> {
     // Volumes mostly share one pool.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    let volume = ThinVolume::with_number(number).ok_or("it no longer zeroes or frees chunks")?;
+    let volume = ThinVolume::with_number(number).ok_or(DumpError::Changed)?;
     let words = [major(volume.pool), minor(volume.pool), volume.id].map(|it| it.to_string());
     let mut shell = subprocess::command("sh");
     shell
@@ -45,30 +59,30 @@ pub(crate) fn find(number: u64, len: u64) -> Result<Holes, String> {
         .args(words)
         .arg(path_of(volume.metadata)?);
     shell.stdin(Stdio::null()).stdout(Stdio::piped());
-    let mut child = shell.spawn().map_err(|error| error.to_string())?;
+    let mut child = shell.spawn()?;
     let holes = child
         .stdout
         .take()
         .map(|it| parse(BufReader::new(it), &volume, len));
     let has_succeeded = child.wait().is_ok_and(|status| status.success());
     let holes = holes.filter(|it| has_succeeded || it.is_err());
-    holes.unwrap_or_else(|| Err("dmsetup or thin_dump failed".to_owned()))
+    holes.unwrap_or(Err(DumpError::Failed))
 }
 
-fn path_of(number: u64) -> Result<std::path::PathBuf, String> {
+fn path_of(number: u64) -> Result<std::path::PathBuf, DumpError> {
     let link = format!("/sys/dev/block/{}:{}", major(number), minor(number));
-    let place = fs::read_link(&link).map_err(|error| format!("{link}: {error}"))?;
+    let place = fs::read_link(&link).map_err(|error| DumpError::Link(link.clone(), error))?;
     Ok(Path::new("/dev").join(place.file_name().unwrap_or_default()))
 }
 
 /// Parses the output of `thin_dump` for one volume: XML with one tag on each line. From version 1.0 on, mappings that
 /// occur in several places may be defined before the volume; with one volume, all that are defined are its own.
-fn parse(dump: impl BufRead, volume: &ThinVolume, len: u64) -> Result<Holes, String> {
+fn parse(dump: impl BufRead, volume: &ThinVolume, len: u64) -> Result<Holes, DumpError> {
     let mut holes = Holes::all(len);
     let (mut stated, mut found) = (Vec::new(), 0_u64);
     for line in dump.lines() {
-        let line = line.map_err(|error| error.to_string())?;
-        let strange = || format!("dmsetup or thin_dump says {line:?}");
+        let line = line?;
+        let strange = || DumpError::Line(line.clone());
         let number = |name: &str| attribute(&line, name).ok_or_else(strange);
         let (first, count) = match line.trim_start().split(' ').next() {
             Some("<single_mapping") => (number("origin_block")?, 1),
@@ -86,9 +100,7 @@ fn parse(dump: impl BufRead, volume: &ThinVolume, len: u64) -> Result<Holes, Str
     }
     match stated == [(volume.id, found)] {
         true => Ok(holes),
-        false => Err(format!(
-            "thin_dump prints {found} chunks, and states {stated:?} for its volumes"
-        )),
+        false => Err(DumpError::Count { found, stated }),
     }
 }
 
@@ -120,7 +132,7 @@ mod tests {
 "#;
 
     /// For each of eight chunks, whether it is a hole.
-    fn holes_in(printed: &str) -> Result<[bool; 8], String> {
+    fn holes_in(printed: &str) -> Result<[bool; 8], DumpError> {
         let holes = parse(printed.as_bytes(), &VOLUME, 8 * CHUNK)?;
         Ok(core::array::from_fn(|nr| {
             holes.has(nr as u64 * CHUNK) || holes.has((nr as u64 + 1) * CHUNK - 1)
@@ -131,7 +143,7 @@ mod tests {
 
     #[test]
     fn what_is_not_mapped_is_a_hole() {
-        assert_eq!(holes_in(PRINTED), Ok(HOLES));
+        assert_eq!(holes_in(PRINTED).unwrap(), HOLES);
     }
 
     #[test]

@@ -300,7 +300,8 @@ impl Departure<'_> {
             // Once libvirt ends the guest's process, giving up could only cost the guest its memory.
             if self.is_here() {
                 here_at = clock::now();
-                if let Err(why) = migration.check().and_then(|()| self.check()) {
+                let progress = migration.check().map_err(|stuck| stuck.to_string());
+                if let Err(why) = progress.and_then(|()| self.check()) {
                     return migration.abort().map_err(|_| why);
                 }
                 if self.hurried.is_none() {

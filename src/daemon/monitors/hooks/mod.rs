@@ -346,9 +346,9 @@ impl Runner {
                     &told(errand),
                     PATIENCE,
                 )
-                .map_err(|why| defect::find(&path).map_or(why, run::cannot_run))
+                .map_err(|why| defect::find(&path).map_or(why.to_string(), run::cannot_run))
             }
-            Err(why) => Err(why),
+            Err(refusal) => Err(refusal.to_string()),
         };
         match outcome {
             Ok(()) => tracing::info!("{about}: hook {} was called", hook.name()),

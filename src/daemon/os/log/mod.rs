@@ -101,16 +101,21 @@ impl<'a> MakeWriter<'a> for LogQueue {
     }
 }
 
-/// Checks that a log level can be parsed.
-///
-/// # Errors
-/// The reason, in words.
-pub(crate) fn check(level: &str) -> Result<(), String> {
-    filter(level).map(drop)
+/// Why the log cannot be started.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartError {
+    #[error("log level: {0}")]
+    Level(#[from] tracing_subscriber::filter::ParseError),
+    #[error(transparent)]
+    System(#[from] io::Error),
+    #[error(transparent)]
+    StartedBefore(#[from] tracing_subscriber::util::TryInitError),
 }
 
-fn filter(level: &str) -> Result<EnvFilter, String> {
-    EnvFilter::try_new(level).map_err(|error| format!("log level: {error}"))
+/// Checks that a log level can be parsed.
+pub(crate) fn check(level: &str) -> Result<(), StartError> {
+    EnvFilter::try_new(level)?;
+    Ok(())
 }
 
 /// Whether what is written to stderr ends up in the journal.
@@ -120,17 +125,18 @@ pub(crate) fn stderr_is_journal() -> bool {
 }
 
 /// Starts the log of `program`. `level` is as in `[log] level`.
-///
-/// # Errors
-/// In words: a level that cannot be parsed, no thread, or a log that was started before.
-pub(crate) fn start(program: &'static str, level: &str, target: LogTarget) -> Result<Log, String> {
+pub(crate) fn start(
+    program: &'static str,
+    level: &str,
+    target: LogTarget,
+) -> Result<Log, StartError> {
     let to_journal = match target {
         LogTarget::Auto => stderr_is_journal(),
         LogTarget::Journald => true,
         LogTarget::Stderr => false,
     };
-    let filter = filter(level)?;
-    let lines = Mailbox::new(LINES_MAX).map_err(|error| error.to_string())?;
+    let filter = EnvFilter::try_new(level)?;
+    let lines = Mailbox::new(LINES_MAX)?;
     let queue = LogQueue {
         lines: Arc::new(lines),
         dropped: Arc::default(),
@@ -138,13 +144,11 @@ pub(crate) fn start(program: &'static str, level: &str, target: LogTarget) -> Re
     let sink = Sink {
         program,
         journal: match to_journal {
-            true => {
-                Some(Journal::new(PathBuf::from(journal::SOCKET)).map_err(|it| it.to_string())?)
-            }
+            true => Some(Journal::new(PathBuf::from(journal::SOCKET))?),
             false => None,
         },
     };
-    let log = Log::start(queue.clone(), sink).map_err(|error| error.to_string())?;
+    let log = Log::start(queue.clone(), sink)?;
     if to_journal {
         let identifier = program;
         let records = Records { queue, identifier };
@@ -158,8 +162,7 @@ pub(crate) fn start(program: &'static str, level: &str, target: LogTarget) -> Re
             .with_writer(queue)
             .finish()
             .try_init()
-    }
-    .map_err(|error| error.to_string())?;
+    }?;
     Ok(log)
 }
 

@@ -203,7 +203,8 @@ fn log_level(config: &LogConfig) -> Result<String, ErrorReport> {
     }
 }
 
-fn log_refusal(why: String) -> ErrorReport {
+fn log_refusal(error: impl std::fmt::Display) -> ErrorReport {
+    let why = error.to_string();
     ErrorReport::new(ErrorId::BadValue, "the log cannot be started", why)
 }
 
