@@ -246,6 +246,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         &[
             "replicator",
             "nbd-frontend",
+            "base64",
             "crc32c",
             "nix",
             "rcgen",
@@ -275,6 +276,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "schemars",
             "serde",
             "thiserror",
+            "time",
             "tracing",
             "zerocopy",
         ],
