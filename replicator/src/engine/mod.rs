@@ -136,9 +136,10 @@ pub struct EngineConfig {
 ///
 /// [`Self::handle`] is one turn of the loop:
 /// 1. The input goes to the flow that it belongs to. A completion is routed by the purpose of its operation, a message
-/// by this side's part in the session, a freed lock by its next owner. 2. The steps of the pump run in a fixed order,
-/// and do what has become possible. During a mere stream of reads and writes they are skipped. 3. With debug
-/// assertions, the invariants are checked.
+///    by this side's part in the session, a freed lock by its next owner.
+/// 2. The steps of the pump run in a fixed order, and do what has become possible. During a mere stream of reads and
+///    writes they are skipped.
+/// 3. With debug assertions, the invariants are checked.
 #[derive(Clone, Debug)]
 pub struct Engine {
     config: EngineConfig,

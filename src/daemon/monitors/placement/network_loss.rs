@@ -68,7 +68,7 @@ struct Going {
 
 impl Placer<'_> {
     /// Moves resources away, if this host lost an address that the other one reaches: those whose guests are off.
-    pub(super) fn look_at_network<'a>(&'a self, placement: &mut Placement, loss: &mut Loss) {
+    pub(super) fn look_at_network(&self, placement: &mut Placement, loss: &mut Loss) {
         let is_lost = || reached(self.board).iter().any(lost);
         if !is_lost() {
             loss.left.clear();

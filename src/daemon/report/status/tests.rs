@@ -451,13 +451,15 @@ fn a_session_that_just_ended_is_no_problem_until_a_second_is_over() {
 fn suspended(held: HeldReason, lease_lapsed: bool, voters_seen: usize) -> Option<String> {
     let mut snapshot = serving();
     snapshot.engine.held = Some(held);
-    let mut board = BoardState::default();
-    board.node = Some(controller::NodeSnapshot {
-        voters: Default::default(),
-        voters_seen,
-        voters_total: 3,
-        quorum: voters_seen >= 2,
-    });
+    let mut board = BoardState {
+        node: Some(controller::NodeSnapshot {
+            voters: Default::default(),
+            voters_seen,
+            voters_total: 3,
+            quorum: voters_seen >= 2,
+        }),
+        ..BoardState::default()
+    };
     let known = board.resource(vm());
     known.controller = Some(controller::ResourceSnapshot {
         lease_lapsed,
