@@ -1,11 +1,11 @@
 //! The loop that runs the monitors.
 //!
-//! A pass may hang on a disk or on another node, so each gets a thread of its own, and the loop itself only waits. A
-//! monitor whose pass hangs is not run again until that has ended; no other one is delayed by it.
+//! A pass may hang on a disk or on another node, so each monitor has a worker, and the loop itself only waits. A monitor
+//! whose pass hangs is not run again until that has ended; no other one is delayed by it. The workers start with the
+//! loop, so monitors go on when the host can start no more threads.
 
 use std::io;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -14,15 +14,12 @@ use replicator::types::Instant;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::{Board, BoardState};
 
-/// Pause after a pass for which the system had no thread.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-
 /// Longest sleep of the loop. It is woken for everything that it waits for.
 const IDLE: Duration = Duration::from_secs(3600);
 
 /// Something that is checked from time to time.
 pub(crate) trait Monitor: Send + 'static {
-    /// Name of the thread of a pass, as `top -H` shows it.
+    /// Name of its worker, as `top -H` shows it.
     fn name(&self) -> &'static str;
 
     /// Time until the next pass. Asked at the start and after each pass.
@@ -40,56 +37,76 @@ pub(crate) trait Monitor: Send + 'static {
 /// Starts the loop. It ends when the node stops, which waits neither for it nor for a pass.
 pub(crate) fn start(board: &Board, monitors: Vec<Box<dyn Monitor>>) -> io::Result<()> {
     let (done, finished) = mpsc::channel();
+    let mut idle = Vec::new();
+    for monitor in monitors {
+        let worker = start_worker(monitor.name(), board.clone(), done.clone())?;
+        idle.push(Scheduled::new(monitor, worker));
+    }
     let scheduler = Scheduler {
         board: board.clone(),
-        idle: monitors.into_iter().map(Idle::new).collect(),
-        done,
+        idle,
         finished,
     };
     spawn_named("monitors", STACK_LEN, move || scheduler.run()).map(drop)
 }
 
-/// A monitor between two passes.
-struct Idle {
-    monitor: Box<dyn Monitor>,
-    due: Instant,
-    /// Its last pass got no thread, so news do not bring the next one forward.
-    backs_off: bool,
+/// Starts a thread that runs one pass of the monitor that it is sent, and sends it back. It ends with the monitor.
+fn start_worker(
+    name: &'static str,
+    board: Board,
+    done: Sender<Scheduled>,
+) -> io::Result<Sender<Scheduled>> {
+    let (worker, passes) = mpsc::channel::<Scheduled>();
+    spawn_named(name, STACK_LEN, move || {
+        for mut one in passes {
+            one.monitor.run();
+            // Fails only if the loop has ended.
+            done.send(Scheduled::new(one.monitor, one.worker)).ok();
+            board.wake_waiters();
+        }
+    })?;
+    Ok(worker)
 }
 
-impl Idle {
-    fn new(monitor: Box<dyn Monitor>) -> Self {
+/// A monitor with the time of its next pass.
+struct Scheduled {
+    monitor: Box<dyn Monitor>,
+    due: Instant,
+    worker: Sender<Scheduled>,
+}
+
+impl Scheduled {
+    fn new(monitor: Box<dyn Monitor>, worker: Sender<Self>) -> Self {
         Self {
             due: clock::now().plus(monitor.interval()),
-            backs_off: false,
             monitor,
+            worker,
         }
     }
 
     fn is_due(&self, now: Instant, board: &BoardState) -> bool {
-        now >= self.due || !self.backs_off && self.monitor.has_news(board)
+        now >= self.due || self.monitor.has_news(board)
     }
 }
 
 struct Scheduler {
     board: Board,
-    idle: Vec<Idle>,
+    idle: Vec<Scheduled>,
     /// A monitor comes back this way after its pass, so it holds each at most once.
-    done: Sender<Idle>,
-    finished: Receiver<Idle>,
+    finished: Receiver<Scheduled>,
 }
 
 impl Scheduler {
     fn run(mut self) {
         while let Some(due) = self.wait() {
             for one in due {
-                self.begin_pass(one);
+                one.worker.clone().send(one).ok();
             }
         }
     }
 
     /// Waits until there is something to do, and takes the monitors that are due. `None`: the node stops.
-    fn wait(&mut self) -> Option<Vec<Idle>> {
+    fn wait(&mut self) -> Option<Vec<Scheduled>> {
         let next = self.idle.iter().map(|it| it.due).min();
         let timeout = next.map_or(IDLE, |at| at.since(clock::now()));
         let woken = self.board.wait(timeout, |board| {
@@ -106,34 +123,6 @@ impl Scheduler {
             (is_sooner || !due.is_empty()).then_some(Some(due))
         });
         woken.unwrap_or(Some(Vec::new()))
-    }
-
-    fn begin_pass(&mut self, one: Idle) {
-        let name = one.monitor.name();
-        // Shared, because a thread that cannot be started drops what it was given.
-        let slot = Arc::new(Mutex::new(Some(one.monitor)));
-        let take = |slot: &Mutex<Option<Box<dyn Monitor>>>| {
-            slot.lock().unwrap_or_else(PoisonError::into_inner).take()
-        };
-        let (given, done, board) = (Arc::clone(&slot), self.done.clone(), self.board.clone());
-        let pass = move || {
-            if let Some(mut monitor) = take(&given) {
-                monitor.run();
-                // Fails only if the loop has ended.
-                done.send(Idle::new(monitor)).ok();
-                board.wake_waiters();
-            }
-        };
-        if let Err(error) = spawn_named(name, STACK_LEN, pass) {
-            if !one.backs_off {
-                tracing::warn!(%error, "no thread can be started for the monitor `{name}`, so it is delayed");
-            }
-            self.idle.extend(take(&slot).map(|monitor| Idle {
-                monitor,
-                due: clock::now().plus(RETRY_DELAY),
-                backs_off: true,
-            }));
-        }
     }
 }
 

@@ -242,6 +242,8 @@ impl Running {
         metrics: Option<Listen>,
         signals: &SignalFd,
     ) -> Result<End, Failure> {
+        // They read the state directory, which must not delay a node that is ready.
+        let monitors = monitors(&self.node);
         let source: Arc<dyn Source> = Arc::clone(&self.node.reporter) as _;
         let _metrics = metrics
             .map(|listen| Server::start(listen, source))
@@ -255,8 +257,7 @@ impl Running {
             .map_err(|error| directory_refusal(run_dir, &error))?;
         tell_ready();
         log_running(&self.node);
-        scheduler::start(&self.node.board, monitors(&self.node))
-            .map_err(failed("thread for the monitors"))?;
+        scheduler::start(&self.node.board, monitors).map_err(failed("thread for the monitors"))?;
         let again = match self.wait_for_the_end(signals) {
             EndReason::Stop => false,
             EndReason::Restart => true,
