@@ -228,7 +228,8 @@ pub enum ShardCommand {
         /// Length that the metadata need for a larger volume; `None`: only measure.
         meta: Option<ByteLen>,
     },
-    /// Lend the metadata device, for slow work on another thread. The answer is `None` if none is attached.
+    /// Lend the metadata device, for slow work on another thread. The answer is `None` if none is attached. It
+    /// stays locked until the borrower drops it, also after a detach.
     LendMeta {
         /// The resource.
         resource: ResourceId,

@@ -365,7 +365,7 @@ pub(crate) fn room_here(
     size: Option<u64>,
 ) -> Result<RoomReport, ErrorReport> {
     check_running(settings, board, resource)?;
-    let mut room = measure(settings, board, shards, resource, None)?;
+    let mut room = measure(settings, board, shards, resource)?;
     let row = resource.row();
     let before = row.offset(row.last_place()).0;
     let needed = size.map(|size| {
@@ -374,9 +374,12 @@ pub(crate) fn room_here(
     });
     // A sparse file may be long enough and still have no space allocated.
     if let Some(needed) = needed.filter(|needed| *needed < u64::MAX) {
-        // After a failure the shard tries it too, and then reports the file as too short.
-        let missing = (!lengthen_meta(shards, resource, ByteLen(needed))).then_some(needed);
-        room = measure(settings, board, shards, resource, missing)?;
+        let is_reserved = lengthen_meta(shards, resource, ByteLen(needed));
+        room = measure(settings, board, shards, resource)?;
+        if !is_reserved {
+            // Reported as too short, whatever its length, so that nothing begins that would make this replica fail.
+            room.meta = room.meta.min(ByteLen(needed.saturating_sub(BLOCK_LEN)));
+        }
     }
     let path = |path: &Path| path.display().to_string();
     let paths = resource
@@ -400,10 +403,16 @@ pub(crate) fn room_here(
 /// Lengthens a metadata file on this thread: on the shard, guests would wait for it.
 fn lengthen_meta(shards: &Shards, resource: &ResourceConfig, len: ByteLen) -> bool {
     let (answer, lent) = sync_channel(1);
-    let resource = resource.id();
-    shards.send(ShardCommand::LendMeta { resource, answer });
-    let disk = lent.recv_timeout(ORDER_TIMEOUT).ok().flatten();
-    disk.is_some_and(|disk| disk.lengthen(len).is_ok())
+    shards.send(ShardCommand::LendMeta {
+        resource: resource.id(),
+        answer,
+    });
+    let Ok(Some(disk)) = lent.recv_timeout(ORDER_TIMEOUT) else {
+        return false;
+    };
+    disk.lengthen(len)
+        .inspect_err(|error| tracing::warn!(%error, "a metadata file cannot be extended"))
+        .is_ok()
 }
 
 fn measure(
@@ -411,13 +420,12 @@ fn measure(
     board: &Board,
     shards: &Shards,
     resource: &ResourceConfig,
-    meta: Option<u64>,
 ) -> Result<Room, ErrorReport> {
     let id = resource.id();
     let before = snapshot_of(board, resource)?.room.map_or(0, |it| it.number);
     shards.send(ShardCommand::Measure {
         resource: id,
-        meta: meta.map(ByteLen),
+        meta: None,
     });
     let measured = board.wait(ORDER_TIMEOUT, |board| {
         let engine = board.shard_state(id).map(|it| &it.engine);

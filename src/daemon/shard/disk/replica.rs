@@ -241,7 +241,10 @@ impl Replica {
     }
 
     pub(super) fn meta_disk(&self) -> Option<&Disk> {
-        self.meta.as_ref().map(MetaQueue::disk)
+        self.meta
+            .as_ref()
+            .filter(|_| !self.letting_go)
+            .map(MetaQueue::disk)
     }
 
     /// The usable lengths of the row of volumes and of the metadata area. `meta_len`: first make a metadata file at
@@ -252,7 +255,7 @@ impl Replica {
         meta_len: Option<ByteLen>,
     ) -> Option<(ByteLen, ByteLen)> {
         let last = row.last_place();
-        let (disk, meta) = (self.disk.as_ref()?.disk(last)?, self.meta_disk()?);
+        let (disk, meta) = (self.disk.as_ref()?.disk(last)?, self.meta.as_ref()?.disk());
         // A file that cannot get that space is reported as too short, whatever its length: the command that needs it is
         // refused then, and nothing begins that would make this replica fail.
         let most = meta_len.and_then(|len| {
