@@ -9,6 +9,7 @@
 //! and when the data link ends, and connects again. If it does so while the volume is on its way here, it is not
 //! greeted until that has arrived: after a refusal QEMU would try again only a second later.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use crate::daemon::os::process_stat::process_began;
 use crate::daemon::shard::api::{ShardCommand, ShardHandle, ShardSetup};
 use crate::daemon::shard::frontend::{Clients, Context, Frontend, Identity, Stage};
 use crate::daemon::shard::net::Tls;
-use crate::daemon::shard::reactor::{Counted, KeyMap, NbdOp, NbdTimer, Side};
+use crate::daemon::shard::reactor::{Counted, NbdOp, NbdTimer, Side};
 
 /// Most clients passed on at once, of all resources. A guest that migrates has one or a few connections, and each
 /// takes a privileged port. With [`BUFFER_LEN`] to receive and as much to send, in both directions, this limits
@@ -155,8 +156,8 @@ pub(super) struct Unforwarded {
 
 /// The clients that a shard passes on.
 pub(super) struct Forwarder {
-    /// By the keys of their clients.
-    forwards: KeyMap<Forward>,
+    /// By the keys of their clients. Each turn goes through them, so the table must shrink.
+    forwards: BTreeMap<Key, Forward>,
     pool: BufferPool,
     node: NodeId,
     cluster: u64,
@@ -165,9 +166,14 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
+    fn keys_where(&self, is_wanted: impl Fn(&Forward) -> bool) -> Vec<Key> {
+        let wanted = self.forwards.iter().filter(|(_, it)| is_wanted(it));
+        wanted.map(|(key, _)| *key).collect()
+    }
+
     pub(super) fn new(setup: &ShardSetup, shared: Arc<SharedNbd>) -> Self {
         Self {
-            forwards: KeyMap::default(),
+            forwards: BTreeMap::new(),
             pool: BufferPool::new(),
             node: setup.node,
             cluster: setup.cluster,
@@ -249,20 +255,20 @@ impl Forwarder {
     /// Called in each turn: calls the Primary for clients that no longer have to wait for others.
     pub(super) fn call_primaries(&mut self, cx: &mut Context<'_>) {
         let waits = |it: &Forward| matches!(it.state, State::Behind(..));
-        for key in self.forwards.keys_where(waits) {
+        for key in self.keys_where(waits) {
             self.call_if_first(cx, key);
         }
     }
 
     fn call_if_first(&mut self, cx: &mut Context<'_>, key: Key) {
-        let Some((resource, until)) = self.forwards.get(key).and_then(|it| match &it.state {
+        let Some((resource, until)) = self.forwards.get(&key).and_then(|it| match &it.state {
             State::Behind(_, until) => Some((it.resource, *until)),
             State::Calling(_) | State::Postponed(..) | State::Open(_) => None,
         }) else {
             return;
         };
         let leaves = |it: &Forward| it.resource == resource && it.is_leaving();
-        let leavers = self.forwards.keys_where(leaves);
+        let leavers = self.keys_where(leaves);
         if leavers.is_empty() || cx.io.now() >= until {
             leavers.into_iter().for_each(|it| self.drop_forward(cx, it));
             self.call_primary(cx, key);
@@ -270,7 +276,7 @@ impl Forwarder {
     }
 
     fn call_primary(&mut self, cx: &mut Context<'_>, forward: Key) {
-        let Some(own) = self.forwards.get_mut(forward) else {
+        let Some(own) = self.forwards.get_mut(&forward) else {
             return;
         };
         if let State::Behind(client, _) = &own.state {
@@ -321,7 +327,7 @@ impl Forwarder {
         key: Key,
         answer: Result<Wire, String>,
     ) {
-        let Some(forward) = self.forwards.get_mut(key) else {
+        let Some(forward) = self.forwards.get_mut(&key) else {
             return;
         };
         let resource = forward.resource;
@@ -375,7 +381,7 @@ impl Forwarder {
 
     /// Lets a client that was not greeted yet wait for this node to serve. One that was greeted is cut off.
     fn postpone(&mut self, cx: &mut Context<'_>, key: Key, refusal: Option<String>) {
-        let Some(forward) = self.forwards.get_mut(key) else {
+        let Some(forward) = self.forwards.get_mut(&key) else {
             return;
         };
         match &forward.state {
@@ -391,7 +397,7 @@ impl Forwarder {
 
     /// The clients of resources that this node serves by now, and the postponed ones that have waited long enough.
     pub(super) fn that_are_over(&self, cx: &Context<'_>) -> Vec<Key> {
-        self.forwards.keys_where(|forward| {
+        self.keys_where(|forward| {
             let resource = cx.resources.get(forward.resource);
             let has_waited =
                 matches!(forward.state, State::Postponed(_, until, _) if until <= cx.io.now());
@@ -404,7 +410,7 @@ impl Forwarder {
         self.postpone(cx, key, None);
         let Forward {
             resource, state, ..
-        } = self.forwards.remove(key)?;
+        } = self.forwards.remove(&key)?;
         let identity = cx.clients.remove(cx.resources, key)?.identity;
         let State::Postponed(socket, _, refusal) = state else {
             return None;
@@ -422,7 +428,7 @@ impl Forwarder {
     }
 
     fn receive_to_forward(&mut self, cx: &mut Context<'_>, key: Key, side: Side) {
-        let end = self.forwards.get_mut(key).and_then(|it| it.end(side));
+        let end = self.forwards.get_mut(&key).and_then(|it| it.end(side));
         let Some(end) = end.filter(|end| !end.ended) else {
             return;
         };
@@ -450,7 +456,7 @@ impl Forwarder {
         let Op::Recv { buf, .. } = completion.op else {
             return;
         };
-        let Some(forward) = self.forwards.get_mut(key) else {
+        let Some(forward) = self.forwards.get_mut(&key) else {
             return;
         };
         let count = match count {
@@ -492,7 +498,7 @@ impl Forwarder {
 
     /// Sends what came from `side` to the other side, then receives more.
     fn send_forwarded(&mut self, cx: &mut Context<'_>, key: Key, side: Side) {
-        let Some(forward) = self.forwards.get_mut(key) else {
+        let Some(forward) = self.forwards.get_mut(&key) else {
             return;
         };
         let ended = forward.end(side).is_none_or(|end| end.ended);
@@ -534,7 +540,7 @@ impl Forwarder {
         };
         let end = self
             .forwards
-            .get_mut(key)
+            .get_mut(&key)
             .and_then(|it| it.end(side.other()));
         let Some(to) = end else {
             return;
@@ -546,7 +552,7 @@ impl Forwarder {
             self.send_forwarded(cx, key, side);
         } else if is_gone {
             to.queue = SendQueue::default();
-            if let Some(forward) = self.forwards.get_mut(key) {
+            if let Some(forward) = self.forwards.get_mut(&key) {
                 forward.is_deaf = true;
             }
             self.send_forwarded(cx, key, side);
@@ -556,7 +562,7 @@ impl Forwarder {
     }
 
     fn drop_forward(&mut self, cx: &mut Context<'_>, key: Key) {
-        let Some(forward) = self.forwards.remove(key) else {
+        let Some(forward) = self.forwards.remove(&key) else {
             return;
         };
         match &forward.state {
@@ -570,14 +576,14 @@ impl Forwarder {
 
     /// Cuts off all clients of a resource that this node passes on.
     pub(super) fn disconnect_all(&mut self, cx: &mut Context<'_>, resource: Key) {
-        for key in self.forwards.keys_where(|it| it.resource == resource) {
+        for key in self.keys_where(|it| it.resource == resource) {
             self.postpone(cx, key, None);
         }
     }
 
     /// Returns the number of its clients.
     pub(super) fn check_invariants(&self, clients: &Clients) -> usize {
-        for (key, forward) in self.forwards.iter() {
+        for (&key, forward) in &self.forwards {
             let stage = match forward.state {
                 State::Open(_) => Stage::Forwarded,
                 State::Behind(..) | State::Calling(_) | State::Postponed(..) => {
@@ -587,7 +593,7 @@ impl Forwarder {
             let listed = clients.get(key).map(|it| (it.resource, it.stage));
             assert_eq!(listed, Some((Some(forward.resource), Some(stage))));
         }
-        self.forwards.iter().count()
+        self.forwards.len()
     }
 }
 
