@@ -675,6 +675,11 @@ pub struct ResyncStatus {
     pub held: Option<String>,
 }
 
+fn is_throttled(held: &str) -> bool {
+    held.starts_with("throttled")
+}
+
+/// Reads the words of `held`, which may come from a node of any version.
 impl ResyncStatus {
     /// A resync that has done `done` of `total` bytes at `rate` bytes a second. The ratio stays within 0 to 1,
     /// whatever the counters say; without a rate there is no ETA.
@@ -687,9 +692,7 @@ impl ResyncStatus {
         } else {
             done as f64 / total as f64
         };
-        let moves = held
-            .as_deref()
-            .is_none_or(|why| why.starts_with("throttled"));
+        let moves = held.as_deref().is_none_or(is_throttled);
         let eta_seconds = rate
             .filter(|rate| *rate > 0 && moves)
             .map(|rate| (total - done) / rate);
@@ -715,6 +718,20 @@ impl ResyncStatus {
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.held.as_deref() == Some(PAUSED_BY_USER)
+    }
+
+    /// Whether it waits for the resync of another resource.
+    #[must_use]
+    pub fn is_queued(&self) -> bool {
+        let held = self.held.as_deref();
+        held.is_some_and(|why| why.starts_with("paused:waiting"))
+    }
+
+    /// The word for why it stands still, such as `paused`. A throttled resync does not.
+    #[must_use]
+    pub fn standstill(&self) -> Option<&str> {
+        let held = self.held.as_deref().filter(|why| !is_throttled(why))?;
+        held.split([':', ' ']).next()
     }
 
     /// Offset in the volume of the byte that cannot be read, if the resync waits for that.

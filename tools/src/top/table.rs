@@ -5,6 +5,7 @@ use std::time::Duration;
 use ratatui::style::Modifier;
 use ratatui::text::{Line as Row, Span};
 use replicator::admin::{PeerStatus, ResourceStatus, ResyncStatus};
+use replicator::types::GuestPhase;
 use replicator::types::{ConnectionState, DiskState, Role};
 
 use super::draw::{Look, Tone};
@@ -216,10 +217,13 @@ fn content(model: &Model, resource: &ResourceStatus, column: Column, look: Look)
                 .node
                 .as_ref()
                 .map_or_else(String::new, |it| format!("@{it}"));
-            match guest.state.as_str() {
-                "running" => (Tone::Plain, format!("{}{node}", guest.domain)),
-                "unknown" => (Tone::Plain, format!("{}{node}(?)", guest.domain)),
-                state => (Tone::Warn, format!("{}{node}({state})", guest.domain)),
+            match guest.phase() {
+                GuestPhase::Running => (Tone::Plain, format!("{}{node}", guest.domain)),
+                _ if guest.is_unknown() => (Tone::Plain, format!("{}{node}(?)", guest.domain)),
+                _ => (
+                    Tone::Warn,
+                    format!("{}{node}({})", guest.domain, guest.state),
+                ),
             }
         }),
     }
@@ -252,15 +256,8 @@ fn sync_cell(resource: &ResourceStatus, look: Look) -> (Tone, String) {
     let volumes = || resource.peers.iter().flat_map(|peer| &peer.volumes);
     if let Some(resync) = volumes().find_map(|it| it.resync.as_ref()) {
         let percent = percent(resync);
-        let held = resync
-            .held
-            .as_deref()
-            .filter(|it| !it.starts_with("throttled"));
-        return match (held, resync.eta_seconds) {
-            (Some(why), _) => {
-                let word = why.split([':', ' ']).next().unwrap_or_default();
-                (Tone::Warn, format!("{word} {percent}%"))
-            }
+        return match (resync.standstill(), resync.eta_seconds) {
+            (Some(word), _) => (Tone::Warn, format!("{word} {percent}%")),
             (None, eta) => {
                 let eta = eta.map_or_else(String::new, duration);
                 (

@@ -35,6 +35,12 @@ impl GuestStatus {
         GuestPhase::of_word(&self.state)
     }
 
+    /// Whether the node says that it does not know the phase. A word of a later version is not that.
+    #[must_use]
+    pub fn is_unknown(&self) -> bool {
+        self.state == GuestPhase::Unknown.word()
+    }
+
     /// The obstacle that [`why`](Self::why) names.
     #[must_use]
     pub fn obstacle(&self) -> Option<GuestObstacle> {

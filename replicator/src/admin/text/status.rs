@@ -3,6 +3,7 @@
 use crate::admin::{
     ClusterStatus, GuestStatus, PeerStatus, PeerVolumeStatus, Problem, ResourceStatus, Status,
 };
+use crate::types::GuestPhase;
 use crate::types::{ConnectionState, DiskState, ReplicationState, Role};
 
 use super::action::{action_lines, as_sentence};
@@ -237,11 +238,11 @@ fn guest_word(guest: &GuestStatus) -> String {
         .node
         .as_ref()
         .map_or(String::new(), |node| format!("@{node}"));
-    let state = match guest.state.as_str() {
-        "running" => String::new(),
+    let state = match guest.phase() {
+        GuestPhase::Running => String::new(),
         // Only the other node knows.
-        "unknown" => "(?)".to_owned(),
-        state => format!("({state})"),
+        _ if guest.is_unknown() => "(?)".to_owned(),
+        _ => format!("({})", guest.state),
     };
     format!("guest:{}{node}{state}", guest.domain)
 }

@@ -444,8 +444,7 @@ impl Families {
                 &labels,
                 number(resync.total_bytes),
             );
-            let waits = resync.held.as_deref();
-            let waits = waits.is_some_and(|why| why.starts_with("paused:waiting"));
+            let waits = resync.is_queued();
             for (reason, held) in [("user", resync.is_paused()), ("waiting", waits)] {
                 let mut labels = labels.to_vec();
                 labels.push(("reason", reason));
