@@ -2,16 +2,10 @@
 
 #![allow(missing_docs, reason = "a program, not a library")]
 
-#[path = "../tests/common/allocations.rs"]
-mod allocations;
-#[path = "../tests/common/engine_pair.rs"]
-mod engine_pair;
-
 use std::hint::black_box;
 use std::time::Duration;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use engine_pair::Pair;
 use nbd_frontend::{Access, BufferPool, Completion, Export, ExportList, Output, Session};
 use replicator::meta::{ActivityLog, Bitmap, Layout, MetaOptions};
 use replicator::protocol::{DataKind, Header, Message, WriteId, WriteTerms, encode};
@@ -19,6 +13,10 @@ use replicator::types::{
     BlockCount, BlockIndex, BlockRange, LatencyCounts, Payload, ReplicaId, ReplicationProtocol,
     SessionId, ViewNumber, WriteEpoch,
 };
+use test_common::{allocations, engine_pair::Pair};
+
+#[global_allocator]
+static ALLOCATOR: allocations::Counting = allocations::Counting;
 
 const VOLUME: BlockCount = BlockCount(1 << 20);
 

@@ -225,7 +225,7 @@ fn mapped(uuid: &str) -> DeviceIdentity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn identity(attributes: &[(&str, &str)], udev: &str) -> String {
         let attribute = |name: &str| {

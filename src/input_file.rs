@@ -245,7 +245,7 @@ mod tests {
     use nix::sys::stat::Mode;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn text_is_the_same_however_an_editor_saved_it() {

@@ -1,9 +1,6 @@
 //! The daemon and the arbitrator of twinblk: configuration, the pure controller (who may be
 //! Primary), and, with the default feature `daemon`, the wiring of all that to sockets and disks.
 
-#[cfg(all(test, feature = "daemon"))]
-#[path = "../tests/common/allocations.rs"]
-mod allocations;
 #[cfg(feature = "identity")]
 pub mod bad_sectors;
 pub mod bridge;
@@ -26,14 +23,7 @@ pub mod input_file;
 pub mod meta_area;
 pub mod policy;
 pub mod seam;
-#[cfg(test)]
-#[cfg(feature = "daemon")]
-#[path = "../tests/common/stand_in.rs"]
-mod stand_in;
 #[cfg(feature = "identity")]
 pub mod system_error;
-#[cfg(all(test, feature = "identity"))]
-#[path = "../tests/common/test_dir.rs"]
-mod test_dir;
 #[cfg(feature = "identity")]
 pub mod voter_store;

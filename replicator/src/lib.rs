@@ -3,7 +3,7 @@
 //! Everything but [`io`] is pure: values with `handle(now, input, &mut outbox)`, no clock, thread,
 //! socket, file, environment or source of randomness. An effect is data ([`engine::Action`]), its
 //! completion comes back as an input ([`engine::Input`]), and two runs with equal inputs give equal
-//! actions. The arrows, held by `tests/architecture.rs`:
+//! actions. The arrows, held by `tests/architecture/`:
 //!
 //! ```text
 //! io → engine → { protocol, meta } → types        nothing points at io
@@ -27,7 +27,3 @@ pub mod marks;
 pub mod meta;
 pub mod protocol;
 pub mod types;
-
-// Tests share files with other crates, which know this one by its name.
-#[cfg(test)]
-extern crate self as replicator;

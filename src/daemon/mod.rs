@@ -11,7 +11,7 @@
 //!
 //! An arbitrator has no shard, and its threads serve many clusters: see `arbitrator`.
 //!
-//! A folder uses only folders below it in this table; `tests/architecture.rs` has the arrows. A function takes the
+//! A folder uses only folders below it in this table; `tests/architecture/` has the arrows. A function takes the
 //! handles that it needs. Only `runtime` and the dispatcher in `rpc` hold all of them.
 //!
 //! | folder | job |

@@ -195,7 +195,7 @@ mod tests {
     use nix::fcntl::{FallocateFlags, fallocate};
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     /// What is found on an otherwise empty file with these bytes at `at`.
     fn with(bytes: &[u8], at: u64) -> Content {

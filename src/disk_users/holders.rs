@@ -153,7 +153,7 @@ fn attribute(dir: &Path, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_volume_group_in_a_partition_is_named_with_the_filter() {

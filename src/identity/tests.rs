@@ -20,7 +20,7 @@ use super::sealing::{DatagramKeys, Seals, TAG_LEN};
 use super::stream::SecureStream;
 use super::token::Token;
 use super::tokens::{Redeemed, TOKEN_LIFE, TOKENS_MAX, add, redeem};
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 const NOW: u64 = 1_800_000_000;
 const NODES: [&str; 3] = ["kvm-a", "kvm-b", "arb"];

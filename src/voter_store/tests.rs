@@ -12,7 +12,7 @@ use replicator::types::{ReplicaId, ResourceId, ViewNumber, VoterId};
 use super::file::{Entries, OpenStoreError, StoreFile, StoreIdentity, VoterStore, fresh_bytes};
 use super::layout::{self, ENTRY_LEN, SECTOR_LEN};
 use crate::controller::VoterRecord;
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 /// A file whose writes are durable only after a sync, and which dies after a number of steps.
 struct CrashingFile {

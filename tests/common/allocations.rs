@@ -8,14 +8,12 @@ thread_local! {
 }
 
 /// How often this thread has allocated memory, or changed its size.
-pub(crate) fn count() -> u64 {
+pub fn count() -> u64 {
     COUNT.get()
 }
 
-struct Counting;
-
-#[global_allocator]
-static ALLOCATOR: Counting = Counting;
+/// The `#[global_allocator]` of a program that calls [`count`].
+pub struct Counting;
 
 #[allow(unsafe_code, reason = "an allocator that counts")]
 // SAFETY: everything is passed on to the system's allocator as it came.

@@ -10,26 +10,26 @@ use rcgen::{
 };
 
 /// A certificate authority for one test.
-pub(crate) struct Authority {
+pub struct Authority {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 /// A certificate and its key, PEM.
-pub(crate) struct Issued {
-    pub(crate) certificate: String,
-    pub(crate) key: String,
+pub struct Issued {
+    pub certificate: String,
+    pub key: String,
 }
 
 /// What a certificate is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Use {
+pub enum Use {
     Server,
     Client,
 }
 
 impl Authority {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -43,7 +43,7 @@ impl Authority {
     }
 
     /// Parameters of a certificate for `name`. A server's certificate is valid for this machine.
-    pub(crate) fn params(for_what: Use, name: &str) -> CertificateParams {
+    pub fn params(for_what: Use, name: &str) -> CertificateParams {
         let (names, purpose) = match for_what {
             Use::Server => (
                 vec!["localhost".to_owned(), "127.0.0.1".to_owned()],
@@ -63,7 +63,7 @@ impl Authority {
         params
     }
 
-    pub(crate) fn issue(&self, params: &CertificateParams) -> Issued {
+    pub fn issue(&self, params: &CertificateParams) -> Issued {
         let key = KeyPair::generate().unwrap();
         Issued {
             certificate: params.signed_by(&key, &self.issuer).unwrap().pem(),
@@ -72,12 +72,12 @@ impl Authority {
     }
 
     /// Writes the `tls-dir` of a server.
-    pub(crate) fn write_server(&self, dir: &Path) {
+    pub fn write_server(&self, dir: &Path) {
         let issued = self.issue(&Self::params(Use::Server, "server"));
         self.write(dir, "server", &issued);
     }
 
-    pub(crate) fn write(&self, dir: &Path, whose: &str, issued: &Issued) {
+    pub fn write(&self, dir: &Path, whose: &str, issued: &Issued) {
         fs::create_dir_all(dir).unwrap();
         fs::write(dir.join("ca-cert.pem"), &self.pem).unwrap();
         fs::write(dir.join(format!("{whose}-cert.pem")), &issued.certificate).unwrap();
@@ -85,7 +85,7 @@ impl Authority {
     }
 
     /// A revocation list with the certificates of these serial numbers.
-    pub(crate) fn revoke(&self, serials: &[u8]) -> String {
+    pub fn revoke(&self, serials: &[u8]) -> String {
         let revoked = serials.iter().map(|serial| RevokedCertParams {
             serial_number: SerialNumber::from_slice(&[*serial]),
             revocation_time: date_time_ymd(2020, 1, 1),

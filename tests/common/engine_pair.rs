@@ -1,8 +1,6 @@
 //! Two engines with virtual disks that complete at once, and a link that delivers at once: for counting what the
 //! engines themselves need for a write.
 
-#![allow(clippy::unwrap_used, reason = "for tests")]
-
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -30,7 +28,7 @@ enum Pending {
     Deliver(SessionId, Message),
 }
 
-pub(crate) struct Pair {
+pub struct Pair {
     engines: [Engine; 2],
     areas: [Vec<u8>; 2],
     queue: VecDeque<(usize, Pending)>,
@@ -86,7 +84,7 @@ fn config(node: NodeId, protocol: ReplicationProtocol) -> EngineConfig {
 
 impl Pair {
     /// A Primary that has made many writes, `depth` at a time. Without a `protocol` it has no peer.
-    pub(crate) fn warmed_up(
+    pub fn warmed_up(
         protocol: Option<ReplicationProtocol>,
         depth: u64,
         counter: fn() -> u64,
@@ -222,7 +220,7 @@ impl Pair {
     }
 
     /// `count` writes of a block each, `depth` at a time, over 48 extents. Returns what was counted.
-    pub(crate) fn write(&mut self, count: u64, depth: u64) -> u64 {
+    pub fn write(&mut self, count: u64, depth: u64) -> u64 {
         (self.answered, self.counted) = (0, 0);
         let payload = Payload::from(vec![7; 4096]);
         for nr in 0..count / depth {

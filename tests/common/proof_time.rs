@@ -5,11 +5,11 @@ use std::io::Write;
 use std::time::Instant;
 
 /// When it is dropped, it adds its age in milliseconds as a line to the file that `TWINBLK_TEST_PROOF_TIMES` names.
-pub(crate) struct ProofTime(Instant);
+pub struct ProofTime(Instant);
 
 impl ProofTime {
     #[allow(clippy::disallowed_methods, reason = "only says how long it took")]
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self(Instant::now())
     }
 }

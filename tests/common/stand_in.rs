@@ -6,14 +6,14 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// A shell under another name, which does nothing. It is killed when this is dropped.
-pub(crate) struct StandIn(Child);
+pub struct StandIn(Child);
 
 impl StandIn {
     /// Starts one as `dir/name`, with `arguments` at the end of its command line.
     ///
     /// Waits until the shell speaks: `spawn` returns before the kernel has given a process its name and its command
     /// line.
-    pub(crate) fn start(dir: &Path, name: &str, arguments: &[&str]) -> Self {
+    pub fn start(dir: &Path, name: &str, arguments: &[&str]) -> Self {
         let program = dir.join(name);
         if !program.exists() {
             symlink("/bin/sh", &program).unwrap();
@@ -29,7 +29,7 @@ impl StandIn {
         Self(child)
     }
 
-    pub(crate) fn pid(&self) -> i32 {
+    pub fn pid(&self) -> i32 {
         i32::try_from(self.0.id()).unwrap()
     }
 }

@@ -1,36 +1,27 @@
-//! A directory for one test. Every crate whose tests need one includes this file.
+//! A directory for one test.
 
-use std::fs;
-use std::io::ErrorKind;
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::path::Path;
 
 /// A new, empty directory. It is removed with everything in it when this value is dropped, even if the test fails.
-/// With `TWINBLK_TEST_KEEP` in the environment it stays, so that one can look into it.
+/// With `TWINBLK_TEST_KEEP` in the environment it stays.
 #[derive(Debug)]
-pub(crate) struct TestDir(PathBuf);
+pub struct TestDir(tempfile::TempDir);
 
 impl TestDir {
     /// A directory among the temporary files. If the test is killed, `name` shows whose directory was left behind.
-    pub(crate) fn new(name: &str) -> Self {
+    pub fn new(name: &str) -> Self {
         Self::under(&std::env::temp_dir(), name)
     }
 
     /// Like [`Self::new`], but in `parent`, which is created if it does not exist.
-    pub(crate) fn under(parent: &Path, name: &str) -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        fs::create_dir_all(parent).expect("a directory for directories of tests");
-        loop {
-            let nr = NEXT.fetch_add(1, Ordering::Relaxed);
-            let path = parent.join(format!("twinblk-{name}-{}-{nr}", std::process::id()));
-            match fs::create_dir(&path) {
-                Ok(()) => return Self(path),
-                // Left behind by a killed test whose process had the same id.
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-                Err(error) => panic!("{}: {error}", path.display()),
-            }
-        }
+    pub fn under(parent: &Path, name: &str) -> Self {
+        std::fs::create_dir_all(parent).unwrap();
+        let dir = tempfile::Builder::new()
+            .prefix(&format!("twinblk-{name}-"))
+            .disable_cleanup(std::env::var_os("TWINBLK_TEST_KEEP").is_some())
+            .tempdir_in(parent);
+        Self(dir.unwrap())
     }
 }
 
@@ -38,20 +29,12 @@ impl Deref for TestDir {
     type Target = Path;
 
     fn deref(&self) -> &Path {
-        &self.0
+        self.0.path()
     }
 }
 
 impl AsRef<Path> for TestDir {
     fn as_ref(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for TestDir {
-    fn drop(&mut self) {
-        if std::env::var_os("TWINBLK_TEST_KEEP").is_none() {
-            drop(fs::remove_dir_all(&self.0));
-        }
+        self
     }
 }

@@ -37,9 +37,6 @@ mod metadata;
 mod nodes;
 mod orders;
 pub mod plan;
-#[cfg(test)]
-#[path = "../../tests/common/proof_time.rs"]
-mod proof_time;
 mod provision;
 mod reexec;
 mod replace_disk;
@@ -52,9 +49,6 @@ mod split_brain;
 mod standing;
 mod status;
 mod support;
-#[cfg(test)]
-#[path = "../../tests/common/test_dir.rs"]
-mod test_dir;
 mod top;
 mod unknown_resource;
 mod verify;

@@ -26,8 +26,8 @@ mod problem;
 mod provision;
 mod report;
 mod request;
-#[cfg(test)]
-mod samples;
+#[doc(hidden)]
+pub mod samples;
 mod status;
 pub mod text;
 mod time;

@@ -1,13 +1,13 @@
 //! Status documents for tests of this crate and of the tools.
 
-use replicator::admin::{
+use crate::admin::{
     ArbitratorStatus, ClusterStatus, LastResync, PeerStatus, PeerVolumeStatus, ResourceStatus,
     SCHEMA, Status, VolumeStatus,
 };
-use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
+use crate::types::{ConnectionState, DiskState, ReplicationState, Role};
 
 /// The status of a Primary without any problem.
-pub(crate) fn healthy() -> Status {
+pub fn healthy() -> Status {
     Status {
         schema: SCHEMA.to_owned(),
         generated: "2026-11-21T20:04:11Z".to_owned(),
@@ -33,7 +33,7 @@ pub(crate) fn healthy() -> Status {
 
 /// A resource without any problem and without a guest, as kvm-a sees it. `primary` serves it, and is its preferred
 /// node.
-pub(crate) fn resource(name: &str, role: Role, primary: &str) -> ResourceStatus {
+pub fn resource(name: &str, role: Role, primary: &str) -> ResourceStatus {
     ResourceStatus {
         name: name.to_owned(),
         up: true,

@@ -132,7 +132,7 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     struct Script {
         dir: TestDir,

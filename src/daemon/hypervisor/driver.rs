@@ -371,8 +371,8 @@ mod tests {
     use crate::daemon::hypervisor::process::start_of;
     use crate::daemon::os::polling::poll_until;
     use crate::guests::Ended;
-    use crate::stand_in::StandIn;
-    use crate::test_dir::TestDir;
+    use test_common::StandIn;
+    use test_common::TestDir;
 
     /// Counts the orders to create the guest.
     struct Counting(Arc<AtomicUsize>);

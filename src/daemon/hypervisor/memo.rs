@@ -127,7 +127,7 @@ fn parse(text: &str, head: &str) -> Memo {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn the_next_daemon_process_knows_what_this_one_did() {

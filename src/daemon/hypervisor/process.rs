@@ -233,8 +233,8 @@ mod tests {
     use nix::poll::PollTimeout;
 
     use super::*;
-    use crate::stand_in::StandIn;
-    use crate::test_dir::TestDir;
+    use test_common::StandIn;
+    use test_common::TestDir;
 
     const SOCKET: &str = "/run/test-of-marks/vm-web.sock";
 

@@ -384,7 +384,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     const SOCKET: &str = "/run/test-of-qemu/vm-web.sock";
 

@@ -60,7 +60,7 @@ impl Stopped {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     /// Story: a guest was shut down to be moved, and the daemon was killed before the resource had gone.
     #[test]

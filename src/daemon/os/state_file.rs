@@ -48,7 +48,7 @@ pub(crate) fn replace_volatile(path: &Path, text: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_file_is_replaced_as_a_whole_whatever_a_crash_left() {

@@ -309,8 +309,8 @@ mod tests {
     use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
     use super::*;
-    use crate::test_dir::TestDir;
     use crate::voter_store::StoreIdentity;
+    use test_common::TestDir;
 
     /// The answers: operation, seal in its record, and whether it is durable.
     type Answers = Arc<Mutex<Vec<(OpId, ViewNumber, bool)>>>;

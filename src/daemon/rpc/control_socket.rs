@@ -327,8 +327,8 @@ mod tests {
     use super::*;
     use crate::daemon::rpc::incoming_calls::CallPolicy;
     use crate::daemon::rpc::join_issuer::Issuer;
-    use crate::test_dir::TestDir;
     use replicator::types::NodeId;
+    use test_common::TestDir;
 
     /// Answers `version` and waits in `events2` until the client is gone.
     struct Echo;

@@ -63,7 +63,7 @@ mod tests {
 
     use super::*;
     use crate::disk_owner::superblock_in;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     /// Story: after a power cut one superblock copy cannot be read, and libvirt has started a guest on the disk itself.
     #[test]

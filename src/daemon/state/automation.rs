@@ -134,7 +134,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn all() -> [Automation; 8] {
         core::array::from_fn(|bits| Automation {

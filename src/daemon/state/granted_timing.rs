@@ -79,7 +79,7 @@ impl Answered {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_longer_timing_counts_until_nobody_can_rely_on_it_any_more() {

@@ -189,7 +189,7 @@ fn process_in(name: &str, resource: &str) -> Option<ProcessId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     struct Listening {
         dir: TestDir,

@@ -127,7 +127,7 @@ fn read_lines(path: &Path) -> io::Result<Vec<Line>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn line(nr: u64) -> Line {
         Line {

@@ -144,7 +144,7 @@ mod tests {
     use super::*;
     use crate::daemon::state::board::GuestShown;
     use crate::guests::PrimaryChange;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     const VM: ResourceId = ResourceId(1);
     const OWED: Fence = Fence::Owed { failure: None };

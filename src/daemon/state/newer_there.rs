@@ -141,7 +141,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     const PLACE: &str = "kvm-a, where vda is /images/web.b";
 

@@ -444,7 +444,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn mark(chosen: Chosen) -> Mark {
         Mark {

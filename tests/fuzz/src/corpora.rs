@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use crate::packed::inputs;
-use crate::proof_time::ProofTime;
+use test_common::ProofTime;
+use xtask::packed_corpus::inputs;
 
 /// Runs a target on one input.
 type Body = fn(&[u8]);

@@ -16,16 +16,9 @@ pub mod nbd;
 pub mod nbd_model;
 pub mod peer;
 pub mod plans;
-#[path = "../../common/test_dir.rs"]
-mod test_dir;
 pub mod voter_store;
 
 #[cfg(test)]
 mod corpora;
-#[cfg(test)]
-mod packed;
-#[cfg(test)]
-#[path = "../../common/proof_time.rs"]
-mod proof_time;
 #[cfg(test)]
 mod smoke;

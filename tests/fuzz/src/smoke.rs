@@ -18,7 +18,7 @@ use replicator::types::{
 use twinblk::controller::VoterRecord;
 use twinblk::identity::message::{Admission, JoinRequest, encode_answer};
 
-use crate::packed::inputs;
+use xtask::packed_corpus::inputs;
 
 /// A small generator, so that the smoke run needs nothing and repeats exactly.
 struct Lcg(u64);

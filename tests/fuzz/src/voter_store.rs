@@ -14,7 +14,7 @@ use replicator::types::{ResourceId, VoterId};
 use twinblk::controller::VoterRecord;
 use twinblk::voter_store::{StoreIdentity, VoterStore};
 
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 const FILE: &str = "voter-store";
 const CLUSTER: &str = "lab";

@@ -11,9 +11,9 @@ use nix::unistd::Pid;
 use super::plain::monitor;
 use super::stopped::{Stopped, guardians};
 use super::{Hosts, LIMIT};
-use crate::cgroups::{Cgroups, Hierarchy};
-use crate::cluster::{A, ARBITRATOR, B, Setup};
-use crate::tools::wait_for;
+use crate::support::cgroups::{Cgroups, Hierarchy};
+use crate::support::cluster::{A, ARBITRATOR, B, Setup};
+use crate::support::programs::wait_for;
 
 /// The cgroup that the daemon makes for the guest.
 const MADE: &str = "twinblk-guest-web";

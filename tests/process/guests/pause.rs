@@ -7,8 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use super::{Hosts, LIMIT};
-use crate::cluster::B;
-use crate::tools::now;
+use crate::support::cluster::B;
+use crate::support::programs::now;
 
 /// How exactly a pause is measured.
 const LOOK_EVERY: Duration = Duration::from_millis(2);

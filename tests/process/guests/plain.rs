@@ -10,9 +10,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
 use super::{BOOT, DOMAIN, Hosts, LIMIT, processes_with, write_boot_sector};
-use crate::cgroups::{Cgroups, Hierarchy};
-use crate::cluster::{A, B, Cluster, NAMES, RES, Setup};
-use crate::tools::{have, wait_for};
+use crate::support::cgroups::{Cgroups, Hierarchy};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
+use crate::support::programs::{have, wait_for};
 
 /// A guest that a script starts.
 pub(crate) struct Plain<'a> {

@@ -6,8 +6,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{Hosts, LIMIT, is_running, processes_with};
-use crate::cluster::{A, RES};
-use crate::tools::wait_for;
+use crate::support::cluster::{A, RES};
+use crate::support::programs::wait_for;
 
 /// A process that does nothing until this is dropped.
 pub(crate) struct Stopped(Pid);

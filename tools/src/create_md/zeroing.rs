@@ -83,7 +83,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn losetup(words: &[&str]) -> Option<String> {
         let output = Command::new("losetup").args(words).output().ok()?;

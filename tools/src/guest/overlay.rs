@@ -47,7 +47,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_snapshot_is_known_by_the_disk_beneath_it_through_others() {

@@ -237,7 +237,7 @@ fn check_disks_are_ascii(statements: &[Statement]) -> Result<(), Mistake> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn byte_order_marks_and_crlf_change_neither_the_meaning_nor_the_places() {

@@ -267,7 +267,7 @@ mod tests {
 
     use super::super::wipe::tests::wanted;
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn superblock(state: ReplicaState) -> Superblock {
         let mut superblock = Superblock::blank(NewReplica {

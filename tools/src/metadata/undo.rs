@@ -171,7 +171,7 @@ mod tests {
     use replicator::types::{BlockCount, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     /// A file with the metadata of a replica whose resync broke off, slightly changed.
     struct Lab {

@@ -509,7 +509,7 @@ mod tests {
 
     use super::*;
     use crate::show::samples;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn status(in_sync: &[&str], role: Role, clients: u32) -> There {
         let mut status = samples::healthy().resources.remove(1);

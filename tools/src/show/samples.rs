@@ -1,8 +1,6 @@
 //! Status documents for tests: the samples that the documentation shows.
 
-#[path = "../../../replicator/src/admin/samples.rs"]
-mod shared;
-
+use replicator::admin::samples as shared;
 use replicator::admin::{GuestStatus, ResourceStatus, ResyncStatus, Status};
 use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
 

@@ -5,7 +5,5 @@ mod metadata;
 mod no_daemon;
 mod scripting;
 mod support;
-#[path = "../../../tests/common/test_dir.rs"]
-mod test_dir;
 mod volumes;
 mod with_daemon;

@@ -12,7 +12,7 @@ use std::thread;
 
 use replicator::admin::{Request, Response};
 
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 /// A directory for a configuration, disks and sockets.
 pub(crate) struct Scratch(TestDir);

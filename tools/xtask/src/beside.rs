@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn the_shell_tells_the_work_and_keeps_the_exit_code() {
-        let dir = crate::test_dir::TestDir::new("beside");
+        let dir = test_common::TestDir::new("beside");
         let times = dir.join("times");
         let mut command = Command::new("sh");
         command.args(["-c", TIMED]).arg(&times);

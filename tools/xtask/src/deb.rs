@@ -429,7 +429,7 @@ mod tests {
     use std::os::unix::net::{UnixListener, UnixStream};
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     /// The directory `tree` in `dir`, with the package of a data host. Its program is empty.
     fn data_host(dir: &Path) -> PathBuf {

@@ -29,9 +29,6 @@ mod report;
 mod run;
 mod share;
 mod shellcheck;
-#[cfg(test)]
-#[path = "../../../tests/common/test_dir.rs"]
-mod test_dir;
 mod unpacked;
 mod watchdog;
 mod zoo;
@@ -66,7 +63,7 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "tidy",
-        summary: "the quick part: formatting and the rules of tests/architecture.rs",
+        summary: "the quick part: formatting and the rules of tests/architecture/",
         run: plan::tidy,
     },
     Verb {

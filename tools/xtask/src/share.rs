@@ -60,7 +60,7 @@ impl Share {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn the_work_of_steps_and_the_time_of_tests_add_up() {

@@ -59,7 +59,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_new_script_is_found_by_its_name_or_its_first_line_and_has_to_pass() {

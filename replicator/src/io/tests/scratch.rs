@@ -5,26 +5,24 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-#[path = "../../../../tests/common/test_dir.rs"]
-mod test_dir;
-use test_dir::TestDir;
+use tempfile::TempDir;
 
 /// A directory for files of a test, on a disk or in memory.
-pub(crate) struct Scratch(TestDir);
+pub(crate) struct Scratch(TempDir);
 
 impl Scratch {
     /// Where tests usually are: a disk.
     pub(crate) fn on_disk() -> Self {
-        Self(TestDir::new("io"))
+        Self(TempDir::with_prefix("twinblk-io-").unwrap())
     }
 
     /// In tmpfs, where there is one.
     pub(crate) fn in_memory() -> Self {
-        Self(TestDir::under(Path::new("/dev/shm"), "io"))
+        Self(TempDir::with_prefix_in("twinblk-io-", "/dev/shm").unwrap())
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.0.join(name)
+        self.0.path().join(name)
     }
 
     /// A sparse file of `len` bytes.

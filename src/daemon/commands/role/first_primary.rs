@@ -306,7 +306,7 @@ mod tests {
     use replicator::types::{BlockCount, ReplicaId, ResourceId, VolumeId};
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn disk(content: Option<&str>, still_zeroes: Option<bool>) -> [NewDisk; 1] {
         [NewDisk {

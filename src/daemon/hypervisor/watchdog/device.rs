@@ -197,7 +197,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     const REQUIRED: Terms = Terms {
         timeout: 3,

@@ -82,7 +82,7 @@ fn ended_armed(found: Option<&str>, own: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn only_the_note_of_another_boot_disarms() {

@@ -354,7 +354,7 @@ mod tests {
     use crate::config::TimingProfile;
     use crate::daemon::state::settings::timing;
     use crate::guests::watchdog_timeout;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     /// The configuration's reader refuses a watchdog by the name of the timing profile, so the two must agree.
     #[test]

@@ -7,7 +7,7 @@ use super::triggers::{Call, Observer};
 use super::*;
 use crate::daemon::hooks::Hook;
 use crate::daemon::report::status::tests::of_a_serving_primary;
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 fn at(seconds: u64) -> Instant {
     Instant::ZERO.plus(Duration::from_secs(seconds))

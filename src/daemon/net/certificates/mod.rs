@@ -360,4 +360,4 @@ fn malformed(path: &Path, why: String) -> CertificateError {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

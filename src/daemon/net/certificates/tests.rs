@@ -1,16 +1,13 @@
 //! Directories of certificates, good and bad, and conversations under them.
 
-#[path = "../../../../tests/common/authority.rs"]
-pub(crate) mod authority;
-
 use std::fs;
 
-use authority::{Authority, Use};
 use rcgen::{KeyPair, date_time_ymd};
 use replicator::admin::rfc3339_seconds;
+use test_common::authority::{Authority, Use};
 
 use super::*;
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 fn error_of(dir: &Path) -> String {
     Certificates::open(dir).unwrap_err().to_string()

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
     use crate::daemon::os::log::{LINES_MAX, Log, Sink};
     use crate::daemon::os::mailbox::Mailbox;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     /// Parses a datagram as journald does.
     fn variables(mut record: &[u8]) -> BTreeMap<String, String> {

@@ -29,8 +29,8 @@ use crate::daemon::runtime::sinks::NodeSink;
 use crate::daemon::shard::api::ShardHandle;
 use crate::daemon::state::board::{BoardState, Presence};
 use crate::daemon::{Program, hypervisor};
-use crate::test_dir::TestDir;
 use crate::voter_store::{StoreIdentity, VoterStore};
+use test_common::TestDir;
 
 /// Longer than anything here takes, however busy the machine.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -328,7 +328,7 @@ fn block_signals() -> io::Result<SignalFd> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_newer_program_is_looked_for_where_a_link_leads_then() {

@@ -253,7 +253,7 @@ mod tests {
     use replicator::types::{DataGeneration, ReplicaId, ViewNumber, VolumeId};
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     /// A resource whose second volume waits to join.
     fn expected() -> Expected {

@@ -273,8 +273,8 @@ mod tests {
     use super::*;
     use crate::daemon::os::process_stat::ProcessStat;
     use crate::policy::ownership::Program;
-    use crate::stand_in::StandIn;
-    use crate::test_dir::TestDir;
+    use test_common::StandIn;
+    use test_common::TestDir;
 
     fn view(number: u64, primary: NodeId, lossy: bool) -> View {
         View {

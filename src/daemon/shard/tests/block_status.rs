@@ -9,7 +9,7 @@ use nbd_frontend::proto::handshake::encode_option;
 use super::faulty::Faults;
 use super::rig::{Node, PATIENCE, Register};
 use crate::daemon::shard::engines;
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 /// A client with extended headers and `base:allocation`, written by hand, since this project's client never asks for a
 /// block status.

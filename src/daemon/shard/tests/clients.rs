@@ -18,7 +18,7 @@ use crate::config::NbdAllow;
 use crate::daemon::shard::Surroundings;
 use crate::daemon::shard::api::{AttachFailure, NbdAccess, ShardCommand, ShardEvent};
 use crate::daemon::shard::buffers::SUSPENDED_BYTES_MAX;
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 /// Runs the test on a node that serves alone, on each backend.
 fn each_primary(test: impl Fn(&mut Node, &mut Register)) {

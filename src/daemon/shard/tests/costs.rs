@@ -19,7 +19,10 @@ use replicator::io::{
 
 use super::pair::Pair;
 use super::rig::Guest;
-use crate::allocations;
+use test_common::allocations;
+
+#[global_allocator]
+static ALLOCATOR: allocations::Counting = allocations::Counting;
 
 /// Writes in each stretch: more than are in flight at once, and few enough that some stretch is undisturbed.
 const WRITES: u64 = 64;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::rig::{Node, PATIENCE, backends};
 use crate::daemon::shard::api::InheritedSocket;
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 #[test]
 fn who_waits_for_a_resource_that_does_not_come_is_turned_away() {

@@ -10,7 +10,7 @@ use replicator::engine::{AdminRequest, HeldReason, Input};
 
 use super::faulty::Faults;
 use super::rig::{Guest, Node, Register};
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 /// Requests that a session takes before it reads no further.
 const TAKEN: usize = 128;

@@ -16,7 +16,7 @@ use super::faulty::Faults;
 use super::rig::{Node, Register};
 use crate::daemon::shard::api::{ResourceSetup, ShardEvent, ShardSetup};
 use crate::daemon::shard::{ReplicationEngine, Surroundings, engines};
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 fn assert_removed(node: &mut Node) {
     let event = node.wait_shard_event();

@@ -18,7 +18,7 @@ use crate::config::MetaPlace;
 use crate::daemon::shard::api::ShardEvent;
 use crate::daemon::shard::disk::open_devices;
 use crate::daemon::shard::{Surroundings, engines};
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 /// Devices that open when the test says so.
 fn slow_devices(go: Receiver<()>) -> Surroundings {

@@ -22,7 +22,7 @@ use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::shard::buffers::GUEST_BYTES_MAX;
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 pub(super) struct Pair {
     pub(super) a: Node,

@@ -11,7 +11,7 @@ use replicator::types::{NodeId, ResourceId};
 
 use super::rig::{Guest, Node, RESOURCE, Register, backends};
 use crate::daemon::shard::api::ShardCommand;
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 /// Tries to reserve a resource for a process; returns whether that succeeded.
 fn reserve(node: &Node, resource: ResourceId, pid: i32) -> bool {

@@ -31,7 +31,7 @@ use crate::daemon::shard::api::{
     ShardHandle, ShardSetup, ShardSink, ShardSnapshot, StoredMarks,
 };
 use crate::daemon::shard::{EngineFactory, ShardThread, Surroundings, engines, start_in};
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 /// Limit for every wait, far longer than anything here takes.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);

@@ -22,7 +22,7 @@ use super::pair::Pair;
 use super::rig::{Guest, Node, PATIENCE, RESOURCE, Register, SIZE, backends};
 use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::shard::{Surroundings, engines};
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 /// Where the second volume begins: at the boundary neither of an extent nor of a bitmap page.
 const START: u64 = 5 << 20;

@@ -76,7 +76,7 @@ mod tests {
 
     use super::*;
     use crate::demo::pattern::{Stamp, encode};
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn the_history_ends_with_what_both_disks_hold() {

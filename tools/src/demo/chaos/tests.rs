@@ -13,7 +13,7 @@ use super::super::testing;
 use super::plan::Who::{Arbitrator, Peer, Serving};
 use super::plan::{BadDisk, Fault, NAMED_MARKS, Plan, What, When, Who};
 use super::trial::{self, Bench, Outcome};
-use crate::proof_time::ProofTime;
+use test_common::ProofTime;
 
 /// Longer than a takeover with the timing "fast".
 const LENGTH: Duration = Duration::from_millis(1500);

@@ -171,7 +171,7 @@ fn say(words: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_run_replaces_only_the_figures_of_its_profile() {

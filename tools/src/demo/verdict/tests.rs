@@ -5,7 +5,7 @@ use std::fs;
 use super::*;
 use crate::demo::journal::Journal;
 use crate::demo::pattern::{Stamp, encode};
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 const RUN: u64 = 99;
 const BLOCKS: u64 = 4;

@@ -12,7 +12,7 @@ use nbd_frontend::{Export, ExportList, Refusal};
 
 use super::*;
 use crate::demo::{journal, verdict};
-use crate::test_dir::TestDir;
+use test_common::TestDir;
 
 const BLOCKS: u64 = 1024;
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -202,7 +202,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     const SOCKET: &str = "/run/twinblk/nbd/vm-web.sock";
 

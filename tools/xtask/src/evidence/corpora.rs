@@ -4,13 +4,12 @@
 //! `cargo xtask evidence corpora` writes the first from both: the inputs that together reach most of the code, few and
 //! small enough for every run of the tests.
 
-#[path = "../../../../tests/fuzz/src/packed.rs"]
-mod packed;
-
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+
+use xtask::packed_corpus as packed;
 
 use super::fuzz::{Targets, made};
 use super::shares::share;
@@ -166,7 +165,7 @@ fn pack(inputs: &[Vec<u8>]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_campaign_begins_with_what_the_tree_has() {

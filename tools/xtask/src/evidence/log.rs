@@ -146,7 +146,7 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn log(lines: &[&str]) -> Log {
         Log {

@@ -162,7 +162,7 @@ fn mirror() -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_product_is_made_again_after_a_failure_or_with_another_recipe() {

@@ -90,7 +90,7 @@ pub(super) fn check_replica(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     fn violation<T: fmt::Debug>(result: Result<T>) -> Violation {
         match result {

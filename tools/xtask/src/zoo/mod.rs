@@ -1,12 +1,13 @@
 //! `cargo xtask zoo`: plants every bug of `tests/zoo/` in a copy of the tree; the simulator must find each
 //! within a limited number of seeds. `target/reports/bug-zoo.md` says how many it took.
 
-mod catalogue;
 mod known;
 mod page;
 mod plant;
 
 use std::path::{Path, PathBuf};
+
+use xtask::zoo_catalogue as catalogue;
 
 use crate::{Outcome, plan, run};
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use super::catalogue::{Bug, Edit};
 use super::known;
 use crate::evidence::{commit, reports_dir};
+use xtask::zoo_catalogue::{Bug, Edit};
 
 /// The promise that the simulator names after a panic. No checker has noticed anything then.
 const NO_PANIC: &str = "no panic";

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::catalogue::{self, Bug, Edit};
 use crate::copy::{self, text_of};
+use xtask::zoo_catalogue::{self as catalogue, Bug, Edit};
 
 /// The crates that get a switch: they know no other one.
 const SWITCHED: [&str; 2] = ["replicator/", "nbd-frontend/"];

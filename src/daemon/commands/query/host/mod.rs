@@ -300,7 +300,7 @@ fn is_in_crowded_pool(place: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn only_a_cache_that_the_kernel_denies_is_told() {

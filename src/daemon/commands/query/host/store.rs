@@ -102,7 +102,7 @@ fn hasty_sync(mut write: impl FnMut(u8) -> io::Result<Duration>) -> io::Result<O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn a_mount_is_found_by_its_number() {

@@ -70,7 +70,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::test_dir::TestDir;
+    use test_common::TestDir;
 
     #[test]
     fn only_a_system_service_of_twinblk_is_checked() {

@@ -8,8 +8,8 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, SupportedProtocolVer
 
 use super::*;
 use crate::daemon::net::certificates::Certificates;
-use crate::daemon::net::certificates::tests::authority::{Authority, Issued, Use};
-use crate::test_dir::TestDir;
+use test_common::TestDir;
+use test_common::authority::{Authority, Issued, Use};
 
 const VERSIONS: [&SupportedProtocolVersion; 2] = [&version::TLS12, &version::TLS13];
 

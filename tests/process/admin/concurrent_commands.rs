@@ -1,0 +1,315 @@
+//! Several operators give random orders at once, to both nodes, while a guest writes and daemons die. The simulator has
+//! operators, too, but not the threads, locks and sockets through which real orders go.
+//!
+//! An order may be refused or time out. But it is answered, no thread panics, the guest gets no error and loses nothing,
+//! and the opposite orders bring the pair back.
+//!
+//! A seed repeats the orders, but not their moments. So this is a command, and no part of each test run:
+//! `[TWINBLK_TEST_SEED=N] cargo test --test process concurrent_commands -- --ignored`. What it finds gets a test of its own.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+use std::{env, fs, process, thread};
+
+use nix::sys::signal::Signal;
+use serde_json::json;
+
+use crate::guests::is_running;
+use crate::nbd::model::Random;
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::nbd::{Nbd, NbdFailure};
+use crate::support::programs::{hold_for, now, wait_for};
+
+/// Orders about who serves. None gives an acknowledged write up. `SELF` stands for the node that gets the order, and
+/// `PEER` for the other one.
+pub(crate) const ABOUT_ROLES: &[&str] = &[
+    "up RES",
+    "up RES",
+    "down RES",
+    "down RES --force",
+    "primary RES",
+    "secondary RES",
+    "secondary RES --force",
+    "move RES SELF",
+    "move RES PEER",
+    "node drain SELF",
+    "node resume SELF",
+    "maintenance on",
+    "maintenance off",
+    "freeze-automation on",
+    "freeze-automation off",
+    "suspend-io RES",
+    "resume-io RES",
+    "reexec",
+    KILL,
+];
+
+/// Like [`ABOUT_ROLES`], about disks, the link and what is copied.
+const ABOUT_DATA: &[&str] = &[
+    "up RES",
+    "attach RES",
+    "detach RES",
+    "connect RES",
+    "disconnect RES",
+    "pause-sync RES",
+    "resume-sync RES",
+    "resync RES --max-rate 32MiB/s",
+    "invalidate RES --from PEER",
+    "invalidate-remote RES --peer PEER",
+    "verify RES",
+    "verify RES --stop",
+    "verify RES --repair --wait",
+    "resize RES",
+    "adjust RES",
+    "why RES",
+    "doctor",
+    "what-if kill PEER",
+];
+
+/// What undoes all of these, on each node.
+const OPPOSITES: &[&str] = &[
+    "freeze-automation off",
+    "maintenance off",
+    "node resume SELF",
+    "resume-io RES",
+    "up RES",
+    "attach RES",
+    "resume-sync RES",
+    "resync RES --max-rate unlimited",
+    "verify RES --stop",
+];
+
+/// No order of `twinadm`: the daemon is killed, and is started again when the operators are done.
+const KILL: &str = "kill";
+
+const ROUNDS: u64 = 15;
+const OPERATORS: u64 = 4;
+const ORDERS_EACH: usize = 5;
+
+/// The errors of a daemon that does not answer.
+const SILENT: [&str; 2] = ["E0601", "E0603"];
+
+/// Both disks grow by this in each round, for `resize`.
+const GROWTH: u64 = 1 << 20;
+
+/// The seeds of the rounds of this run.
+pub(crate) fn seeds() -> Range<u64> {
+    let asked = env::var("TWINBLK_TEST_SEED").map(|it| it.parse().unwrap());
+    let seed = asked.unwrap_or(u64::from(process::id()));
+    println!("TWINBLK_TEST_SEED={seed}");
+    seed * ROUNDS..(seed + 1) * ROUNDS
+}
+
+/// The operators of one round.
+pub(crate) struct Crowd<'a> {
+    pub(crate) orders: &'a [&'a str],
+    /// The value of `--timeout`.
+    pub(crate) timeout: &'a str,
+    pub(crate) seed: u64,
+}
+
+impl Crowd<'_> {
+    /// Gives the orders.
+    pub(crate) fn operate(&self, cluster: &Cluster) {
+        println!("round {}", self.seed);
+        let draw = |operator| {
+            let mut random = Random(self.seed * OPERATORS + operator);
+            [(); ORDERS_EACH].map(|()| {
+                (
+                    random.below(2),
+                    self.orders[random.below(self.orders.len())],
+                )
+            })
+        };
+        let all: Vec<_> = (0..OPERATORS).map(draw).collect();
+        let ends = |(_, order): &(usize, &str)| [KILL, "reexec"].contains(order);
+        let may_be_silent = all.iter().flatten().any(ends);
+        thread::scope(|scope| {
+            for own in all {
+                scope.spawn(move || {
+                    for (node, order) in own {
+                        let said = self.order(cluster, node, order);
+                        assert!(
+                            may_be_silent || !SILENT.iter().any(|it| said.contains(it)),
+                            "{said}"
+                        );
+                    }
+                });
+            }
+        });
+    }
+
+    /// Gives the opposite orders, and waits until the pair is whole. Returns the node that serves.
+    pub(crate) fn mend(&self, cluster: &mut Cluster) -> usize {
+        for node in [A, B] {
+            if !lives(cluster, node) {
+                cluster.kill(node);
+                cluster.start(node);
+            }
+            wait_for("the daemon answers", PATIENCE, || cluster.look(node));
+        }
+        for node in [A, B] {
+            for order in OPPOSITES {
+                self.order(cluster, node, order);
+            }
+        }
+        // A node that was demoted while it served from its peer's disk cannot end its hold.
+        for node in [A, B] {
+            let status = cluster.look(node).unwrap();
+            if status["held"] == true && status["in_sync"] == json!([NAMES[node]]) {
+                self.order(cluster, node, "primary RES");
+            }
+        }
+        let primary = cluster.wait_any_primary();
+        cluster.wait_both_up_to_date(primary);
+        for node in [A, B, ARBITRATOR] {
+            let log = fs::read_to_string(cluster.dir.join(format!("{}.log", NAMES[node]))).unwrap();
+            assert!(!log.contains("panicked"), "{log}");
+        }
+        primary
+    }
+
+    /// Gives one order, and returns its errors.
+    fn order(&self, cluster: &Cluster, node: usize, order: &str) -> String {
+        if order == KILL {
+            println!("{}: SIGKILL", NAMES[node]);
+            cluster.signal(node, Signal::SIGKILL);
+            wait_for("the daemon has ended", PATIENCE, || {
+                (!lives(cluster, node)).then_some(())
+            });
+            return String::new();
+        }
+        let words = order.split(' ').map(|word| match word {
+            "RES" => RES,
+            "SELF" => NAMES[node],
+            "PEER" => NAMES[1 - node],
+            word => word,
+        });
+        let words: Vec<_> = words.chain(["--yes", "--timeout", self.timeout]).collect();
+        let begun = now();
+        let ran = cluster.adm(node, &words);
+        let said = ran.stdout.lines().last().into_iter().chain(
+            ran.stderr
+                .lines()
+                .skip_while(|it| !it.starts_with("error"))
+                .take(2),
+        );
+        let said = said.collect::<Vec<_>>().join(" ");
+        let (node, code, took) = (NAMES[node], ran.code, begun.elapsed());
+        println!("{node}: {order}: {code:?} after {took:.2?}: {said}");
+        // Neither wrong usage nor a panic.
+        assert!(!matches!(code, None | Some(2 | 101)), "{ran:?}");
+        ran.stderr
+    }
+}
+
+fn lives(cluster: &Cluster, node: usize) -> bool {
+    is_running(cluster.pid(node).try_into().unwrap())
+}
+
+/// A guest that writes a few blocks in turn, and checks each one before it writes it again. Like QEMU, it repeats a
+/// request whose connection has ended.
+#[derive(Default)]
+struct Writer {
+    /// Number of its next write.
+    next: AtomicU64,
+    is_over: AtomicBool,
+}
+
+impl Writer {
+    const BLOCKS: u64 = 64;
+    const BLOCK_LEN: u32 = 4096;
+    /// From the start of one block to the next, in bytes.
+    const DISTANCE: u64 = 128 << 10;
+
+    fn run(&self, sockets: &[PathBuf; 2]) {
+        for socket in sockets.iter().cycle() {
+            let served = Nbd::attach(socket, RES, 4 * PATIENCE).and_then(|disk| self.write(disk));
+            assert_ne!(served, Err(NbdFailure::Silent), "the guest hangs");
+            if self.is_over.load(Ordering::Relaxed) {
+                return;
+            }
+            hold_for(Duration::from_millis(2), || ());
+        }
+    }
+
+    /// Writes until the connection ends.
+    fn write(&self, mut disk: Nbd) -> Result<(), NbdFailure> {
+        let block = |number: u64| number.to_le_bytes().repeat(Self::BLOCK_LEN as usize / 8);
+        while !self.is_over.load(Ordering::Relaxed) {
+            let number = self.next.load(Ordering::Relaxed);
+            let offset = number % Self::BLOCKS * Self::DISTANCE;
+            let found = disk.read(offset, Self::BLOCK_LEN)?;
+            if let Some(last) = number.checked_sub(Self::BLOCKS) {
+                // The last connection may have ended between this write and its answer.
+                assert!(
+                    found == block(last) || found == block(number),
+                    "write {last} is lost"
+                );
+            }
+            disk.write(offset, &block(number))?;
+            self.next.fetch_add(1, Ordering::Relaxed);
+            if number.is_multiple_of(Self::BLOCKS / 4) {
+                hold_for(Duration::from_millis(2), || ());
+            }
+        }
+        disk.flush()
+    }
+}
+
+fn rounds(resource: &'static str, orders: &[&str]) {
+    let mut cluster = Cluster::serving(&Setup {
+        disk_len: Writer::BLOCKS * Writer::DISTANCE,
+        resource,
+        ..Setup::default()
+    });
+    let writer = Arc::new(Writer::default());
+    let sockets = [A, B].map(|node| cluster.nbd_socket(node));
+    let guest = thread::spawn({
+        let writer = Arc::clone(&writer);
+        move || writer.run(&sockets)
+    });
+    for seed in seeds() {
+        for node in [A, B] {
+            let disk = fs::File::options()
+                .write(true)
+                .open(cluster.disk(node))
+                .unwrap();
+            disk.set_len(disk.metadata().unwrap().len() + GROWTH)
+                .unwrap();
+        }
+        let crowd = Crowd {
+            orders,
+            timeout: "1s",
+            seed,
+        };
+        crowd.operate(&cluster);
+        crowd.mend(&mut cluster);
+        let before = writer.next.load(Ordering::Relaxed);
+        wait_for("the guest has checked all blocks", PATIENCE, || {
+            assert!(!guest.is_finished(), "{}", cluster.logs());
+            (writer.next.load(Ordering::Relaxed) > before + Writer::BLOCKS).then_some(())
+        });
+    }
+    writer.is_over.store(true, Ordering::Relaxed);
+    guest.join().unwrap();
+    cluster.kill_and_compare_disks();
+}
+
+#[test]
+#[ignore = "never the same twice: a command"]
+fn orders_at_once_lose_nothing_under_protocol_c() {
+    rounds("", &[ABOUT_ROLES, ABOUT_DATA].concat());
+}
+
+/// A daemon that dies may lose what was not flushed, so none does.
+#[test]
+#[ignore = "never the same twice: a command"]
+fn orders_at_once_lose_nothing_under_protocol_a() {
+    let mut orders = [ABOUT_ROLES, ABOUT_DATA].concat();
+    orders.retain(|it| *it != KILL);
+    rounds("protocol = \"A\"\nfailover = \"bounded\"\n", &orders);
+}

@@ -1,0 +1,16 @@
+//! Commands of `twinadm` and the configuration, against running daemons.
+
+pub(crate) mod adjust;
+mod bad_input;
+mod bench;
+mod command_matrix;
+pub(crate) mod concurrent_commands;
+pub(crate) mod daemon_restart;
+mod daemon_startup;
+mod hooks;
+mod ocf_agent;
+mod provisioning;
+mod remote_commands;
+mod resource_removal;
+mod rolling_upgrade;
+mod suspend_io;

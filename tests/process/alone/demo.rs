@@ -1,0 +1,119 @@
+//! `twinadm demo` itself: each fault passes, and a corrupted disk fails.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::support::concurrency::Turn;
+use crate::support::programs::{Ran, run, twinadm};
+use test_common::TestDir;
+
+/// Longest run, in seconds: what the demo promises a newcomer.
+const WALL_MAX: f64 = 20.0;
+
+fn demo(arguments: &[&str]) -> (Ran, Value) {
+    let _turn = Turn::take();
+    let ran = run(Command::new(twinadm())
+        .args(["demo", "--json"])
+        .args(arguments));
+    let verdict =
+        serde_json::from_str(&ran.stdout).unwrap_or_else(|error| panic!("{error} in {ran:#?}"));
+    (ran, verdict)
+}
+
+fn passes(fault: &str) -> Value {
+    let (ran, verdict) = demo(&["--fault", fault]);
+    assert_eq!(ran.code, Some(0), "{}", ran.stderr);
+    assert_eq!(verdict["verdict"], "PASS");
+    assert_eq!(verdict["lost"], 0);
+    assert_eq!(verdict["identical"], true);
+    assert!(verdict["acknowledged"].as_u64().unwrap() > 100, "{verdict}");
+    assert!(verdict["seconds"].as_f64().unwrap() < WALL_MAX, "{verdict}");
+    verdict
+}
+
+#[test]
+fn a_killed_primary_loses_nothing() {
+    let verdict = passes("kill");
+    assert!(verdict["takeover_seconds"].as_f64().is_some());
+    let resynced = verdict["resynced_bytes"].as_u64().unwrap();
+    assert!(
+        resynced > 0 && resynced < verdict["size_bytes"].as_u64().unwrap() / 2,
+        "{verdict}"
+    );
+}
+
+#[test]
+fn a_paused_primary_loses_nothing() {
+    passes("pause");
+}
+
+#[test]
+fn a_partitioned_primary_loses_nothing() {
+    passes("partition");
+}
+
+#[test]
+fn a_lost_arbitrator_loses_nothing() {
+    let verdict = passes("arbitrator-loss");
+    assert!(
+        verdict["stall_seconds"].as_f64().unwrap() < 0.5,
+        "{verdict}"
+    );
+}
+
+#[test]
+fn both_killed_at_once_lose_nothing() {
+    passes("both-power-loss");
+}
+
+#[test]
+fn a_corrupted_disk_is_a_fail() {
+    let (ran, verdict) = demo(&["--corrupt"]);
+    assert_eq!(ran.code, Some(1), "{}", ran.stderr);
+    assert_eq!(verdict["verdict"], "FAIL");
+    assert_eq!(verdict["identical"], false);
+    assert!(verdict["lost"].as_u64().unwrap() > 0);
+}
+
+/// A copy of `twinadm` in `prefix/bin`. It would see through a link.
+fn install_twinadm(prefix: &Path) -> PathBuf {
+    let installed = prefix.join("bin/twinadm");
+    let copied = run(Command::new("install")
+        .arg("-D")
+        .arg(twinadm())
+        .arg(&installed));
+    assert_eq!(copied.code, Some(0), "{copied:#?}");
+    installed
+}
+
+#[test]
+fn the_demo_finds_the_daemons_where_the_packages_install_them() {
+    let prefix = TestDir::new("demo-packages");
+    let installed = install_twinadm(&prefix);
+    let without_daemons = run(Command::new(&installed).arg("demo"));
+    assert_eq!(without_daemons.code, Some(1));
+    assert!(
+        without_daemons.stderr.contains("install twinblk,"),
+        "{without_daemons:#?}"
+    );
+    for (dir, name, built) in [
+        ("sbin", "twinblkd", env!("CARGO_BIN_EXE_twinblkd")),
+        (
+            "libexec/twinblk",
+            "twinblk-arbitrator",
+            env!("CARGO_BIN_EXE_twinblk-arbitrator"),
+        ),
+    ] {
+        fs::create_dir_all(prefix.join(dir)).unwrap();
+        symlink(built, prefix.join(dir).join(name)).unwrap();
+    }
+    let _turn = Turn::take();
+    let ran = run(Command::new(&installed).args(["demo", "--json"]));
+    assert_eq!(ran.code, Some(0), "{ran:#?}");
+    let verdict: Value = serde_json::from_str(&ran.stdout).unwrap();
+    assert_eq!(verdict["verdict"], "PASS");
+}

@@ -1,0 +1,215 @@
+//! A resource goes back to the node it is preferred on, and stays where an operator put it.
+
+use serde_json::Value;
+
+use crate::guests::Hosts;
+use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::programs::{am_root, have, wait_for};
+
+fn word(cluster: &Cluster, node: usize) -> Option<String> {
+    let status = cluster.look(node)?;
+    Some(status["placement"]["word"].as_str()?.to_owned())
+}
+
+#[track_caller]
+fn wait_word(cluster: &Cluster, node: usize, wanted: &str) {
+    wait_for(wanted, PATIENCE, || {
+        (word(cluster, node)? == wanted).then_some(())
+    });
+}
+
+fn place(cluster: &Cluster, node: usize) -> String {
+    let ran = cluster.adm(node, &["why", RES, "-o", "json"]);
+    let why: Value = serde_json::from_str(&ran.stdout).unwrap();
+    why["placement"]["text"].as_str().unwrap_or("").to_owned()
+}
+
+/// After a failure the resource returns to its preferred node. A move by hand holds until `up`, also across a
+/// restart.
+#[test]
+fn a_resource_goes_home_by_itself_and_stays_where_people_put_it() {
+    let mut cluster = Cluster::serving(&Setup {
+        resource: "prefer = \"kvm-a\"\nhold-down = \"500ms\"\n",
+        ..Setup::default()
+    });
+    wait_word(&cluster, A, "home");
+    wait_word(&cluster, B, "not-here");
+
+    cluster.kill(A);
+    cluster.wait_primary(B);
+    wait_word(&cluster, B, "not-ready");
+    let shown = cluster.adm(B, &["status", RES]);
+    assert!(
+        shown.stdout.contains("prefer:kvm-a failback:not-ready"),
+        "{shown:?}"
+    );
+    cluster.start(A);
+    cluster.wait_both_up_to_date(A);
+    wait_for("the reason is noted", PATIENCE, || {
+        let told = cluster.adm(B, &["history", RES]).stdout;
+        told.contains("back to its preferred node").then_some(())
+    });
+
+    let moved = cluster.adm(A, &["move", RES, NAMES[B]]);
+    assert!(
+        moved.code == Some(0)
+            && moved
+                .stderr
+                .contains("only after: twinadm up vm-web --node kvm-a"),
+        "{moved:?}"
+    );
+    cluster.wait_both_up_to_date(B);
+    for node in [A, B] {
+        wait_word(&cluster, node, "by-hand");
+    }
+    // The move by hand survives a restart.
+    cluster.kill(A);
+    cluster.start(A);
+    cluster.wait_both_up_to_date(B);
+    wait_word(&cluster, B, "by-hand");
+    wait_for("the other node knows it, too", PATIENCE, || {
+        place(&cluster, A)
+            .contains("moved to kvm-b by hand at")
+            .then_some(())
+    });
+    let up = cluster.adm(A, &["up", RES]);
+    assert!(
+        up.stderr.contains("its preferred node counts again"),
+        "{up:?}"
+    );
+    cluster.wait_both_up_to_date(A);
+}
+
+/// A full disk does not prevent a move. Its record is written once there is room.
+#[test]
+fn a_move_says_that_it_is_not_recorded_and_is_recorded_later() {
+    let cluster = Cluster::serving(&Setup {
+        resource: "prefer = \"kvm-a\"\n",
+        ..Setup::default()
+    });
+    let obstacle = cluster.state_dir(A).join("placement.new");
+    std::fs::create_dir(&obstacle).unwrap();
+    let moved = cluster.adm(A, &["move", RES, NAMES[B]]);
+    assert!(
+        moved.code == Some(0) && moved.stderr.contains("before it can record this"),
+        "{moved:?}"
+    );
+    std::fs::remove_dir(&obstacle).unwrap();
+    wait_for("the move is recorded", PATIENCE, || {
+        let text = std::fs::read_to_string(cluster.state_dir(A).join("placement")).ok()?;
+        text.contains("away vm-web").then_some(())
+    });
+}
+
+/// `prefer` and `failback` can be adjusted while the resource serves.
+#[test]
+fn a_preference_is_adjusted_while_it_serves() {
+    let cluster = Cluster::serving(&Setup {
+        resource: "prefer = \"kvm-b\"\nhold-down = \"0s\"\nfailback = \"never\"\n",
+        ..Setup::default()
+    });
+    wait_word(&cluster, A, "never");
+    for node in [A, B] {
+        let file = cluster.dir.join("etc/resources.d/vm-web.toml");
+        let text = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(&file, text.replace("\"never\"", "\"when-synced\"")).unwrap();
+        cluster.adm(node, &["adjust", RES]).ok();
+    }
+    // The node was chosen by hand, with `primary`.
+    wait_word(&cluster, A, "by-hand");
+    cluster.adm(A, &["up", RES]).ok();
+    cluster.wait_both_up_to_date(B);
+}
+
+/// Waits until `node` reaches the address of `[quorum] ping`, or does not.
+#[track_caller]
+fn wait_reached(cluster: &Cluster, node: usize, wanted: bool) {
+    wait_for("what is reached", PATIENCE, || {
+        let ran = cluster.adm(node, &["status", "-o", "json"]);
+        let status: Value = serde_json::from_str(&ran.stdout).ok()?;
+        (status["cluster"]["ping"][0]["reached"] == wanted).then_some(())
+    });
+}
+
+/// Lets `kvm-a` lose the address of `[quorum] ping`. Both hosts ping the same one, such as a gateway, so this drops the
+/// requests of one daemon, which carry its process id.
+fn lose_network(cluster: &Cluster) {
+    for node in [A, B] {
+        wait_reached(cluster, node, true);
+    }
+    cluster
+        .nft("add table inet lan; add chain inet lan out { type filter hook output priority 0; }");
+    let asker = cluster.pid(A) & 0xFFFF;
+    cluster.nft(&format!(
+        "add rule inet lan out icmp id {asker} icmp type echo-request drop"
+    ));
+    wait_reached(cluster, A, false);
+}
+
+/// Story: a host with a hundred guests lost its LAN. They shut down one after the other, and each took a minute.
+#[test]
+fn guests_on_a_host_without_their_network_shut_down_together() {
+    if !(am_root() && have(&["ip", "nft"])) {
+        return;
+    }
+    let setup = Setup {
+        namespace: true,
+        quorum: "ping = [\"127.0.0.2\"]\n",
+        ..Setup::default()
+    };
+    let on_demote = "on-demote = \"shutdown:5s,destroy\"\n";
+    let Some(hosts) = Hosts::running(&setup, on_demote) else {
+        return;
+    };
+    hosts.add("vm-mail", on_demote);
+    let wait_both = |node: usize, state: &str| {
+        wait_for(state, PATIENCE * 3, || {
+            let ran = hosts.cluster.adm(node, &["status", "-o", "json"]);
+            let status: Value = serde_json::from_str(&ran.stdout).ok()?;
+            let mut guests = status["resources"]
+                .as_array()?
+                .iter()
+                .map(|it| &it["guest"]);
+            let is_so = |it: &Value| it["state"] == state && it["node"] == NAMES[node];
+            guests.all(is_so).then_some(())
+        });
+    };
+    wait_both(A, "running");
+    lose_network(&hosts.cluster);
+    wait_both(A, "stopping");
+    wait_both(B, "running");
+}
+
+/// The Primary's host does not reach an address that the other host reaches: the resource moves there without
+/// an order, and returns only once its preferred host reaches the address again.
+#[test]
+fn a_host_that_lost_the_guests_network_gives_them_to_the_other() {
+    if !(am_root() && have(&["ip", "nft"])) {
+        return;
+    }
+    let cluster = Cluster::serving(&Setup {
+        namespace: true,
+        quorum: "ping = [\"127.0.0.2\"]\n",
+        resource: "prefer = \"kvm-a\"\nhold-down = \"500ms\"\n",
+        ..Setup::default()
+    });
+    lose_network(&cluster);
+    let told = cluster.adm(A, &["status"]);
+    assert!(
+        told.stdout.contains("127.0.0.2 of [quorum] ping"),
+        "{told:?}"
+    );
+    // Five lost answers, ten seconds of waiting, and a question to the other host every five seconds.
+    wait_for("the other host serves", PATIENCE * 3, || {
+        (cluster.look(B)?["role"] == "Primary").then_some(())
+    });
+    wait_for("it is told why", PATIENCE, || {
+        let told = cluster.adm(A, &["history", RES]);
+        let why = "kvm-a does not reach 127.0.0.2, but kvm-b does";
+        told.stdout.contains(why).then_some(())
+    });
+    wait_word(&cluster, B, "network");
+
+    cluster.nft("delete table inet lan");
+    cluster.wait_both_up_to_date(A);
+}

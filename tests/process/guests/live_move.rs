@@ -1,0 +1,314 @@
+//! `move`, `node drain` and failback with a guest that is migrated live (`migrate-to`).
+
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::unix::fs::symlink;
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
+use std::process::Command;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+use std::{fs, io};
+
+use super::{DOMAIN, Hosts, LIMIT};
+use crate::admin::concurrent_commands::{ABOUT_ROLES, Crowd, seeds};
+use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use crate::support::ports::occupy;
+use crate::support::programs::{Ran, have, hold_for, program, run, wait_for};
+
+/// Options with which the guest's memory goes straight to the target.
+const DIRECT: &str = "--migrateuri unix://{dir}/{node}.memory";
+
+/// Options with which it goes to the test instead: see [`Halted`].
+const SWALLOWED: &str = "--migrateuri tcp://{address}:{port} --listen-address 127.0.0.200";
+
+impl Hosts {
+    /// Two hosts, and a guest on `kvm-a` that is migrated when it is moved.
+    fn live(setup: &Setup, options: &str) -> Option<Self> {
+        // The nodes of one machine have different paths, unlike two hosts.
+        let table = format!(
+            "migrate-to = \"qemu+unix:///system?socket={{dir}}/{{node}}.libvirt\"\n\
+             migrate-options = \"--xml {{dir}}/{{node}}.xml {options}\"\n\
+             on-demote = \"destroy\"\n"
+        );
+        let hosts = Self::running(setup, &table)?;
+        let words = ["dumpxml", "--migratable", DOMAIN];
+        let definition = hosts.libvirt(A).virsh(&words).ok();
+        let socket = |node| hosts.cluster.nbd_socket(node).display().to_string();
+        for node in [A, B] {
+            let own = definition.replace(&socket(A), &socket(node));
+            fs::write(hosts.file(node, "xml"), own).unwrap();
+            symlink(hosts.libvirt(node).socket(), hosts.file(node, "libvirt")).unwrap();
+        }
+        // Defined separately on both hosts, they have different UUIDs, and libvirt takes them for two guests.
+        let file = hosts.file(B, "xml").display().to_string();
+        let again = format!("undefine {DOMAIN}; define {file}");
+        hosts.libvirt(B).virsh(&[&again]).ok();
+        Some(hosts)
+    }
+
+    fn file(&self, node: usize, ending: &str) -> PathBuf {
+        self.cluster.dir.join(format!("{}.{ending}", NAMES[node]))
+    }
+
+    /// Begins to move the guest from `kvm-a` to `kvm-b`.
+    fn begin_move(&self) -> JoinHandle<Ran> {
+        let mut command = self.cluster.adm_command(A, &["move", RES, NAMES[B]]);
+        thread::spawn(move || run(&mut command))
+    }
+
+    /// Waits until the guest runs on `node` alone, and has booted `boots` times.
+    #[track_caller]
+    fn wait_only_on(&self, node: usize, boots: u32) {
+        self.wait_guest(node, "running");
+        self.wait_boots(node, boots);
+        wait_for("the other one has ended", LIMIT, || {
+            self.process(1 - node).is_none().then_some(())
+        });
+    }
+}
+
+/// A move at its narrowest moment: `kvm-a` has paused the guest and sent all of it, and `kvm-b` has nothing yet. The
+/// test is the network between the two, and swallows everything.
+struct Halted {
+    order: JoinHandle<Ran>,
+    /// As long as it is open, `kvm-a` waits for an answer.
+    _network: TcpStream,
+}
+
+impl Halted {
+    fn begin(hosts: &Hosts) -> Self {
+        Self::during(hosts, || hosts.begin_move())
+    }
+
+    /// `order` begins a command that causes a migration.
+    fn during(hosts: &Hosts, order: impl FnOnce() -> JoinHandle<Ran>) -> Self {
+        let port = hosts.cluster.nbd_address(B).port();
+        let listener = occupy(|| TcpListener::bind((Ipv4Addr::LOCALHOST, port)));
+        listener.set_nonblocking(true).unwrap();
+        let order = order();
+        let (network, _) = wait_for("the guest is being sent", 3 * LIMIT, || {
+            listener.accept().ok()
+        });
+        let mut sent = network.try_clone().unwrap();
+        thread::spawn(move || io::copy(&mut sent, &mut io::sink()));
+        wait_for("it is paused", LIMIT, || {
+            let said = hosts.libvirt(A).virsh(&["domstate", DOMAIN]).stdout;
+            (said.trim() == "paused").then_some(())
+        });
+        hosts.wait_guest(B, "incoming");
+        Self {
+            order,
+            _network: network,
+        }
+    }
+
+    /// Waits until the order has given the migration up, and returns what it says.
+    fn fails(self) -> String {
+        let said = self.order.join().unwrap().exits(1);
+        assert!(said.contains("E1016"), "{said}");
+        said
+    }
+}
+
+/// Story: a host is emptied for an upgrade, and gets its guest back. The guest boots only once, and fails over all the
+/// same.
+#[test]
+fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
+    let setup = Setup {
+        resource: "prefer = \"kvm-a\"\nhold-down = \"500ms\"\n",
+        ..Setup::default()
+    };
+    let Some(mut hosts) = Hosts::live(&setup, DIRECT) else {
+        return;
+    };
+    let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(0);
+    assert!(drained.contains("migrating web to kvm-b"), "{drained}");
+    assert_eq!(hosts.process(A), None);
+    hosts.wait_only_on(B, 1);
+
+    hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+    hosts.wait_only_on(A, 1);
+
+    let (moved, pause) =
+        hosts.with_longest_pause(|| hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(0));
+    println!("the guest did not write for {} ms", pause.as_millis());
+    assert!(moved.contains("web was migrated live"), "{moved}");
+    hosts.wait_only_on(B, 1);
+    // With libvirt 9.0 it would have been paused if it had lost its connection.
+    let logs = hosts.cluster.logs();
+    assert!(!logs.contains("paused-io"), "{logs}");
+
+    hosts.cluster.wait_both_up_to_date(B);
+    hosts.lose(B);
+    hosts.wait_only_on(A, 2);
+}
+
+/// Story: the target loses power in the last moment of a migration, and the guest goes on where it was. When the target
+/// is back, the migration is repeated, and now the source dies. What the target has of the guest is worth nothing: the
+/// guest boots there, and finds everything that it had written.
+#[test]
+fn whoever_dies_in_the_middle_of_a_migration_the_other_host_runs_the_guest() {
+    let Some(mut hosts) = Hosts::live(&Setup::default(), SWALLOWED) else {
+        return;
+    };
+    let process = hosts.process(A);
+    let halted = Halted::begin(&hosts);
+    hosts.lose(B);
+    halted.fails();
+    hosts.wait_only_on(A, 1);
+    assert_eq!(hosts.process(A), process);
+
+    hosts.start_libvirt(B);
+    hosts.cluster.start(B);
+    hosts.cluster.wait_both_up_to_date(A);
+    let halted = Halted::begin(&hosts);
+    let incoming = hosts.process(B);
+    hosts.lose(A);
+    hosts.wait_only_on(B, 2);
+    assert_ne!(hosts.process(B), incoming);
+    drop(halted);
+}
+
+/// Story: the target's daemon dies, and its libvirt goes on. If the migration did, too, the guest would arrive where its
+/// volume cannot follow.
+#[test]
+fn a_migration_is_given_up_when_the_nodes_lose_each_other() {
+    let Some(mut hosts) = Hosts::live(&Setup::default(), SWALLOWED) else {
+        return;
+    };
+    let process = hosts.process(A);
+    // Nor must it arrive on a host that was drained meanwhile, and is about to be switched off.
+    let halted = Halted::begin(&hosts);
+    for node in [A, B] {
+        let refused = hosts.cluster.adm(node, &["reexec"]).exits(4);
+        assert!(refused.contains("is being migrated"), "{refused}");
+    }
+    hosts.cluster.adm(A, &["suspend-io", RES]).exits(4);
+    hosts.cluster.adm(B, &["node", "drain", NAMES[B]]).ok();
+    let said = halted.fails();
+    assert!(said.contains("kvm-b awaits it no longer"), "{said}");
+    hosts.wait_only_on(A, 1);
+
+    let halted = Halted::begin(&hosts);
+    hosts.cluster.kill(B);
+    let said = halted.fails();
+    assert!(said.contains("kvm-b"), "{said}");
+    hosts.cluster.start(B);
+    hosts.wait_only_on(A, 1);
+    assert_eq!(hosts.process(A), process);
+}
+
+/// Story: ssh to the other host hangs, and fails in the end. Meanwhile somebody starts a QEMU there.
+#[test]
+fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_instead() {
+    if !have(&["qemu-io"]) {
+        return;
+    }
+    let Some(hosts) = Hosts::live(&Setup::default(), DIRECT) else {
+        return;
+    };
+    let disguised = hosts.cluster.dir.join("qemu-system-x86_64");
+    symlink(
+        program("sh", &["-c", "command -v qemu-io"]).ok().trim(),
+        &disguised,
+    )
+    .unwrap();
+    let uri = hosts.cluster.nbd_uri(B);
+    let qemu = |order: &str| run(Command::new(&disguised).args(["-f", "raw", "-c", order, &uri]));
+    let signature = "read -P 0x55 510 1";
+    assert_ne!(qemu(signature).code, Some(0), "nobody is awaited");
+
+    fs::remove_file(hosts.file(B, "libvirt")).unwrap();
+    let silent = UnixListener::bind(hosts.file(B, "libvirt")).unwrap();
+    let order = hosts.begin_move();
+    hosts.wait_guest(A, "running-migrating");
+    qemu(signature).ok();
+    assert_ne!(qemu("write -P 7 1M 4k").code, Some(0));
+    let tool = program("qemu-io", &["-f", "raw", "-c", signature, &uri]);
+    assert!(tool.stderr.contains("not Primary"), "{tool:?}");
+
+    drop(silent);
+    let said = order.join().unwrap().exits(1);
+    assert!(
+        said.contains("E1016") && said.contains("--restart"),
+        "{said}"
+    );
+    hosts.wait_only_on(A, 1);
+    wait_for("nobody is awaited any more", LIMIT, || {
+        (qemu(signature).code != Some(0)).then_some(())
+    });
+
+    hosts
+        .cluster
+        .adm(A, &["move", RES, NAMES[B], "--restart"])
+        .ok();
+    hosts.wait_only_on(B, 2);
+    assert_eq!(
+        hosts.cluster.attach(B).read(1 << 20, 4096).unwrap(),
+        [0; 4096]
+    );
+}
+
+/// Story: the network between the two libvirts swallows everything, while the nodes hear each other well. Later the
+/// guest is on its way to its preferred node over that network, and the operator calls it back.
+#[test]
+fn a_migration_shows_how_far_it_is_and_is_given_up_when_it_stands_still() {
+    let setup = Setup {
+        resource: "prefer = \"kvm-b\"\nhold-down = \"500ms\"\n",
+        ..Setup::default()
+    };
+    let Some(hosts) = Hosts::live(&setup, SWALLOWED) else {
+        return;
+    };
+    let process = hosts.process(A);
+    let said = Halted::begin(&hosts).fails();
+    let shown = ["web [=", "% ", "MiB", "nothing was sent for"];
+    assert!(shown.iter().all(|it| said.contains(it)), "{said}");
+    hosts.wait_only_on(A, 1);
+
+    let mut up = hosts.cluster.adm_command(A, &["up", RES]);
+    let _halted = Halted::during(&hosts, || thread::spawn(move || run(&mut up)));
+    hosts.cluster.adm(A, &["move", RES, NAMES[A]]).ok();
+    wait_for("the failback is given up", LIMIT, || {
+        let logs = hosts.cluster.logs();
+        logs.contains("an operator has chosen this host")
+            .then_some(())
+    });
+    hosts.wait_only_on(A, 1);
+    assert_eq!(hosts.process(A), process);
+}
+
+/// As in [`crate::admin::concurrent_commands`]. The guest never runs twice, and in the end it runs where its volume is.
+#[test]
+#[ignore = "never the same twice: a command"]
+fn a_crowd_of_operators_leaves_one_guest() {
+    let Some(mut hosts) = Hosts::live(&Setup::default(), DIRECT) else {
+        return;
+    };
+    let moves = ["move RES PEER", "move RES SELF", "move RES PEER --restart"].repeat(4);
+    let orders = &[ABOUT_ROLES, &moves].concat();
+    for seed in seeds() {
+        let crowd = Crowd {
+            orders,
+            timeout: "4s",
+            seed,
+        };
+        thread::scope(|scope| {
+            let operators = scope.spawn(|| crowd.operate(&hosts.cluster));
+            wait_for("all orders are answered", 10 * LIMIT, || {
+                hosts.judge();
+                operators.is_finished().then_some(())
+            });
+        });
+        let primary = crowd.mend(&mut hosts.cluster);
+        hosts.wait_guest(primary, "running");
+        let (boots, _) = wait_for("the volume is read", LIMIT, || hosts.counters(primary));
+        println!("the guest has booted {boots} times");
+        wait_for("the guest writes, and is alone", LIMIT, || {
+            let before = hosts.counters(primary)?;
+            hold_for(Duration::from_millis(200), || hosts.judge());
+            let is_alone = hosts.process(1 - primary).is_none();
+            (hosts.counters(primary)? > before && is_alone).then_some(())
+        });
+    }
+}

@@ -1,0 +1,801 @@
+//! Guests that follow their volumes: real QEMUs under two real libvirts, started, stopped and killed
+//! by the daemons alone.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::Value;
+use twinblk::guests::STARTS_MAX;
+
+use crate::admin::adjust::write_resource;
+use crate::support::cgroups::Cgroups;
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
+use crate::support::libvirt::Libvirt;
+use crate::support::nbd::Nbd;
+use crate::support::network::Network;
+use crate::support::programs::{am_root, have, poll, wait_for};
+
+mod disk_adoption;
+mod fence_hook;
+mod freezing;
+mod frozen_automation;
+mod live_move;
+mod low_memory;
+mod manual_migration;
+mod node_drain;
+mod pause;
+pub(crate) mod plain;
+pub(crate) mod stopped;
+mod unmanaged;
+
+pub(crate) const LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const DOMAIN: &str = "web";
+
+/// A boot sector that counts its starts in the first word of the disk's second sector, and timer ticks in the next
+/// word. It writes that sector to the disk at each tick.
+pub(crate) const BOOT: &[u8] = &[
+    0xfa, // cli
+    0x31, 0xc0, 0x8e, 0xd8, 0x8e, 0xc0, 0x8e, 0xd0, // ax = ds = es = ss = 0
+    0xbc, 0x00, 0x7c, // mov sp, 0x7c00
+    0xfb, 0xfc, // sti; cld
+    0xb4, 0x42, 0xbe, 0x2a, 0x7c, 0xcd, 0x13, // read sector 1 to 0x7e00
+    0x66, 0xff, 0x06, 0x00, 0x7e, // inc dword [0x7e00]
+    0x66, 0xff, 0x06, 0x04, 0x7e, // again: inc dword [0x7e04]
+    0xb8, 0x00, 0x43, 0xbe, 0x2a, 0x7c, 0xcd, 0x13, // write it
+    0xf4, 0xeb, 0xf0, // hlt; jmp again
+    16, 0, 1, 0, 0x00, 0x7e, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, // one sector, number 1
+];
+
+/// Two hosts with a libvirt and the guest's definition each.
+pub(crate) struct Hosts {
+    pub(crate) cluster: Cluster,
+    pub(crate) libvirts: [Option<Libvirt>; 2],
+    /// `None`: all nodes are on one loopback.
+    pub(crate) network: Option<Network>,
+    /// The cgroups that the daemons see; `None`: those of this machine.
+    cgroups: Option<Cgroups>,
+}
+
+impl Hosts {
+    /// Two hosts that serve on `kvm-a`, where the guest runs.
+    pub(crate) fn running(setup: &Setup, guest: &str) -> Option<Self> {
+        Self::serving(setup, guest).map(Self::booted)
+    }
+
+    /// Like [`Self::running`], with each host in a network namespace of its own.
+    pub(crate) fn apart(setup: &Setup, guest: &str) -> Option<Self> {
+        Self::booting(setup, guest, BOOT, true).map(Self::booted)
+    }
+
+    fn booted(self) -> Self {
+        self.wait_guest(A, "running");
+        self.wait_boots(A, 1);
+        self
+    }
+
+    /// Two hosts that serve on `kvm-a`.
+    fn serving(setup: &Setup, guest: &str) -> Option<Self> {
+        Self::booting(setup, guest, BOOT, false)
+    }
+
+    /// Like [`Self::serving`], with this boot sector; `apart`: with each host in a network namespace of its own.
+    pub(crate) fn booting(setup: &Setup, guest: &str, code: &[u8], apart: bool) -> Option<Self> {
+        let programs = ["libvirtd", "virsh", "qemu-system-x86_64", "unshare"];
+        if !have(&programs) || !am_root() {
+            return None;
+        }
+        let mut cluster = Cluster::new(setup);
+        let network = match apart {
+            true => Some(Network::part(&mut cluster)?),
+            false => None,
+        };
+        let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
+        configure(&cluster, &libvirts, guest);
+        for node in [A, B] {
+            write_boot_sector(&cluster.disk(node), code);
+            let xml = cluster.adm(node, &["guest", "xml", RES]).ok();
+            libvirts[node].define(DOMAIN, &xml);
+        }
+        cluster.bring_up();
+        Some(Self {
+            cluster,
+            libvirts: libvirts.map(Some),
+            network,
+            cgroups: None,
+        })
+    }
+
+    /// Adds a resource that `kvm-a` serves, with a guest of the same name.
+    pub(crate) fn add(&self, name: &str, guest: &str) {
+        write_resource(&self.cluster, name);
+        self.serve(A, name, guest, None);
+    }
+
+    /// Serves a new resource on `node`, with a guest of the same name that has this boot sector.
+    pub(crate) fn serve(&self, node: usize, name: &str, guest: &str, code: Option<&[u8]>) {
+        let file = self
+            .cluster
+            .dir
+            .join(format!("etc/resources.d/{name}.toml"));
+        let mut text = fs::read_to_string(&file).unwrap();
+        text += &format!("[resource.{name}.guest]\ndomain = \"{name}\"\ntarget = \"vda\"\n{guest}");
+        fs::write(&file, text).unwrap();
+        for (host, libvirt) in self.libvirts.iter().flatten().enumerate() {
+            self.cluster.adm(host, &["adjust"]).ok();
+            self.cluster.adm(host, &["create-md", name]).ok();
+            if let Some(code) = code {
+                // Not earlier: what `create-md` finds on a disk is overwritten only if that node agrees in time.
+                let disk = format!("{}-{name}.img", NAMES[host]);
+                write_boot_sector(&self.cluster.dir.join(disk), code);
+            }
+            let xml = self.cluster.adm(host, &["guest", "xml", name]).ok();
+            libvirt.define(name, &xml);
+            self.cluster.adm(host, &["up", name]).ok();
+        }
+        self.cluster.adm(node, &["primary", name]).ok();
+    }
+
+    fn libvirt(&self, node: usize) -> &Libvirt {
+        self.libvirts[node].as_ref().unwrap()
+    }
+
+    /// The guest's status, as `node` reports it.
+    pub(crate) fn guest(&self, node: usize) -> Option<Value> {
+        Some(self.cluster.look(node)?["guest"].take())
+    }
+
+    /// Waits for a state of the guest on `node`, and checks meanwhile that the guest never runs twice.
+    #[track_caller]
+    pub(crate) fn wait_guest(&self, node: usize, state: &str) {
+        self.wait_guest_within(LIMIT, node, state);
+    }
+
+    /// Waits until `node` has given up starting the guest. Each of its tries may take as long as any other step: on a
+    /// busy machine they take longer than the pauses between them.
+    #[track_caller]
+    fn wait_given_up(&self, node: usize) {
+        self.wait_guest_within(LIMIT * STARTS_MAX, node, "blocked");
+    }
+
+    #[track_caller]
+    fn wait_guest_within(&self, limit: Duration, node: usize, state: &str) {
+        let mut last = None;
+        let is = |guest: &Value| guest["state"] == state && guest["node"] == NAMES[node];
+        let found = poll(limit, || {
+            self.judge();
+            last = self.guest(node).or(last.take());
+            last.as_ref().is_some_and(is).then_some(())
+        });
+        assert!(
+            found.is_some(),
+            "the guest is not {state} on {}: {last:?}\n{}",
+            NAMES[node],
+            self.cluster.logs()
+        );
+    }
+
+    /// Waits until `node` serves without its peer.
+    #[track_caller]
+    fn wait_alone(&self, node: usize) {
+        self.cluster.wait_status(node, "it serves alone", |status| {
+            status["in_sync"]
+                .as_array()
+                .is_some_and(|nodes| nodes.len() == 1)
+        });
+    }
+
+    /// Checks from outside that the guest does not run on both hosts. A stopped process does not count, nor the target
+    /// of a migration while libvirt says that it is paused.
+    pub(crate) fn judge(&self) {
+        let alive = [A, B].map(|node| self.process(node).filter(|pid| is_running(*pid)));
+        let waits = |node: usize| {
+            let is_target = processes_with(&["-incoming"]).contains(&alive[node].unwrap());
+            let state = || self.libvirt(node).virsh(&["domstate", DOMAIN]).stdout;
+            is_target && state().trim() != "running"
+        };
+        // One may have ended, and the other one been resumed, since they were found.
+        let has_ended = || alive.iter().flatten().any(|pid| !is_running(*pid));
+        assert!(
+            alive.contains(&None) || waits(A) || waits(B) || has_ended(),
+            "two guests: {alive:?}\n{}",
+            self.cluster.logs()
+        );
+    }
+
+    pub(crate) fn process(&self, node: usize) -> Option<i32> {
+        self.processes(node, DOMAIN).first().copied()
+    }
+
+    /// The processes on `node` of guests whose names begin with `name`. They are found by that node's NBD sockets.
+    pub(crate) fn processes(&self, node: usize, name: &str) -> Vec<i32> {
+        let sockets = self.cluster.run_dir(node).join("nbd");
+        processes_with(&[&format!("guest={name}"), &sockets.display().to_string()])
+    }
+
+    /// A host dies: all its processes at once, as far as signals can do that. With a network of its own it says
+    /// nothing more, not even that its connections have ended.
+    pub(crate) fn lose(&mut self, node: usize) {
+        if let Some(network) = &self.network {
+            network.unplug(node);
+        }
+        // It must not start its guests again.
+        self.cluster.signal(node, Signal::SIGSTOP);
+        self.libvirts[node] = None;
+        for pid in self.processes(node, "") {
+            kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
+        }
+        self.cluster.kill(node);
+    }
+
+    /// Starts the libvirt of `node` again.
+    pub(crate) fn start_libvirt(&mut self, node: usize) -> &Libvirt {
+        self.libvirts[node].insert(libvirt_of(&self.cluster, node))
+    }
+
+    /// A host that was lost boots again. It has a libvirt if the other one has.
+    pub(crate) fn regain(&mut self, node: usize) {
+        if let Some(network) = &self.network {
+            network.boot(node);
+        }
+        if self.libvirts[1 - node].is_some() {
+            self.start_libvirt(node);
+        }
+        self.cluster.start(node);
+    }
+
+    /// The numbers of starts and of ticks that the volume holds.
+    fn counters(&self, node: usize) -> Option<(u32, u32)> {
+        let socket = self.cluster.nbd_socket(node);
+        let mut nbd = Nbd::attach(&socket, RES, Duration::from_secs(1)).ok()?;
+        let sector = nbd.read(512, 8).ok()?;
+        let word = |at: usize| u32::from_le_bytes(sector[at..at + 4].try_into().unwrap());
+        Some((word(0), word(4)))
+    }
+
+    /// Waits until the guest has booted `boots` times and still runs.
+    #[track_caller]
+    pub(crate) fn wait_boots(&self, node: usize, boots: u32) {
+        let before = wait_for("the guest has booted", LIMIT, || {
+            self.judge();
+            self.counters(node).filter(|(counted, _)| *counted == boots)
+        });
+        wait_for("the guest goes on", LIMIT, || {
+            let after = self.counters(node)?;
+            (after.1 > before.1 + 3).then_some(())
+        });
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        // The daemons end first, since they would start the guest again.
+        for node in [A, B] {
+            self.cluster.kill(node);
+        }
+        for node in [A, B] {
+            for pid in self.processes(node, "") {
+                kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
+            }
+        }
+        // They must end before their directory is removed.
+        self.libvirts = [None, None];
+    }
+}
+
+/// The processes whose command lines contain all of `words`.
+pub(crate) fn processes_with(words: &[&str]) -> Vec<i32> {
+    let pids = fs::read_dir("/proc")
+        .unwrap()
+        .flatten()
+        .filter_map(|entry| {
+            let pid = entry.file_name().to_string_lossy().parse::<i32>().ok()?;
+            let line = fs::read(entry.path().join("cmdline")).ok()?;
+            let line = String::from_utf8_lossy(&line).into_owned();
+            words.iter().all(|word| line.contains(word)).then_some(pid)
+        });
+    pids.collect()
+}
+
+pub(crate) fn is_running(pid: i32) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let state = stat
+        .rsplit_once(") ")
+        .and_then(|(_, rest)| rest.chars().next());
+    state.is_some_and(|state| !"TtZX".contains(state))
+}
+
+fn libvirt_of(cluster: &Cluster, node: usize) -> Libvirt {
+    let dir = cluster.dir.join(format!("libvirt-{node}"));
+    Libvirt::start_on(&cluster.on_host[node], &dir, u8::try_from(node).unwrap())
+}
+
+fn configure(cluster: &Cluster, libvirts: &[Libvirt; 2], guest: &str) {
+    let file = cluster.dir.join("etc/twinblk.toml");
+    let mut text = fs::read_to_string(&file).unwrap();
+    for node in [A, B] {
+        let table = format!("[node.{}]\n", NAMES[node]);
+        let with = format!("{table}libvirt = \"{}\"\n", libvirts[node].uri());
+        text = text.replace(&table, &with);
+    }
+    fs::write(&file, text).unwrap();
+    let file = cluster.resource_file();
+    let mut text = fs::read_to_string(&file).unwrap();
+    let port = cluster.nbd_address(B).port().to_string();
+    let guest = guest.replace("{dir}", &cluster.dir.display().to_string());
+    let guest = guest.replace("{port}", &port);
+    text += &format!("[resource.{RES}.guest]\ndomain = \"{DOMAIN}\"\ntarget = \"vda\"\n{guest}");
+    fs::write(&file, text).unwrap();
+}
+
+/// Writes a boot sector. It has to be on both nodes' disks, since a new resource with blank replicas is not synced.
+pub(crate) fn write_boot_sector(disk: &Path, code: &[u8]) {
+    let mut sector = code.to_vec();
+    sector.resize(510, 0);
+    sector.extend([0x55, 0xaa]);
+    let disk = fs::File::options().write(true).open(disk).unwrap();
+    disk.write_all_at(&sector, 0).unwrap();
+}
+
+/// Story: `br7` was created on one host and forgotten on the other. A planned move ended with a guest that was off,
+/// and the order reported success.
+#[test]
+fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
+    let on_demote = "on-demote = \"destroy\"\n";
+    let Some(hosts) = Hosts::running(&Setup::default(), on_demote) else {
+        return;
+    };
+    let bridge = "<interface type='bridge'><source bridge='br7'/></interface>";
+    let disk = |node: usize| hosts.cluster.adm(node, &["guest", "xml", RES]).ok();
+    let define = |node: usize, more: &str| {
+        let libvirt = hosts.libvirts[node].as_ref().unwrap();
+        libvirt.define(DOMAIN, &(disk(node) + more));
+    };
+    define(B, bridge);
+
+    // Drains the host: when the order ends, the guest runs there again, though the host is in standby.
+    let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(4);
+    assert!(
+        drained.contains("E0427")
+            && drained.contains("did not start on kvm-b")
+            && drained.contains("br7"),
+        "{drained}"
+    );
+    hosts.wait_guest(A, "running");
+    hosts.wait_boots(A, 2);
+    hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+    hosts.cluster.wait_both_up_to_date(A);
+    hosts.cluster.wait_status(B, "it is told of", |status| {
+        let said = status["status"].as_str().unwrap_or_default();
+        status["problem"] == "W0145" && said.contains("br7")
+    });
+    let noted = hosts.cluster.adm(B, &["history", RES]).ok();
+    assert!(
+        noted.contains("since web did not start on kvm-b"),
+        "{noted}"
+    );
+
+    // The operator may try again. Now the guest does not start where it came from either: its volume stays there, and
+    // the guest is off.
+    define(A, bridge);
+    let nowhere = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(1);
+    let both = [
+        "E1015",
+        "does not run on any node",
+        "did not start on kvm-b",
+        "nor on kvm-a",
+    ];
+    assert!(both.iter().all(|it| nowhere.contains(it)), "{nowhere}");
+    hosts.wait_given_up(A);
+    assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
+
+    // With the definition repaired, the next move succeeds.
+    define(B, "");
+    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.wait_guest(B, "running");
+    hosts.wait_boots(B, 3);
+    assert_eq!(hosts.process(A), None);
+}
+
+/// Story: the preferred host is back while the guest installs updates. The guest was killed after a minute to move it
+/// back, or shut down after two and stayed off.
+#[test]
+fn a_guest_that_nobody_ordered_away_leaves_when_it_is_done() {
+    let setup = Setup {
+        resource: "prefer = \"kvm-b\"\nhold-down = \"500ms\"\n",
+        ..Setup::default()
+    };
+    let Some(hosts) = Hosts::running(&setup, "on-demote = \"shutdown:1s,destroy\"\n") else {
+        return;
+    };
+    let process = hosts.process(A);
+    hosts.cluster.adm(A, &["up", RES]).ok();
+    wait_for("it was asked", LIMIT, || {
+        let noted = hosts.cluster.adm(A, &["history", RES]).ok();
+        noted
+            .contains("did not go back to kvm-b, E0430")
+            .then_some(())
+    });
+    assert_eq!(hosts.process(A), process);
+    // It switches itself off.
+    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    let quit = ["qemu-monitor-command", DOMAIN, "{\"execute\":\"quit\"}"];
+    // It may end before it answers.
+    drop(libvirt.virsh(&quit));
+    hosts.wait_guest(B, "running");
+    hosts.wait_boots(B, 2);
+}
+
+/// `kvm-a` died, and `kvm-b` serves the volume and cannot start the guest.
+fn stranded() -> Option<Hosts> {
+    let mut hosts = Hosts::running(&Setup::default(), "")?;
+    let disk = hosts.cluster.adm(B, &["guest", "xml", RES]).ok();
+    let bridge = "<interface type='bridge'><source bridge='br7'/></interface>";
+    let libvirt = hosts.libvirts[B].as_ref().unwrap();
+    libvirt.define(DOMAIN, &(disk + bridge));
+    let file = hosts.cluster.state_dir(A).join("placement");
+    wait_for("it is kept that the guest ran", LIMIT, || {
+        let text = fs::read_to_string(&file).unwrap_or_default();
+        text.contains(&format!("ran {RES}\n")).then_some(())
+    });
+    hosts.cluster.kill(A);
+    hosts.wait_given_up(B);
+    wait_for("what becomes of it is told", LIMIT, || {
+        let guest = hosts.guest(B)?;
+        let waits = guest["why"].as_str()?.contains("goes back to kvm-a once");
+        (waits && guest["goes_back"] == true).then_some(())
+    });
+    Some(hosts)
+}
+
+/// Story: meanwhile somebody restores the guest's disk on the host that serves it. A half restored disk must not boot
+/// on the other host.
+#[test]
+fn a_volume_that_somebody_repairs_does_not_go_back_by_itself() {
+    let Some(hosts) = stranded() else {
+        return;
+    };
+    let _tool = Nbd::attach(&hosts.cluster.nbd_socket(B), RES, LIMIT).unwrap();
+    wait_for("it stays where it is", LIMIT, || {
+        hosts.guest(B)?["goes_back"].is_null().then_some(())
+    });
+}
+
+/// Story: the guest's host dies. The survivor cannot start the guest, and is restarted itself. It must still know
+/// where the guest came from when that host is back.
+#[test]
+fn a_guest_that_never_started_elsewhere_goes_back_when_its_host_returns() {
+    let Some(mut hosts) = stranded() else {
+        return;
+    };
+    hosts.cluster.kill(B);
+    hosts.cluster.start(B);
+    hosts.wait_given_up(B);
+    hosts.cluster.start(A);
+    // Both replicas must first be in sync for a while.
+    wait_for("the guest is back", 3 * LIMIT, || {
+        hosts.judge();
+        let guest = hosts.guest(A)?;
+        (guest["state"] == "running" && guest["node"] == NAMES[A]).then_some(())
+    });
+    hosts.wait_boots(A, 2);
+}
+
+/// Story: a guest took longer to shut down than `twinadm` waits for a silent daemon. The order went on, but `twinadm`
+/// reported that the daemon hangs.
+#[test]
+fn who_waits_for_a_guest_to_shut_down_is_told_so() {
+    let on_demote = "on-demote = \"shutdown:14s,destroy\"\n";
+    let Some(hosts) = Hosts::running(&Setup::default(), on_demote) else {
+        return;
+    };
+    // `twinadm` waits 5 s more than this for each answer, which is less than the shutdown takes.
+    let words = ["node", "drain", NAMES[A], "--timeout", "8s"];
+    let told = hosts.cluster.adm(A, &words).exits(0);
+    assert!(told.contains("waiting for web to shut down, "), "{told}");
+    hosts.wait_guest(B, "running");
+}
+
+/// Story: an operator drained the wrong host, and pressed Ctrl-C. Its guests moved all the same, one after the other,
+/// also after `node resume`.
+#[test]
+fn a_drain_of_the_wrong_host_ends_with_its_standby() {
+    let on_demote = "on-demote = \"shutdown:5s,destroy\"\n";
+    let Some(hosts) = Hosts::running(&Setup::default(), on_demote) else {
+        return;
+    };
+    let drained = std::thread::scope(|scope| {
+        let drain = scope.spawn(|| hosts.cluster.adm(A, &["node", "drain", NAMES[A]]));
+        hosts.wait_guest(A, "stopping");
+        hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+        drain.join().unwrap().exits(4)
+    });
+    assert!(drained.contains("0 moved to kvm-b"), "{drained}");
+    assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
+    hosts.wait_guest(A, "running");
+    hosts.wait_boots(A, 2);
+}
+
+/// Story: an operator ended the drain of the wrong host. One guest had been shut down by then, and nothing starts it
+/// again. Its volume had not moved, so nobody looked for it.
+#[test]
+fn a_guest_that_was_shut_down_for_nothing_is_named() {
+    let leave = "on-failover = \"leave\"\non-demote = \"shutdown:5s,destroy\"\n";
+    let Some(hosts) = Hosts::serving(&Setup::default(), leave) else {
+        return;
+    };
+    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    libvirt.virsh(&["start", DOMAIN]).ok();
+    hosts.wait_guest(A, "running");
+    let drained = std::thread::scope(|scope| {
+        let drain = scope.spawn(|| hosts.cluster.adm(A, &["node", "drain", NAMES[A]]));
+        hosts.wait_guest(A, "stopping");
+        hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+        drain.join().unwrap().exits(4)
+    });
+    assert!(drained.contains("on kvm-a: virsh start web"), "{drained}");
+    assert_eq!(hosts.process(A), None);
+}
+
+/// A daemon is killed and started again while its peer is away: the guest runs on in the same process. It ignores a
+/// shutdown, so its volume stays until `--force` is used.
+#[test]
+fn a_guest_survives_its_daemons_restart_and_keeps_its_volume_until_forced() {
+    let on_demote = "on-demote = \"shutdown:1s\"\n";
+    let Some(mut hosts) = Hosts::running(&Setup::default(), on_demote) else {
+        return;
+    };
+    hosts.cluster.kill(B);
+    hosts.wait_alone(A);
+    let pid = hosts.process(A).unwrap();
+    hosts.cluster.kill(A);
+    hosts.cluster.start(A);
+    hosts.wait_guest(A, "running");
+    hosts.wait_boots(A, 1);
+    assert_eq!(hosts.process(A), Some(pid));
+
+    // Meanwhile the files name another domain with the same disk: it is not started beside the first one.
+    let (file, other) = (hosts.cluster.resource_file(), "web-q35");
+    let xml = hosts.cluster.adm(A, &["guest", "xml", RES]).ok();
+    hosts.libvirts[A].as_ref().unwrap().define(other, &xml);
+    let old = fs::read_to_string(&file).unwrap();
+    let domain = |name: &str| format!("domain = \"{name}\"");
+    fs::write(&file, old.replace(&domain(DOMAIN), &domain(other))).unwrap();
+    let refused = hosts.cluster.adm(A, &["reexec"]).exits(4);
+    assert!(refused.contains("web runs here"), "{refused}");
+    hosts.cluster.kill(A);
+    hosts.cluster.start(A);
+    hosts.wait_guest(A, "waiting-to-retry");
+    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    let state = libvirt.virsh(&["domstate", other]).ok();
+    assert_eq!(state.trim(), "shut off");
+    fs::write(&file, old).unwrap();
+    hosts.cluster.kill(A);
+    hosts.cluster.start(A);
+    hosts.wait_guest(A, "running");
+    assert_eq!(hosts.process(A), Some(pid));
+
+    // The guest ignores the power button, and `destroy` is not configured: it stays until `--force` is used.
+    let refused = hosts.cluster.adm(A, &["secondary", RES]).exits(4);
+    assert!(refused.contains("E0430"), "{refused}");
+    hosts.wait_guest(A, "running");
+    assert_eq!(hosts.process(A), Some(pid));
+    assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
+    hosts.cluster.adm(A, &["secondary", RES, "--force"]).ok();
+    assert_eq!(hosts.process(A), None);
+    hosts.wait_guest(A, "off");
+}
+
+/// Story: an old server was switched off for good. An upgrade restarted libvirt, which forgets how a guest ended, and
+/// then the daemon, which booted the server.
+#[test]
+fn a_guest_that_was_switched_off_stays_off_though_libvirt_has_forgotten_it() {
+    let Some(mut hosts) = Hosts::running(&Setup::default(), "") else {
+        return;
+    };
+    // It would take over meanwhile, and start the guest.
+    hosts.cluster.kill(B);
+    hosts.wait_alone(A);
+    let libvirt = hosts.libvirts[A].take().unwrap();
+    libvirt.virsh(&["destroy", DOMAIN]).ok();
+    let stays_off = |hosts: &Hosts| {
+        wait_for("it stays off", LIMIT, || {
+            let why = hosts.guest(A)?["why"].take();
+            why.as_str()?.contains("switched off").then_some(())
+        });
+        assert_eq!(hosts.process(A), None);
+    };
+    stays_off(&hosts);
+    drop(libvirt);
+    let libvirt = hosts.start_libvirt(A);
+    let state = libvirt.virsh(&["domstate", DOMAIN, "--reason"]).ok();
+    assert_eq!(state.trim(), "shut off (unknown)");
+    hosts.cluster.kill(A);
+    hosts.cluster.start(A);
+    stays_off(&hosts);
+}
+
+/// Story: a backup script took an external snapshot, and nobody committed it. The host dies, and the other one serves
+/// the volume as it was before the snapshot. When the first host is back, its guest definition still names the
+/// snapshot's file, whose base was written meanwhile.
+#[test]
+fn a_guest_that_has_a_snapshots_file_for_its_disk_is_not_started() {
+    let Some(mut hosts) = Hosts::running(&Setup::default(), "") else {
+        return;
+    };
+    let file = hosts.cluster.dir.join("web.b");
+    let disk = format!("vda,file={}", file.display());
+    let snapshot = ["snapshot-create-as", DOMAIN, "b", "--disk-only"];
+    let words = [&snapshot[..], &["--diskspec", &disk]].concat();
+    hosts.libvirts[A].as_ref().unwrap().virsh(&words).ok();
+    hosts.cluster.kill(A);
+    hosts.wait_guest(B, "running");
+    hosts.wait_boots(B, 2);
+
+    hosts.cluster.start(A);
+    hosts.cluster.wait_both_up_to_date(B);
+    let names_it = |why: &Value| why.as_str().is_some_and(|why| why.contains("vda is /"));
+    let status = hosts.cluster.wait_status(A, "it is told of", |status| {
+        status["problem"] == "W0145" && names_it(&status["guest"]["why"])
+    });
+    assert!(names_it(&status["status"]), "{status}");
+    let refused = hosts.cluster.adm(B, &["move", RES, NAMES[A]]).exits(4);
+    assert!(
+        refused.contains("E0430") && refused.contains("web.b"),
+        "{refused}"
+    );
+
+    // A takeover that nobody ordered does not start it either.
+    hosts.cluster.kill(B);
+    hosts.wait_guest(A, "blocked");
+    assert_eq!(hosts.process(A), None);
+    // The way back, as docs/troubleshooting.md describes it.
+    hosts
+        .cluster
+        .adm(A, &["guest", "bind", DOMAIN, "vda", "--into", RES])
+        .ok();
+    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    libvirt.virsh(&["start", DOMAIN]).ok();
+    hosts.wait_guest(A, "running");
+    hosts.wait_boots(A, 3);
+}
+
+/// Story: a backup took an external snapshot, and nobody committed it. Days later the host was rebooted without `node
+/// drain`, and the guest booted on the other one from the volume as it was before the snapshot.
+#[test]
+fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
+    let Some(mut hosts) = Hosts::running(&Setup::default(), "") else {
+        return;
+    };
+    let file = hosts.cluster.dir.join("web.b");
+    let disk = format!("vda,file={}", file.display());
+    let snapshot = ["snapshot-create-as", DOMAIN, "b", "--disk-only"];
+    let words = [&snapshot[..], &["--diskspec", &disk]].concat();
+    hosts.libvirts[A].as_ref().unwrap().virsh(&words).ok();
+    let refused = || {
+        let refused = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(4);
+        assert!(
+            refused.contains("E0430") && refused.contains("web.b"),
+            "{refused}"
+        );
+    };
+    // The order has a look at the disk, which would otherwise take up to a minute.
+    refused();
+    hosts.wait_guest(A, "running-unmirrored");
+    let notes = hosts.cluster.state_dir(B).join("newer-there");
+    let is_noted = || fs::read_to_string(&notes).is_ok_and(|text| text.contains(RES));
+    wait_for("the other host notes it", LIMIT, || {
+        is_noted().then_some(())
+    });
+    wait_for("the other host would not start it", LIMIT, || {
+        let guest = hosts.guest(B)?;
+        let why = guest["why"].as_str()?;
+        (guest["can_start"] == false && why.contains("kvm-a, where vda is /")).then_some(())
+    });
+
+    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    libvirt.virsh(&["destroy", DOMAIN]).ok();
+    hosts.wait_guest(A, "off");
+    refused();
+    hosts.cluster.terminate(A, LIMIT);
+    hosts.wait_guest(B, "blocked");
+    assert_eq!(hosts.process(B), None);
+
+    // Somebody decides to go on without that data.
+    let libvirt = hosts.libvirts[B].as_ref().unwrap();
+    libvirt.virsh(&["start", DOMAIN]).ok();
+    hosts.wait_guest(B, "running");
+    hosts.wait_boots(B, 2);
+    wait_for("the decision is noted", LIMIT, || {
+        (!is_noted()).then_some(())
+    });
+}
+
+/// Story: somebody copied a guest's definition to try something out, and left the disk in it. Both guests would have
+/// mounted the same filesystem, and destroyed it on both hosts.
+#[test]
+fn a_second_guest_gets_the_volume_when_the_first_has_ended() {
+    let Some(hosts) = Hosts::running(&Setup::default(), "") else {
+        return;
+    };
+    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    let xml = hosts.cluster.adm(A, &["guest", "xml", RES]).ok();
+    libvirt.define("copy", &xml);
+    let first = hosts.process(A).unwrap();
+    let refused = libvirt.virsh(&["start", "copy"]);
+    let who = format!("{RES} is the disk of process {first} (guest {DOMAIN})");
+    assert!(
+        refused.code != Some(0) && refused.stderr.contains(&who),
+        "{refused:?}"
+    );
+    assert_eq!(hosts.process(A), Some(first));
+    // A tool may attach beside the guest, and does not disturb it.
+    hosts.wait_boots(A, 1);
+
+    libvirt.virsh(&["destroy", DOMAIN]).ok();
+    libvirt.virsh(&["start", "copy"]).ok();
+    libvirt.virsh(&["destroy", "copy"]).ok();
+}
+
+/// Story: libvirt-guests saved the guest when its host went down. `virsh start` would restore that memory, with its
+/// state of the filesystem, over a disk that the other host has written since.
+#[test]
+fn saved_memory_does_not_outlive_the_volumes_change_of_place() {
+    let Some(hosts) = Hosts::running(&Setup::default(), "") else {
+        return;
+    };
+    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    libvirt.virsh(&["managedsave", DOMAIN]).ok();
+    let saved = |word: &str| {
+        let said = libvirt.virsh(&["dominfo", DOMAIN]).ok();
+        let mut lines = said
+            .lines()
+            .filter(|line| line.starts_with("Managed save:"));
+        lines.any(|line| line.ends_with(word)).then_some(())
+    };
+    saved("yes").unwrap();
+    hosts.cluster.adm(B, &["move", RES, NAMES[B]]).ok();
+    hosts.wait_guest(B, "running");
+    wait_for("the old memory is discarded", LIMIT, || saved("no"));
+}
+
+/// One pair for three steps, since its libvirts take seconds to start.
+#[test]
+fn a_guest_survives_a_reexec_moves_right_after_a_define_and_stays_off_after_sigterm() {
+    // The next daemon must be there within a lease, also on a busy machine.
+    let setup = Setup {
+        timing: "relaxed",
+        ..Setup::default()
+    };
+    let Some(hosts) = Hosts::running(&setup, "on-demote = \"destroy\"\n") else {
+        return;
+    };
+    let process = hosts.process(A);
+    hosts.cluster.wait_both_up_to_date(A);
+    hosts.cluster.adm(A, &["reexec"]).ok();
+    hosts.wait_boots(A, 1);
+    assert_eq!(hosts.process(A), process);
+
+    // kvm-b checks every 10 s, and has just done so.
+    hosts.libvirt(B).virsh(&["undefine", DOMAIN]).ok();
+    hosts.cluster.adm(B, &["reexec"]).ok();
+    hosts.cluster.wait_both_up_to_date(A);
+    let disk = hosts.cluster.adm(B, &["guest", "xml", RES]).ok();
+    wait_for("kvm-b misses the definition", LIMIT, || {
+        (hosts.guest(B)?["can_start"] == false).then_some(())
+    });
+    hosts.libvirt(B).define(DOMAIN, &disk);
+    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.wait_boots(B, 2);
+
+    // QEMU reports SIGTERM as a shutdown, and libvirt keeps no record of who asked for it.
+    kill(Pid::from_raw(hosts.process(B).unwrap()), Signal::SIGTERM).unwrap();
+    wait_for("it counts as switched off", LIMIT, || {
+        let why = hosts.guest(B)?["why"].as_str()?.to_owned();
+        why.contains("switched off").then_some(())
+    });
+    assert_eq!(hosts.process(B), None);
+}

@@ -1,0 +1,8 @@
+//! What the daemons report, and the dashboards and alerts that read it.
+
+mod alerts;
+mod dashboard;
+mod diagnostics;
+mod explain;
+mod metrics;
+mod operations_page;

@@ -1,0 +1,68 @@
+//! Disks that are slow or freeze, and disks that acknowledge writes and lose them.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use crate::support::cluster::{A, B, LIMIT, RES};
+use crate::support::fault_disks::{Fault, Lab, can_run};
+use crate::support::nbd::Nbd;
+use crate::support::programs::now;
+
+const MIB: usize = 1 << 20;
+const ALL: Range<usize> = 0..usize::MAX;
+/// The view goes on without a peer that is silent for 3 s. With the usual 200 ms of these tests, a busy machine could
+/// remove it; the resync after that would also mend what a test has spoilt.
+const TIMING: &str = "relaxed";
+
+#[test]
+fn a_slow_secondary_is_waited_for_and_a_frozen_one_is_left_behind() {
+    // Far below `disk-timeout` (5 s), also if a flush is under way before the write.
+    const SLOW: Duration = Duration::from_millis(300);
+    if !can_run() {
+        return;
+    }
+    let mut lab = Lab::serving_with(TIMING);
+    let view = lab.cluster.wait_both_up_to_date(A)["view"].take();
+    let disk = &lab.disks[B].data;
+    let mut nbd = Nbd::attach(&lab.cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
+
+    disk.break_bytes(Fault::Slow(SLOW), ALL);
+    let begun = now();
+    nbd.write(0, &[1; 4096]).unwrap();
+    assert!(now() - begun >= SLOW, "the write is on both disks");
+    assert_eq!(lab.cluster.wait_both_up_to_date(A)["view"], view);
+
+    disk.break_bytes(Fault::Freeze, ALL);
+    nbd.write(4096, &[2; 4096]).unwrap();
+    nbd.flush().unwrap();
+    lab.cluster.wait_status(A, "it serves alone", |status| {
+        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
+    });
+    disk.heal();
+    lab.cluster.wait_both_up_to_date(A);
+    drop(nbd);
+    let both = lab.cluster.kill_and_compare_disks();
+    assert_eq!(both[4096..8192], [2; 4096]);
+}
+
+#[test]
+fn verify_finds_writes_that_were_lost_or_went_astray() {
+    if !can_run() {
+        return;
+    }
+    let mut lab = Lab::serving_with(TIMING);
+    let disk = &lab.disks[B].data;
+    let mut nbd = lab.cluster.attach(A);
+    for (fault, at) in [(Fault::Swallow, MIB), (Fault::Misdirect(MIB), 2 * MIB)] {
+        disk.break_bytes(fault, ALL);
+        nbd.write(at as u64, &[1; 4096]).unwrap();
+        disk.heal();
+    }
+    let words = lab.cluster.adm(A, &["verify", RES, "--wait"]).exits(1);
+    // The block that was lost, the one that went astray, and the one that it hit.
+    assert!(words.contains("12.0 KiB of 16.0 MiB"), "{words}");
+    let mend = ["verify", RES, "--repair", "--wait"];
+    lab.cluster.adm(A, &mend).ok();
+    drop(nbd);
+    lab.cluster.kill_and_compare_disks();
+}

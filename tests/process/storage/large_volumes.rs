@@ -1,0 +1,64 @@
+//! A large sparse volume with scattered changes. `cargo xtask bench-sizes` measures the waits.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use nbd_frontend::ClientCommand;
+
+use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, pair};
+use crate::support::nbd::Nbd;
+use crate::support::programs::wait_for;
+
+const DISK_LEN: u64 = 12 << 40;
+const BLOCKS: u64 = 3000;
+const DEPTH: u64 = 100;
+/// For steps that take seconds on an idle machine.
+const LONG: Duration = Duration::from_secs(180);
+
+fn offset(nr: u64) -> u64 {
+    DISK_LEN / 4096 / BLOCKS * nr * 4096
+}
+
+fn content(nr: u64) -> Vec<u8> {
+    (nr + 1).to_le_bytes().repeat(512)
+}
+
+#[test]
+fn a_secondary_of_twelve_tebibytes_gets_scattered_blocks_while_the_guest_writes() {
+    let mut cluster = Cluster::serving(&Setup {
+        disk_len: DISK_LEN,
+        timing: "default",
+        ..Setup::default()
+    });
+    cluster.terminate(B, PATIENCE);
+    let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
+    for batch in 0..BLOCKS / DEPTH {
+        for nr in batch * DEPTH..(batch + 1) * DEPTH {
+            let (offset, data, fua) = (offset(nr), &content(nr), false);
+            guest
+                .submit(ClientCommand::Write { offset, data, fua })
+                .unwrap();
+        }
+        (0..DEPTH).for_each(|_| drop(guest.answer().unwrap().result.unwrap()));
+    }
+
+    cluster.start(B);
+    let mut written = 0;
+    let status = wait_for("the resync is over", LONG, || {
+        written += 1;
+        guest.write(4096 * written, &content(written)).unwrap();
+        cluster.look(A).filter(|it| pair(it)["disk"] == "UpToDate")
+    });
+    let copied = pair(&status)["last_resync"]["copied_bytes"].as_u64();
+    assert!(copied.unwrap() <= (BLOCKS + written) * 4096, "{status}");
+    guest.flush().unwrap();
+
+    let disk = File::open(cluster.disk(B)).unwrap();
+    let scattered = (0..BLOCKS).map(|nr| (offset(nr), nr));
+    for (at, nr) in scattered.chain((1..=written).map(|nr| (4096 * nr, nr))) {
+        let mut found = [0; 4096];
+        disk.read_exact_at(&mut found, at).unwrap();
+        assert!(found[..] == content(nr), "the block at byte {at}");
+    }
+}

@@ -1,0 +1,351 @@
+//! Power cuts and broken sectors under the real daemons: what a guest was promised is there afterwards.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+
+use nbd_frontend::ClientCommand;
+
+use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES};
+use crate::support::fault_disks::{Fault, Lab, NbdFile, SECTOR_LEN, can_run, mount};
+use crate::support::nbd::{Nbd, NbdFailure};
+use crate::support::programs::{have, run, wait_for};
+use test_common::ProofTime;
+
+const BLOCK_LEN: usize = 4096;
+const BLOCKS: usize = 256;
+/// Requests in flight; they are for different blocks.
+const DEPTH: usize = 16;
+
+/// Numbers that a guest wrote to its blocks, each higher than all before it.
+struct Journal {
+    last: u64,
+    sent: [u64; BLOCKS],
+    acknowledged: [u64; BLOCKS],
+    /// What was acknowledged before the last FLUSH that succeeded.
+    flushed: [u64; BLOCKS],
+}
+
+impl Journal {
+    const EMPTY: Self = Self {
+        last: 0,
+        sent: [0; BLOCKS],
+        acknowledged: [0; BLOCKS],
+        flushed: [0; BLOCKS],
+    };
+
+    /// Writes until the connection ends, and flushes now and then.
+    fn write(&mut self, nbd: &mut Nbd, written: &AtomicU64) -> Result<(), NbdFailure> {
+        loop {
+            let mut in_flight = Vec::new();
+            for _ in 0..DEPTH {
+                self.last += 1;
+                let block = usize::try_from(self.last * 37).unwrap() % BLOCKS;
+                self.sent[block] = self.last;
+                let cookie = nbd.submit(ClientCommand::Write {
+                    offset: (block * BLOCK_LEN) as u64,
+                    data: &self.last.to_le_bytes().repeat(BLOCK_LEN / 8),
+                    fua: false,
+                })?;
+                in_flight.push((cookie, block));
+            }
+            for _ in 0..DEPTH {
+                let reply = nbd.answer()?;
+                reply.result.expect("no error reaches the guest");
+                let (_, block) = in_flight.iter().find(|it| it.0 == reply.cookie).unwrap();
+                self.acknowledged[*block] = self.sent[*block];
+            }
+            if self.last.is_multiple_of(5 * DEPTH as u64) {
+                nbd.flush()?;
+                self.flushed = self.acknowledged;
+            }
+            written.store(self.last, Ordering::Relaxed);
+        }
+    }
+
+    /// Panics unless each sector on `node` holds a number that was sent to its block, and none older than `least` says.
+    /// Returns all blocks.
+    #[track_caller]
+    fn check(&self, cluster: &Cluster, node: usize, least: &[u64; BLOCKS]) -> Vec<u8> {
+        let len = u32::try_from(BLOCKS * BLOCK_LEN).unwrap();
+        let found = cluster.attach(node).read(0, len).unwrap();
+        for (nr, sector) in found.chunks(SECTOR_LEN).enumerate() {
+            let block = nr * SECTOR_LEN / BLOCK_LEN;
+            let number = u64::from_le_bytes(sector[..8].try_into().unwrap());
+            let allowed = least[block]..=self.sent[block];
+            assert!(
+                allowed.contains(&number) && sector.chunks(8).all(|it| it == number.to_le_bytes()),
+                "sector {nr} has write {number}, and may have {allowed:?}\n{}",
+                cluster.logs()
+            );
+        }
+        found
+    }
+}
+
+/// A guest that writes until its host is gone.
+struct Guest {
+    written: Arc<AtomicU64>,
+    thread: JoinHandle<Journal>,
+}
+
+impl Guest {
+    fn start(cluster: &Cluster, node: usize, mut journal: Journal) -> Self {
+        let mut nbd = Nbd::attach(&cluster.nbd_socket(node), RES, 2 * LIMIT).unwrap();
+        let written = Arc::new(AtomicU64::new(journal.last));
+        let count = Arc::clone(&written);
+        let thread = thread::spawn(move || {
+            let end = journal.write(&mut nbd, &count);
+            let gone = matches!(&end, Err(NbdFailure::Closed(why)) if !why.contains("answered"));
+            assert!(gone, "{end:?}");
+            journal
+        });
+        Self { written, thread }
+    }
+
+    fn goes_on(&self) {
+        let before = self.written.load(Ordering::Relaxed);
+        wait_for("the guest writes", PATIENCE, || {
+            (self.written.load(Ordering::Relaxed) > before + 500).then_some(())
+        });
+    }
+
+    fn end(self) -> Journal {
+        self.thread.join().unwrap()
+    }
+}
+
+/// First the Secondary loses writes that it had acknowledged, and has to get them again: soon afterwards it is the only
+/// one that has them.
+#[test]
+fn one_host_after_the_other_loses_power_and_no_acknowledged_write_is_lost() {
+    if !can_run() {
+        return;
+    }
+    let mut lab = Lab::serving();
+    let guest = Guest::start(&lab.cluster, A, Journal::EMPTY);
+    guest.goes_on();
+    lab.cut_power(&[B], 0);
+    guest.goes_on();
+    lab.power_on(B);
+    lab.cluster.wait_both_up_to_date(A);
+    lab.cut_power(&[A], 50);
+    let journal = guest.end();
+    lab.cluster.wait_primary(B);
+    let found = journal.check(&lab.cluster, B, &journal.acknowledged);
+    lab.power_on(A);
+    let status = lab.cluster.wait_both_up_to_date(B);
+    assert_eq!(status["lossy"], false, "{status:#}");
+    let disk = lab.cluster.kill_and_compare_disks();
+    assert!(disk.starts_with(&found), "what guests have read stays");
+}
+
+/// Both disks lose all of their caches, then any part of them. What the guest had flushed is there, and each other
+/// sector is as the guest once wrote it.
+#[test]
+fn both_hosts_lose_power_at_once_and_no_flushed_write_is_lost() {
+    if !can_run() {
+        return;
+    }
+    let mut lab = Lab::serving();
+    let (mut primary, mut journal) = (A, Journal::EMPTY);
+    for (percent, first) in [(0, A), (50, B)] {
+        let guest = Guest::start(&lab.cluster, primary, journal);
+        guest.goes_on();
+        lab.cut_power(&[A, B], percent);
+        journal = guest.end();
+        lab.power_on(first);
+        lab.power_on(1 - first);
+        primary = lab.cluster.wait_any_primary();
+        let found = journal.check(&lab.cluster, primary, &journal.flushed);
+        lab.cluster.wait_both_up_to_date(primary);
+        let again = journal.check(&lab.cluster, primary, &journal.flushed);
+        assert!(found == again, "what guests have read stays");
+        journal.acknowledged = journal.flushed;
+    }
+    lab.cluster.kill_and_compare_disks();
+}
+
+/// Some sectors of the Primary's data, then all of the next Primary's metadata can be neither read nor written.
+#[test]
+fn sectors_that_fail_cost_the_guest_nothing_and_status_says_why() {
+    if !can_run() {
+        return;
+    }
+    let mut lab = Lab::serving();
+    for (node, disk, bad) in [
+        (A, &lab.disks[A].data, 1 << 16..1 << 17),
+        (B, &lab.disks[B].meta, 0..usize::MAX),
+    ] {
+        let cluster = &lab.cluster;
+        let mut nbd = cluster.attach(node);
+        nbd.write(0, &[7; 1 << 18]).unwrap();
+        nbd.flush().unwrap();
+        disk.break_bytes(Fault::Fail, bad);
+        assert_eq!(nbd.read(1 << 16, 4096).unwrap(), [7; 4096]);
+        // Extents that are not in the activity log yet have to be recorded there.
+        for at in [1 << 16, 5 << 20, 9 << 20, 13 << 20] {
+            nbd.write(at, &[8; 4096]).unwrap();
+        }
+        nbd.flush().unwrap();
+        let status = cluster.wait_status(node, "its replica is out", |status| {
+            status["role"] == "Primary" && status["problem"] == "W0109"
+        });
+        let volume = &status["volumes"][0];
+        assert_eq!(volume["disk"], "Failed", "{status:#}");
+        assert_eq!(volume["disk_error"], "the device reports an I/O error");
+        assert_eq!(nbd.read(1 << 16, 4097).unwrap()[4095..], [8, 7]);
+        drop(nbd);
+        disk.heal();
+        // As `status` advises.
+        cluster.adm(node, &["attach", RES]).ok();
+        cluster.wait_both_up_to_date(node);
+        cluster.adm(node, &["move", RES, NAMES[1 - node]]).ok();
+        cluster.wait_both_up_to_date(1 - node);
+    }
+    lab.cluster.kill_and_compare_disks();
+}
+
+/// Mounts the disk `$0`, writes files with the numbers after `$1`, and prints the number of each one that is durable.
+/// The mount ends with the script.
+const WRITE_FILES: &str = r#"set -e; at="$0.mnt"; mkdir -p "$at"; mount -o loop "$0" "$at"; nr=$1
+while :; do
+    nr=$((nr + 1)); seq $nr 2000 > "$at/$nr"; sync "$at/$nr" "$at"; echo $nr
+done"#;
+
+/// Checks the files up to number `$1`, then the filesystem, by the command that follows.
+const CHECK_FILES: &str = r#"set -e; at="$0.mnt"; mount -o loop "$0" "$at"
+for nr in $(seq "$1"); do seq $nr 2000 | cmp - "$at/$nr"; done
+umount "$at"; shift; "$@" "$0""#;
+
+/// Like [`WRITE_FILES`], with rows of a database: prints the number of each one that is committed.
+const WRITE_ROWS: &str = r#"set -e; at="$0.mnt"; mkdir -p "$at"; mount -o loop "$0" "$at"; nr=$1
+sqlite3 "$at/db" "PRAGMA journal_mode=WAL; CREATE TABLE IF NOT EXISTS rows (id INTEGER PRIMARY KEY, what)" >&2
+while nr=$((nr + 1)); do
+    echo "INSERT OR REPLACE INTO rows VALUES ($nr, randomblob(3000)); SELECT $nr;"
+done | sqlite3 -bail -cmd "PRAGMA synchronous=FULL" "$at/db""#;
+
+/// Like [`CHECK_FILES`], with the rows and the database's own check.
+const CHECK_ROWS: &str = r#"set -ex; at="$0.mnt"; mount -o loop "$0" "$at"
+test "$(sqlite3 "$at/db" "PRAGMA integrity_check; SELECT count(*) FROM rows WHERE id <= $1" | xargs)" = "ok $1"
+umount "$at"; shift; "$@" "$0""#;
+
+/// What a guest keeps on the volume.
+#[derive(Clone, Copy)]
+struct Tier {
+    /// Its name in the log of `cargo xtask evidence`.
+    name: &'static str,
+    /// The command that makes the filesystem.
+    make: &'static [&'static str],
+    /// The command that checks it.
+    fsck: &'static [&'static str],
+    /// The script that writes numbered items, and prints the number of each one that is durable.
+    write: &'static str,
+    /// The script that looks for them.
+    check: &'static str,
+}
+
+const EXT4: Tier = Tier {
+    name: "ext4",
+    make: &["mkfs.ext4", "-q"],
+    fsck: &["fsck.ext4", "-fn"],
+    write: WRITE_FILES,
+    check: CHECK_FILES,
+};
+
+/// The volume as the disk of a guest that has a filesystem on it.
+fn guest_disk(lab: &Lab, node: usize) -> NbdFile {
+    mount(lab.dir.join("guest.img"), &lab.cluster.nbd_uri(node))
+}
+
+/// A command that runs the script where no other process sees its mounts.
+fn guest(disk: &NbdFile, script: &str, last: u64) -> Command {
+    let mut command = Command::new("timeout");
+    command
+        .args(["60", "unshare", "--mount", "sh", "-c", script])
+        .arg(&disk.path)
+        .arg(last.to_string());
+    command
+}
+
+/// Writes items after number `last` until these hosts lose power, and returns the number of the last durable one.
+fn write_until_cut(lab: &mut Lab, disk: NbdFile, script: &str, last: u64, nodes: &[usize]) -> u64 {
+    let errors = File::create(lab.dir.join("guest.log")).unwrap();
+    let mut child = guest(&disk, script, last)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(errors)
+        .spawn()
+        .unwrap();
+    let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let mut numbers = lines.map(|line| line.unwrap().parse::<u64>().unwrap());
+    assert_eq!(numbers.nth(49), Some(last + 50), "items are written");
+    lab.cut_power(nodes, 50);
+    // The guest dies with its host.
+    drop(disk);
+    let last = numbers.last().unwrap_or(last + 50);
+    child.wait().unwrap();
+    last
+}
+
+/// The Primary's host loses power, and later both do. Each time every item that was durable is there, and the
+/// filesystem has no fault.
+fn survives_power_cuts(tier: Tier) {
+    if !(can_run() && have(&["losetup", tier.make[0], tier.fsck[0]])) {
+        return;
+    }
+    let _time = ProofTime::start();
+    let check = |lab: &Lab, node: usize, last: u64| {
+        let disk = guest_disk(lab, node);
+        run(guest(&disk, tier.check, last).args(tier.fsck)).ok();
+    };
+    let mut lab = Lab::serving();
+    let disk = guest_disk(&lab, A);
+    let (make, options) = (tier.make[0], &tier.make[1..]);
+    run(Command::new(make).args(options).arg(&disk.path)).ok();
+    let last = write_until_cut(&mut lab, disk, tier.write, 0, &[A]);
+    lab.cluster.wait_primary(B);
+    check(&lab, B, last);
+    lab.power_on(A);
+    lab.cluster.wait_both_up_to_date(B);
+    let disk = guest_disk(&lab, B);
+    let last = write_until_cut(&mut lab, disk, tier.write, last, &[A, B]);
+    lab.power_on(A);
+    lab.power_on(B);
+    let primary = lab.cluster.wait_any_primary();
+    check(&lab, primary, last);
+    // `cargo xtask evidence tiers` reads this.
+    println!("tier {} count=1 power_cuts=2 kept={last}", tier.name);
+}
+
+#[test]
+fn every_synced_file_of_ext4_survives_power_cuts() {
+    survives_power_cuts(EXT4);
+}
+
+#[test]
+fn every_synced_file_of_xfs_survives_power_cuts() {
+    survives_power_cuts(Tier {
+        name: "xfs",
+        // Without the last words both refuse such a small volume.
+        make: &["mkfs.xfs", "-q", "--unsupported"],
+        fsck: &["xfs_repair", "-n", "-f", "-o", "force_geometry"],
+        ..EXT4
+    });
+}
+
+#[test]
+fn every_committed_row_of_sqlite_survives_power_cuts() {
+    if !have(&["sqlite3"]) {
+        return;
+    }
+    survives_power_cuts(Tier {
+        name: "sqlite",
+        write: WRITE_ROWS,
+        check: CHECK_ROWS,
+        ..EXT4
+    });
+}

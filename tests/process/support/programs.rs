@@ -1,0 +1,179 @@
+//! Programs the tests drive, time, and skipping with a reason.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::sync::OnceLock;
+use std::thread;
+use std::time::{Duration, Instant};
+
+pub(crate) use test_common::skip;
+
+/// Shortest pause between two checks of a state that is waited for.
+const POLL_EVERY: Duration = Duration::from_millis(50);
+
+/// The pause is at least this many times as long as the check took. A check often runs a program, and tests that wait
+/// must leave the processors to those that work.
+const REST_PER_LOOK: u32 = 4;
+
+#[allow(
+    clippy::disallowed_methods,
+    reason = "these tests measure real processes"
+)]
+pub(crate) fn now() -> Instant {
+    Instant::now()
+}
+
+#[allow(
+    clippy::disallowed_methods,
+    reason = "between two looks at another process's state"
+)]
+fn rest(looked_for: Duration) {
+    thread::sleep(POLL_EVERY.max(looked_for * REST_PER_LOOK));
+}
+
+/// Calls `look` until it finds something; panics after `limit`.
+#[track_caller]
+pub(crate) fn wait_for<T>(what: &str, limit: Duration, look: impl FnMut() -> Option<T>) -> T {
+    poll(limit, look).unwrap_or_else(|| panic!("waited {limit:?} in vain until {what}"))
+}
+
+/// Calls `look` until it finds something; `None` after `limit`.
+pub(crate) fn poll<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    let deadline = now() + limit;
+    loop {
+        let begun = now();
+        let found = look();
+        if found.is_some() || now() >= deadline {
+            return found;
+        }
+        rest(now() - begun);
+    }
+}
+
+/// Calls `look` again and again for `time`; it must panic if something happened that should not.
+pub(crate) fn hold_for(time: Duration, mut look: impl FnMut()) {
+    let end = now() + time;
+    while now() < end {
+        look();
+        rest(Duration::ZERO);
+    }
+}
+
+/// Whether all of `programs` are installed. If not, the calling test must return; see [`skip`].
+pub(crate) fn have(programs: &[&str]) -> bool {
+    let missing: Vec<&str> = programs
+        .iter()
+        .copied()
+        .filter(|program| find(program).is_none())
+        .collect();
+    missing.is_empty() || skip(&format!("needs {}", missing.join(", ")))
+}
+
+/// Whether the test runs as root. If not, the calling test must return; see [`skip`].
+pub(crate) fn am_root() -> bool {
+    nix::unistd::geteuid().is_root() || skip("needs root")
+}
+
+fn find(program: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path)
+        .chain([PathBuf::from("/usr/sbin"), PathBuf::from("/sbin")])
+        .map(|dir| dir.join(program))
+        .find(|path| path.is_file())
+}
+
+/// Path of `twinadm`.
+pub(crate) fn twinadm() -> &'static Path {
+    static PATH: OnceLock<PathBuf> = OnceLock::new();
+    PATH.get_or_init(|| built("twinadm"))
+}
+
+/// Path of a program of another package. Cargo does not build those for these tests, so they are built here
+/// if they are out of date. The whole workspace is built: for one package alone cargo would choose other
+/// features, and rebuild half of the dependencies. `cargo xtask test` has built them already, and says where.
+pub(crate) fn built(program: &str) -> PathBuf {
+    if let Some(programs) = std::env::var_os("TWINBLK_TEST_PROGRAMS") {
+        return Path::new(&programs).join(program);
+    }
+    let daemon = Path::new(env!("CARGO_BIN_EXE_twinblkd"));
+    let profile_dir = daemon.parent().expect("a program lies in a directory");
+    let target_dir = profile_dir
+        .parent()
+        .expect("a profile's directory lies in the target directory");
+    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut build = Command::new(cargo);
+    build.args(["build", "--quiet", "--workspace", "--bins"]);
+    build.arg("--target-dir").arg(target_dir);
+    // Removes variables that cargo set for this test: `ring` is rebuilt when they differ.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            build.env_remove(&name);
+        }
+    }
+    if profile_dir.ends_with("release") {
+        build.arg("--release");
+    }
+    assert!(
+        build.status().expect("cargo starts").success(),
+        "{program} builds"
+    );
+    profile_dir.join(program)
+}
+
+/// A command that runs `program` as an argument of the command `before`, or directly if that is empty.
+pub(crate) fn command_behind(before: &[String], program: impl AsRef<OsStr>) -> Command {
+    let Some((first, rest)) = before.split_first() else {
+        return Command::new(program);
+    };
+    let mut command = Command::new(first);
+    command.args(rest).arg(program);
+    command
+}
+
+/// Runs the command to its end.
+pub(crate) fn run(command: &mut Command) -> Ran {
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
+    Ran::of(&output)
+}
+
+/// Exit code and output of a program that has ended.
+#[derive(Debug)]
+pub(crate) struct Ran {
+    pub(crate) code: Option<i32>,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+}
+
+impl Ran {
+    pub(crate) fn of(output: &Output) -> Self {
+        Self {
+            code: output.status.code(),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }
+    }
+
+    /// Its stdout; panics unless it exited 0.
+    #[track_caller]
+    pub(crate) fn ok(self) -> String {
+        assert_eq!(self.code, Some(0), "{self:?}");
+        self.stdout
+    }
+
+    /// Its stderr; panics unless it exited with `code`.
+    #[track_caller]
+    pub(crate) fn exits(self, code: i32) -> String {
+        assert_eq!(self.code, Some(code), "{self:?}");
+        self.stderr
+    }
+}
+
+/// Runs a program with arguments; see [`run`].
+pub(crate) fn program(name: &str, arguments: &[&str]) -> Ran {
+    run(Command::new(name).args(arguments))
+}

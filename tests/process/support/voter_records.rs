@@ -1,0 +1,37 @@
+//! Changes what a voter has recorded, for situations that real faults reach only within a millisecond.
+
+use std::collections::BTreeMap;
+
+use replicator::types::{ResourceId, VoterId};
+use twinblk::controller::VoterRecord;
+use twinblk::voter_store::{StoreIdentity, VoterStore};
+
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES};
+
+impl Cluster {
+    /// Kills all daemons; the arbitrator first, so that nothing is decided in between.
+    pub(crate) fn kill_all(&mut self) {
+        for node in [ARBITRATOR, B, A] {
+            self.kill(node);
+        }
+    }
+
+    /// Reads or changes the record of a node whose daemon does not run.
+    pub(crate) fn with_record<T>(
+        &self,
+        node: usize,
+        change: impl FnOnce(&mut VoterRecord) -> T,
+    ) -> T {
+        let identity = StoreIdentity {
+            cluster: "lab".to_owned(),
+            node: NAMES[node].to_owned(),
+            fresh_voter: VoterId(1),
+        };
+        let mut store = VoterStore::open(&self.state_dir(node), &identity).unwrap();
+        let resource = ResourceId::of_name(RES);
+        let mut record = *store.record(resource).expect("it has voted");
+        let result = change(&mut record);
+        store.write(BTreeMap::from([(resource, record)])).unwrap();
+        result
+    }
+}
