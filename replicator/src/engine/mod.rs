@@ -316,6 +316,8 @@ impl Engine {
     }
 
     /// Panics if a part contradicts itself or another one. Builds with debug assertions call this after every input.
+    /// Not inlined, so that a count of a write's instructions can leave it out.
+    #[inline(never)]
     fn check_invariants(&self) {
         let is_active = self.authority.is_active();
         self.authority.check_invariants();
