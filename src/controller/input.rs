@@ -6,10 +6,10 @@ use replicator::types::{
 pub use replicator::types::{ReplicaFacts, ReplicaMark};
 
 use super::Configured;
-use super::consent::Reply;
-use super::header::Header;
-use super::health::Health;
-use super::message::Datagram;
+use super::promotion::consent::Reply;
+use super::wire::header::Header;
+use super::wire::health::Health;
+use super::wire::message::Datagram;
 
 /// One input of [`super::Controller::handle`].
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 //!
 //! A failover, with the files to read next:
 //!
-//! 1. While A serves view n with B in sync, it sends a beacon every h (`heartbeat.rs`, `beacon.rs`).
+//! 1. While A serves view n with B in sync, it sends a beacon every h (`heartbeat.rs`, `transport/peer.rs`).
 //!    B's answer is a *grant*: B does not take over for G. It gives A a *lease* for L, counted from when the
 //!    beacon was sent (`lease.rs`). A Primary without a peer in sync needs neither.
 //! 2. A dies. B's grant runs out. B wants a Takeover (`resource/desire.rs`) and begins a round of
@@ -27,41 +27,22 @@
 //! Invariant: at any time at most one node has an activation whose gate can be open, and that node has every
 //! acknowledged write. `crate::explorer` checks this exhaustively on the same functions.
 
-mod beacon;
-mod challenge;
-pub(crate) mod codec;
-pub mod consent;
-pub mod decision;
-pub mod header;
-pub mod health;
-mod heartbeat;
+mod compat;
+pub mod consensus;
 pub mod input;
 pub mod lease;
-pub mod message;
 pub mod order;
 pub mod output;
-mod pace;
 pub mod placement;
-pub mod precondition;
+pub mod promotion;
 mod random;
-pub mod reach;
-pub mod record;
-pub mod register;
-mod repetition;
 mod resource;
 pub mod rules;
-#[cfg(test)]
-mod scenarios;
 mod schedule;
-mod speaking;
-mod store;
 #[cfg(test)]
-mod testing;
-pub mod view;
-pub mod what_if;
-pub mod why;
-#[cfg(test)]
-mod world;
+mod tests;
+mod transport;
+pub mod wire;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -70,30 +51,31 @@ use replicator::types::{
     Failover, Instant, NodeId, OpId, ReplicationProtocol, ResourceId, VoterId, VoterSet,
 };
 
-pub use codec::CodecError;
-pub use header::{Header, Versions};
-pub use health::Health;
+pub use compat::*;
+pub use consensus::record::VoterRecord;
 pub use input::{Automation, EngineReport, Input, Order, OrderId, ReplicaFacts, ReplicaMark};
 pub use lease::{Timing, TimingError};
-pub use message::{DATAGRAM_LEN_MAX, Datagram};
 pub use order::{Done, OrderRefusal};
 pub use output::{
     Action, Blocker, ControllerEvent, EngineCommand, Evidence, Keeper, NodeSnapshot, PeerClaim,
     ResourceSnapshot, StepDownReason, VoterSnapshot, VotersSnapshot,
 };
-pub use precondition::{Check, Precondition};
-pub use record::VoterRecord;
+pub use promotion::precondition::{Check, Precondition};
+pub use promotion::what_if::Fate;
+pub use promotion::why::{ForceLoss, GrantFacts, LeaseFacts, Why};
 pub use resource::BOOT_PATIENCE;
 pub use rules::Rules;
-pub use what_if::Fate;
-pub use why::{ForceLoss, GrantFacts, LeaseFacts, Why};
+pub use wire::codec::CodecError;
+pub use wire::header::{Header, Versions};
+pub use wire::health::Health;
+pub use wire::message::{DATAGRAM_LEN_MAX, Datagram};
 
-use beacon::{Freshness, Peer};
-use message::Part;
 use random::Random;
-use repetition::Repetition;
 use resource::{Context, Me, Outlet, Resource, seen_window};
 use schedule::Schedule;
+use transport::peer::{Freshness, Peer};
+use transport::replay::Repetition;
+use wire::message::Part;
 
 /// What a controller is created with. Of this only `configured` changes later ([`Input::Configured`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -167,7 +149,7 @@ impl Configured {
     }
 }
 
-/// Time between beacons to the arbitrator, unless all is well (`pace.rs`). It grants no leases.
+/// Time between beacons to the arbitrator, unless all is well (`transport/pacing.rs`). It grants no leases.
 pub const ARBITRATOR_BEACON: Duration = Duration::from_secs(1);
 
 /// Most resources of which a voter keeps a record: about 2 MiB of memory. It does not vote on any more.

@@ -7,12 +7,12 @@ use replicator::types::{
     ReplicationProtocol, ResourceId, View, ViewNumber, VoterId,
 };
 
-use super::consent::Question;
+use super::consensus::record::VoterRecord;
+use super::consensus::view::{Abort, ProposalKind};
 use super::input::OrderId;
-use super::message::Datagram;
 use super::order::{Done, OrderRefusal};
-use super::record::VoterRecord;
-use super::view::{Abort, ProposalKind};
+use super::promotion::consent::Question;
+use super::wire::message::Datagram;
 
 /// One effect, appended in order by [`super::Controller::handle`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Action {
     Send {
         /// The receiver.
         to: NodeId,
-        /// The datagram; encodes to at most [`super::message::DATAGRAM_LEN_MAX`] bytes.
+        /// The datagram; encodes to at most [`super::wire::message::DATAGRAM_LEN_MAX`] bytes.
         datagram: Datagram,
     },
     /// Replace the resource's record in the voter store, durably, and answer with

@@ -6,7 +6,7 @@ use super::Scope;
 use super::check::Violation;
 use super::machine::{Action, Machine, NOW, Successor, TIMING, end_session, node_id};
 use super::state::{AbsentStore, NUMBERS_MAX, Node, Record, State, Voter};
-use crate::controller::decision::{News, answer_beacon};
+use crate::controller::consensus::decision::{News, answer_beacon};
 use crate::controller::lease::{Grant, GrantAnswer};
 
 impl Machine {

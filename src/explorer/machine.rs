@@ -14,11 +14,11 @@ use super::state::{
     Accepted, Kind, NUMBERS_MAX, Node, ROUNDS_MAX, Rank, Stage, State, Table, Voter, VoterIdentity,
 };
 use super::{Scope, Start};
-use crate::controller::decision::Knowledge;
+use crate::controller::consensus::decision::Knowledge;
+use crate::controller::consensus::register::{Acceptor, Promise, Round};
+use crate::controller::consensus::view::Change;
 use crate::controller::lease::{Grant, Timing};
-use crate::controller::register::{Acceptor, Promise, Round};
 use crate::controller::rules::Rules;
-use crate::controller::view::Change;
 
 /// One step, for the trace of a violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

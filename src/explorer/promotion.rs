@@ -12,12 +12,12 @@ use replicator::types::{
 use super::check::Violation;
 use super::machine::{Action, LINEAGE, Machine, NOW, Successor, node_id, replica, voter_id};
 use super::state::{Kind, Node, Record, State};
-use crate::controller::consent::Consent;
-use crate::controller::decision::{Candidate, has_left};
+use crate::controller::consensus::decision::{Candidate, has_left};
+use crate::controller::consensus::view::Change;
 use crate::controller::input::{Automation, ReplicaFacts};
-use crate::controller::message::BeaconEntry;
-use crate::controller::precondition::{Precondition, Situation};
-use crate::controller::view::Change;
+use crate::controller::promotion::consent::Consent;
+use crate::controller::promotion::precondition::{Precondition, Situation};
+use crate::controller::wire::message::BeaconEntry;
 
 impl Machine {
     /// Whether a Primary acknowledges writes that only its own disk has.

@@ -12,9 +12,9 @@ use super::state::{
     Accepted, Kind, Node, PromiseNote, Rank, Record, Sent, Stage, State, ViewIndex, Voter,
     VoterIdentity,
 };
-use crate::controller::decision::{Outcome, Step};
-use crate::controller::register::VoteResult;
-use crate::controller::view::{Change, Proposal};
+use crate::controller::consensus::decision::{Outcome, Step};
+use crate::controller::consensus::register::VoteResult;
+use crate::controller::consensus::view::{Change, Proposal};
 
 impl Machine {
     /// Begins a round, with any ballot that the node's own voter takes. A round that is under way is given up.

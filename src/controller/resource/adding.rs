@@ -8,8 +8,8 @@
 
 use replicator::types::{AddId, ReplicaId, ViewNumber};
 
-use super::super::output::EngineCommand;
 use super::{Active, Context, Resource};
+use crate::controller::output::EngineCommand;
 
 /// How far the return of a replica into `in_sync` is (R19).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

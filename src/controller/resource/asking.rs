@@ -1,4 +1,4 @@
-//! Asks for the site's consent before this node takes a resource (`../consent.rs`).
+//! Asks for the site's consent before this node takes a resource (`promotion/consent.rs`).
 //!
 //! Invariant: the question comes before the round. So a refusal seals nothing, and the old Primary may still return.
 
@@ -6,11 +6,11 @@ use core::time::Duration;
 
 use replicator::types::Instant;
 
-use super::super::consent::{Consent, Occasion, Question, Reply};
-use super::super::input::Order;
-use super::super::output::ControllerEvent;
-use super::super::view::ProposalKind;
 use super::{Context, Resource};
+use crate::controller::consensus::view::ProposalKind;
+use crate::controller::input::Order;
+use crate::controller::output::ControllerEvent;
+use crate::controller::promotion::consent::{Consent, Occasion, Question, Reply};
 
 /// How long a yes counts: several times what a round with slow voter stores takes.
 const YES_LASTS: Duration = Duration::from_secs(10);

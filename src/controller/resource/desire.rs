@@ -5,12 +5,12 @@ use core::time::Duration;
 
 use replicator::types::{InSync, ReplicationProtocol, View, VoterSet};
 
-use super::super::decision::Candidate;
-use super::super::input::{Order, ReplicaFacts};
-use super::super::message::BeaconEntry;
-use super::super::view::Change;
 use super::orders::Stage;
 use super::{Active, AddStage, Context, Resource, SESSION_GRACE};
+use crate::controller::consensus::decision::Candidate;
+use crate::controller::consensus::view::Change;
+use crate::controller::input::{Order, ReplicaFacts};
+use crate::controller::wire::message::BeaconEntry;
 
 /// A node that only wants to know what was decided first waits until no other node has run a round for this time:
 /// several times what a round with slow voter stores takes.

@@ -8,11 +8,11 @@
 
 use replicator::types::{NodeId, OpId, ReplicaMark, View};
 
-use super::super::message::BeaconEntry;
-use super::super::output::{Blocker, Keeper};
-use super::super::record::{Life, VoterRecord};
-use super::super::store::{Dependent, Store};
 use super::{Context, Me, Resource};
+use crate::controller::consensus::record::{Life, VoterRecord};
+use crate::controller::consensus::store::{Dependent, Store};
+use crate::controller::output::{Blocker, Keeper};
+use crate::controller::wire::message::BeaconEntry;
 
 /// The disk that the peer was last heard without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,12 +10,12 @@
 
 use replicator::types::{View, VoterSet};
 
-use super::super::input::Order;
-use super::super::order::OrderRefusal;
-use super::super::output::{Blocker, EngineCommand};
-use super::super::view::{Abort, ProposalKind};
 use super::orders::Stage;
 use super::{Context, Resource};
+use crate::controller::consensus::view::{Abort, ProposalKind};
+use crate::controller::input::Order;
+use crate::controller::order::OrderRefusal;
+use crate::controller::output::{Blocker, EngineCommand};
 
 /// Whether a command contains the view that ended the resource.
 pub(super) fn speaks_of_end(command: &EngineCommand) -> bool {

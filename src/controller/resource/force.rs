@@ -10,12 +10,12 @@
 
 use replicator::types::{Ballot, DataGeneration, Instant, NodeId, View, ViewNumber, VoterSet};
 
-use super::super::input::Order;
-use super::super::output::{Blocker, StepDownReason};
-use super::super::precondition::Situation;
-use super::super::view::{Alone, Change, Proposal, alone_number, alone_round, era};
 use super::propose::Attempt;
 use super::{Context, Me, Resource};
+use crate::controller::consensus::view::{Alone, Change, Proposal, alone_number, alone_round, era};
+use crate::controller::input::Order;
+use crate::controller::output::{Blocker, StepDownReason};
+use crate::controller::promotion::precondition::Situation;
 
 impl Resource {
     /// Whether this voter decided its newest view alone and does not serve. Others may have gone on without it, so

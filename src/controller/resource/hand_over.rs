@@ -10,11 +10,11 @@ use core::time::Duration;
 
 use replicator::types::View;
 
-use super::super::input::Order;
-use super::super::output::{Blocker, EngineCommand, StepDownReason};
-use super::super::view::Change;
 use super::orders::{Pending, Stage};
 use super::{Context, Me, Resource};
+use crate::controller::consensus::view::Change;
+use crate::controller::input::Order;
+use crate::controller::output::{Blocker, EngineCommand, StepDownReason};
 
 /// How long a move may hold guests until everything is durable on both replicas: longer than a healthy disk needs,
 /// and shorter than guests wait before they give up.

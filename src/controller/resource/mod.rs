@@ -32,18 +32,18 @@ use replicator::types::{
 };
 
 use super::Configured;
-use super::beacon::Peer;
-use super::decision::{News, answer_beacon};
+use super::consensus::decision::{News, answer_beacon};
+use super::consensus::record::VoterRecord;
+use super::consensus::store::{Dependent, Store};
+use super::consensus::view::{Abort, ProposalKind};
 use super::input::{Automation, EngineReport, OrderId, ReplicaFacts};
 use super::lease::{Grant, GrantAnswer, Lease, Timing};
-use super::message::{BeaconEntry, Part};
 use super::order::{Done, OrderRefusal};
 use super::output::{Action, ControllerEvent, EngineCommand, StepDownReason};
 use super::random::Random;
-use super::record::VoterRecord;
 use super::rules::Rules;
-use super::store::{Dependent, Store};
-use super::view::{Abort, ProposalKind};
+use super::transport::peer::Peer;
+use super::wire::message::{BeaconEntry, Part};
 use adding::AddStage;
 use asking::Asking;
 use desire::PeerFault;
@@ -99,7 +99,7 @@ pub(super) struct Context<'a> {
 
 /// Effects of one `handle`. Its parts are packed into datagrams at the end.
 #[derive(Debug, Default)]
-pub(super) struct Outlet {
+pub(crate) struct Outlet {
     pub(super) actions: Vec<Action>,
     pub(super) parts: [Vec<Part>; 3],
     /// Resources to report to the peer at once, not with the next beacon.
@@ -157,7 +157,7 @@ impl Context<'_> {
 }
 
 /// How old the newest answer of a node may be for it to count as seen. The arbitrator is sent three beacons in
-/// that time, however calm it was before (`pace.rs`).
+/// that time, however calm it was before (`transport/pacing.rs`).
 pub(super) fn seen_window(node: NodeId, me: &Me) -> Duration {
     if node.is_data() && me.node.is_data() {
         me.timing.suspicion

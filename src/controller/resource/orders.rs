@@ -5,11 +5,11 @@ use core::time::Duration;
 
 use replicator::types::{DataGeneration, Instant, NodeId, QuiesceId, ViewNumber, VoterId};
 
-use super::super::input::{Order, OrderId};
-use super::super::order::{Done, OrderRefusal};
-use super::super::output::{Blocker, EngineCommand, StepDownReason};
-use super::super::store::Dependent;
 use super::{Context, Me, Resource, seen_window};
+use crate::controller::consensus::store::Dependent;
+use crate::controller::input::{Order, OrderId};
+use crate::controller::order::{Done, OrderRefusal};
+use crate::controller::output::{Blocker, EngineCommand, StepDownReason};
 
 /// How long founding waits for a peer that is up but has not attached its replica yet.
 pub(super) const ATTACH_PATIENCE: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
 //! What it means that a node is preferred: whether the peer is ready to get the resource back, and a head start for
 //! the preferred node if both start at the same time.
 //!
-//! Neither lets a node serve that could not otherwise: the first is a fact for [`super::super::placement`], the
+//! Neither lets a node serve that could not otherwise: the first is a fact for [`crate::controller::placement`], the
 //! second only delays a takeover a little.
 
 use core::time::Duration;

@@ -5,13 +5,13 @@ use replicator::types::{
     VoterId, VoterSet,
 };
 
-use super::super::decision::{Knowledge, Outcome, Step, has_left};
-use super::super::message::Part;
-use super::super::output::{ControllerEvent, EngineCommand, Evidence, StepDownReason};
-use super::super::register::{Promise, Read, Round};
-use super::super::rules::Rules;
-use super::super::view::{Abort, Change, Proposal, ProposalKind};
 use super::{AddStage, Context, Me, Resource};
+use crate::controller::consensus::decision::{Knowledge, Outcome, Step, has_left};
+use crate::controller::consensus::register::{Promise, Read, Round};
+use crate::controller::consensus::view::{Abort, Change, Proposal, ProposalKind};
+use crate::controller::output::{ControllerEvent, EngineCommand, Evidence, StepDownReason};
+use crate::controller::rules::Rules;
+use crate::controller::wire::message::Part;
 
 /// A round under way.
 #[derive(Clone, Copy, Debug)]

@@ -8,9 +8,9 @@ use core::time::Duration;
 
 use replicator::types::Instant;
 
-use super::super::input::EngineReport;
 use super::orders::Pending;
 use super::{Context, Resource};
+use crate::controller::input::EngineReport;
 
 /// The longest time that an equal replica takes to be added again on healthy hosts: a pause between two attempts to
 /// connect, the handshake, two flushes and a view.

@@ -3,9 +3,9 @@
 
 use replicator::types::{Ailment, Instant, NodeId, View, ViewNumber};
 
-use super::super::message::BeaconEntry;
-use super::super::output::{PeerClaim, ResourceSnapshot};
 use super::{Active, Context, Me, Resource};
+use crate::controller::output::{PeerClaim, ResourceSnapshot};
+use crate::controller::wire::message::BeaconEntry;
 
 impl Resource {
     /// This node's beacon about the resource.

@@ -2,14 +2,14 @@
 
 use replicator::types::{Failover, Instant, View, ViewNumber};
 
-use super::super::Configured;
-use super::super::beacon::Peer;
-use super::super::input::ReplicaFacts;
-use super::super::output::{Blocker, EngineCommand};
-use super::super::precondition::{Precondition, Situation};
-use super::super::view::Change;
-use super::super::why::{GrantFacts, LeaseFacts, Why};
 use super::{Context, KEPT_GRACE, Me, Resource};
+use crate::controller::Configured;
+use crate::controller::consensus::view::Change;
+use crate::controller::input::ReplicaFacts;
+use crate::controller::output::{Blocker, EngineCommand};
+use crate::controller::promotion::precondition::{Precondition, Situation};
+use crate::controller::promotion::why::{GrantFacts, LeaseFacts, Why};
+use crate::controller::transport::peer::Peer;
 
 impl Resource {
     pub(in super::super) fn configure(&mut self, now: Instant, configured: Option<Configured>) {

@@ -2,10 +2,10 @@
 
 use replicator::types::{Ballot, NodeId, View, VoterId, VoterSet};
 
-use super::super::message::Part;
-use super::super::register::VoteResult;
-use super::super::store::Dependent;
 use super::{Context, Me, Resource};
+use crate::controller::consensus::register::VoteResult;
+use crate::controller::consensus::store::Dependent;
+use crate::controller::wire::message::Part;
 
 impl Resource {
     /// Answers the Prepare of a node's round, which may be this node's own.

@@ -14,11 +14,11 @@
 
 use replicator::types::{NodeId, VoterId, VoterSet};
 
-use super::super::input::Order;
-use super::super::output::Blocker;
-use super::super::view::Change;
 use super::orders::Stage;
 use super::{Context, Resource, seen_window};
+use crate::controller::consensus::view::Change;
+use crate::controller::input::Order;
+use crate::controller::output::Blocker;
 
 impl Resource {
     /// How many voters other than `dead` are seen and have a vote in the newest view. One whose store is new

@@ -8,7 +8,7 @@ use super::{Me, Resource, SESSION_GRACE};
 /// What a resource waits for. It changes only if an input concerns the resource, or if `deadline` passes.
 ///
 /// Deadlines that every datagram of another node would put off are not times here but conditions: see
-/// [`super::super::schedule`].
+/// [`crate::controller::schedule`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in super::super) struct Waits {
     /// The next deadline that does not depend on other nodes' datagrams.

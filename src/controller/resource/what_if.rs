@@ -4,9 +4,9 @@ use core::time::Duration;
 
 use replicator::types::{InSync, NodeId};
 
-use super::super::output::Blocker;
-use super::super::what_if::Fate;
 use super::{Active, Context, Resource};
+use crate::controller::output::Blocker;
+use crate::controller::promotion::what_if::Fate;
 
 impl Resource {
     /// What would happen to the resource on this data node if `dead` died now.

@@ -6,14 +6,14 @@ use proptest::prelude::*;
 use replicator::types::{InSync, NodeId, ReplicaFacts, VoterId};
 
 use super::*;
-use crate::controller::world::used_replica;
+use crate::controller::tests::world::used_replica;
 use crate::controller::{
     Action, Automation, Configured, ControllerSettings, EngineCommand, EngineReport, Input, Order,
     OrderId, ResourceSnapshot, Timing,
 };
 
 /// Checks the next deadline against a look at every resource. All scenarios do this after each input.
-pub(in super::super) fn check_schedule(controller: &Controller) {
+pub(crate) fn check_schedule(controller: &Controller) {
     let (now, me, peers) = (controller.now, &controller.me, &controller.peers);
     let of_resources = controller.resources.values().flat_map(|resource| {
         let waits = resource.waits(now, me);
@@ -401,7 +401,7 @@ fn two_hundred_resources_are_taken_over_in_the_round_and_with_the_syncs_of_one()
     assert_eq!([take_over(1), take_over(200)], [[0, 4, 3]; 2]);
 }
 
-/// A socket holds a few hundred datagrams, and those that overtake each other by 64 count as lost (`beacon.rs`).
+/// A socket holds a few hundred datagrams, and those that overtake each other by 64 count as lost (`transport/peer.rs`).
 #[test]
 fn the_votes_of_one_sync_share_their_datagrams() {
     let mut cluster = Cluster::new(200);

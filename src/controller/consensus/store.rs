@@ -1,0 +1,223 @@
+//! A voter record on its way to the disk: what waits for which write.
+//!
+//! At most one write per resource is outstanding. Everything that changes meanwhile goes into the next one, so a
+//! slow disk gets fewer writes. What must wait for a write, such as a voter's answer, is held back as a *dependent*
+//! of the record's version, and handed out when that version is durable.
+
+use core::time::Duration;
+
+use replicator::types::{Instant, NodeId, OpId};
+
+use super::record::VoterRecord;
+use crate::controller::wire::message::Part;
+
+/// Most dependents held back per resource. Three nodes with a round each need fewer, even if they repeat themselves.
+/// A reply that does not fit is dropped, and the proposer asks again.
+const DEPENDENTS_MAX: usize = 24;
+
+/// Pause before a failed write is tried again: a full disk is not emptied any faster.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Something that may happen once the record is durable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "at most DEPENDENTS_MAX exist per resource, for the length of a disk write"
+)]
+pub(crate) enum Dependent {
+    /// A voter's answer may be sent.
+    Reply { to: NodeId, part: Part },
+    /// A mark of the engine is recorded: confirm it.
+    Mark { op: OpId },
+    /// A change of `up` is recorded: the order for it is done.
+    UpRecorded,
+}
+
+/// A record, its version in memory and on disk.
+#[derive(Clone, Debug)]
+pub(crate) struct Store {
+    record: VoterRecord,
+    version: u64,
+    durable: u64,
+    writing: Option<(OpId, u64)>,
+    retry_at: Option<Instant>,
+    /// Whether the last write that ended has failed.
+    failing: bool,
+    dependents: Vec<(u64, Dependent)>,
+}
+
+impl Store {
+    /// `record` as read from the disk.
+    pub(crate) fn new(record: VoterRecord) -> Self {
+        Self {
+            record,
+            version: 0,
+            durable: 0,
+            writing: None,
+            retry_at: None,
+            failing: false,
+            dependents: Vec::new(),
+        }
+    }
+
+    pub(crate) fn record(&self) -> &VoterRecord {
+        &self.record
+    }
+
+    /// Changes the record in memory; a write follows if it really changed. Returns the version that must be durable
+    /// before others may hear of the change.
+    pub(crate) fn change(&mut self, change: impl FnOnce(&mut VoterRecord)) -> u64 {
+        let before = self.record;
+        change(&mut self.record);
+        if self.record != before {
+            self.version += 1;
+        }
+        self.version
+    }
+
+    pub(crate) fn is_durable(&self, version: u64) -> bool {
+        self.durable >= version
+    }
+
+    /// Holds `dependent` back until `version` is durable.
+    pub(crate) fn when_durable(&mut self, version: u64, dependent: Dependent) {
+        if self.dependents.contains(&(version, dependent.clone())) {
+            return;
+        }
+        if self.dependents.len() == DEPENDENTS_MAX {
+            replicator::rare!("too many answers wait for the voter store");
+            let oldest_reply = self
+                .dependents
+                .iter()
+                .position(|(_, waiting)| matches!(waiting, Dependent::Reply { .. }));
+            match oldest_reply {
+                Some(index) => drop(self.dependents.remove(index)),
+                None => return,
+            }
+        }
+        self.dependents.push((version, dependent));
+    }
+
+    /// Drops a dependent that nobody waits for any more.
+    pub(crate) fn forget(&mut self, dependent: &Dependent) {
+        self.dependents.retain(|(_, waiting)| waiting != dependent);
+    }
+
+    /// Takes the dependents whose version is durable. Call it after every change and completion.
+    pub(crate) fn take_ready(&mut self) -> Vec<Dependent> {
+        let durable = self.durable;
+        let (ready, waiting) = self
+            .dependents
+            .drain(..)
+            .partition(|(version, _)| *version <= durable);
+        self.dependents = waiting;
+        ready.into_iter().map(|(_, dependent)| dependent).collect()
+    }
+
+    /// The write to begin now, if any; `op` names it.
+    pub(crate) fn next_write(&mut self, now: Instant, op: OpId) -> Option<VoterRecord> {
+        let due = self.retry_at.is_none_or(|at| at <= now);
+        if self.writing.is_some() || self.durable >= self.version || !due {
+            return None;
+        }
+        self.retry_at = None;
+        self.writing = Some((op, self.version));
+        Some(self.record)
+    }
+
+    /// Notes the end of a write; ignored if `op` is not the outstanding one. Returns whether writes begin to fail
+    /// with this one, or succeed again.
+    pub(crate) fn note_written(&mut self, now: Instant, op: OpId, ok: bool) -> bool {
+        let Some((_, version)) = self.writing.take_if(|(writing, _)| *writing == op) else {
+            return false;
+        };
+        if ok {
+            self.durable = version;
+        } else {
+            replicator::rare!("a voter store takes no record");
+            self.retry_at = Some(now.plus(RETRY));
+        }
+        core::mem::replace(&mut self.failing, !ok) == ok
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.retry_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn up(store: &mut Store, up: bool) -> u64 {
+        store.change(|record| record.up = up)
+    }
+
+    #[test]
+    fn nothing_is_ready_before_its_version_is_durable() {
+        let mut store = Store::new(VoterRecord::default());
+        let version = up(&mut store, true);
+        store.when_durable(version, Dependent::UpRecorded);
+        assert!(store.take_ready().is_empty());
+        assert!(store.next_write(Instant(0), OpId(1)).unwrap().up);
+        // Changed while the write is under way: the write does not cover it.
+        let later = up(&mut store, false);
+        store.when_durable(later, Dependent::Mark { op: OpId(9) });
+        assert!(store.next_write(Instant(0), OpId(2)).is_none());
+        store.note_written(Instant(1), OpId(1), true);
+        assert_eq!(store.take_ready(), [Dependent::UpRecorded]);
+        assert!(store.next_write(Instant(1), OpId(2)).is_some());
+        store.note_written(Instant(1), OpId(2), true);
+        assert_eq!(store.take_ready(), [Dependent::Mark { op: OpId(9) }]);
+        assert!(store.next_write(Instant(1), OpId(3)).is_none());
+    }
+
+    #[test]
+    fn a_failed_write_is_repeated_later_and_promises_nothing() {
+        let mut store = Store::new(VoterRecord::default());
+        let version = up(&mut store, true);
+        store.when_durable(version, Dependent::UpRecorded);
+        assert!(store.next_write(Instant(0), OpId(1)).is_some());
+        store.note_written(Instant(0), OpId(1), false);
+        assert!(store.take_ready().is_empty());
+        assert!(store.next_write(Instant(1), OpId(2)).is_none());
+        let retry = store.next_deadline().unwrap();
+        assert!(store.next_write(retry, OpId(2)).is_some());
+        store.note_written(retry, OpId(2), true);
+        assert_eq!(store.take_ready(), [Dependent::UpRecorded]);
+    }
+
+    #[test]
+    fn a_completion_of_another_write_changes_nothing() {
+        let mut store = Store::new(VoterRecord::default());
+        let version = up(&mut store, true);
+        assert!(store.next_write(Instant(0), OpId(1)).is_some());
+        store.note_written(Instant(0), OpId(7), true);
+        assert!(!store.is_durable(version));
+    }
+
+    #[test]
+    fn a_change_that_changes_nothing_writes_nothing() {
+        let mut store = Store::new(VoterRecord::default());
+        let version = up(&mut store, false);
+        assert!(store.is_durable(version));
+        assert!(store.next_write(Instant(0), OpId(1)).is_none());
+    }
+
+    #[test]
+    fn the_number_of_held_back_replies_is_bounded() {
+        let mut store = Store::new(VoterRecord::default());
+        let version = up(&mut store, true);
+        store.when_durable(version, Dependent::UpRecorded);
+        for round in 0..100 {
+            let part = Part::Prepare {
+                resource: replicator::types::ResourceId(round),
+                ballot: Default::default(),
+            };
+            let to = NodeId::A;
+            store.when_durable(version, Dependent::Reply { to, part });
+        }
+        assert_eq!(store.dependents.len(), DEPENDENTS_MAX);
+        assert!(store.dependents.contains(&(version, Dependent::UpRecorded)));
+    }
+}

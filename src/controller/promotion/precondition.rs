@@ -1,0 +1,518 @@
+//! What must hold before a node begins to serve a resource. Each precondition is a named value with one check.
+//! Proposals (`resource/desire.rs`), refusals of orders and `twinadm why` all use these checks; there is no second
+//! copy of the rules.
+//!
+//! Invariant: a node proposes to serve only if all preconditions hold. Only the majority and the replica's identity
+//! may be missing: the round of the register finds them out, and decides anyway.
+
+use core::time::Duration;
+
+use replicator::types::{
+    Failover, Instant, NodeId, View, ViewCause, ViewNumber, VoterId, VoterSet,
+};
+
+use super::consent::Consent;
+use crate::controller::input::{Automation, ReplicaFacts};
+use crate::controller::output::{Blocker, Keeper};
+use crate::controller::wire::message::BeaconEntry;
+
+/// What the checks look at: facts about one resource on one node, at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Situation<'a> {
+    pub(crate) now: Instant,
+    pub(crate) node: NodeId,
+    pub(crate) voter: VoterId,
+    /// The resource is `up` here.
+    pub(crate) up: bool,
+    /// An order to stop serving is being carried out, or the process is about to end.
+    pub(crate) leaving: bool,
+    /// An operator orders `primary`, or it is asked what would happen then.
+    pub(crate) ordered: bool,
+    /// An operator ordered `up` on this node, the Primary of record.
+    pub(crate) ends_hold: bool,
+    /// The newest view that this node's voter has heard of.
+    pub(crate) view: Option<&'a View>,
+    /// `view` is `None` because a resource of that name was removed.
+    pub(crate) ended: bool,
+    pub(crate) replica: Option<&'a ReplicaFacts>,
+    /// The view leaves this replica out, but may soon count on it again.
+    pub(crate) returns: bool,
+    /// The replica's disk failed since it was attached.
+    pub(crate) disk_failed: bool,
+    /// The replica could not drain (R13): it may lack acknowledged writes.
+    pub(crate) vetoed: bool,
+    /// The promotion is forced: the operator gives up what this replica lacks. Then only those checks count that
+    /// prevent two Primaries, or a Primary with nothing to serve.
+    pub(crate) forced: bool,
+    /// The peer's last beacon entry, and when it came; `None` if the peer is silent.
+    pub(crate) claim: Option<(Instant, BeaconEntry)>,
+    /// That entry is no recording from before the start of this process.
+    pub(crate) claim_is_recent: bool,
+    /// When this node stops waiting for a peer that may have kept more writes (R16).
+    pub(crate) kept_wait_end: Instant,
+    /// The peer was last heard without its disk, which may have kept more writes. If it is silent now, somebody may be
+    /// repairing that.
+    pub(crate) peer_may_have_kept: bool,
+    pub(crate) peer_holds_data: bool,
+    /// The peer may soon report which replica it has.
+    pub(crate) awaits_peer: bool,
+    /// The newest view of which the peer said that it will never serve in it again.
+    pub(crate) peer_left: Option<ViewNumber>,
+    /// The newest view at the time when an operator confirmed that the peer is dead.
+    pub(crate) fenced: Option<ViewNumber>,
+    /// When the grant given to the peer ends.
+    pub(crate) grant_until: Instant,
+    /// Whether the grant is waited for; `false` only in mutants of the explorer.
+    pub(crate) grant_counts: bool,
+    pub(crate) has_arbitrator: bool,
+    pub(crate) failover: Failover,
+    pub(crate) automation: Automation,
+    /// Until when this node waits for the peer, which is preferred and may be starting, too.
+    pub(crate) head_start_until: Instant,
+    /// How many voters are seen whose vote the view counts.
+    pub(crate) votes_seen: usize,
+    /// Another voter is heard, be it one-way.
+    pub(crate) others_heard: bool,
+    /// When no other voter will have been heard for as long as an unplanned takeover waits.
+    pub(crate) quiet_at: Instant,
+    /// What the site says about this promotion.
+    pub(crate) consent: Consent,
+}
+
+/// One thing that must hold before a node begins to serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Precondition {
+    /// The resource is `up` on this node.
+    Up,
+    /// No order to stop serving is being carried out here.
+    NotLeaving,
+    /// A backing device is attached.
+    Attached,
+    /// An operator has chosen the first Primary.
+    Founded,
+    /// Before the first view: this node's replica was never used.
+    Blank,
+    /// Before the first view: the peer's replica was never used.
+    PeerBlank,
+    /// Before the first view: it is known whether the peer is there, and how large its disk is.
+    PeerMet,
+    /// The view counts on this replica.
+    InSync,
+    /// The attached replica is the one that the view names.
+    SameReplica,
+    /// The replica's own record does not forbid it (R10).
+    Whole,
+    /// The replica lost no acknowledged writes that the peer may have kept (R16).
+    KeptEverything,
+    /// If this node's vote alone decided the view: no other node can have gone on without it.
+    NotOverruled,
+    /// The voter store of this node is the one that the view knows (R11).
+    HasVote,
+    /// No operator's order holds the resource.
+    NotHeld,
+    /// The node may take over automatically, or an operator orders it.
+    Allowed,
+    /// The peer certainly does not serve any more.
+    PeerGone,
+    /// Enough voters with a vote are seen.
+    Majority,
+    /// The hook `pre-promote` agrees, if there is one. It is asked last.
+    Consented,
+}
+
+/// The result of checking a precondition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    /// The precondition does not apply now.
+    NotAsked,
+    /// It holds.
+    Met,
+    /// It does not hold, for this reason.
+    Unmet(Blocker),
+}
+
+impl Check {
+    fn met(met: bool, otherwise: Blocker) -> Self {
+        if met {
+            Self::Met
+        } else {
+            Self::Unmet(otherwise)
+        }
+    }
+
+    /// The reason why the precondition does not hold, if so.
+    #[must_use]
+    pub fn blocker(self) -> Option<Blocker> {
+        match self {
+            Self::Unmet(blocker) => Some(blocker),
+            Self::NotAsked | Self::Met => None,
+        }
+    }
+}
+
+impl Precondition {
+    /// All preconditions, in the order in which they are shown.
+    pub const ALL: [Self; 18] = [
+        Self::Up,
+        Self::NotLeaving,
+        Self::Attached,
+        Self::Founded,
+        Self::Blank,
+        Self::PeerBlank,
+        Self::PeerMet,
+        Self::InSync,
+        Self::SameReplica,
+        Self::Whole,
+        Self::KeptEverything,
+        Self::NotOverruled,
+        Self::HasVote,
+        Self::NotHeld,
+        Self::Allowed,
+        Self::PeerGone,
+        Self::Majority,
+        Self::Consented,
+    ];
+
+    /// Whether the node proposes nothing while this precondition does not hold.
+    fn decides(self) -> bool {
+        !matches!(self, Self::SameReplica | Self::Majority)
+    }
+
+    /// Checks the precondition for the situation `s`.
+    pub(crate) fn check(self, s: &Situation<'_>) -> Check {
+        match self {
+            Self::Up => Check::met(s.up, Blocker::NotUp),
+            Self::NotLeaving => Check::met(!s.leaving, Blocker::Leaving),
+            Self::Attached => Check::met(s.replica.is_some(), Blocker::NoReplica),
+            Self::Consented => match s.consent {
+                Consent::NotNeeded => Check::NotAsked,
+                Consent::Open | Consent::Awaited => Check::Unmet(Blocker::HookAsked),
+                Consent::Given => Check::Met,
+                Consent::Refused => Check::Unmet(Blocker::HookRefused),
+            },
+            Self::Majority if s.forced => Check::NotAsked,
+            Self::Majority => {
+                let seen = s.votes_seen;
+                Check::met(seen >= s.votes_needed(), Blocker::NoQuorum { seen })
+            }
+            Self::Founded | Self::Blank | Self::PeerBlank | Self::PeerMet => match s.view {
+                Some(_) => Check::NotAsked,
+                None => self.check_founding(s),
+            },
+            _ => match s.view {
+                Some(view) => self.check_view(s, view),
+                None => Check::NotAsked,
+            },
+        }
+    }
+
+    fn check_founding(self, s: &Situation<'_>) -> Check {
+        let Some(replica) = s.replica else {
+            return Check::NotAsked;
+        };
+        let claim = s.claim.map(|(_, claim)| claim);
+        match self {
+            Self::Founded => Check::met(s.ordered, Blocker::NotFounded),
+            Self::Blank if s.ended => {
+                Check::met(replica.is_new(), Blocker::LeftOver { here: true })
+            }
+            Self::Blank => Check::met(replica.is_new(), Blocker::NotBlank),
+            Self::PeerBlank => {
+                // What the peer has reported still counts when it is silent. Not after a removal: then only a peer that
+                // is heard, and still has the old data, prevents a new resource of the same name.
+                let remembered = s.peer_holds_data && !s.ended;
+                let used = remembered || claim.is_some_and(|it| it.attached && !it.blank);
+                let otherwise = match s.ended {
+                    true => Blocker::LeftOver { here: false },
+                    false => Blocker::PeerNotBlank,
+                };
+                Check::met(!used, otherwise)
+            }
+            Self::PeerMet => Check::met(!s.awaits_peer, Blocker::AwaitsPeer),
+            _ => Check::NotAsked,
+        }
+    }
+
+    fn check_view(self, s: &Situation<'_>, view: &View) -> Check {
+        match self {
+            Self::InSync
+            | Self::SameReplica
+            | Self::KeptEverything
+            | Self::NotOverruled
+            | Self::HasVote
+            | Self::NotHeld
+            | Self::Allowed
+                if s.forced =>
+            {
+                Check::NotAsked
+            }
+            Self::InSync => {
+                let counts = view.in_sync.contains(s.node);
+                let (view, returns) = (view.number, s.returns);
+                Check::met(counts, Blocker::NotInSync { view, returns })
+            }
+            Self::NotOverruled => s.check_not_overruled(view),
+            Self::HasVote if view.primary == s.node || view.held => Check::NotAsked,
+            Self::HasVote => Check::met(s.has_vote(view), Blocker::NoVote),
+            Self::NotHeld => {
+                let met = !view.held || s.ordered || (view.primary == s.node && s.ends_hold);
+                Check::met(met, Blocker::Held { view: view.number })
+            }
+            Self::Allowed => s.check_allowed(view),
+            Self::PeerGone => s.check_peer_gone(view),
+            _ => match s.replica {
+                Some(replica) => self.check_replica(s, view, replica),
+                None => Check::NotAsked,
+            },
+        }
+    }
+
+    fn check_replica(self, s: &Situation<'_>, view: &View, replica: &ReplicaFacts) -> Check {
+        let named = view.replicas[s.node.index()] == Some(replica.replica);
+        match self {
+            Self::SameReplica => Check::met(named, Blocker::WrongReplica),
+            Self::Whole if replica.other_device => Check::Unmet(Blocker::OtherDevice),
+            // Not even by force: the replica holds the data of another resource.
+            Self::Whole if replica.stranger => Check::Unmet(Blocker::LeftOver { here: true }),
+            Self::Whole if replica.outside_writes && !s.forced => {
+                Check::Unmet(Blocker::OutsideWrites)
+            }
+            Self::Whole if s.forced && (replica.blank || replica.failed_new) && !named => {
+                Check::Unmet(Blocker::NoData)
+            }
+            Self::Whole if s.forced => Check::met(!s.disk_failed, Blocker::Ineligible),
+            Self::Whole => {
+                // Either its own record allows it, or it is the new replica with which the resource was founded.
+                // That one is durably marked as used before its first acknowledged write. So if it is new there
+                // was no such write, even after a crash in between.
+                let whole = replica.eligible || (replica.is_new() && named);
+                let forbidden = s.disk_failed || s.vetoed;
+                Check::met(whole && !forbidden, Blocker::Ineligible)
+            }
+            Self::KeptEverything => {
+                let ahead = replica.ahead && view.primary == s.node;
+                match s.waits_for_kept(view, replica) {
+                    Some(keeper) => Check::Unmet(Blocker::PeerKeptMore { ahead, keeper }),
+                    None => Check::Met,
+                }
+            }
+            _ => Check::NotAsked,
+        }
+    }
+
+    /// Its name in `twinadm why`.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::NotLeaving => "not-leaving",
+            Self::Attached => "attached",
+            Self::Founded => "founded",
+            Self::Blank => "blank",
+            Self::PeerBlank => "peer-blank",
+            Self::PeerMet => "peer-met",
+            Self::InSync => "in-sync",
+            Self::SameReplica => "same-replica",
+            Self::Whole => "whole",
+            Self::KeptEverything => "kept-everything",
+            Self::NotOverruled => "not-overruled",
+            Self::HasVote => "has-vote",
+            Self::NotHeld => "not-held",
+            Self::Allowed => "allowed",
+            Self::PeerGone => "peer-gone",
+            Self::Majority => "majority",
+            Self::Consented => "pre-promote",
+        }
+    }
+}
+
+/// The newest view in which the Primary of record may have served: nobody serves in one that a demotion made.
+fn served_last(view: &View) -> ViewNumber {
+    match view.cause {
+        ViewCause::Held => ViewNumber(view.number.0.saturating_sub(1)),
+        _ => view.number,
+    }
+}
+
+impl Situation<'_> {
+    /// Whether nothing keeps the node from proposing to serve.
+    pub(crate) fn allows(&self) -> bool {
+        Precondition::ALL
+            .into_iter()
+            .all(|it| !it.decides() || it.check(self).blocker().is_none())
+    }
+
+    /// Whether the promotion needs consent, and nothing else. A node that is cut off does not ask on its own: the hook
+    /// may take something, such as a licence, from a Primary that is well.
+    pub(crate) fn is_time_to_ask(&self) -> bool {
+        let counts =
+            |it: &Precondition| *it != Precondition::Consented && (it.decides() || !self.ordered);
+        let mut others = Precondition::ALL.into_iter().filter(counts);
+        self.consent != Consent::NotNeeded && others.all(|it| it.check(self).blocker().is_none())
+    }
+
+    /// Checks all preconditions. Of several problems with the replica only the first is reported.
+    pub(crate) fn checks(&self) -> Vec<(Precondition, Check)> {
+        let mut replica_blocked = false;
+        let checks = Precondition::ALL.into_iter().map(|it| {
+            let of_replica = matches!(
+                it,
+                Precondition::InSync
+                    | Precondition::SameReplica
+                    | Precondition::Whole
+                    | Precondition::KeptEverything
+            );
+            // Nothing is known against a promotion that was not asked about yet.
+            let is_open = it == Precondition::Consented && self.consent == Consent::Open;
+            if is_open || (of_replica && replica_blocked) {
+                return (it, Check::NotAsked);
+            }
+            let check = it.check(self);
+            replica_blocked |= of_replica && check.blocker().is_some();
+            (it, check)
+        });
+        checks.collect()
+    }
+
+    /// Only asked if one vote is enough for this view: that vote proves only that this node was once the last one left.
+    fn check_not_overruled(&self, view: &View) -> Check {
+        if view.voters.needed() > 1 {
+            return Check::NotAsked;
+        }
+        if !self.ordered || self.others_heard {
+            let (view, heard) = (view.number, self.others_heard);
+            return Check::Unmet(Blocker::DecidedAlone { view, heard });
+        }
+        let remaining = self.quiet_at.since(self.now);
+        Check::met(remaining.is_zero(), Blocker::LeaseWait { remaining })
+    }
+
+    fn check_allowed(&self, view: &View) -> Check {
+        if view.primary == self.node || view.held {
+            return Check::NotAsked;
+        }
+        // A peer that said itself that it left is there to vote, so no arbitrator is needed either.
+        if self.ordered || self.peer_left == Some(view.number) {
+            return Check::Met;
+        }
+        if self.automation.standby {
+            return Check::Unmet(Blocker::Standby);
+        }
+        if self.automation.maintenance {
+            return Check::Unmet(Blocker::Maintenance);
+        }
+        if self.automation.frozen {
+            return Check::Unmet(Blocker::Frozen);
+        }
+        if !self.has_arbitrator || self.failover == Failover::Manual {
+            let has_arbitrator = self.has_arbitrator;
+            return Check::Unmet(Blocker::ByHandOnly { has_arbitrator });
+        }
+        let remaining = self.head_start_until.since(self.now);
+        let over = self.peer_has_stopped(view) || self.now >= self.head_start_until;
+        Check::met(over, Blocker::HeadStart { remaining })
+    }
+
+    fn check_peer_gone(&self, view: &View) -> Check {
+        let stopped = self.peer_has_stopped(view);
+        let over = stopped || self.now >= self.grant_until || !self.grant_counts;
+        if self.forced {
+            // Even if the view is held or names this node: no other check looks at the peer then.
+            return Check::met(over && !self.peer_is_active(), self.peer_serves(view));
+        }
+        // A peer that serves alone needs no lease: the end of its grant does not mean that it stopped.
+        let needs_no_lease =
+            !stopped && !view.in_sync.contains(self.node) && !self.peer_is_active();
+        if view.primary == self.node || view.held || needs_no_lease {
+            return Check::NotAsked;
+        }
+        Check::met(over, self.peer_serves(view))
+    }
+
+    /// Whether the old Primary is known to serve no more, so that the end of its lease need not be waited for (R12).
+    fn peer_has_stopped(&self, view: &View) -> bool {
+        self.peer_left == Some(view.number) || self.fenced == Some(view.number)
+    }
+
+    /// Whether the peer says that it serves.
+    fn peer_is_active(&self) -> bool {
+        self.claim.is_some_and(|(_, claim)| claim.active)
+    }
+
+    /// The reason to wait while the peer serves or may still serve.
+    fn peer_serves(&self, view: &View) -> Blocker {
+        match self.claim.filter(|(_, claim)| claim.active) {
+            Some((at, claim)) => Blocker::PeerActive {
+                view: claim.view.max(view.number),
+                last_seen: self.now.since(at),
+            },
+            None => Blocker::LeaseWait {
+                remaining: self.grant_remaining(),
+            },
+        }
+    }
+
+    /// Number of votes that can change the view.
+    pub(crate) fn votes_needed(&self) -> usize {
+        self.view
+            .map_or(VoterSet::MAJORITY, |view| view.voters.needed())
+    }
+
+    fn has_vote(&self, view: &View) -> bool {
+        view.voters.recognises(self.node, self.voter)
+    }
+
+    pub(crate) fn grant_remaining(&self) -> Duration {
+        self.grant_until.since(self.now)
+    }
+
+    /// What is waited for if this replica lacks acknowledged writes that the peer's in-sync replica may have kept: it
+    /// lost them (R16), or its disk may have been restored from a backup.
+    fn waits_for_kept(&self, view: &View, replica: &ReplicaFacts) -> Option<Keeper> {
+        if !view.in_sync.contains(self.node.peer()) {
+            return None;
+        }
+        // The Primary of record may serve without a vote of its own. It would then be the source of the comparison, and
+        // its old data would be copied over the newer data of the peer.
+        let may_be_old = replica
+            .unvouched
+            .is_some_and(|last| last < served_last(view));
+        if may_be_old && view.primary == self.node && self.peer_may_be_newer(replica) {
+            return Some(Keeper::Newer);
+        }
+        if !replica.lost_volatile {
+            return None;
+        }
+        let awaited = (self.now < self.kept_wait_end).then_some(Keeper::Awaited);
+        // The peer's replica may hold what is missing here: only a forced promotion does without it.
+        let diskless = self.peer_may_have_kept.then_some(Keeper::Diskless);
+        match self.claim_to_rely_on() {
+            None => diskless.or(awaited),
+            Some((_, claim)) if !claim.attached => diskless.or(awaited),
+            Some((_, claim)) if !claim.eligible => None,
+            Some((_, claim)) if claim.kept => Some(Keeper::There),
+            // Both replicas lost writes: the Primary of record goes first.
+            Some(_) if view.primary != self.node => awaited,
+            Some(_) => None,
+        }
+    }
+
+    /// The peer's entry, unless it says that the peer lacks something and may be a recording: the peer may have caught
+    /// up since.
+    fn claim_to_rely_on(&self) -> Option<(Instant, BeaconEntry)> {
+        self.claim
+            .filter(|(_, claim)| self.claim_is_recent || (claim.eligible && claim.kept))
+    }
+
+    /// Whether the peer has a whole replica that certainly lacks less than this one, which may be old, or may soon
+    /// report one. If both lost their caches, the peer's still has all that was flushed.
+    fn peer_may_be_newer(&self, replica: &ReplicaFacts) -> bool {
+        let is_newer = |it: &BeaconEntry| it.eligible && (it.kept || replica.lost_volatile);
+        match self.claim.filter(|(_, claim)| claim.attached) {
+            Some((_, claim)) if is_newer(&claim) => true,
+            // Only an entry that is no recording ends the wait.
+            Some(_) if self.claim_is_recent => false,
+            Some(_) | None => self.now < self.kept_wait_end,
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Scenarios of orders that follow each other without a pause. After each change of the Primary the old one is left
+//! out for moments, and an order given then must not leave it out permanently.
+
+use replicator::types::InSync;
+
+use crate::controller::tests::world::{A, B, World, ms};
+use crate::controller::*;
+
+/// Runs until the order has ended. Returns its result and how many milliseconds it took.
+fn ended(world: &mut World, order: u64) -> (Result<Done, OrderRefusal>, u64) {
+    let took = world.run_until(ms(8_000), |world| world.orders.contains_key(&order));
+    (world.orders[&order].clone(), took)
+}
+
+#[test]
+fn a_primary_is_moved_there_and_back_without_a_pause() {
+    for seed in 0..10 {
+        let mut world = World::pair(9_000 + seed);
+        for order in 10..30 {
+            let from = if order % 2 == 0 { A } else { B };
+            world.order(order, from, Order::Move);
+            let (result, took) = ended(&mut world, order);
+            assert!(result.is_ok(), "{result:?}{}", world.story());
+            assert!(took < 600, "{took} ms{}", world.story());
+        }
+    }
+}
+
+/// Story: `secondary` here, `primary` there, and at once `secondary` there. Two Secondaries are never made equal, so
+/// the hold must count on both: either node may die then.
+#[test]
+fn a_hold_right_after_a_change_of_the_primary_counts_on_both() {
+    for (seed, last) in [(1, Order::Secondary), (2, Order::Down)] {
+        let mut world = World::pair(9_100 + seed);
+        for (order, node, what) in [
+            (8, A, Order::Secondary),
+            (9, B, Order::Primary),
+            (10, B, last),
+        ] {
+            world.order(order, node, what);
+            let (result, _) = ended(&mut world, order);
+            assert!(result.is_ok(), "{result:?}{}", world.story());
+        }
+        let view = world.view(B);
+        assert!(view.held && view.in_sync == InSync::BOTH, "{view:?}");
+        world.kill(B);
+        world.order(11, A, Order::Primary);
+        world.run_until(ms(2_000), |world| world.serves(A));
+    }
+}
+
+#[test]
+fn a_primary_that_stops_right_after_a_change_is_followed_all_the_same() {
+    let mut world = World::pair(92);
+    world.order(8, A, Order::Move);
+    assert!(ended(&mut world, 8).0.is_ok());
+    world.order_within(9, B, Order::HandOver, ms(2_000));
+    assert!(ended(&mut world, 9).0.is_ok_and(|done| !done.already));
+    world.run_until(ms(500), |world| world.serves(A));
+}
+
+/// Story: it is not known whether a peer without a data connection lacks something. An order waits for it as long as
+/// an equal one would take. A later order is told at once that the peer is left out.
+#[test]
+fn a_peer_that_does_not_become_equal_is_not_waited_for_long() {
+    let mut world = World::pair(93);
+    world.data_cut = true;
+    world.run_until(ms(3_000), |world| {
+        world.serves(A) && world.view(A).in_sync != InSync::BOTH
+    });
+    world.order(8, A, Order::Move);
+    let (result, _) = ended(&mut world, 8);
+    assert!(result.is_err());
+    world.run(ms(5_000));
+    world.order(9, A, Order::Move);
+    let Err(OrderRefusal::Blocked { blockers, waited }) = ended(&mut world, 9).0 else {
+        panic!("{}", world.story());
+    };
+    let left_out =
+        |blocker: &Blocker| matches!(blocker, Blocker::PeerNotInSync { returns: false, .. });
+    assert!(blockers.iter().any(left_out), "{blockers:?}");
+    assert!(waited < ms(100), "{waited:?}");
+    world.order(10, A, Order::Secondary);
+    let (result, took) = ended(&mut world, 10);
+    assert!(result.is_ok() && took < 200, "{result:?} {took} ms");
+}

@@ -1,0 +1,135 @@
+//! Sends beacons and answers them. What a grant means for a resource is in `lease.rs`.
+
+use replicator::types::{Instant, ResourceId, ViewNumber};
+
+use crate::controller::Controller;
+use crate::controller::lease::{GrantAnswer, Timing};
+use crate::controller::resource::Outlet;
+use crate::controller::wire::header::Header;
+use crate::controller::wire::message::{BEACON_ENTRIES_MAX, BeaconEntry, Part};
+
+impl Controller {
+    /// Adds the beacons that are due, and those that a resource has asked for.
+    pub(crate) fn send_beacons(&mut self, outlet: &mut Outlet) {
+        if !self.me.node.is_data() {
+            return;
+        }
+        let urgent = core::mem::take(&mut outlet.urgent);
+        let others: Vec<_> = self.others().collect();
+        let peer = &self.peers[self.me.node.peer().index()];
+        let deaf = peer.is_silent(self.now, self.me.timing.grant);
+        for node in others {
+            let due = self.now >= self.peers[node.index()].beacon_at;
+            if due {
+                self.peers[node.index()].beacon_at = self.now.plus(self.beacon_pause(node));
+            } else if urgent.is_empty() || !node.is_data() {
+                continue;
+            }
+            let entries: Vec<_> = self
+                .resources
+                .values()
+                .map(|resource| (resource.configured(), resource.beacon_entry(&self.me, deaf)))
+                .filter(|(configured, entry)| {
+                    *configured && (due || urgent.contains(&entry.resource))
+                })
+                .map(|(_, entry)| entry)
+                .collect();
+            let parts = &mut outlet.parts[node.index()];
+            push_beacons(parts, self.now, &self.me.timing, &entries);
+            if !node.is_data() {
+                let again = self.repeated_now();
+                outlet.parts[node.index()].extend(again);
+            }
+        }
+    }
+
+    /// Answers a beacon. To the peer the answer is a grant for each resource that it may serve.
+    pub(crate) fn on_beacon(
+        &mut self,
+        header: &Header,
+        sent: Instant,
+        entries: Vec<BeaconEntry>,
+        outlet: &mut Outlet,
+    ) {
+        let from = header.from;
+        let is_successor = from.is_data() && self.me.node.is_data();
+        let is_recent = self.peers[from.index()].is_recent(header);
+        let (mut granted, mut refused) = (Vec::new(), Vec::new());
+        for entry in entries {
+            let (id, view) = (entry.resource, entry.view);
+            let mut news = None;
+            let known = self.update(id, outlet, |resource, cx| {
+                news = resource.news_for(cx.me, view);
+                if !is_successor {
+                    return;
+                }
+                match resource.on_beacon(cx, from, entry, is_recent) {
+                    Some(GrantAnswer::Granted) => granted.push((id, view)),
+                    Some(GrantAnswer::Refused { seal }) => refused.push((id, seal)),
+                    None => {}
+                }
+            });
+            if !known && is_successor && entry.active {
+                // Not configured here: this node cannot take it over.
+                granted.push((id, view));
+            }
+            if let Some(view) = news {
+                let part = Part::Learned { resource: id, view };
+                outlet.parts[from.index()].push(part);
+            }
+        }
+        outlet.parts[from.index()].push(Part::BeaconAck {
+            sent,
+            incarnation: header.incarnation,
+            granted,
+            refused,
+        });
+    }
+
+    /// Takes the answer to the beacon that was `sent` then.
+    pub(crate) fn on_beacon_ack(
+        &mut self,
+        header: &Header,
+        sent: Instant,
+        granted: &[(ResourceId, ViewNumber)],
+        refused: &[(ResourceId, ViewNumber)],
+        outlet: &mut Outlet,
+    ) {
+        let (from, voter) = (header.from, header.voter);
+        self.peers[from.index()].note_answer(self.now, sent);
+        self.slow_down(from, sent);
+        if !from.is_data() || !self.me.node.is_data() {
+            return; // Only the possible successor can grant a lease.
+        }
+        for (resource, view) in granted {
+            self.update(*resource, outlet, |resource, cx| {
+                resource.on_granted(cx, voter, *view, sent);
+            });
+        }
+        for (resource, seal) in refused {
+            self.update(*resource, outlet, |resource, cx| {
+                resource.on_refused(cx, *seal)
+            });
+        }
+    }
+}
+
+/// Appends a beacon in as many parts as the entries need. Without entries there is still one, to show that this node
+/// is alive.
+pub(crate) fn push_beacons(
+    parts: &mut Vec<Part>,
+    sent: Instant,
+    timing: &Timing,
+    entries: &[BeaconEntry],
+) {
+    let relied_on = timing.relied_on().as_millis();
+    let beacon = |entries: &[BeaconEntry]| Part::Beacon {
+        sent,
+        relied_on_ms: u32::try_from(relied_on).unwrap_or(u32::MAX),
+        entries: entries.to_vec(),
+    };
+    if entries.is_empty() {
+        parts.push(beacon(&[]));
+    }
+    parts.extend(entries.chunks(BEACON_ENTRIES_MAX).map(beacon));
+}

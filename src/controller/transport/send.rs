@@ -1,0 +1,131 @@
+//! How a node sends: which parts share a datagram, and in which versions it is written (docs/design.md#mixed-versions).
+
+use replicator::types::NodeId;
+
+use crate::controller::resource::{Outlet, seen_window};
+use crate::controller::wire::header::Header;
+use crate::controller::wire::message::{self, Datagram, Part};
+use crate::controller::{ARBITRATOR_BEACON, Action, Controller};
+
+impl Controller {
+    /// This new controller as that of a program with other versions of datagrams, for the simulator.
+    #[cfg(feature = "other-versions")]
+    #[must_use]
+    pub fn speaking(mut self, versions: crate::controller::Versions) -> Self {
+        self.speaks = versions;
+        self
+    }
+
+    /// Hands over the actions of an input, with all messages packed into datagrams.
+    pub(crate) fn flush(&mut self, outlet: Outlet, out: &mut Vec<Action>) {
+        for action in &outlet.actions {
+            if let Action::Persist { op, resource, .. } = action {
+                self.writing.insert(*op, *resource);
+            }
+        }
+        out.extend(outlet.actions);
+        let is_beacon = |part: &Part| matches!(part, Part::Beacon { .. } | Part::BeaconAck { .. });
+        for (node, mut parts) in NodeId::ALL.into_iter().zip(outlet.parts) {
+            if !self.health.is_well() && parts.iter().any(is_beacon) {
+                parts.push(Part::Health(self.health.clone()));
+            }
+            for parts in message::pack(parts) {
+                self.say(node, &parts, out);
+            }
+        }
+    }
+
+    /// Sends `parts` to `node` in each version that it may need. All copies have the same sequence number, so that
+    /// only one of them is heard.
+    fn say(&mut self, node: NodeId, parts: &[Part], out: &mut Vec<Action>) {
+        self.seq += 1;
+        let patience = seen_window(node, &self.me);
+        for version in self.peers[node.index()].versions(self.now, patience, self.speaks) {
+            let header = Header {
+                version,
+                speaks: self.speaks,
+                cluster: self.cluster,
+                from: self.me.node,
+                to: node,
+                boot_id: self.boot_id,
+                voter: self.me.voter,
+                incarnation: self.me.incarnation,
+                seq: self.seq,
+            };
+            let parts = parts.to_vec();
+            let datagram = Datagram { header, parts };
+            out.push(Action::Send { to: node, datagram });
+        }
+    }
+
+    /// Handles a datagram in a version that this node does not know, or from a node with other keys. The arbitrator
+    /// answers now and then with its header alone, which names its versions: it sends no beacons in turn, and would be
+    /// taken for dead. Data nodes do not answer.
+    pub(crate) fn on_not_understood(&mut self, header: &Header, out: &mut Vec<Action>) {
+        if self.me.node.is_data() || !self.is_for_us(header) {
+            return;
+        }
+        let peer = &mut self.peers[header.from.index()];
+        if self.now >= peer.beacon_at {
+            // Half the interval of beacons, so that one that comes a little early is answered, too.
+            peer.beacon_at = self.now.plus(ARBITRATOR_BEACON / 2);
+            self.say(header.from, &[], out);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::time::Duration;
+
+    use replicator::types::{Instant, VoterId};
+
+    use super::*;
+    use crate::controller::tests::fixtures;
+    use crate::controller::{Input, Versions};
+
+    /// How `node` answers ten datagrams of host B within a second, all in an unknown version.
+    fn answers(node: NodeId) -> Vec<Datagram> {
+        let settings = fixtures::settings(node);
+        let mut controller = Controller::new(settings, Instant::ZERO).expect("settings fit");
+        let newer = Versions::OURS.newest + 1;
+        let header = Header {
+            version: newer,
+            speaks: Versions {
+                oldest: newer,
+                newest: newer,
+            },
+            cluster: 1,
+            from: NodeId::B,
+            to: node,
+            boot_id: 2,
+            voter: VoterId(2),
+            incarnation: 1,
+            seq: 1,
+        };
+        let mut out = Vec::new();
+        // After the first beacon, which is no answer.
+        let begin = Instant::ZERO.plus(Duration::from_secs(10));
+        controller.handle(begin, Input::Tick, &mut out);
+        out.clear();
+        for nr in 0..10 {
+            let now = begin.plus(Duration::from_millis(100) * nr);
+            let mut header = header;
+            header.seq += u64::from(nr);
+            controller.handle(now, Input::NotUnderstood { header }, &mut out);
+        }
+        let sent = out.into_iter().filter_map(|action| match action {
+            Action::Send { datagram, .. } => Some(datagram),
+            _ => None,
+        });
+        // Data nodes also send beacons during that time. Only answers are empty.
+        sent.filter(|datagram| datagram.parts.is_empty()).collect()
+    }
+
+    /// Two hosts that answered each other would go on for ever.
+    #[test]
+    fn only_the_arbitrator_answers_what_it_does_not_understand_and_seldom() {
+        assert_eq!(answers(NodeId::A).len(), 0);
+        assert_eq!(answers(NodeId::ARBITRATOR).len(), 2);
+    }
+}
