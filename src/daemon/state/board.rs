@@ -24,7 +24,7 @@ use super::snapshots::{Kept, Question};
 use super::times::StateTimes;
 use crate::config::ResourceConfig;
 use crate::controller::placement::PlacementState;
-use crate::controller::reach::Target;
+use crate::controller::placement::reach::Target;
 use crate::controller::{self, Automation, NodeSnapshot};
 use crate::guests::definition::Build;
 use crate::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};

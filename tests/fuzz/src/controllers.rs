@@ -15,7 +15,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use replicator::types::{Instant, NodeId, OpId, ResourceId, VoterId};
-use twinblk::controller::header::HEADER_LEN;
+use twinblk::controller::wire::header::HEADER_LEN;
 use twinblk::controller::{
     Action, Configured, Controller, ControllerSettings, DATAGRAM_LEN_MAX, Datagram, Input, Order,
     OrderId, Timing, VoterRecord,

@@ -11,7 +11,7 @@ use std::thread;
 
 use replicator::protocol::PREAMBLE_LEN;
 use twinblk::controller::DATAGRAM_LEN_MAX;
-use twinblk::controller::header::HEADER_LEN;
+use twinblk::controller::wire::header::HEADER_LEN;
 
 use crate::support::cluster::{Cluster, NAMES};
 

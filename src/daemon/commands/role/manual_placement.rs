@@ -9,7 +9,7 @@ use replicator::types::{Failback, Failover};
 
 use crate::config::ResourceConfig;
 use crate::controller::placement::Wish;
-use crate::controller::reach::{Seen, lost};
+use crate::controller::placement::reach::{Seen, lost};
 use crate::daemon::commands::checks::asker_words;
 use crate::daemon::commands::node::adjust::configured_now;
 use crate::daemon::commands::{LONGEST_ORDER, Outcome};

@@ -11,7 +11,7 @@ use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb};
 use replicator::types::{ResourceId, Role};
 
 use crate::config::ResourceConfig;
-use crate::controller::consent::{Occasion, Question, Reply};
+use crate::controller::promotion::consent::{Occasion, Question, Reply};
 use crate::controller::{Blocker, Input};
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::query::status::Reporter;

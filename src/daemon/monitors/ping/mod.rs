@@ -16,7 +16,7 @@ use replicator::types::Instant;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::scheduler::Monitor;
-use crate::controller::reach::{ROUND, Seen, Target};
+use crate::controller::placement::reach::{ROUND, Seen, Target};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use echo::{Echo, Token};

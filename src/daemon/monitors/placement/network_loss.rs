@@ -1,6 +1,6 @@
 //! Moves resources away from a host that lost the network of their guests, while the other host has it.
 //!
-//! The order is `move`, with its checks and its way back. [`reach`](crate::controller::reach) says whether the
+//! The order is `move`, with its checks and its way back. [`reach`](crate::controller::placement::reach) says whether the
 //! other host is better off, [`Placement::may_leave`] which resource may go. Resources move one after the other, but
 //! their guests shut down at the same time, since that may take a minute.
 
@@ -15,8 +15,8 @@ use replicator::types::{Instant, ResourceId};
 
 use super::{Placer, clocks, count_idle_clients, facts_of};
 use crate::config::ResourceConfig;
+use crate::controller::placement::reach::{is_reason_to_leave, lost};
 use crate::controller::placement::{Ended, Placement};
-use crate::controller::reach::{is_reason_to_leave, lost};
 use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
 use crate::daemon::commands::progress::{Nobody, Voice};
 use crate::daemon::commands::role::manual_placement::{lost_addresses, reached, wish_of};

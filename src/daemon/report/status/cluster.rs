@@ -6,7 +6,7 @@ use replicator::admin::{
 use replicator::types::{Ailment, Instant, NodeId};
 
 use super::{Moment, StatusContext};
-use crate::controller::reach::Target;
+use crate::controller::placement::reach::Target;
 use crate::daemon::state::board::BoardState;
 use crate::daemon::state::health;
 

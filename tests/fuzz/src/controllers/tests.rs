@@ -3,7 +3,7 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 use replicator::types::{Ballot, ViewNumber};
-use twinblk::controller::message::{BeaconEntry, Part};
+use twinblk::controller::wire::message::{BeaconEntry, Part};
 use twinblk::controller::{Header, Rules, Versions};
 
 use super::*;

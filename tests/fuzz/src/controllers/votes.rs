@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use replicator::types::{Ballot, NodeId, ResourceId};
-use twinblk::controller::message::Part;
-use twinblk::controller::view::era;
+use twinblk::controller::consensus::view::era;
+use twinblk::controller::wire::message::Part;
 use twinblk::controller::{Action, Datagram, VoterRecord};
 
 /// The history of one voter.

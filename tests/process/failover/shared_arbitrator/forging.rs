@@ -9,7 +9,7 @@ use replicator::protocol::{
 };
 use replicator::types::{Ballot, NodeId, ResourceId, VoterId};
 use rustls::Connection;
-use twinblk::controller::message::Part;
+use twinblk::controller::wire::message::Part;
 use twinblk::controller::{Datagram, Header, Versions};
 use twinblk::identity::peers::PeerTls;
 use twinblk::identity::sealing::named_cluster;

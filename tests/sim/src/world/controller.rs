@@ -437,7 +437,7 @@ impl World {
 }
 
 fn is_dull(input: &Input) -> bool {
-    use twinblk::controller::message::Part;
+    use twinblk::controller::wire::message::Part;
     match input {
         Input::Tick => true,
         Input::Received { datagram, .. } => datagram
@@ -449,7 +449,7 @@ fn is_dull(input: &Input) -> bool {
 }
 
 fn is_dull_action(action: &Action) -> bool {
-    use twinblk::controller::message::Part;
+    use twinblk::controller::wire::message::Part;
     match action {
         Action::Send { datagram, .. } => datagram
             .parts

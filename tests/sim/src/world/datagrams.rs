@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use replicator::types::{NodeId, VoterId};
-use twinblk::controller::header::HEADER_LEN;
-use twinblk::controller::message::Part;
+use twinblk::controller::wire::header::HEADER_LEN;
+use twinblk::controller::wire::message::Part;
 use twinblk::controller::{DATAGRAM_LEN_MAX, Datagram, Header, Input, Versions};
 
 use crate::checkers::Violation;

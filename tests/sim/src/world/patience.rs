@@ -5,7 +5,7 @@
 
 use replicator::types::{NodeId, View};
 use twinblk::controller::Datagram;
-use twinblk::controller::message::Part;
+use twinblk::controller::wire::message::Part;
 
 use crate::clock::{SECS, SimTime, nanos};
 

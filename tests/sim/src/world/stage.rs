@@ -33,7 +33,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use replicator::types::{NodeId, ResourceId};
-use twinblk::controller::message::Part;
+use twinblk::controller::wire::message::Part;
 use twinblk::controller::{
     Action, Configured, ControllerEvent, ControllerSettings, Done, Input, Order, OrderId,
     OrderRefusal, Timing,

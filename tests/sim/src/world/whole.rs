@@ -6,7 +6,7 @@
 use replicator::engine::Event as EngineEvent;
 use replicator::meta::ReplicaState;
 use replicator::types::{DiskState, InSync, NodeId, View};
-use twinblk::controller::view::ProposalKind;
+use twinblk::controller::consensus::view::ProposalKind;
 use twinblk::controller::{EngineReport, Input as ControllerInput};
 
 use crate::checkers::Violation;

@@ -4,7 +4,7 @@
 use std::io;
 
 use replicator::types::ResourceId;
-use twinblk::controller::header::HEADER_LEN;
+use twinblk::controller::wire::header::HEADER_LEN;
 
 use super::super::cluster::RESOURCE;
 use super::{Net, Network, nft, run, tethered};

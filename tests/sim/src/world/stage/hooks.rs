@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use replicator::types::{Instant, NodeId};
-use twinblk::controller::consent::Reply;
+use twinblk::controller::promotion::consent::Reply;
 use twinblk::controller::{Input, VoterSnapshot};
 use twinblk::guests::Fence;
 use twinblk::policy::fencing::{

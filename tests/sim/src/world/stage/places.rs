@@ -8,8 +8,8 @@ use core::net::{IpAddr, Ipv4Addr};
 use core::time::Duration;
 
 use replicator::types::{Failback, Instant, NodeId};
+use twinblk::controller::placement::reach::{self, Target};
 use twinblk::controller::placement::{Clocks, Ended, Facts, Placement, PlacementState, Wish};
-use twinblk::controller::reach::{self, Target};
 use twinblk::guests::{Attempt, PeerSays, State, WayBack};
 
 use crate::clock::SECS;
