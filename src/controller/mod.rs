@@ -4,15 +4,24 @@
 //! arbitrator runs the same code without resources of its own. It knows nothing of blocks, sessions
 //! or guests: engines report facts ([`EngineReport`]) and get commands ([`EngineCommand`]).
 //!
+//! | folder | subject |
+//! |---|---|
+//! | `resource` | the state machine of one resource, made of parts: replica, peer, role, proposer, orders |
+//! | `consensus` | the register, the changes of a view, a voter's durable record |
+//! | `promotion` | the preconditions of becoming Primary, `why` and `what if` |
+//! | `placement` | failback to the preferred node, and leaving a host that lost its network |
+//! | `transport` | beacons, the liveness of the other nodes, what is sent when |
+//! | `wire` | the datagrams |
+//!
 //! A failover, with the files to read next:
 //!
-//! 1. While A serves view n with B in sync, it sends a beacon every h (`heartbeat.rs`, `transport/peer.rs`).
+//! 1. While A serves view n with B in sync, it sends a beacon every h (`transport/heartbeat.rs`).
 //!    B's answer is a *grant*: B does not take over for G. It gives A a *lease* for L, counted from when the
 //!    beacon was sent (`lease.rs`). A Primary without a peer in sync needs neither.
-//! 2. A dies. B's grant runs out. B wants a Takeover (`resource/desire.rs`) and begins a round of
-//!    the register (`register.rs`, `resource/propose.rs`): a Prepare to all three voters, each of which
-//!    makes its promise durable before it answers (`resource/vote.rs`, `store.rs`, `record.rs`).
-//! 3. A majority answers that view n is the newest. The Takeover applies to it (`view.rs`): B is in `in_sync`,
+//! 2. A dies. B's grant runs out. B wants a Takeover (`resource/proposer/next_proposal.rs`) and begins a round of
+//!    the register (`consensus/register.rs`, `resource/proposer/round.rs`): a Prepare to all three voters, each of
+//!    which makes its promise durable before it answers (`resource/voter.rs`, `consensus/store.rs`).
+//! 3. A majority answers that view n is the newest. The Takeover applies to it (`consensus/view/`): B is in `in_sync`,
 //!    and no operator holds the resource. In the same step B checks the grant once more and *seals* n: from
 //!    now on, and after any restart, it refuses A's beacons of views up to n.
 //! 4. While the seal is written, B's engine drains: the writes that it acknowledged reach the disk, and nothing
@@ -29,6 +38,7 @@
 
 mod compat;
 pub mod consensus;
+mod context;
 pub mod input;
 pub mod lease;
 pub mod order;
@@ -70,8 +80,9 @@ pub use wire::header::{Header, Versions};
 pub use wire::health::Health;
 pub use wire::message::{DATAGRAM_LEN_MAX, Datagram};
 
+use context::{Context, Me, Outlet, seen_window};
 use random::Random;
-use resource::{Context, Me, Outlet, Resource, seen_window};
+use resource::Resource;
 use schedule::Schedule;
 use transport::peer::{Freshness, Peer};
 use transport::replay::Repetition;
@@ -96,7 +107,7 @@ pub struct ControllerSettings {
     pub answered: Timing,
     /// Whether the cluster has an arbitrator.
     pub has_arbitrator: bool,
-    /// Until this time both hosts may still be booting after one power cut: see `resource/preferred.rs`.
+    /// Until this time both hosts may still be booting after one power cut: see [`BOOT_PATIENCE`].
     pub starting_until: Instant,
     /// Randomness for back-off and for the ids of new lineages.
     pub seed: u128,
@@ -302,6 +313,7 @@ impl Controller {
         let mut outlet = Outlet::default();
         let cx = Context {
             now,
+            resource,
             me: &self.me,
             peers: &self.peers,
             random: &mut self.random.clone(),
@@ -495,10 +507,7 @@ impl Controller {
             Freshness::NewLife => {
                 arrives = true;
                 for resource in self.resources.values_mut() {
-                    resource.forget_claim();
-                    if header.from.is_data() {
-                        resource.forget_losses();
-                    }
+                    resource.on_restart(header.from);
                 }
                 self.concern_all();
             }
@@ -629,6 +638,7 @@ impl Controller {
         };
         let mut cx = Context {
             now: self.now,
+            resource: id,
             me: &self.me,
             peers: &self.peers,
             random: &mut self.random,

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use replicator::types::{Instant, ResourceId};
 
 use super::Controller;
-use super::resource::{Waits, seen_window};
+use super::context::seen_window;
+use super::resource::Waits;
 
 /// What all resources wait for.
 #[derive(Debug, Default)]
@@ -138,13 +139,14 @@ impl Controller {
         self.schedule.concern(self.resources.keys().copied());
     }
 
-    /// Ends an input: asks the resources that it concerned what they wait for now.
+    /// Ends an input: checks the resources that it concerned, and asks what they wait for now.
     pub(super) fn settle(&mut self) {
         self.schedule.concerned.sort_unstable();
         self.schedule.concerned.dedup();
         let concerned = core::mem::take(&mut self.schedule.concerned);
         for id in &concerned {
             if let Some(resource) = self.resources.get(id) {
+                resource.check_invariants(&self.me);
                 self.schedule.note(*id, resource.waits(self.now, &self.me));
             }
         }

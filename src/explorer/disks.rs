@@ -40,7 +40,7 @@ impl Machine {
         in_sync.contains(node_id(1 - node)) && (has_left || !self.rules.leave_first)
     }
 
-    /// What an active node whose disk failed may want, as in `controller/resource/desire.rs`. The engines prepare a
+    /// What an active node whose disk failed may want, as in `controller/resource/proposer/`. The engines prepare a
     /// Leave in a session.
     pub(super) fn wishes_without_disk(&self, me: &Node, active: &View) -> Vec<Kind> {
         let both = active.in_sync == InSync::BOTH;

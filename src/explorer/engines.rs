@@ -188,7 +188,7 @@ impl Machine {
         }
     }
 
-    /// Gives an Add up, as `controller/resource/adding.rs` does: the peer is needed no more. This can happen at any
+    /// Gives an Add up, as `controller/resource/prepared.rs` does: the peer is needed no more. This can happen at any
     /// time before the Accept is sent. After that only a view that this node commits itself ends the Add. What others
     /// say of it does not, since the engine does not go by that.
     ///

@@ -211,8 +211,8 @@ impl Machine {
         me.inflight == 0 && (!me.session || other.queue == 0) && !lags
     }
 
-    /// A Primary steps down for its peer and says so, as `controller/resource/hand_over.rs` does. It may want to serve
-    /// again at any time, as after a move that failed.
+    /// A Primary steps down for its peer and says so, as `controller/resource/orders/handover.rs` does. It may want to
+    /// serve again at any time, as after a move that failed.
     pub(super) fn hand_over(&self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
         if usize::from(state.moves) >= self.scope.moves || !me.undecided.is_none() {

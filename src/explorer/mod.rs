@@ -22,10 +22,10 @@
 //! then a violation must be found ([`mutants`]).
 //!
 //! Not in the model are clock arithmetic (proven by a test in `lease.rs`), founding, a force without a majority
-//! (`controller/tests/scenarios/force.rs`), flushes and power loss of disk caches, a change of the protocol, and a disk that
-//! fails on a Secondary or under protocols A and B. The simulator tests these.
-//! When an active Primary may give an Add up, leave, remove its peer or hand over is repeated here, since the
-//! controller decides that while it acts: a mistake in `controller/resource` itself would not show.
+//! (`controller/tests/scenarios/force.rs`), flushes and power loss of disk caches, a change of the protocol, and a disk
+//! that fails on a Secondary or under protocols A and B. The simulator tests these. When an active Primary may give an
+//! Add up, leave, remove its peer or hand over is repeated here, since the controller decides that while it acts: a
+//! mistake in `controller/resource` itself would not show.
 
 mod check;
 mod compare;

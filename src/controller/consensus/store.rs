@@ -143,6 +143,13 @@ impl Store {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.retry_at
     }
+
+    pub(crate) fn check_invariants(&self) {
+        let writing = self.writing.map_or(self.version, |(_, version)| version);
+        assert!(self.durable <= writing && writing <= self.version);
+        assert!(self.dependents.len() <= DEPENDENTS_MAX);
+        debug_assert!(self.dependents.iter().all(|(it, _)| *it <= self.version));
+    }
 }
 
 #[cfg(test)]

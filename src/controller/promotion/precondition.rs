@@ -1,6 +1,6 @@
 //! What must hold before a node begins to serve a resource. Each precondition is a named value with one check.
-//! Proposals (`resource/desire.rs`), refusals of orders and `twinadm why` all use these checks; there is no second
-//! copy of the rules.
+//! Proposals (`resource/proposer/next_proposal.rs`), refusals of orders and `twinadm why` all use these checks; there
+//! is no second copy of the rules.
 //!
 //! Invariant: a node proposes to serve only if all preconditions hold. Only the majority and the replica's identity
 //! may be missing: the round of the register finds them out, and decides anyway.
@@ -372,6 +372,12 @@ impl Situation<'_> {
             (it, check)
         });
         checks.collect()
+    }
+
+    /// What speaks against serving.
+    pub(crate) fn blockers(&self) -> Vec<Blocker> {
+        let checks = self.checks().into_iter();
+        checks.filter_map(|(_, check)| check.blocker()).collect()
     }
 
     /// Only asked if one vote is enough for this view: that vote proves only that this node was once the last one left.

@@ -1,39 +1,17 @@
 //! The situation of a resource on this node: the facts that the preconditions check, and answers that rest on them.
 
-use replicator::types::{Failover, Instant, View, ViewNumber};
+use replicator::types::{Failover, Instant, NodeId, View};
 
-use super::{Context, KEPT_GRACE, Me, Resource};
-use crate::controller::Configured;
+use super::Resource;
+use super::orders::ATTACH_TIMEOUT;
+use super::peer::claims::DiskAway;
 use crate::controller::consensus::view::Change;
-use crate::controller::input::ReplicaFacts;
-use crate::controller::output::{Blocker, EngineCommand};
+use crate::controller::context::{Context, Me};
+use crate::controller::output::{Blocker, Keeper};
 use crate::controller::promotion::precondition::{Precondition, Situation};
-use crate::controller::promotion::why::{GrantFacts, LeaseFacts, Why};
 use crate::controller::transport::peer::Peer;
 
 impl Resource {
-    pub(in super::super) fn configure(&mut self, now: Instant, configured: Option<Configured>) {
-        if self.configured.is_none() {
-            self.takes_part_since = now;
-        }
-        self.configured = configured;
-    }
-
-    /// Applies a changed configuration. The engine hears of another protocol only after the controller has begun to
-    /// decide by it.
-    pub(in super::super) fn reconfigure(&mut self, cx: &mut Context<'_>, configured: Configured) {
-        let protocol = configured.protocol;
-        let old = self.configured.map(|it| it.protocol);
-        self.configure(cx.now, Some(configured));
-        if old.is_some_and(|old| old != protocol) {
-            cx.engine(self.id, EngineCommand::Protocol(protocol));
-        }
-    }
-
-    pub(in super::super) fn configured(&self) -> bool {
-        self.configured.is_some()
-    }
-
     /// The facts that decide whether this node, not active, may begin to serve. With `ordered` as if an operator
     /// ordered `primary`.
     pub(super) fn situation(&self, cx: &Context<'_>, ordered: bool) -> Situation<'_> {
@@ -41,27 +19,25 @@ impl Resource {
             now: cx.now,
             node: cx.me.node,
             voter: cx.me.voter,
-            up: cx.me.node.is_data() && self.record().up,
-            leaving: self.wants_down() || self.stopping,
+            up: cx.me.node.is_data() && self.is_up(),
+            leaving: self.orders.wants_down() || self.role.is_stopping(),
             ordered,
-            ends_hold: self.ends_hold,
+            ends_hold: self.orders.ends_hold(),
             view: self.record().standing(),
             ended: self.has_ended(),
-            replica: self.replica.as_ref(),
+            replica: self.replica.facts(),
             returns: self.may_return(cx),
-            disk_failed: self.local_failed,
-            vetoed: self.vetoed,
+            disk_failed: self.replica.has_failed(),
+            vetoed: self.replica.is_vetoed(),
             forced: false,
-            claim: self
-                .claim
-                .filter(|(at, _)| cx.now < at.plus(cx.me.timing.suspicion)),
-            claim_is_recent: self.claim_is_recent,
-            kept_wait_end: self.kept_wait_end(cx.me),
+            claim: self.peer.fresh_with_time(cx),
+            claim_is_recent: self.peer.is_recent(),
+            kept_wait_end: self.peer.kept_wait_end(self.takes_part_since, cx.me),
             peer_may_have_kept: self.peer_may_have_kept(cx.me),
-            peer_holds_data: self.peer_holds_data,
+            peer_holds_data: self.peer.holds_data(),
             awaits_peer: self.awaits_peer_replica(cx),
-            peer_left: self.peer_left,
-            fenced: self.peer_fenced,
+            peer_left: self.peer.left(),
+            fenced: self.peer.fenced(),
             grant_until: self.grant.until(),
             grant_counts: cx.me.rules.grant_outlives_lease,
             has_arbitrator: cx.me.has_arbitrator,
@@ -84,7 +60,7 @@ impl Resource {
     /// and what it has may be no prefix of their writes.
     fn may_lack_anything(&self) -> bool {
         let is_flushed = self.configured.is_none_or(|it| it.flush_sync);
-        !is_flushed && self.replica.is_some_and(|it| it.lost_volatile)
+        !is_flushed && self.replica.reports(|it| it.lost_volatile)
     }
 
     /// Whether `change` would make this node serve although the peer may have kept acknowledged writes that are
@@ -104,58 +80,22 @@ impl Resource {
         );
         let situation = Situation {
             view: current,
-            ..self.situation(cx, self.wants_primary())
+            ..self.situation(cx, self.orders.wants_primary())
         };
         let check = Precondition::KeptEverything.check(&situation);
         needs_all && check.blocker().is_some()
     }
 
-    /// Handles the engine's facts about the attached replica.
-    pub(super) fn on_replica(&mut self, cx: &mut Context<'_>, facts: ReplicaFacts) {
-        if self.replica.is_none_or(|old| old.replica != facts.replica) {
-            self.vetoed = false;
-            self.local_failed = false;
-        }
-        if self.replica.is_some_and(|old| !old.eligible) && facts.eligible {
-            // What it lacked was copied to it.
-            self.vetoed = false;
-        }
-        self.replica = Some(facts);
-        self.cache_lost = false;
-        self.ahead = facts.ahead;
-        // The engine may have been made after the view was learned.
-        if let Some(view) = self.committed().filter(|_| self.active.is_none()) {
-            cx.engine(self.id, EngineCommand::Learned(view));
-        }
-        let seal = self.grant.seal();
-        if seal > ViewNumber::NONE && seal >= self.committed_number() {
-            cx.engine(self.id, EngineCommand::Drain { seal });
-        }
-    }
-
     /// Why `primary` would not succeed now. Empty on an active node.
     pub(super) fn blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
-        if self.active.is_some() {
+        if self.role.is_active() {
             return Vec::new();
         }
-        let checks = self.situation(cx, true).checks();
-        checks
-            .into_iter()
-            .filter_map(|(_, check)| check.blocker())
-            .collect()
-    }
-
-    /// When a replica that lost acknowledged writes stops waiting for a silent peer (R17). The time counts from this
-    /// node's start, and again from each beacon which says that the peer kept them: it may only be restarting.
-    pub(super) fn kept_wait_end(&self, me: &Me) -> Instant {
-        let since = self
-            .peer_kept_at
-            .map_or(self.takes_part_since, |at| at.max(self.takes_part_since));
-        since.plus(me.timing.grant).plus(KEPT_GRACE)
+        self.situation(cx, true).blockers()
     }
 
     /// When no other voter will have been heard for as long as an unplanned takeover waits.
-    pub(in super::super) fn quiet_at(&self, me: &Me, peers: &[Peer; 3]) -> Instant {
+    pub(crate) fn quiet_at(&self, me: &Me, peers: &[Peer; 3]) -> Instant {
         let heard = me.others().filter_map(|node| peers[node.index()].heard());
         let since = heard
             .max()
@@ -165,42 +105,73 @@ impl Resource {
 
     /// Whether the peer may soon report which replica it has.
     fn awaits_peer_replica(&self, cx: &Context<'_>) -> bool {
-        match self.fresh_claim(cx) {
+        match self.peer.fresh(cx) {
             None => cx.now < self.takes_part_since.plus(cx.me.timing.suspicion),
             Some(claim) => {
-                let patience = self
-                    .order_since()
-                    .map(|at| at.plus(super::orders::ATTACH_PATIENCE));
-                claim.up && !claim.attached && patience.is_some_and(|end| cx.now < end)
+                let timeout = self.orders.since().map(|at| at.plus(ATTACH_TIMEOUT));
+                claim.up && !claim.attached && timeout.is_some_and(|end| cx.now < end)
             }
         }
     }
 
-    /// For `twinadm why`: all facts that decide whether this node serves.
-    pub(in super::super) fn why(&self, cx: &Context<'_>) -> Why {
-        let situation = self.situation(cx, self.wants_primary());
-        Why {
-            active: self.active.map(|active| active.view),
-            checks: situation.checks(),
-            order_blockers: self.blockers(cx),
-            move_blockers: self.move_blockers(cx),
-            view: self.record().standing().copied(),
-            committed: self.committed_number(),
-            lease: LeaseFacts {
-                needed: self.peer_is_in_sync(cx) || self.add_at_large.is_some(),
-                lapsed: self.lease_lapsed,
-                remaining: self.lease.until().map(|until| until.since(cx.now)),
-            },
-            grant: GrantFacts {
-                remaining: Some(situation.grant_remaining()).filter(|left| !left.is_zero()),
-                boot_wait: self.grant.until() == self.takes_part_since.plus(cx.me.at_start().grant),
-                seal: self.grant.seal(),
-            },
-            votes_lost: self.votes_are_lost(cx),
-            failover: situation.failover,
-            order: self.order_what(),
-            proposal: self.proposal_kind(),
-            last_abort: self.last_abort,
+    /// Until when this node does not take over automatically from a peer that is preferred, and was Primary when
+    /// both of them stopped. That only delays a takeover: it lets no node serve that could not otherwise.
+    pub(super) fn head_start_until(&self, me: &Me) -> Instant {
+        if !me.node.is_data() {
+            return Instant::ZERO;
         }
+        let peer = me.node.peer();
+        let preferred = self.configured.is_some_and(|it| it.prefer == Some(peer));
+        let could = self
+            .record()
+            .newest()
+            .is_some_and(|view| view.primary == peer && view.in_sync.contains(peer));
+        if !preferred || !could {
+            return Instant::ZERO;
+        }
+        self.peer.head_start_until(self.takes_part_since, me)
+    }
+
+    /// Whether the peer was last heard without a disk that may have kept what this replica lost.
+    fn peer_may_have_kept(&self, me: &Me) -> bool {
+        match self.peer.disk_away() {
+            None => false,
+            Some(DiskAway::MayHaveKept) => true,
+            // That disk has at least what was flushed. So does this one, unless it was restored from a backup: nothing
+            // shows its age if its node's voter store was lost.
+            Some(DiskAway::LostItsCache) if self.replica.reports(|it| it.unvouched.is_some()) => {
+                true
+            }
+            Some(DiskAway::LostItsCache) => {
+                let newest = self.record().newest();
+                newest.is_some_and(|view| self.is_ahead(view, me.node.peer()))
+            }
+        }
+    }
+
+    /// Whether the disk of `node` may have writes that were never sent to the other one: under protocol A that of the
+    /// last Primary, whether or not it lost its cache.
+    fn is_ahead(&self, view: &View, node: NodeId) -> bool {
+        self.answers_ahead() && view.primary == node
+    }
+
+    /// The node for whose disk the other one waits, while neither serves. `blockers` are those of this node.
+    pub(super) fn awaited_disk(&self, cx: &Context<'_>, blockers: &[Blocker]) -> Option<NodeId> {
+        if !cx.me.node.is_data() {
+            return None;
+        }
+        let (node, peer) = (cx.me.node, cx.me.node.peer());
+        let keeper = Keeper::Diskless;
+        let waits = [false, true].map(|ahead| Blocker::PeerKeptMore { ahead, keeper });
+        if blockers.iter().any(|it| waits.contains(it)) {
+            return Some(peer);
+        }
+        let claim = self.peer.fresh(cx)?;
+        let view = self.record().standing()?;
+        let lacks = claim.attached && claim.eligible && !claim.kept && !claim.active;
+        let counts = view.in_sync.contains(node) && view.in_sync.contains(peer);
+        let may_have_kept =
+            !self.replica.is_away_without_cache(self.record(), cx.me) || self.is_ahead(view, node);
+        (lacks && counts && !self.replica.is_attached() && may_have_kept).then_some(node)
     }
 }

@@ -11,7 +11,7 @@ use core::time::Duration;
 
 use super::heartbeat::push_beacons;
 use crate::controller::Controller;
-use crate::controller::resource::Outlet;
+use crate::controller::context::Outlet;
 use crate::controller::wire::header::Header;
 use crate::controller::wire::message::Part;
 

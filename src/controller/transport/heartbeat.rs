@@ -3,8 +3,8 @@
 use replicator::types::{Instant, ResourceId, ViewNumber};
 
 use crate::controller::Controller;
+use crate::controller::context::Outlet;
 use crate::controller::lease::{GrantAnswer, Timing};
-use crate::controller::resource::Outlet;
 use crate::controller::wire::header::Header;
 use crate::controller::wire::message::{BEACON_ENTRIES_MAX, BeaconEntry, Part};
 

@@ -2,7 +2,7 @@
 
 use replicator::types::NodeId;
 
-use crate::controller::resource::{Outlet, seen_window};
+use crate::controller::context::{Outlet, seen_window};
 use crate::controller::wire::header::Header;
 use crate::controller::wire::message::{self, Datagram, Part};
 use crate::controller::{ARBITRATOR_BEACON, Action, Controller};

@@ -14,30 +14,16 @@
 
 use replicator::types::{NodeId, VoterId, VoterSet};
 
-use super::orders::Stage;
-use super::{Context, Resource, seen_window};
+use super::Stage;
 use crate::controller::consensus::view::Change;
+use crate::controller::context::Context;
 use crate::controller::input::Order;
 use crate::controller::output::Blocker;
+use crate::controller::resource::Resource;
 
 impl Resource {
-    /// How many voters other than `dead` are seen and have a vote in the newest view. One whose store is new
-    /// answers, but has no vote. Before the first view all count.
-    pub(super) fn votes_seen(&self, cx: &Context<'_>, dead: Option<NodeId>) -> usize {
-        let voters = self.record().newest().map(|view| view.voters);
-        let votes = |node: &NodeId| {
-            let there = cx.voter_there(*node).filter(|_| Some(*node) != dead);
-            there.is_some_and(|id| voters.is_none_or(|it| it.recognises(*node, id)))
-        };
-        NodeId::ALL.iter().filter(|node| votes(node)).count()
-    }
-
     /// The change of the votes to propose now, if any.
-    pub(super) fn desire_voter_change(
-        &self,
-        cx: &Context<'_>,
-        voters: &VoterSet,
-    ) -> Option<Change> {
+    pub(crate) fn voter_proposal(&self, cx: &Context<'_>, voters: &VoterSet) -> Option<Change> {
         let ordered = self.ordered_voter_change();
         if let Some((voter, replaced)) = ordered
             && let Some(id) = voters.0[voter.index()]
@@ -54,10 +40,10 @@ impl Resource {
     /// The voter whose vote is changed by order, and whether it is replaced: then its vote ends even if no other voter
     /// is there yet.
     fn ordered_voter_change(&self) -> Option<(NodeId, bool)> {
-        if self.order_stage() != Some(Stage::ChangingVoter) {
+        if self.orders.stage() != Some(Stage::ChangingVoter) {
             return None;
         }
-        match self.order_what()? {
+        match self.orders.what()? {
             Order::ReadmitVoter(voter) => Some((voter, false)),
             Order::ReplaceVoter(voter) => Some((voter, true)),
             _ => None,
@@ -73,16 +59,6 @@ impl Resource {
             (None, None) => replaced,
             (recorded, there) => recorded.is_some() && recorded == there,
         }
-    }
-
-    /// Whether `voter` answers with another store than the newest view records.
-    pub(super) fn forgot(&self, cx: &Context<'_>, voter: NodeId) -> bool {
-        let recorded = self
-            .record()
-            .newest()
-            .and_then(|view| view.voters.0[voter.index()]);
-        let there = cx.voter_there(voter);
-        there.is_some() && recorded.is_some() && there != recorded
     }
 
     /// Whether there is nothing to do for an order that changes a voter.
@@ -102,15 +78,15 @@ impl Resource {
         let Some((voter, replaced)) = self.ordered_voter_change() else {
             return;
         };
-        let decided = self.undecided.is_none() && !self.keeps_its_vote(cx, voter);
+        let decided = !self.proposer.is_undecided() && !self.keeps_its_vote(cx, voter);
         if decided && self.is_voter_changed(cx, voter, replaced) {
             // Nothing was decided if the voter was only silent, and is back with its vote.
-            let already = Some(self.committed_number()) <= self.order_about();
+            let already = Some(self.committed_number()) <= self.orders.about();
             return self.end_order(cx, already);
         }
         let blockers = self.voter_change_blockers(cx);
         if blockers.iter().any(|blocker| !blocker.may_pass()) {
-            self.refuse_order(cx, blockers);
+            self.orders.refuse(cx, blockers);
         }
     }
 
@@ -125,7 +101,7 @@ impl Resource {
     /// Whether the voter whose vote the order should end is there. It was not dead, whatever else was decided since.
     fn keeps_its_vote(&self, cx: &Context<'_>, voter: NodeId) -> bool {
         let there = cx.voter_there(voter);
-        there.is_some() && there == self.order_vote()
+        there.is_some() && there == self.orders.running.and_then(|order| order.vote)
     }
 
     /// Why the order that changes a voter cannot succeed now.
@@ -139,10 +115,9 @@ impl Resource {
         if view.primary != cx.me.node {
             return vec![Blocker::NobodyServes];
         }
-        if self.active.is_none() {
+        if !self.role.is_active() {
             // If nothing prevents it, this node will soon serve, and can change the votes then.
-            let checks = self.situation(cx, false).checks().into_iter();
-            let mut blockers: Vec<_> = checks.filter_map(|(_, check)| check.blocker()).collect();
+            let mut blockers = self.situation(cx, false).blockers();
             if blockers.iter().any(|blocker| !blocker.may_pass()) {
                 blockers.insert(0, Blocker::NobodyServes);
             }
@@ -168,18 +143,6 @@ impl Resource {
             blockers.push(Blocker::OthersNeeded { gone });
         }
         blockers
-    }
-}
-
-impl Context<'_> {
-    /// Id of the store with which a voter answers now; `None` if the voter is not seen.
-    fn voter_there(&self, node: NodeId) -> Option<VoterId> {
-        if node == self.me.node {
-            return Some(self.me.voter);
-        }
-        let peer = &self.peers[node.index()];
-        peer.voter()
-            .filter(|_| peer.is_seen(self.now, seen_window(node, self.me)))
     }
 }
 

@@ -10,11 +10,12 @@ use core::time::Duration;
 
 use replicator::types::View;
 
-use super::orders::{Pending, Stage};
-use super::{Context, Me, Resource};
+use super::{Pending, Stage};
 use crate::controller::consensus::view::Change;
+use crate::controller::context::{Context, Me};
 use crate::controller::input::Order;
 use crate::controller::output::{Blocker, EngineCommand, StepDownReason};
+use crate::controller::resource::Resource;
 
 /// How long a move may hold guests until everything is durable on both replicas: longer than a healthy disk needs,
 /// and shorter than guests wait before they give up.
@@ -26,7 +27,7 @@ const RETURN_GRANTS: u32 = 2;
 
 impl Pending {
     /// How long the present stage may last; zero if only the order's own deadline limits it.
-    pub(super) fn patience(&self, me: &Me) -> Duration {
+    pub(super) fn timeout(&self, me: &Me) -> Duration {
         match self.stage {
             Stage::Quiescing => QUIET_MAX,
             // As long as the peer would have waited before an unplanned takeover.
@@ -49,36 +50,24 @@ impl Pending {
 }
 
 impl Resource {
-    /// The process is about to stop. What is served here is served until it is handed over or closed.
-    pub(in super::super) fn begin_stop(&mut self) {
-        self.stopping = true;
-    }
-
-    /// Whether this active node's view counts on the peer: then guests need a lease, and the peer can take over.
-    pub(super) fn peer_is_in_sync(&self, cx: &Context<'_>) -> bool {
-        self.active
-            .is_some_and(|active| active.view.in_sync.contains(cx.me.node.peer()))
-    }
-
     /// Whether the next view must be known before this node hands over. It may leave the peer out. Or it may have been
     /// chosen already: then what this node says about the present view means nothing to the peer.
     pub(super) fn awaits_view(&self, cx: &Context<'_>) -> bool {
-        self.undecided.is_some() || matches!(self.desire(cx), Some(Change::Remove { .. }))
+        self.proposer.is_undecided()
+            || matches!(self.next_proposal(cx), Some(Change::Remove { .. }))
     }
 
     /// Whether the peer would take over at once if this node stepped down.
     pub(super) fn peer_could_follow(&self, cx: &Context<'_>) -> bool {
-        self.peer_is_in_sync(cx)
+        self.role.peer_is_in_sync(cx.me)
             && self
-                .fresh_claim(cx)
-                .is_some_and(|claim| claim.up && claim.attached && claim.eligible)
+                .peer
+                .says(cx, |claim| claim.up && claim.attached && claim.eligible)
     }
 
     /// Whether the newest view names the peer and the peer says that it serves.
     pub(super) fn peer_serves(&self, cx: &Context<'_>) -> bool {
-        self.active.is_none()
-            && self.names_peer(cx)
-            && self.fresh_claim(cx).is_some_and(|claim| claim.active)
+        !self.role.is_active() && self.names_peer(cx) && self.peer.serves(cx)
     }
 
     fn names_peer(&self, cx: &Context<'_>) -> bool {
@@ -87,18 +76,17 @@ impl Resource {
     }
 
     /// Why this node cannot hand over to its peer now; empty if it can.
-    pub(super) fn move_blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
-        let Some(active) = self.active else {
+    pub(crate) fn move_blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
+        let Some(view) = self.role.view().map(|it| it.number) else {
             return vec![Blocker::NobodyServes];
         };
         let mut blockers = Vec::new();
-        if !self.peer_is_in_sync(cx) {
-            let view = active.view.number;
+        if !self.role.peer_is_in_sync(cx.me) {
             let returns = self.may_return(cx);
             blockers.push(Blocker::PeerNotInSync { view, returns });
         }
         let silent = cx.peer_is_suspect();
-        match self.fresh_claim(cx).filter(|_| !silent) {
+        match self.peer.fresh(cx).filter(|_| !silent) {
             None => blockers.push(Blocker::PeerSilent),
             Some(claim) if !claim.up => blockers.push(Blocker::PeerNotUp),
             // If the peer lost acknowledged writes, it would wait for this node instead of taking over.
@@ -112,7 +100,7 @@ impl Resource {
             blockers.push(Blocker::NoQuorum { seen });
         }
         // A proposal that was sent must be decided first.
-        if self.undecided.is_some() {
+        if self.proposer.is_undecided() {
             blockers.push(Blocker::Undecided);
         }
         blockers
@@ -126,12 +114,12 @@ impl Resource {
         }
         let mut blockers = self.move_blockers(cx);
         let quiescing = stage == Stage::Quiescing;
-        if quiescing && blockers.is_empty() && self.stage_is_over(cx) {
+        if quiescing && blockers.is_empty() && self.orders.stage_is_over(cx) {
             blockers.push(Blocker::NotQuiet);
         }
         // A beacon from before the order may be outdated, so guests are not held before the next one.
-        let since = self.order_since().unwrap_or(cx.now);
-        let heard = self.claim.is_some_and(|(at, _)| at > since);
+        let since = self.orders.since().unwrap_or(cx.now);
+        let heard = self.peer.is_heard_since(since);
         let hopeless = blockers
             .iter()
             .any(|blocker| !blocker.may_pass() && (heard || *blocker != Blocker::PeerNotUp));
@@ -139,17 +127,17 @@ impl Resource {
         let silent = !heard && cx.now >= since.plus(cx.me.timing.suspicion) && !blockers.is_empty();
         if quiescing && !blockers.is_empty() {
             self.unquiesce(cx);
-            self.refuse_order(cx, blockers);
+            self.orders.refuse(cx, blockers);
         } else if hopeless || silent {
-            self.refuse_order(cx, blockers);
+            self.orders.refuse(cx, blockers);
         } else if !quiescing && blockers.is_empty() && heard {
             self.begin_quiesce(cx);
         }
     }
 
     pub(super) fn unquiesce(&mut self, cx: &mut Context<'_>) {
-        if let Some(order) = self.order.filter(|_| self.active.is_some()) {
-            cx.engine(self.id, EngineCommand::Unquiesce(order.quiesce));
+        if let Some(order) = self.orders.running.filter(|_| self.role.is_active()) {
+            cx.engine(EngineCommand::Unquiesce(order.quiesce));
         }
     }
 
@@ -159,21 +147,20 @@ impl Resource {
             let blockers = self.move_blockers(cx);
             if !blockers.is_empty() {
                 self.unquiesce(cx);
-                return self.refuse_order(cx, blockers);
+                return self.orders.refuse(cx, blockers);
             }
         }
-        let is_followed = self.peer_is_in_sync(cx) && !self.awaits_view(cx);
+        let is_followed = self.role.peer_is_in_sync(cx.me) && !self.awaits_view(cx);
         if what == Order::HandOver && !is_followed {
             replicator::rare!("a stop waits for the next view (R20)");
             // Another view may be chosen already, and then no node might take over. Guests are served until that is
             // known.
             self.unquiesce(cx);
-            return self.set_stage(cx, Stage::AwaitingQuorum);
+            return self.orders.set_stage(cx, Stage::AwaitingQuorum);
         }
-        self.handed_over = Some(view.number);
-        self.stopping |= what == Order::HandOver;
+        self.role.hand_over(view.number, what == Order::HandOver);
         self.step_down(cx, StepDownReason::Ordered);
-        self.set_stage(cx, Stage::Leaving);
+        self.orders.set_stage(cx, Stage::Leaving);
     }
 
     pub(super) fn progress_leaving(&mut self, cx: &mut Context<'_>, what: Order) {
@@ -189,22 +176,22 @@ impl Resource {
             .committed()
             .is_some_and(|view| !view.in_sync.contains(peer));
         let silent = cx.peer_is_suspect();
-        if what == Order::Move && (cannot || silent || self.stage_is_over(cx)) {
-            self.set_stage(cx, Stage::Returning);
+        if what == Order::Move && (cannot || silent || self.orders.stage_is_over(cx)) {
+            self.orders.set_stage(cx, Stage::Returning);
         }
     }
 
     pub(super) fn progress_returning(&mut self, cx: &mut Context<'_>) {
-        if self.active.is_some() {
+        if self.role.is_active() {
             replicator::rare!("a Primary serves again after a move that was not taken");
-            self.refuse_order(cx, vec![Blocker::NotTaken]);
+            self.orders.refuse(cx, vec![Blocker::NotTaken]);
         } else if self.names_peer(cx) {
             self.end_order(cx, false);
-        } else if self.stage_is_over(cx) {
+        } else if self.orders.stage_is_over(cx) {
             // This node goes on trying by itself, since there is no hold.
             let mut blockers = self.blockers(cx);
             blockers.push(Blocker::Undecided);
-            self.refuse_order(cx, blockers);
+            self.orders.refuse(cx, blockers);
         }
     }
 }

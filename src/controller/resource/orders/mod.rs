@@ -1,27 +1,43 @@
 //! Orders by hand: each is done, refused with its reasons, or given up at its deadline; nothing
 //! stays half done.
 
+mod handover;
+mod removal;
+mod voters;
+
 use core::time::Duration;
 
-use replicator::types::{DataGeneration, Instant, NodeId, QuiesceId, ViewNumber, VoterId};
+use replicator::types::{Instant, NodeId, QuiesceId, ViewNumber, VoterId};
 
-use super::{Context, Me, Resource, seen_window};
+use super::Resource;
+use super::peer::session::RETURN_TIME;
 use crate::controller::consensus::store::Dependent;
+use crate::controller::context::{Context, Me, seen_window};
 use crate::controller::input::{Order, OrderId};
 use crate::controller::order::{Done, OrderRefusal};
 use crate::controller::output::{Blocker, EngineCommand, StepDownReason};
 
 /// How long founding waits for a peer that is up but has not attached its replica yet.
-pub(super) const ATTACH_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What operators want.
+#[derive(Debug, Default)]
+pub(super) struct Orders {
+    running: Option<Pending>,
+    /// The version of the voter record that holds the newest order `up` or `down`. It may not be durable yet.
+    up_version: u64,
+    /// An operator ordered `up` on the Primary of record: the hold ends.
+    ends_hold: bool,
+}
 
 /// An order being carried out.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pending {
+struct Pending {
     id: OrderId,
     what: Order,
-    pub(super) since: Instant,
-    pub(super) deadline: Instant,
-    pub(super) stage: Stage,
+    since: Instant,
+    deadline: Instant,
+    stage: Stage,
     /// When that stage began.
     stage_since: Instant,
     /// The newest view known when the order was given.
@@ -29,9 +45,9 @@ pub(super) struct Pending {
     /// The store whose vote the order should end, as that view records it.
     vote: Option<VoterId>,
     /// The engine's newest order to quiesce.
-    pub(super) quiesce: QuiesceId,
+    quiesce: QuiesceId,
     /// Every acknowledged write is durable on all replicas in `in_sync`.
-    pub(super) quiesced: bool,
+    quiesced: bool,
 }
 
 /// How far an order is.
@@ -59,92 +75,180 @@ pub(super) enum Stage {
 }
 
 impl Pending {
-    pub(super) fn deadlines(&self, me: &Me) -> [Instant; 6] {
-        [
-            self.deadline,
-            self.since.plus(ATTACH_PATIENCE),
-            self.awaits_return_until(),
-            // At the first of these a move gives up a silent peer, at the second a demotion gives up a missing
-            // majority.
-            self.since.plus(me.timing.suspicion),
-            self.since.plus(seen_window(NodeId::ARBITRATOR, me)),
-            self.stage_since.plus(self.patience(me)),
-        ]
+    /// Until when the order waits for a returning replica before it goes on without it.
+    fn awaits_return_until(&self) -> Instant {
+        let given = self.deadline.since(self.since);
+        self.since.plus(RETURN_TIME.min(given / 2))
     }
 
-    pub(super) fn is(&self, what: Order) -> bool {
+    fn is(&self, what: Order) -> bool {
         self.what == what
     }
 }
 
-impl Resource {
-    pub(super) fn order_stage(&self) -> Option<Stage> {
-        self.order.map(|order| order.stage)
+impl Orders {
+    pub(super) fn stage(&self) -> Option<Stage> {
+        self.running.map(|order| order.stage)
     }
 
-    pub(super) fn order_what(&self) -> Option<Order> {
-        self.order.map(|order| order.what)
+    pub(super) fn what(&self) -> Option<Order> {
+        self.running.map(|order| order.what)
     }
 
     /// The newest view known when the order was given.
-    pub(super) fn order_about(&self) -> Option<ViewNumber> {
-        self.order.map(|order| order.about)
+    pub(super) fn about(&self) -> Option<ViewNumber> {
+        self.running.map(|order| order.about)
     }
 
-    /// The store whose vote the running order should end.
-    pub(super) fn order_vote(&self) -> Option<VoterId> {
-        self.order?.vote
+    pub(super) fn since(&self) -> Option<Instant> {
+        self.running.map(|order| order.since)
     }
 
-    pub(super) fn order_since(&self) -> Option<Instant> {
-        self.order.map(|order| order.since)
+    pub(super) fn wants_primary(&self) -> bool {
+        matches!(self.what(), Some(Order::Primary | Order::Force))
+    }
+
+    pub(super) fn wants_down(&self) -> bool {
+        match self.what() {
+            Some(
+                Order::Secondary
+                | Order::Down
+                | Order::HandOver
+                | Order::End
+                | Order::Shorten { .. },
+            ) => true,
+            Some(Order::Move) => {
+                matches!(self.stage(), Some(Stage::Quiescing | Stage::Leaving))
+            }
+            Some(
+                Order::Primary
+                | Order::Force
+                | Order::Fenced
+                | Order::Up
+                | Order::ReadmitVoter(_)
+                | Order::ReplaceVoter(_),
+            )
+            | None => false,
+        }
+    }
+
+    /// Whether an order to end the resource or its last volume is being carried out.
+    pub(super) fn is_ending(&self) -> bool {
+        self.stage() == Some(Stage::Ending)
+    }
+
+    pub(super) fn has_quiesced(&self) -> bool {
+        self.running.is_some_and(|order| order.quiesced)
+    }
+
+    pub(super) fn ends_hold(&self) -> bool {
+        self.ends_hold
+    }
+
+    pub(super) fn note_activation(&mut self) {
+        self.ends_hold = false;
+    }
+
+    pub(super) fn deadlines(&self, me: &Me) -> Option<[Instant; 6]> {
+        let order = self.running?;
+        Some([
+            order.deadline,
+            order.since.plus(ATTACH_TIMEOUT),
+            order.awaits_return_until(),
+            // At the first of these a move gives up a silent peer, at the second a demotion gives up a missing
+            // majority.
+            order.since.plus(me.timing.suspicion),
+            order.since.plus(seen_window(NodeId::ARBITRATOR, me)),
+            order.stage_since.plus(order.timeout(me)),
+        ])
     }
 
     /// Whether the running order's stage has lasted as long as it may.
-    pub(super) fn stage_is_over(&self, cx: &Context<'_>) -> bool {
-        self.order
-            .is_some_and(|order| cx.now >= order.stage_since.plus(order.patience(cx.me)))
+    fn stage_is_over(&self, cx: &Context<'_>) -> bool {
+        self.running
+            .is_some_and(|order| cx.now >= order.stage_since.plus(order.timeout(cx.me)))
     }
 
+    fn set_stage(&mut self, cx: &Context<'_>, stage: Stage) {
+        if let Some(order) = &mut self.running {
+            order.stage = stage;
+            order.stage_since = cx.now;
+        }
+    }
+
+    /// Ends the order as superseded by another order or another view.
+    fn supersede(&mut self, cx: &mut Context<'_>) {
+        if let Some(order) = self.running.take() {
+            cx.order_done(order.id, Err(OrderRefusal::Superseded));
+        }
+    }
+
+    pub(super) fn refuse(&mut self, cx: &mut Context<'_>, blockers: Vec<Blocker>) {
+        if let Some(order) = self.running.take() {
+            let waited = cx.now.since(order.since);
+            let refusal = OrderRefusal::Blocked { blockers, waited };
+            cx.order_done(order.id, Err(refusal));
+        }
+    }
+
+    pub(super) fn check_invariants(&self) {
+        let Some(order) = &self.running else { return };
+        let demotes = matches!(order.what, Order::Secondary | Order::Down);
+        let hands_over = matches!(order.what, Order::HandOver | Order::Move);
+        let fits = match order.stage {
+            Stage::Promoting => self.wants_primary(),
+            Stage::AwaitingQuorum | Stage::Quiescing => demotes || hands_over,
+            Stage::Holding => demotes,
+            Stage::Leaving => hands_over,
+            Stage::Returning => order.is(Order::Move),
+            Stage::Recording => matches!(order.what, Order::Up | Order::Down),
+            Stage::ChangingVoter => {
+                matches!(order.what, Order::ReadmitVoter(_) | Order::ReplaceVoter(_))
+            }
+            Stage::Ending => matches!(order.what, Order::End | Order::Shorten { .. }),
+        };
+        assert!(fits, "an order is in a stage of another one: {order:?}");
+        assert!(!order.quiesced || matches!(order.stage, Stage::Holding | Stage::Recording));
+    }
+}
+
+impl Resource {
     /// Begins an order, or refuses it.
-    pub(in super::super) fn on_order(
+    pub(crate) fn on_order(
         &mut self,
         cx: &mut Context<'_>,
         id: OrderId,
         what: Order,
         deadline: Instant,
     ) {
-        let is_waived = self.asking.take_waiver(what);
+        let is_waived = self.consent.take_waiver(what);
         if self.configured.is_none() && what != Order::End {
-            self.order_done(cx, id, Err(OrderRefusal::UnknownResource));
-            return;
+            return cx.order_done(id, Err(OrderRefusal::UnknownResource));
         }
         if what == Order::Fenced {
             // This order only records a fact. Another one that waits for that fact need not be given again.
             let result = self.note_fenced(cx);
-            return self.order_done(cx, id, result);
+            return cx.order_done(id, result);
         }
-        if let Some(running) = self.order {
+        if let Some(running) = self.orders.running {
             let promotes = |order| matches!(order, Order::Primary | Order::Force);
             let may_overrule = !matches!(what, Order::Move | Order::End | Order::Shorten { .. });
             let overrules = promotes(running.what) && !promotes(what) && may_overrule;
             if !overrules {
-                self.order_done(cx, id, Err(OrderRefusal::Busy));
-                return;
+                return cx.order_done(id, Err(OrderRefusal::Busy));
             }
-            self.order = None;
-            self.order_done(cx, running.id, Err(OrderRefusal::Superseded));
+            self.orders.supersede(cx);
         }
         if let Err(refusal) = self.check_end(cx, what) {
-            return self.order_done(cx, id, Err(refusal));
+            return cx.order_done(id, Err(refusal));
         }
         // An earlier `up` counts until a majority can record it, unless this order says the contrary.
-        self.ends_hold &= !matches!(what, Order::Secondary | Order::Down);
+        self.orders.ends_hold &= !matches!(what, Order::Secondary | Order::Down);
         match self.first_stage(cx, what) {
-            None => self.order_done(cx, id, Ok(self.done(true))),
+            None => cx.order_done(id, Ok(self.done(true))),
             Some(stage) => {
-                self.asking.begin_order(is_waived);
-                self.order = Some(Pending {
+                self.consent.begin_order(is_waived);
+                self.orders.running = Some(Pending {
                     id,
                     what,
                     since: cx.now,
@@ -158,7 +262,7 @@ impl Resource {
                 });
                 if what == Order::Force || self.has_ended() {
                     // The lineage at hand may be that of the view which this order gives up.
-                    self.generation = DataGeneration(cx.random.next_u128());
+                    self.proposer.renew_generation(cx);
                 }
                 if stage == Stage::Recording {
                     self.record_up(what);
@@ -169,10 +273,10 @@ impl Resource {
 
     /// Where an order begins; `None` if there is nothing to do.
     fn first_stage(&self, cx: &Context<'_>, what: Order) -> Option<Stage> {
-        let active = self.active.is_some();
-        let up = self.record().up;
+        let active = self.role.is_active();
+        let up = self.is_up();
         // An earlier order may have been given up before its record was durable.
-        let recorded = self.store.is_durable(self.up_version);
+        let recorded = self.store.is_durable(self.orders.up_version);
         match what {
             Order::Primary => (!active).then_some(Stage::Promoting),
             Order::Force => (!active || self.is_stuck(cx)).then_some(Stage::Promoting),
@@ -184,7 +288,7 @@ impl Resource {
                 (!self.has_changed_voter(cx, what)).then_some(Stage::ChangingVoter)
             }
             Order::HandOver => {
-                let follows = self.peer_is_in_sync(cx) || (active && self.may_return(cx));
+                let follows = self.role.peer_is_in_sync(cx.me) || (active && self.may_return(cx));
                 let moves = follows && !cx.me.automation.keeps_places();
                 moves.then_some(Stage::AwaitingQuorum)
             }
@@ -209,39 +313,38 @@ impl Resource {
 
     /// Notes that an operator confirmed that the peer is dead. Refused if anything shows the contrary.
     fn note_fenced(&mut self, cx: &Context<'_>) -> Result<Done, OrderRefusal> {
-        let peer = cx.peer();
-        let heard = peer
-            .heard()
-            .is_some_and(|at| cx.now < at.plus(cx.me.timing.suspicion));
         // A one-way datagram is enough, and so is a data connection.
-        let connected = self.session_up && self.peer_lost_at.is_none();
-        if heard || connected || !cx.peer_is_suspect() {
-            let last_seen = peer.heard().map_or(Duration::ZERO, |at| cx.now.since(at));
+        if cx.hears_peer() || self.session.is_connected() || !cx.peer_is_suspect() {
+            let last_seen = cx.now.since(cx.peer().heard().unwrap_or(cx.now));
             return Err(OrderRefusal::Blocked {
                 blockers: vec![Blocker::PeerHeard { last_seen }],
                 waited: Duration::ZERO,
             });
         }
-        let newest = self.record().newest().map(|view| view.number);
-        let waits = self.active.is_none() && self.grant.runs(cx.now) && newest.is_some();
+        let is_founded = self.record().newest().is_some();
+        let waits = !self.role.is_active() && self.grant.runs(cx.now) && is_founded;
         if waits {
-            self.peer_fenced = newest;
+            self.peer.fence(self.newest_number());
         }
         Ok(self.done(!waits))
     }
 
     fn record_up(&mut self, what: Order) {
         let up = what == Order::Up;
-        self.ends_hold = up;
-        self.peer_holds_data &= up;
-        self.up_version = self.store.change(|record| record.up = up);
+        self.orders.ends_hold = up;
+        if !up {
+            self.peer.forget_data();
+        }
+        self.orders.up_version = self.store.change(|record| record.up = up);
         self.store
-            .when_durable(self.up_version, Dependent::UpRecorded);
+            .when_durable(self.orders.up_version, Dependent::UpRecorded);
     }
 
     /// Advances the running order.
     pub(super) fn progress_order(&mut self, cx: &mut Context<'_>) {
-        let Some(order) = self.order else { return };
+        let Some(order) = self.orders.running else {
+            return;
+        };
         match order.stage {
             Stage::Promoting => self.progress_promotion(cx),
             Stage::AwaitingQuorum | Stage::Quiescing if order.what == Order::Move => {
@@ -249,18 +352,18 @@ impl Resource {
             }
             Stage::AwaitingQuorum => self.progress_awaiting_quorum(cx, &order),
             // This node stepped down meanwhile for another reason.
-            Stage::Quiescing if self.active.is_none() => {
+            Stage::Quiescing if !self.role.is_active() => {
                 let next = match order.what {
                     Order::HandOver => Stage::Leaving,
                     _ => Stage::Holding,
                 };
-                self.set_stage(cx, next);
+                self.orders.set_stage(cx, next);
             }
             // The engine would wait for ever. Acknowledged writes stay where they are, as after a crash of this
             // process.
             Stage::Quiescing if order.what != Order::HandOver && self.has_no_copy(cx) => {
                 self.step_down(cx, StepDownReason::Ordered);
-                self.set_stage(cx, Stage::Holding);
+                self.orders.set_stage(cx, Stage::Holding);
             }
             Stage::Holding => self.progress_hold(cx, order.what),
             Stage::Leaving => self.progress_leaving(cx, order.what),
@@ -270,7 +373,7 @@ impl Resource {
             Stage::Quiescing | Stage::Recording => {}
         }
         let over = |order: Pending| cx.now >= order.deadline && !order.is_past_its_deadline();
-        if self.order.is_some_and(over) {
+        if self.orders.running.is_some_and(over) {
             self.give_order_up(cx);
         }
     }
@@ -280,15 +383,15 @@ impl Resource {
         let handover = order.what == Order::HandOver;
         if self.awaits_return(cx) {
             // Wait: the next view counts on both replicas.
-        } else if handover && !self.peer_is_in_sync(cx) {
+        } else if handover && !self.role.peer_is_in_sync(cx.me) {
             // The peer was removed meanwhile, or this node serves no more.
             self.end_order(cx, true);
         } else if handover && !self.peer_could_follow(cx) {
             // Wait: the peer's next beacon may say that it can.
         } else if handover && self.awaits_view(cx) {
             // Wait: the next view may leave no other node that could serve.
-        } else if self.active.is_none() {
-            self.set_stage(cx, Stage::Holding);
+        } else if !self.role.is_active() {
+            self.orders.set_stage(cx, Stage::Holding);
         } else if self.votes_seen(cx, None) >= self.votes_needed() {
             self.begin_quiesce(cx);
         } else if !handover && cx.now >= order.since.plus(seen_window(NodeId::ARBITRATOR, cx.me)) {
@@ -298,16 +401,16 @@ impl Resource {
     }
 
     /// Lets the engine make everything durable. New requests of guests wait from now on.
-    pub(super) fn begin_quiesce(&mut self, cx: &mut Context<'_>) {
-        self.set_stage(cx, Stage::Quiescing);
-        if let Some(order) = &mut self.order {
+    fn begin_quiesce(&mut self, cx: &mut Context<'_>) {
+        self.orders.set_stage(cx, Stage::Quiescing);
+        if let Some(order) = &mut self.orders.running {
             order.quiesce = QuiesceId(cx.next_op().0);
-            cx.engine(self.id, EngineCommand::Quiesce(order.quiesce));
+            cx.engine(EngineCommand::Quiesce(order.quiesce));
         }
     }
 
     fn progress_promotion(&mut self, cx: &mut Context<'_>) {
-        if self.active.is_some() {
+        if self.role.is_active() {
             if !self.progress_forced_primary(cx) {
                 self.end_order(cx, false);
             }
@@ -317,14 +420,15 @@ impl Resource {
         // The peer's last beacon may say that it serves although it has died since: its next beacon decides, or its
         // silence. Not if the view leaves this replica out: then the peer may go on serving unheard. Other reasons,
         // such as data on the peer, do not go away with its silence either.
-        let since = self.order_since().unwrap_or(cx.now);
-        let heard = self.claim.is_some_and(|(at, _)| at > since);
+        let heard = self
+            .peer
+            .is_heard_since(self.orders.since().unwrap_or(cx.now));
         let newest = self.record().newest();
         let counts = newest.is_some_and(|view| view.in_sync.contains(cx.me.node));
         let serves = |it: &Blocker| matches!(it, Blocker::PeerActive { .. });
         let is_old = counts && !heard && blockers.iter().any(serves);
         if !is_old && blockers.iter().any(|blocker| !blocker.may_pass()) {
-            self.refuse_order(cx, blockers);
+            self.orders.refuse(cx, blockers);
         }
     }
 
@@ -340,7 +444,7 @@ impl Resource {
             return;
         }
         if what == Order::Down {
-            self.set_stage(cx, Stage::Recording);
+            self.orders.set_stage(cx, Stage::Recording);
             self.record_up(what);
         } else {
             self.end_order(cx, false);
@@ -351,42 +455,35 @@ impl Resource {
     /// that was given up says nothing about what guests have written since.
     pub(super) fn on_quiesced(&mut self, cx: &mut Context<'_>, answered: QuiesceId) {
         let awaits = |it: &Pending| it.stage == Stage::Quiescing && it.quiesce <= answered;
-        let Some(order) = self.order.filter(awaits) else {
+        let Some(order) = self.orders.running.filter(awaits) else {
             replicator::rare!(
                 "a late answer is to an order that was given up (R20)",
-                if self.order_stage() == Some(Stage::Quiescing)
+                if self.orders.stage() == Some(Stage::Quiescing)
             );
             return;
         };
-        let Some(active) = self.active else { return };
+        let Some(view) = self.role.view() else { return };
         match order.what {
-            Order::HandOver | Order::Move => self.leave_to_peer(cx, &active.view, order.what),
+            Order::HandOver | Order::Move => self.leave_to_peer(cx, &view, order.what),
             _ => {
                 self.step_down(cx, StepDownReason::Ordered);
-                self.set_stage(cx, Stage::Holding);
-                if let Some(order) = &mut self.order {
+                self.orders.set_stage(cx, Stage::Holding);
+                if let Some(order) = &mut self.orders.running {
                     order.quiesced = true;
                 }
             }
         }
     }
 
-    pub(super) fn set_stage(&mut self, cx: &Context<'_>, stage: Stage) {
-        if let Some(order) = &mut self.order {
-            order.stage = stage;
-            order.stage_since = cx.now;
-        }
-    }
-
     pub(super) fn end_order(&mut self, cx: &mut Context<'_>, already: bool) {
-        if let Some(order) = self.order.take() {
-            self.order_done(cx, order.id, Ok(self.done(already)));
+        if let Some(order) = self.orders.running.take() {
+            cx.order_done(order.id, Ok(self.done(already)));
         }
     }
 
     fn give_order_up(&mut self, cx: &mut Context<'_>) {
-        let mut blockers = match self.order_stage() {
-            Some(Stage::Promoting) if self.force_is_at_large() => Vec::new(),
+        let mut blockers = match self.orders.stage() {
+            Some(Stage::Promoting) if self.proposer.is_force_undecided() => Vec::new(),
             Some(Stage::Promoting) => self.order_blockers(cx),
             Some(Stage::Quiescing) => {
                 self.unquiesce(cx);
@@ -401,38 +498,24 @@ impl Resource {
             Some(Stage::ChangingVoter) => self.voter_change_blockers(cx),
             Some(Stage::Holding) => {
                 // A voter may have accepted the hold. A refused order must not leave one behind.
-                self.ends_hold = true;
+                self.orders.ends_hold = true;
                 Vec::new()
             }
-            Some(Stage::AwaitingQuorum) if self.order_what() == Some(Order::Move) => {
+            Some(Stage::AwaitingQuorum) if self.orders.what() == Some(Order::Move) => {
                 self.move_blockers(cx)
             }
             Some(Stage::AwaitingQuorum | Stage::Leaving | Stage::Returning | Stage::Ending)
             | None => Vec::new(),
         };
         let seen = self.votes_seen(cx, None);
-        if blockers.is_empty() && seen < self.votes_needed() && !self.force_is_at_large() {
+        if blockers.is_empty() && seen < self.votes_needed() && !self.proposer.is_force_undecided()
+        {
             blockers.push(Blocker::NoQuorum { seen });
         }
         if blockers.is_empty() {
             blockers.push(Blocker::Undecided);
         }
-        self.refuse_order(cx, blockers);
-    }
-
-    /// Ends the order as superseded, because another view was decided.
-    pub(super) fn supersede_order(&mut self, cx: &mut Context<'_>) {
-        if let Some(order) = self.order.take() {
-            self.order_done(cx, order.id, Err(OrderRefusal::Superseded));
-        }
-    }
-
-    pub(super) fn refuse_order(&mut self, cx: &mut Context<'_>, blockers: Vec<Blocker>) {
-        if let Some(order) = self.order.take() {
-            let waited = cx.now.since(order.since);
-            let refusal = OrderRefusal::Blocked { blockers, waited };
-            self.order_done(cx, order.id, Err(refusal));
-        }
+        self.orders.refuse(cx, blockers);
     }
 
     fn done(&self, already: bool) -> Done {
@@ -440,5 +523,15 @@ impl Resource {
             already,
             view: self.committed_number(),
         }
+    }
+
+    /// Whether an order that makes this node step down should wait for a returning replica. The view that this node
+    /// leaves behind decides which node may serve next, so it should count on both replicas.
+    fn awaits_return(&self, cx: &Context<'_>) -> bool {
+        let in_time = |order: Pending| cx.now < order.awaits_return_until();
+        self.role.is_active()
+            && !self.role.peer_is_in_sync(cx.me)
+            && self.may_return(cx)
+            && self.orders.running.is_some_and(in_time)
     }
 }

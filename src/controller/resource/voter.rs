@@ -1,26 +1,22 @@
-//! This node as a voter: answers to other nodes' rounds, and to its own.
+//! This node as a voter: answers to other nodes' rounds, and to its own, and which voters count.
 
 use replicator::types::{Ballot, NodeId, View, VoterId, VoterSet};
 
-use super::{Context, Me, Resource};
+use super::Resource;
 use crate::controller::consensus::register::VoteResult;
 use crate::controller::consensus::store::Dependent;
+use crate::controller::context::{Context, Me};
 use crate::controller::wire::message::Part;
 
 impl Resource {
     /// Answers the Prepare of a node's round, which may be this node's own.
-    pub(in super::super) fn on_prepare(
-        &mut self,
-        cx: &mut Context<'_>,
-        from: NodeId,
-        ballot: Ballot,
-    ) {
+    pub(crate) fn on_prepare(&mut self, cx: &mut Context<'_>, from: NodeId, ballot: Ballot) {
         if from != cx.me.node {
-            self.others_round_at = cx.now;
+            self.proposer.note_foreign_round(cx.now);
             if self.is_idle_alone(cx.me) {
                 return;
             }
-            self.yield_to(cx, ballot);
+            self.proposer.yield_to(cx, ballot);
         }
         let mut result = VoteResult::Agreed;
         let version = self.store.change(|record| {
@@ -44,7 +40,7 @@ impl Resource {
     }
 
     /// Answers the Accept of a node's round, which may be this node's own.
-    pub(in super::super) fn on_accept(
+    pub(crate) fn on_accept(
         &mut self,
         cx: &mut Context<'_>,
         from: NodeId,
@@ -52,8 +48,8 @@ impl Resource {
         view: &View,
     ) {
         if from != cx.me.node {
-            self.others_round_at = cx.now;
-            self.may_be_behind = true;
+            self.proposer.note_foreign_round(cx.now);
+            self.proposer.suspect_newer_view();
             if self.is_idle_alone(cx.me) {
                 return;
             }
@@ -88,7 +84,7 @@ impl Resource {
     /// The newest committed view and its Accept, to be repeated to the arbitrator with the id `arbitrator`. `None`
     /// if the view does not record that id, or if one voter decided it alone: then the arbitrator hears only of that
     /// voter's next view.
-    pub(in super::super) fn settled(&self, me: &Me, arbitrator: VoterId) -> Option<[Part; 2]> {
+    pub(crate) fn settled(&self, me: &Me, arbitrator: VoterId) -> Option<[Part; 2]> {
         let (ballot, view) = self.record().acceptor.accepted?;
         let settled = self.committed_for_others(me) == Some(view)
             && view.voters.needed() == VoterSet::MAJORITY
@@ -108,8 +104,7 @@ impl Resource {
     /// view is old news, and the peer may be dead.
     pub(super) fn expect_primary(&mut self, cx: &Context<'_>, view: &View) {
         let is_theirs = cx.me.node.is_data() && view.primary == cx.me.node.peer() && !view.held;
-        let heard = || cx.peer().heard();
-        if is_theirs && heard().is_some_and(|at| cx.now < at.plus(cx.me.timing.suspicion)) {
+        if is_theirs && cx.hears_peer() {
             self.grant.expect_beacon(cx.now, &cx.me.timing);
         }
     }
@@ -126,5 +121,44 @@ impl Resource {
         } else {
             cx.send(from, part);
         }
+    }
+
+    /// Number of votes that can change the newest view known here.
+    pub(super) fn votes_needed(&self) -> usize {
+        self.record()
+            .newest()
+            .map_or(VoterSet::MAJORITY, |view| view.voters.needed())
+    }
+
+    /// How many voters other than `dead` are seen and have a vote in the newest view. One whose store is new
+    /// answers, but has no vote. Before the first view all count.
+    pub(super) fn votes_seen(&self, cx: &Context<'_>, dead: Option<NodeId>) -> usize {
+        let voters = self.record().newest().map(|view| view.voters);
+        let votes = |node: &NodeId| {
+            let there = cx.voter_there(*node).filter(|_| Some(*node) != dead);
+            there.is_some_and(|id| voters.is_none_or(|it| it.recognises(*node, id)))
+        };
+        NodeId::ALL.iter().filter(|node| votes(node)).count()
+    }
+
+    /// Whether `voter` answers with another store than the newest view records.
+    pub(super) fn forgot(&self, cx: &Context<'_>, voter: NodeId) -> bool {
+        let recorded = self
+            .record()
+            .newest()
+            .and_then(|view| view.voters.0[voter.index()]);
+        let there = cx.voter_there(voter);
+        there.is_some() && recorded.is_some() && there != recorded
+    }
+
+    /// Whether too few of the voters that the newest view records are left to change it, because others answer with new
+    /// stores. A voter that is only silent may return.
+    pub(super) fn votes_are_lost(&self, cx: &Context<'_>) -> bool {
+        self.record().newest().is_some_and(|view| {
+            let is_left =
+                |node: &NodeId| view.voters.0[node.index()].is_some() && !self.forgot(cx, *node);
+            let left = NodeId::ALL.iter().filter(|node| is_left(node)).count();
+            left < view.voters.needed()
+        })
     }
 }

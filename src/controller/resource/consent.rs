@@ -6,8 +6,9 @@ use core::time::Duration;
 
 use replicator::types::Instant;
 
-use super::{Context, Resource};
+use super::Resource;
 use crate::controller::consensus::view::ProposalKind;
+use crate::controller::context::Context;
 use crate::controller::input::Order;
 use crate::controller::output::ControllerEvent;
 use crate::controller::promotion::consent::{Consent, Occasion, Question, Reply};
@@ -23,7 +24,7 @@ const MOVE_LASTS: Duration = Duration::from_secs(3600);
 
 /// What was asked and answered about one resource.
 #[derive(Debug, Default)]
-pub(super) struct Asking {
+pub(super) struct ConsentState {
     /// The promotion for which only the consent is missing, or was missing. A hook may judge each in its own way.
     occasion: Option<Occasion>,
     /// The open question about it.
@@ -45,7 +46,7 @@ struct Answer {
     until: Instant,
 }
 
-impl Asking {
+impl ConsentState {
     /// The question that waits for an answer.
     pub(super) fn question(&self) -> Option<Question> {
         self.question
@@ -70,31 +71,38 @@ impl Asking {
     fn turn_to(&mut self, occasion: Option<Occasion>) {
         (self.occasion, self.question, self.answer) = (occasion, None, None);
     }
-}
 
-impl Resource {
     /// Handles what the site says.
-    pub(in super::super) fn on_consent(&mut self, now: Instant, reply: Reply) {
-        let asking = &mut self.asking;
+    pub(super) fn on_reply(&mut self, now: Instant, reply: Reply) {
         match reply {
             Reply::Answer { question, agrees } => {
-                let asked = asking.question.take_if(|it| it.number == question);
+                let asked = self.question.take_if(|it| it.number == question);
                 if asked.is_some() {
                     let until = now.plus(if agrees { YES_LASTS } else { ASK_AGAIN });
-                    asking.answer = Some(Answer { agrees, until });
+                    self.answer = Some(Answer { agrees, until });
                 }
             }
             Reply::BeforeMove { agrees } => {
-                asking.move_until = agrees.then(|| now.plus(MOVE_LASTS));
+                self.move_until = agrees.then(|| now.plus(MOVE_LASTS));
             }
-            Reply::Waived => asking.waives_next = true,
+            Reply::Waived => self.waives_next = true,
         }
     }
 
+    pub(super) fn check_invariants(&self) {
+        assert!(
+            self.question
+                .is_none_or(|it| Some(it.occasion) == self.occasion)
+        );
+        assert!(self.answer.is_none() || self.occasion.is_some());
+    }
+}
+
+impl Resource {
     /// Whether this inactive node has the consent to serve. With `ordered` as if an operator ordered `primary`.
     pub(super) fn consent(&self, cx: &Context<'_>, ordered: bool) -> Consent {
-        let asking = &self.asking;
-        if !cx.me.asks || (asking.is_waived && self.wants_primary()) {
+        let state = &self.consent;
+        if !cx.me.asks || (state.is_waived && self.orders.wants_primary()) {
             return Consent::NotNeeded;
         }
         let Some(occasion) = self.occasion(cx, ordered) else {
@@ -102,45 +110,45 @@ impl Resource {
         };
         // Once the old view is sealed, a refusal would come too late.
         let has_sealed = matches!(
-            self.proposal_kind(),
+            self.proposer.proposal_kind(),
             Some(ProposalKind::Takeover | ProposalKind::Claim)
         );
         let is_agreed =
-            occasion == Occasion::HandOver && asking.move_until.is_some_and(|end| cx.now < end);
-        match asking.answer {
+            occasion == Occasion::HandOver && state.move_until.is_some_and(|end| cx.now < end);
+        match state.answer {
             _ if has_sealed || is_agreed => Consent::Given,
             Some(answer) if !answer.agrees => Consent::Refused,
             Some(answer) if cx.now < answer.until => Consent::Given,
-            _ if asking.question.is_some() => Consent::Awaited,
+            _ if state.question.is_some() => Consent::Awaited,
             _ => Consent::Open,
         }
     }
 
     /// Asks if only the consent is missing, and forgets answers that no longer matter.
     pub(super) fn ask_for_consent(&mut self, cx: &mut Context<'_>) {
-        if self.active.is_some() {
-            self.asking.move_until = None;
+        if self.role.is_active() {
+            self.consent.move_until = None;
         }
         let due = self.due_occasion(cx);
-        if due != self.asking.occasion {
-            self.asking.turn_to(due);
+        if due != self.consent.occasion {
+            self.consent.turn_to(due);
         }
         let Some(occasion) = due else { return };
-        let is_open = self.asking.question.is_none()
-            && self.asking.answer.is_none_or(|it| cx.now >= it.until);
-        if is_open && self.consent(cx, self.wants_primary()) != Consent::Given {
+        let is_open = self.consent.question.is_none()
+            && self.consent.answer.is_none_or(|it| cx.now >= it.until);
+        if is_open && self.consent(cx, self.orders.wants_primary()) != Consent::Given {
             let number = cx.next_op().0;
-            self.asking.question = Some(Question { number, occasion });
+            self.consent.question = Some(Question { number, occasion });
             cx.event(ControllerEvent::ConsentWanted { resource: self.id });
         }
     }
 
     /// The promotion that this node would propose now if it had the consent that it needs.
     fn due_occasion(&self, cx: &Context<'_>) -> Option<Occasion> {
-        if !cx.me.asks || self.active.is_some() {
+        if !cx.me.asks || self.role.is_active() {
             return None;
         }
-        let ordered = self.wants_primary();
+        let ordered = self.orders.wants_primary();
         let is_due = self.situation(cx, ordered).is_time_to_ask();
         self.occasion(cx, ordered).filter(|_| is_due)
     }
@@ -150,10 +158,10 @@ impl Resource {
     fn occasion(&self, cx: &Context<'_>, ordered: bool) -> Option<Occasion> {
         match self.record().standing() {
             Some(view) if view.primary == cx.me.node => {
-                (ordered && view.held && !self.ends_hold).then_some(Occasion::Order)
+                (ordered && view.held && !self.orders.ends_hold()).then_some(Occasion::Order)
             }
             _ if ordered => Some(Occasion::Order),
-            Some(view) if self.peer_left == Some(view.number) => Some(Occasion::HandOver),
+            Some(view) if self.peer.left() == Some(view.number) => Some(Occasion::HandOver),
             Some(_) => Some(Occasion::Takeover),
             None => None,
         }

@@ -8,33 +8,21 @@
 //!
 //! Invariant: no engine ever gets the last view, since the attached replica may be a new one already.
 
+use core::time::Duration;
+
 use replicator::types::{View, VoterSet};
 
-use super::orders::Stage;
-use super::{Context, Resource};
 use crate::controller::consensus::view::{Abort, ProposalKind};
+use crate::controller::context::Context;
 use crate::controller::input::Order;
 use crate::controller::order::OrderRefusal;
-use crate::controller::output::{Blocker, EngineCommand};
-
-/// Whether a command contains the view that ended the resource.
-pub(super) fn speaks_of_end(command: &EngineCommand) -> bool {
-    match command {
-        EngineCommand::Committed(committed) => committed.view().is_end(),
-        EngineCommand::Learned(view) => view.is_end(),
-        _ => false,
-    }
-}
+use crate::controller::output::Blocker;
+use crate::controller::resource::Resource;
 
 impl Resource {
-    /// Whether the newest view known here ended the resource.
-    pub(in super::super) fn has_ended(&self) -> bool {
-        self.record().newest().is_some_and(|view| view.is_end())
-    }
-
     /// Why the resource cannot be ended from here, as far as this node knows.
-    pub(super) fn end_blocker(&self, cx: &Context<'_>) -> Option<Blocker> {
-        if self.active.is_some() {
+    fn end_blocker(&self, cx: &Context<'_>) -> Option<Blocker> {
+        if self.role.is_active() {
             return Some(Blocker::MayServe { here: true });
         }
         let standing = self.record().standing();
@@ -43,24 +31,24 @@ impl Resource {
             return Some(Blocker::DecidedAlone { view, heard });
         }
         let theirs = |view: &View| !view.held && view.primary != cx.me.node;
-        let serves = self.fresh_claim(cx).is_some_and(|claim| claim.active);
+        let serves = self.peer.serves(cx);
         (serves || standing.is_some_and(theirs)).then_some(Blocker::MayServe { here: false })
     }
 
     /// Ends the order once the last view, or the one without the last volume, is committed, or if it cannot be.
     pub(super) fn progress_ending(&mut self, cx: &mut Context<'_>) {
-        let is_wanted = |view: View| match self.order_what() {
+        let is_wanted = |view: View| match self.orders.what() {
             Some(Order::Shorten { blocks, .. }) => view.size_blocks <= blocks,
             _ => view.is_end(),
         };
-        match self.last_abort {
+        match self.proposer.last_abort() {
             _ if self.committed().is_some_and(is_wanted) => self.end_order(cx, false),
             Some((ProposalKind::End, Abort::NotFounded)) => self.end_order(cx, true),
             // Another view was decided, in which a guest may have got the volume.
-            Some((ProposalKind::Resize, _)) => self.supersede_order(cx),
+            Some((ProposalKind::Resize, _)) => self.orders.supersede(cx),
             _ => {
                 if let Some(blocker) = self.end_blocker(cx) {
-                    self.refuse_order(cx, vec![blocker]);
+                    self.orders.refuse(cx, vec![blocker]);
                 }
             }
         }
@@ -72,24 +60,13 @@ impl Resource {
             return Ok(());
         }
         // The result of an earlier order does not concern this one.
-        self.last_abort = None;
+        self.proposer.forget_abort();
         match self.end_blocker(cx) {
             None => Ok(()),
             Some(blocker) => Err(OrderRefusal::Blocked {
                 blockers: vec![blocker],
-                waited: core::time::Duration::ZERO,
+                waited: Duration::ZERO,
             }),
         }
-    }
-
-    /// Whether an order to end the resource or its last volume is being carried out.
-    pub(super) fn is_ending(&self) -> bool {
-        self.order_stage() == Some(Stage::Ending)
-    }
-
-    /// Whether this node proposes anything for the resource. One that no configuration contains any more can still
-    /// be ended.
-    pub(super) fn takes_part(&self) -> bool {
-        self.configured.is_some() || self.is_ending()
     }
 }

@@ -1,0 +1,180 @@
+//! What a resource may use while it handles an input, and where its effects go.
+
+use core::time::Duration;
+
+use replicator::types::{Instant, NodeId, OpId, ResourceId, View, VoterId};
+
+use super::ARBITRATOR_BEACON;
+use super::consensus::record::Life;
+use super::input::{Automation, OrderId};
+use super::lease::Timing;
+use super::order::{Done, OrderRefusal};
+use super::output::{Action, ControllerEvent, EngineCommand};
+use super::random::Random;
+use super::rules::Rules;
+use super::transport::peer::Peer;
+use super::wire::message::Part;
+
+/// What all resources of a node share. Only `automation` and `asks` change.
+#[derive(Clone, Debug)]
+pub(super) struct Me {
+    pub(super) node: NodeId,
+    pub(super) voter: VoterId,
+    pub(super) boot_id: u128,
+    pub(super) incarnation: u32,
+    pub(super) timing: Timing,
+    pub(super) answered: Timing,
+    pub(super) rules: Rules,
+    pub(super) has_arbitrator: bool,
+    pub(super) starting_until: Instant,
+    /// What this node must not do automatically, by order of an operator.
+    pub(super) automation: Automation,
+    /// This node needs the consent of the site before it takes a resource.
+    pub(super) asks: bool,
+}
+
+impl Me {
+    /// The timing of the grant after a start: it must also cover beacons that were answered before, under a longer
+    /// timing.
+    pub(super) fn at_start(&self) -> Timing {
+        self.timing.granting_to(self.answered.relied_on())
+    }
+
+    /// This process.
+    pub(super) fn life(&self) -> Life {
+        Life {
+            boot_id: self.boot_id,
+            incarnation: self.incarnation,
+        }
+    }
+
+    pub(super) fn others(&self) -> impl Iterator<Item = NodeId> + use<> {
+        let (me, has_arbitrator) = (self.node, self.has_arbitrator);
+        NodeId::ALL
+            .into_iter()
+            .filter(move |node| *node != me && (has_arbitrator || node.is_data()))
+    }
+}
+
+/// What a step may use, and where its effects go.
+pub(super) struct Context<'a> {
+    pub(super) now: Instant,
+    pub(super) resource: ResourceId,
+    pub(super) me: &'a Me,
+    pub(super) peers: &'a [Peer; 3],
+    pub(super) random: &'a mut Random,
+    pub(super) ops: &'a mut u64,
+    pub(super) outlet: &'a mut Outlet,
+}
+
+/// Effects of one `handle`. Its parts are packed into datagrams at the end.
+#[derive(Debug, Default)]
+pub(crate) struct Outlet {
+    pub(super) actions: Vec<Action>,
+    pub(super) parts: [Vec<Part>; 3],
+    /// Resources to report to the peer at once, not with the next beacon.
+    pub(super) urgent: Vec<ResourceId>,
+}
+
+impl Context<'_> {
+    pub(super) fn send(&mut self, to: NodeId, part: Part) {
+        self.outlet.parts[to.index()].push(part);
+    }
+
+    pub(super) fn send_others(&mut self, part: &Part) {
+        for node in self.others() {
+            self.send(node, part.clone());
+        }
+    }
+
+    pub(super) fn others(&self) -> impl Iterator<Item = NodeId> + use<> {
+        self.me.others()
+    }
+
+    /// Whether another voter was heard recently, be it one-way.
+    pub(super) fn others_heard(&self) -> bool {
+        self.others().any(|node| {
+            let heard = self.peers[node.index()].heard();
+            heard.is_some_and(|at| self.now < at.plus(seen_window(node, self.me)))
+        })
+    }
+
+    /// Whether the peer was heard within S, be it one-way.
+    pub(super) fn hears_peer(&self) -> bool {
+        let heard = self.peer().heard();
+        heard.is_some_and(|at| self.now < at.plus(self.me.timing.suspicion))
+    }
+
+    /// Whether `node`, another one, answers beacons.
+    pub(super) fn sees(&self, node: NodeId) -> bool {
+        self.peers[node.index()].is_seen(self.now, seen_window(node, self.me))
+    }
+
+    /// Id of the store with which a voter answers now; `None` if the voter is not seen.
+    pub(super) fn voter_there(&self, node: NodeId) -> Option<VoterId> {
+        if node == self.me.node {
+            return Some(self.me.voter);
+        }
+        self.peers[node.index()].voter().filter(|_| self.sees(node))
+    }
+
+    /// Whether the peer answers with another voter store than the view records. Then its grants are no lease (R11),
+    /// and nothing can be served together with it until it has a vote again.
+    pub(super) fn peer_forgot(&self, view: &View) -> bool {
+        let peer = self.me.node.peer();
+        let recorded = view.voters.0[peer.index()];
+        let there = self.peer().voter();
+        self.me.rules.known_granters && recorded.is_some() && there.is_some() && there != recorded
+    }
+
+    pub(super) fn event(&mut self, event: ControllerEvent) {
+        self.outlet.actions.push(Action::Event(event));
+    }
+
+    /// Sends a command to the engine. The arbitrator has none, and no engine hears of a resource's last view.
+    pub(super) fn engine(&mut self, command: EngineCommand) {
+        let is_end = match &command {
+            EngineCommand::Committed(committed) => committed.view().is_end(),
+            EngineCommand::Learned(view) => view.is_end(),
+            _ => false,
+        };
+        if self.me.node.is_data() && !is_end {
+            let resource = self.resource;
+            self.outlet
+                .actions
+                .push(Action::Engine { resource, command });
+        }
+    }
+
+    pub(super) fn order_done(&mut self, order: OrderId, result: Result<Done, OrderRefusal>) {
+        self.outlet
+            .actions
+            .push(Action::OrderDone { order, result });
+    }
+
+    pub(super) fn next_op(&mut self) -> OpId {
+        *self.ops += 1;
+        OpId(*self.ops)
+    }
+
+    pub(super) fn peer(&self) -> &Peer {
+        &self.peers[self.me.node.peer().index()]
+    }
+
+    /// Whether the peer has answered nothing for S, so that a Primary goes on without it.
+    pub(super) fn peer_is_suspect(&self) -> bool {
+        self.peer().is_suspect(self.now, self.me.timing.suspicion)
+    }
+}
+
+/// How old the newest answer of a node may be for it to count as seen. The arbitrator is sent three beacons in
+/// that time, however calm it was before (`transport/pacing.rs`).
+pub(super) fn seen_window(node: NodeId, me: &Me) -> Duration {
+    if node.is_data() && me.node.is_data() {
+        me.timing.suspicion
+    } else {
+        me.timing
+            .suspicion
+            .max(ARBITRATOR_BEACON * 3 + me.timing.beacon)
+    }
+}

@@ -1,0 +1,186 @@
+//! The replication session with the peer as the engine reports it, and why a Primary must go on without the peer.
+
+use core::time::Duration;
+
+use replicator::types::{InSync, Instant, View};
+
+use super::claims::PeerClaims;
+use super::flap_damping::Losses;
+use crate::controller::consensus::view::Change;
+use crate::controller::context::{Context, Me};
+use crate::controller::input::EngineReport;
+use crate::controller::resource::role::Role;
+
+/// How long an in-sync peer whose beacons arrive may be without a session before it is removed:
+/// the longest pause between two attempts to connect, so that a single reset costs no resync.
+const SESSION_GRACE: Duration = Duration::from_secs(1);
+
+/// The longest time that an equal replica takes to be added again on healthy hosts: a pause between two attempts to
+/// connect, the handshake, two flushes and a view.
+pub(crate) const RETURN_TIME: Duration = Duration::from_secs(5);
+
+/// Why an active Primary must go on without a peer that is connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PeerFault {
+    /// It is too far behind (protocol A), and may catch up.
+    Lag,
+    /// Its disk failed, or its data are given up.
+    Lasting,
+}
+
+/// What the engine has reported about the peer.
+#[derive(Debug, Default)]
+pub(crate) struct PeerSession {
+    is_up: bool,
+    /// When the last session began: earlier beacons of the peer may be outdated.
+    since: Instant,
+    /// When the replicas were last connected, disconnected or made equal.
+    compared_at: Instant,
+    lost_at: Option<Instant>,
+    fault: Option<PeerFault>,
+    losses: Losses,
+    /// The view counts on the peer by an Add of which the peer has no record.
+    unprepared: bool,
+    /// This activation began with blocks that may differ from the peer's: serve alone first, resync it later.
+    unclean: bool,
+    /// Since when the peer could have taken over from this active node at any moment.
+    well_since: Option<Instant>,
+}
+
+impl PeerSession {
+    pub(crate) fn on_report(&mut self, now: Instant, role: &Role, report: &EngineReport) {
+        match report {
+            EngineReport::Connected { peer_replica } => {
+                self.is_up = true;
+                (self.since, self.compared_at) = (now, now);
+                self.lost_at = None;
+                // A peer without a disk answers but acknowledges nothing: as good as failed.
+                self.fault = peer_replica.is_none().then_some(PeerFault::Lasting);
+            }
+            // Only the end of a session counts, not a refused connection.
+            EngineReport::Disconnected if self.is_up => {
+                self.is_up = false;
+                self.compared_at = now;
+            }
+            EngineReport::ResyncDone => self.compared_at = now,
+            EngineReport::PeerLost => {
+                replicator::rare!("a peer is lost");
+                self.lost_at.get_or_insert(now);
+            }
+            EngineReport::PeerBack => self.lost_at = None,
+            EngineReport::PeerDiskFailed | EngineReport::PeerGivesUpData => {
+                self.fault = Some(PeerFault::Lasting);
+            }
+            EngineReport::PeerBehind => {
+                self.fault.get_or_insert(PeerFault::Lag);
+            }
+            EngineReport::PeerCaughtUp => {
+                self.fault = self.fault.filter(|it| *it != PeerFault::Lag);
+            }
+            EngineReport::PeerUnprepared => {
+                // If the peer was removed meanwhile, the report is late and does not concern the next Add.
+                self.unprepared = role.view().is_some_and(|view| view.in_sync == InSync::BOTH);
+            }
+            _ => {}
+        }
+    }
+
+    /// An activation begins, or goes on without the peer: earlier faults do not concern it.
+    pub(crate) fn reset_faults(&mut self, unclean: bool) {
+        self.lost_at = None;
+        self.fault = None;
+        self.unprepared = false;
+        self.unclean = unclean;
+    }
+
+    pub(crate) fn forget_unclean(&mut self) {
+        self.unclean = false;
+    }
+
+    /// This active node has committed `view`, by `change` if it was its own.
+    pub(crate) fn note_own_commit(
+        &mut self,
+        cx: &Context<'_>,
+        claims: &PeerClaims,
+        view: &View,
+        change: Option<Change>,
+    ) {
+        // Even if this round only finished an undecided view: the flag is about a view that is over, and must not
+        // remove the peer from a later one.
+        self.unprepared &= view.in_sync == InSync::BOTH;
+        match change {
+            Some(Change::Remove { .. }) => {
+                // It counts as a loss if the link is to blame, and not a disk or an operator.
+                let unreached = cx.peer_is_suspect() || (self.lost_at.is_some() && !self.is_up);
+                let takes_part = claims.last().is_some_and(|(_, claim)| claim.up);
+                if unreached && takes_part && self.fault.is_none() {
+                    self.losses.note(cx.now);
+                }
+                self.reset_faults(false);
+            }
+            // It was about the replica that has left. The next one here gets everything from the peer.
+            Some(Change::Leave { .. }) => self.unclean = false,
+            _ => {}
+        }
+    }
+
+    pub(crate) fn note_comparison(&mut self, now: Instant) {
+        self.compared_at = now;
+    }
+
+    pub(super) fn note_well(&mut self, now: Instant, could_follow: bool) {
+        let is_well = could_follow && self.is_connected() && self.fault.is_none();
+        self.well_since = self.well_since.or(Some(now)).filter(|_| is_well);
+    }
+
+    pub(crate) fn forget_losses(&mut self) {
+        self.losses = Losses::default();
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.is_up
+    }
+
+    /// Whether the session is up and the peer answers in it.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.is_up && self.lost_at.is_none()
+    }
+
+    pub(crate) fn since(&self) -> Instant {
+        self.since
+    }
+
+    pub(crate) fn well_since(&self) -> Option<Instant> {
+        self.well_since
+    }
+
+    pub(crate) fn is_peer_unprepared(&self) -> bool {
+        self.unprepared
+    }
+
+    /// When a peer that the engine has lost is given up.
+    pub(crate) fn deadline(&self, me: &Me) -> Option<Instant> {
+        Some(self.lost_at?.plus(SESSION_GRACE.max(me.timing.suspicion)))
+    }
+
+    /// Whether the Primary must go on without the peer, even if its beacons arrive.
+    pub(crate) fn has_failed(&self, cx: &Context<'_>) -> bool {
+        self.deadline(cx.me).is_some_and(|at| cx.now >= at) || self.fault.is_some() || self.unclean
+    }
+
+    /// Until when this session must last before the peer is added; `None` if it need not wait.
+    pub(super) fn hold_off_end(&self, me: &Me) -> Option<Instant> {
+        let wait = self.losses.wait(self.since, me.timing.grant)?;
+        Some(self.since.plus(wait))
+    }
+
+    /// When a replica that is still left out by then is taken to lack something.
+    pub(crate) fn returns_until(&self, active_since: Instant) -> Instant {
+        self.compared_at.max(active_since).plus(RETURN_TIME)
+    }
+
+    pub(crate) fn check_invariants(&self, is_active: bool) {
+        assert!(self.since <= self.compared_at);
+        assert!(is_active || !self.unclean);
+    }
+}

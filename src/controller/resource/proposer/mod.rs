@@ -1,0 +1,312 @@
+//! This node as a proposer: one round of the register at a time, from the wanted change to the commit.
+
+mod force;
+mod next_proposal;
+mod round;
+
+use core::time::Duration;
+
+use replicator::types::{
+    Ballot, DataGeneration, Instant, NodeId, View, ViewNumber, VoterId, VoterSet,
+};
+
+use crate::controller::consensus::register::Round;
+use crate::controller::consensus::view::{Abort, Change, Proposal, ProposalKind};
+use crate::controller::context::{Context, Me};
+use crate::controller::output::ControllerEvent;
+use crate::controller::random::Random;
+use crate::controller::rules::Rules;
+use crate::controller::wire::message::Part;
+
+/// How often a voter is asked again before its silence counts.
+const ASKED_AGAIN: u32 = 2;
+
+/// Number of repetitions at the interval of beacons. Later ones come once a second, so that a long partition causes
+/// little traffic.
+const EAGER_REPEATS: u32 = 10;
+const LAZY_REPEAT: Duration = Duration::from_secs(1);
+
+/// Back-off windows double up to this power of two: 16 quarter beacons.
+const BACK_OFF_DOUBLINGS_MAX: u32 = 4;
+
+/// The round under way, and what earlier ones left behind.
+#[derive(Debug)]
+pub(super) struct Proposer {
+    attempt: Option<Attempt>,
+    undecided: Option<Undecided>,
+    /// No new round begins before this time: back-off.
+    pause_until: Instant,
+    nacks: u32,
+    highest_round: u32,
+    /// It was reported that no round above `highest_round` is left.
+    exhausted: bool,
+    /// The newest view that only another voter's promise named, and that made this node refuse a forced promotion.
+    refused_for: ViewNumber,
+    last_abort: Option<(ProposalKind, Abort)>,
+    /// The register may hold a view that this node has not heard of.
+    may_be_behind: bool,
+    /// When another node last ran a round here.
+    others_round_at: Instant,
+    /// Lineage for the next view that begins one.
+    generation: DataGeneration,
+}
+
+/// A round under way.
+#[derive(Clone, Copy, Debug)]
+struct Attempt {
+    round: Round,
+    phase: Phase,
+    /// When to repeat the message to voters that have not answered.
+    again_at: Instant,
+    repeats: u32,
+    /// The newest committed view known when it began.
+    committed_at_begin: ViewNumber,
+    /// Voters that refused this round, as bits.
+    refused_by: u8,
+    /// This voter may decide alone: the ballot is higher than any round that this node may not have heard of.
+    alone: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "one exists per resource under decision; a box would only cost Copy"
+)]
+enum Phase {
+    /// Waiting for a majority of promises.
+    Preparing,
+    /// This node will propose to serve in place of the peer, and has sealed the old view: waits until the seal is
+    /// durable and the engine has drained.
+    Draining(Drain),
+    /// Waiting for a majority of acceptances. `change` is this node's own, `None` if it finishes another node's
+    /// view.
+    Accepting { change: Option<Change> },
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Drain {
+    view: View,
+    change: Change,
+    seal: ViewNumber,
+    seal_version: u64,
+    drained: bool,
+}
+
+/// A view that this node proposed, with its Accept sent and its outcome unknown.
+#[derive(Clone, Copy, Debug)]
+struct Undecided {
+    view: View,
+    change: Change,
+}
+
+/// Whether a voter that should be dismissed is there, as far as a round shows.
+enum Presence {
+    /// Both other voters have promised. This one is silent, or answered with another store.
+    Gone,
+    /// Not every voter has had the time to answer.
+    Open,
+    /// The voter has promised: it is there, with the recorded store.
+    Alive,
+}
+
+impl Attempt {
+    /// Number of the newest view that a promise named.
+    fn newest_promised(&self) -> ViewNumber {
+        let promises = self.round.promises.iter().flatten();
+        let accepted = promises.filter_map(|promise| promise.accepted);
+        let numbers = accepted.map(|(_, view)| view.number);
+        numbers.max().unwrap_or(ViewNumber::NONE)
+    }
+
+    fn presence_of(&self, voters: &VoterSet, voter: NodeId, id: VoterId) -> Presence {
+        let votes = |node: &NodeId| {
+            let promise = self.round.promises[node.index()];
+            *node != voter && promise.is_some_and(|it| voters.recognises(*node, it.voter))
+        };
+        let both = NodeId::ALL.iter().filter(|node| votes(node)).count() == 2;
+        match self.round.promises[voter.index()] {
+            Some(promise) if promise.voter == id => Presence::Alive,
+            Some(_) if both => Presence::Gone,
+            None if both && self.repeats >= ASKED_AGAIN => Presence::Gone,
+            _ => Presence::Open,
+        }
+    }
+
+    /// Whether the voter of `node` has promised this round.
+    fn has_promise_of(&self, node: NodeId) -> bool {
+        self.round.promises[node.index()].is_some()
+    }
+}
+
+impl Proposer {
+    pub(super) fn new(now: Instant, promised_round: u32, random: &mut Random) -> Self {
+        Self {
+            attempt: None,
+            undecided: None,
+            pause_until: now,
+            nacks: 0,
+            highest_round: promised_round,
+            exhausted: false,
+            refused_for: ViewNumber::NONE,
+            last_abort: None,
+            may_be_behind: true,
+            others_round_at: now,
+            generation: DataGeneration(random.next_u128()),
+        }
+    }
+
+    /// Whether a round may begin, and nothing that was proposed is open.
+    pub(super) fn is_idle(&self, now: Instant) -> bool {
+        now >= self.pause_until && !self.is_in_round() && !self.is_undecided()
+    }
+
+    pub(super) fn is_in_round(&self) -> bool {
+        self.attempt.is_some()
+    }
+
+    pub(super) fn is_undecided(&self) -> bool {
+        self.undecided.is_some()
+    }
+
+    /// Whether this node has proposed a forced view and does not know if it will be decided.
+    pub(super) fn is_force_undecided(&self) -> bool {
+        self.undecided
+            .is_some_and(|undecided| matches!(undecided.change, Change::Force { .. }))
+    }
+
+    /// Name of the change that is being decided, for `status`.
+    pub(super) fn proposal_kind(&self) -> Option<ProposalKind> {
+        match self.attempt?.phase {
+            Phase::Preparing => self.undecided.map(|undecided| undecided.change.kind()),
+            Phase::Draining(drain) => Some(drain.change.kind()),
+            Phase::Accepting { change } => change.map(|change| change.kind()),
+        }
+    }
+
+    pub(super) fn last_abort(&self) -> Option<(ProposalKind, Abort)> {
+        self.last_abort
+    }
+
+    pub(super) fn deadlines(&self) -> impl Iterator<Item = Instant> {
+        let again_at = self.attempt.map(|attempt| attempt.again_at);
+        again_at.into_iter().chain([self.pause_until])
+    }
+
+    pub(super) fn forget_abort(&mut self) {
+        self.last_abort = None;
+    }
+
+    pub(super) fn forget_undecided(&mut self) {
+        self.undecided = None;
+    }
+
+    pub(super) fn suspect_newer_view(&mut self) {
+        self.may_be_behind = true;
+    }
+
+    pub(super) fn note_foreign_round(&mut self, now: Instant) {
+        self.others_round_at = now;
+    }
+
+    pub(super) fn pause(&mut self, until: Instant) {
+        self.pause_until = self.pause_until.max(until);
+    }
+
+    pub(super) fn renew_generation(&mut self, cx: &mut Context<'_>) {
+        self.generation = DataGeneration(cx.random.next_u128());
+    }
+
+    fn note_commit(&mut self, now: Instant) {
+        self.nacks = 0;
+        self.pause_until = now;
+        self.undecided = None;
+        self.may_be_behind = false;
+    }
+
+    /// Reports once that no higher round is left. After two billion rounds only a forged ballot leads here.
+    fn end_of_rounds(&mut self, cx: &mut Context<'_>) {
+        if !core::mem::replace(&mut self.exhausted, true) {
+            cx.event(ControllerEvent::RoundsExhausted {
+                resource: cx.resource,
+            });
+        }
+    }
+
+    /// Repeats the message of the present phase to voters that have not answered. All messages are idempotent.
+    fn repeat(&mut self, cx: &mut Context<'_>) {
+        let Some(attempt) = &mut self.attempt else {
+            return;
+        };
+        if cx.now < attempt.again_at {
+            return;
+        }
+        attempt.repeats += 1;
+        let pace = if attempt.repeats < EAGER_REPEATS {
+            cx.me.timing.beacon
+        } else {
+            LAZY_REPEAT.max(cx.me.timing.beacon)
+        };
+        attempt.again_at = cx.now.plus(pace);
+        let (round, resource) = (attempt.round, cx.resource);
+        let ballot = round.ballot;
+        for node in cx.others() {
+            match round.proposed {
+                None if round.promises[node.index()].is_none() => {
+                    cx.send(node, Part::Prepare { resource, ballot });
+                }
+                Some(view) if round.accepted_by[node.index()].is_none() => {
+                    let accept = Part::Accept {
+                        resource,
+                        ballot,
+                        view,
+                    };
+                    cx.send(node, accept);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Gives way to a higher round of another node if this node has sent no Accept yet: its own round would only be
+    /// an obstacle. So a node that has sealed a view does not block the Primary's Recover (F18).
+    pub(super) fn yield_to(&mut self, cx: &mut Context<'_>, ballot: Ballot) {
+        self.highest_round = self.highest_round.max(ballot.round);
+        let gives_way = self.attempt.is_some_and(|attempt| {
+            ballot > attempt.round.ballot && !matches!(attempt.phase, Phase::Accepting { .. })
+        });
+        if gives_way {
+            self.give_up_round(cx);
+        }
+    }
+
+    /// Ends the round without a result, and waits for a random time, which grows each time in a row: so two nodes do
+    /// not interrupt each other for ever.
+    fn give_up_round(&mut self, cx: &mut Context<'_>) {
+        self.attempt = None;
+        let doublings = self.nacks.min(BACK_OFF_DOUBLINGS_MAX);
+        self.nacks = self.nacks.saturating_add(1);
+        let window = cx.me.timing.beacon / 4 * (1 << doublings);
+        self.pause_until = cx.now.plus(cx.random.below(window));
+    }
+
+    pub(super) fn check_invariants(&self, sealed: ViewNumber, rules: &Rules) {
+        let Some(attempt) = &self.attempt else { return };
+        assert!(attempt.round.ballot.round <= self.highest_round);
+        let is_accepting = matches!(attempt.phase, Phase::Accepting { .. });
+        assert_eq!(is_accepting, attempt.round.proposed.is_some());
+        if let Phase::Draining(drain) = attempt.phase {
+            assert!(drain.seal <= sealed || !rules.seal, "not sealed (R22)");
+        }
+    }
+}
+
+/// The successor of `current` if this node proposes `change`.
+fn apply(me: &Me, change: Change, current: Option<&View>) -> Result<View, Abort> {
+    let (node, voter) = (me.node, me.voter);
+    Proposal {
+        node,
+        voter,
+        change,
+    }
+    .apply(current, &me.rules)
+}

@@ -1,0 +1,171 @@
+//! What this node wants to propose, given what it knows. The functions only answer questions. They are asked before
+//! a round begins, and again with what the round read.
+
+use core::time::Duration;
+
+use replicator::types::{InSync, ReplicaFacts, View, VoterSet};
+
+use crate::controller::consensus::decision::Candidate;
+use crate::controller::consensus::view::Change;
+use crate::controller::context::Context;
+use crate::controller::input::Order;
+use crate::controller::resource::Resource;
+use crate::controller::resource::orders::Stage;
+
+/// A node that only wants to know what was decided first waits until no other node has run a round for this time:
+/// several times what a round with slow voter stores takes.
+const ASK_AFTER_QUIET: Duration = Duration::from_secs(2);
+
+impl Resource {
+    /// The change to propose now, if any.
+    pub(crate) fn next_proposal(&self, cx: &Context<'_>) -> Option<Change> {
+        if !self.takes_part() || !cx.me.node.is_data() {
+            return None;
+        }
+        match self.role.view() {
+            Some(view) => self.proposal_as_primary(cx, &view),
+            None => self.proposal_as_secondary(cx),
+        }
+    }
+
+    /// Whether to run a round of the register, be it only to read it.
+    pub(super) fn wants_round(&self, cx: &Context<'_>) -> bool {
+        self.next_proposal(cx).is_some() || self.wants_to_know(cx)
+    }
+
+    /// Whether to ask the voters although there is nothing to change. A view may have been decided for this node
+    /// while it was down or cut off, and the node that decided it may have died before it could report that. A read
+    /// that finds such a view finishes it.
+    fn wants_to_know(&self, cx: &Context<'_>) -> bool {
+        // The peer may have decided something before it fell silent.
+        let returning = self.orders.stage() == Some(Stage::Returning);
+        let could_serve = self.configured.is_some()
+            && cx.me.node.is_data()
+            && !self.role.is_active()
+            && self.is_up()
+            && self.replica.is_attached()
+            && (self.orders.what().is_none() || returning);
+
+        // A question must not get in the way of another node's decision.
+        let others_decide =
+            cx.now < self.proposer.others_round_at.plus(ASK_AFTER_QUIET) && !returning;
+        self.proposer.may_be_behind
+            && could_serve
+            && !self.peer.serves(cx)
+            && !others_decide
+            && !self.grant.runs(cx.now)
+    }
+
+    fn proposal_as_primary(&self, cx: &Context<'_>, view: &View) -> Option<Change> {
+        let is_left_out = !view.in_sync.contains(cx.me.node);
+        // A proposal that was sent but not decided comes first.
+        if let Some(undecided) = &self.proposer.undecided {
+            return match undecided.change {
+                // This node's own replica returns. Unlike a peer it cannot fall behind meanwhile, because its guests
+                // wait for the outcome. So the same view is proposed until it is decided. They also wait if this
+                // node's disk has failed since, and then a view without the peer would leave them nothing.
+                change @ Change::Add { .. } if is_left_out || self.replica.has_failed() => {
+                    Some(change)
+                }
+                change => change.retry(&cx.me.rules),
+            };
+        }
+        if self.prepared.has_undecided_add() && cx.me.rules.end_undecided_add && !is_left_out {
+            return Some(Change::Remove { ends_add: true });
+        }
+        if let Some(leave) = self.prepared.leave() {
+            return Some(leave);
+        }
+        // No acknowledged write depends on the peer's being in sync, so this harms nobody. If the local disk failed
+        // in between it is the only way on.
+        if view.in_sync == InSync::BOTH && self.session.is_peer_unprepared() {
+            return Some(Change::Remove { ends_add: false });
+        }
+        let add = self.prepared.add(self.role.has_lease(cx.now));
+        if self.replica.has_failed() {
+            if view.in_sync.contains(cx.me.node) {
+                // The peer may have lost its cache since it prepared the Add. Then only the failed disk may have some
+                // acknowledged writes, and it may work again later.
+                let has_all = self.peer.says(cx, |claim| claim.attached && claim.kept);
+                return add.filter(|_| has_all);
+            }
+            // The peer, from whose disk guests are served, may need its vote back before it can grant anything.
+            return self.voter_proposal(cx, &view.voters);
+        }
+        // A Primary whose own disk hangs depends on its peer (R18): it waits instead of removing it.
+        let doubtful = self.replica.reports(|replica| replica.doubtful);
+        if view.in_sync == InSync::BOTH && self.peer_is_lost(cx, view) && !doubtful {
+            return Some(Change::Remove { ends_add: false });
+        }
+        self.voter_proposal(cx, &view.voters)
+            .or_else(|| self.prepared.resize(view))
+            .or(add)
+    }
+
+    /// Whether the Primary must go on without its in-sync peer.
+    fn peer_is_lost(&self, cx: &Context<'_>, view: &View) -> bool {
+        // A peer that came up a moment ago may not have reported that yet. That it is connected is newer.
+        let current = self.role.since().max(self.session.since());
+        let last = self.peer.last();
+        let left = last.is_some_and(|(at, claim)| at >= current && !claim.up);
+        cx.peer_is_suspect() || left || self.session.has_failed(cx) || cx.peer_forgot(view)
+    }
+
+    fn proposal_as_secondary(&self, cx: &Context<'_>) -> Option<Change> {
+        let newest = self.record().standing();
+        if self.orders.is_ending() {
+            return Some(match self.orders.what() {
+                Some(Order::Shorten { blocks, about }) => Change::Resize {
+                    size_blocks: blocks,
+                    number: about.next(),
+                },
+                _ => Change::End,
+            });
+        }
+        if self.orders.stage() == Some(Stage::Holding) {
+            let lossy = (self.answers_ahead() || self.replica.may_be_ahead())
+                && !self.orders.has_quiesced();
+            return newest.map(|_| Change::Hold { lossy });
+        }
+        let ordered = self.orders.wants_primary();
+        if let Some(change) = self.forced_proposal(cx) {
+            return Some(change);
+        }
+        let situation = self.situation(cx, ordered);
+        if !situation.allows() {
+            return None;
+        }
+        let facts = *self.replica.facts()?;
+        let Some(view) = newest else {
+            return Some(self.found(cx, &facts));
+        };
+        let candidate = Candidate {
+            node: cx.me.node,
+            facts,
+            answers_ahead: self.answers_ahead(),
+            ends_hold: ordered || self.orders.ends_hold(),
+            peer_left: self.peer.left(),
+        };
+        Some(candidate.promotion(view, &cx.me.rules))
+    }
+
+    /// The first view, with a size that both disks have. With several volumes, the peer's size is not used to cut
+    /// the last one: the peer may have another configuration, and only the engines find out whether both mean the
+    /// same volumes. They then use the smaller size. If this disk holds data, no peer's size cuts them off.
+    fn found(&self, cx: &Context<'_>, replica: &ReplicaFacts) -> Change {
+        let several = self.configured.is_some_and(|it| it.blocks_min > 0);
+        let keeps_size = several || replica.protected;
+        let peer_size = self
+            .peer
+            .fresh(cx)
+            .filter(|claim| claim.attached && claim.size_blocks > 0 && !keeps_size)
+            .map_or(u64::MAX, |claim| claim.size_blocks);
+        Change::Found {
+            replica: replica.replica,
+            data_generation: self.proposer.generation,
+            size_blocks: replica.size_blocks.min(peer_size),
+            // The round fills in the voters that answer it.
+            voters: VoterSet::default(),
+        }
+    }
+}

@@ -1,0 +1,461 @@
+//! The steps of a round: read the register, decide, seal and drain for a takeover, accept, commit.
+
+use replicator::types::{Ballot, CommittedView, Instant, NodeId, View, ViewNumber, VoterId};
+
+use super::{Attempt, Drain, LAZY_REPEAT, Phase, Presence, Undecided, apply};
+use crate::controller::consensus::decision::{Knowledge, Outcome, Step, has_left};
+use crate::controller::consensus::register::{Promise, Read, Round};
+use crate::controller::consensus::view::{Abort, Change};
+use crate::controller::context::Context;
+use crate::controller::output::{ControllerEvent, EngineCommand, Evidence, StepDownReason};
+use crate::controller::resource::Resource;
+use crate::controller::rules::Rules;
+use crate::controller::wire::message::Part;
+
+impl Resource {
+    /// Begins, continues or gives up a round, depending on what this node wants and what the voters answered.
+    pub(crate) fn progress_rounds(&mut self, cx: &mut Context<'_>) {
+        match self.proposer.attempt {
+            None => self.begin_round(cx),
+            Some(attempt) => match attempt.phase {
+                Phase::Preparing => self.progress_preparing(cx, &attempt),
+                Phase::Draining(drain) => self.progress_draining(cx, &drain),
+                Phase::Accepting { .. } => self.progress_accepting(cx, &attempt),
+            },
+        }
+        self.proposer.repeat(cx);
+    }
+
+    fn begin_round(&mut self, cx: &mut Context<'_>) {
+        if cx.now < self.proposer.pause_until || !self.wants_round(cx) {
+            return;
+        }
+        let promised = self.record().acceptor.promised.round;
+        let highest = self.proposer.highest_round.max(promised);
+        if highest >= Ballot::ROUND_MAX {
+            return self.proposer.end_of_rounds(cx);
+        }
+        self.begin_round_at(cx, highest + 1, false);
+    }
+
+    /// Begins the round `number`, which must be higher than every earlier one.
+    pub(super) fn begin_round_at(&mut self, cx: &mut Context<'_>, number: u32, alone: bool) {
+        self.proposer.highest_round = number;
+        let ballot = Ballot {
+            round: number,
+            node: cx.me.node.raw(),
+            incarnation: cx.me.incarnation,
+        };
+        self.proposer.attempt = Some(Attempt {
+            round: Round::new(ballot),
+            phase: Phase::Preparing,
+            again_at: cx.now.plus(cx.me.timing.beacon),
+            repeats: 0,
+            committed_at_begin: self.committed_number(),
+            refused_by: 0,
+            alone,
+        });
+        let resource = self.id;
+        cx.send_others(&Part::Prepare { resource, ballot });
+        self.on_prepare(cx, cx.me.node, ballot);
+    }
+
+    fn progress_preparing(&mut self, cx: &mut Context<'_>, attempt: &Attempt) {
+        if !self.wants_round(cx) {
+            self.proposer.attempt = None;
+            return;
+        }
+        match self.read_round(cx, attempt) {
+            None => self.progress_alone(cx, attempt),
+            // The first view should record every voter that is there: wait a little for the third one.
+            Some(Read::Empty) if self.awaits_third_voter(cx, attempt) => {}
+            Some(read) => self.decide(cx, attempt, read),
+        }
+    }
+
+    /// What the promises say. If one vote decided the view, the promise of that voter alone proves it, even after
+    /// others have overruled it. So such a view counts only if this node has promised, too, and knows no newer one.
+    fn read_round(&self, cx: &Context<'_>, attempt: &Attempt) -> Option<Read> {
+        let read = attempt.round.read(&cx.me.rules)?;
+        let view = match &read {
+            Read::Empty => return Some(read),
+            Read::Chosen(committed) => committed.view(),
+            Read::Unfinished(view) => view,
+        };
+        let alone = view.voters.needed() == 1;
+        let known = view.number >= self.committed_number();
+        (!alone || (known && attempt.has_promise_of(cx.me.node))).then_some(read)
+    }
+
+    fn awaits_third_voter(&self, cx: &Context<'_>, attempt: &Attempt) -> bool {
+        if attempt.round.promises[cx.me.node.index()].is_none() {
+            // This node's own store may be the slowest. If the first view did not record this node it would have no
+            // vote, and if one of the others is lost nothing could be changed any more.
+            return true;
+        }
+        let missing_but_seen = cx.others().any(|node| {
+            attempt.round.promises[node.index()].is_none()
+                && cx.peers[node.index()].voter().is_some()
+        });
+        missing_but_seen && attempt.repeats < 2
+    }
+
+    /// Acts on what a majority says the register holds: finishes that view, or applies the wanted change to it.
+    fn decide(&mut self, cx: &mut Context<'_>, attempt: &Attempt, read: Read) {
+        let undecided = self.proposer.undecided;
+        let step = Step::after(read, &self.knowledge(cx));
+        self.proposer.may_be_behind &= matches!(step, Step::Finish { .. });
+        match step {
+            Step::Contradiction => {
+                self.contradiction(cx, self.committed_number());
+                self.proposer.give_up_round(cx);
+                self.proposer.pause_until = cx.now.plus(LAZY_REPEAT);
+            }
+            Step::Overtaken => self.proposer.give_up_round(cx),
+            Step::Resolved(committed) => {
+                replicator::rare!("a proposal turns out to be decided");
+                self.proposer.attempt = None;
+                self.on_committed(cx, committed, undecided.map(|undecided| undecided.change));
+            }
+            Step::Finish {
+                view,
+                own,
+                superseded,
+            } => {
+                if superseded {
+                    self.step_down(cx, StepDownReason::Superseded);
+                }
+                replicator::rare!("a round finishes the view of another node", if !own);
+                let change = undecided.filter(|_| own).map(|undecided| undecided.change);
+                self.accept(cx, view, change);
+            }
+            Step::Decide {
+                current,
+                superseded,
+            } => {
+                if superseded {
+                    self.step_down(cx, StepDownReason::Superseded);
+                }
+                if let Some(view) = current.filter(|view| self.is_news(view)) {
+                    self.note_committed(cx, view);
+                    cx.engine(EngineCommand::Learned(view));
+                }
+                self.decide_on(cx, attempt, current);
+            }
+        }
+    }
+
+    /// What this node knows besides the register.
+    pub(crate) fn knowledge(&self, cx: &Context<'_>) -> Knowledge {
+        let attempt = self.proposer.attempt;
+        let proposed = attempt.and_then(|attempt| match attempt.phase {
+            Phase::Accepting { change } => attempt.round.proposed.filter(|_| change.is_some()),
+            Phase::Preparing | Phase::Draining(_) => None,
+        });
+        Knowledge {
+            node: cx.me.node,
+            committed: self.committed(),
+            committed_at_begin: attempt.map_or(ViewNumber::NONE, |it| it.committed_at_begin),
+            active: self.role.view(),
+            undecided: proposed.or(self.proposer.undecided.map(|undecided| undecided.view)),
+        }
+    }
+
+    /// The register certainly holds `current`: determines again what this node wants, and proposes that.
+    fn decide_on(&mut self, cx: &mut Context<'_>, attempt: &Attempt, current: Option<View>) {
+        let wanted = self
+            .next_proposal(cx)
+            .filter(|change| !self.overlooks_peer(cx, change, current.as_ref()));
+        let Some(mut change) = wanted else {
+            return self.correct_own_vote(cx, current);
+        };
+        if let Change::AddVoter { voter, .. } = change
+            && current.is_some_and(|view| view.voters.needed() == 1)
+            && !attempt.has_promise_of(voter)
+        {
+            // From then on its vote is needed, so it must have promised: a node that only answers beacons may be
+            // unable to vote.
+            return;
+        }
+        // Not checked again if an Accept of this change was already sent: that has to be decided first.
+        if let (Change::DismissVoter { voter, id }, Some(view), None) =
+            (change, current, self.proposer.undecided)
+        {
+            match attempt.presence_of(&view.voters, voter, id) {
+                Presence::Gone => {}
+                Presence::Open => return,
+                Presence::Alive => return self.proposer.give_up_round(cx),
+            }
+        }
+        // Allowed: this round has proposed nothing yet, and another node's round could end it here, too.
+        if !attempt.alone && replicator::buggify!("a round is given up and begun again") {
+            return self.proposer.give_up_round(cx);
+        }
+        if let Change::Found { voters, .. } = &mut change {
+            *voters = attempt.round.met();
+        }
+        match apply(cx.me, change, current.as_ref()) {
+            Ok(view) if change.succeeds_peer() => self.begin_drain(cx, view, change),
+            Ok(view) => self.accept(cx, view, Some(change)),
+            // The change follows from a view that only this node's own voter holds.
+            Err(_) if self.holds_newer_than(current.as_ref()) => self.correct_own_vote(cx, current),
+            Err(reason) => self.abort(cx, change, reason),
+        }
+    }
+
+    /// Whether this inactive node's own voter holds a view that is newer than `current`, which the register holds.
+    fn holds_newer_than(&self, current: Option<&View>) -> bool {
+        !self.role.is_active() && current.is_some_and(|view| self.newest_number() > view.number)
+    }
+
+    /// Ends a round in which nothing has to change. This node's own voter may hold a view that lost to a later
+    /// round, and until that is corrected the node takes it for the newest. If so, the view that the register holds
+    /// is proposed again.
+    fn correct_own_vote(&mut self, cx: &mut Context<'_>, current: Option<View>) {
+        let misled = !self.role.is_active() && self.record().newest() != current.as_ref();
+        match current.filter(|_| misled) {
+            Some(view) => self.accept(cx, view, None),
+            None => self.proposer.attempt = None,
+        }
+    }
+
+    /// Seals the old view in the same step in which the grant is checked (R22), and lets the engine drain (R13).
+    pub(super) fn begin_drain(&mut self, cx: &mut Context<'_>, view: View, change: Change) {
+        let (seal, rules) = match change {
+            // A forced view may skip numbers, so `seal_before` says up to which view the peer is refused.
+            Change::Force { .. } => (self.seal_before(cx.me), cx.me.rules.of_force()),
+            // The predecessor of the new view.
+            _ => (ViewNumber(view.number.0 - 1), cx.me.rules),
+        };
+        let evidence = self.evidence(seal, &change, &rules);
+        if evidence != Evidence::Silence {
+            replicator::rare!("a takeover needs no wait: fenced, or handed over");
+            self.grant.seal_handed_over(seal, &cx.me.rules);
+        } else if !self.grant.seal_if_over(cx.now, seal, &rules) {
+            // This view was only wanted because the same grant was over, in this same step.
+            debug_assert!(false, "the grant runs on, and {view:?} was wished for");
+            self.proposer.attempt = None;
+            return;
+        }
+        let sealed = self.grant.seal();
+        let seal_version = self.store.change(|record| {
+            if cx.me.rules.durable_seal {
+                record.seal = sealed;
+            }
+        });
+        if let Some(attempt) = &mut self.proposer.attempt {
+            attempt.phase = Phase::Draining(Drain {
+                view,
+                change,
+                seal,
+                seal_version,
+                drained: false,
+            });
+        }
+        cx.event(ControllerEvent::Sealed {
+            resource: self.id,
+            seal,
+            evidence,
+        });
+        cx.engine(EngineCommand::Drain { seal });
+    }
+
+    /// What shows that the Primary of view `seal` serves no more, when `change` replaces it.
+    fn evidence(&self, seal: ViewNumber, change: &Change, rules: &Rules) -> Evidence {
+        let newest = self.record().newest().map(|view| view.number);
+        // A view is held only once its Primary serves no more.
+        if has_left(self.peer.left(), seal, rules) || matches!(change, Change::Claim { .. }) {
+            Evidence::HandedOver
+        } else if newest.is_some() && self.peer.fenced() == newest {
+            Evidence::Fenced
+        } else {
+            Evidence::Silence
+        }
+    }
+
+    /// The engine answers a drain.
+    pub(crate) fn on_drained(&mut self, cx: &mut Context<'_>, seal: ViewNumber, ok: bool) {
+        let Some(attempt) = &mut self.proposer.attempt else {
+            return;
+        };
+        let drain = match &mut attempt.phase {
+            Phase::Draining(drain) if drain.seal == seal => drain,
+            _ => return,
+        };
+        // A forced promotion also accepts a replica that may lack writes, as long as no earlier write can land
+        // later.
+        if ok || matches!(drain.change, Change::Force { .. }) {
+            drain.drained = true;
+        } else {
+            // Usually the engine has reported the fault before, and this node does not want the takeover any more.
+            self.proposer.attempt = None;
+            self.replica.veto();
+            cx.event(ControllerEvent::Vetoed { resource: self.id });
+        }
+    }
+
+    fn progress_draining(&mut self, cx: &mut Context<'_>, drain: &Drain) {
+        let change = drain.change;
+        // Meanwhile the replica may have been detached, or the order given up. Or the engine has reported late that the
+        // replica may lack acknowledged writes: then the view must say so (R17).
+        let is_lossy = |change| matches!(change, Change::Takeover { lossy: true, .. });
+        let is_other =
+            |wish: Change| wish.kind() != change.kind() || is_lossy(wish) && !is_lossy(change);
+        if self.next_proposal(cx).is_none_or(is_other) {
+            replicator::rare!("a takeover is given up while it drains");
+            self.proposer.attempt = None;
+            return;
+        }
+        if (drain.drained || !cx.me.rules.drain) && self.store.is_durable(drain.seal_version) {
+            self.accept(cx, drain.view, Some(change));
+        }
+    }
+
+    fn accept(&mut self, cx: &mut Context<'_>, view: View, change: Option<Change>) {
+        let Some(attempt) = &mut self.proposer.attempt else {
+            return;
+        };
+        attempt.round.propose(view);
+        attempt.phase = Phase::Accepting { change };
+        attempt.again_at = cx.now.plus(cx.me.timing.beacon);
+        attempt.repeats = 0;
+        let ballot = attempt.round.ballot;
+        if let Some(change) = change {
+            // From here on the outcome is unknown until a majority answers.
+            self.proposer.undecided = Some(Undecided { view, change });
+            if matches!(change, Change::Add { .. }) {
+                self.prepared.note_add_proposed(view.number);
+            }
+        }
+        cx.send_others(&Part::Accept {
+            resource: self.id,
+            ballot,
+            view,
+        });
+        self.on_accept(cx, cx.me.node, ballot, &view);
+    }
+
+    pub(super) fn abort(&mut self, cx: &mut Context<'_>, change: Change, reason: Abort) {
+        let kind = change.kind();
+        self.proposer.attempt = None;
+        // No successor will ever be possible, so there is no hurry to try again.
+        let pause = match reason {
+            Abort::Exhausted { .. } => LAZY_REPEAT,
+            _ => cx.me.timing.beacon,
+        };
+        self.proposer.pause_until = cx.now.plus(pause);
+        self.proposer.last_abort = Some((kind, reason));
+        self.proposer.undecided = None;
+        self.prepared.note_abort(cx, change);
+        cx.event(ControllerEvent::Aborted {
+            resource: self.id,
+            kind,
+            reason,
+        });
+    }
+
+    fn progress_accepting(&mut self, cx: &mut Context<'_>, attempt: &Attempt) {
+        // After two refusals no majority is left. After one there may be, but it is not waited for long.
+        let refusals = attempt.refused_by.count_ones();
+        // The voters that should have accepted are gone, and a forced promotion does not wait for them.
+        let in_vain = !attempt.alone && self.is_left_alone(cx);
+        if in_vain || refusals >= 2 || (refusals == 1 && cx.now >= attempt.again_at) {
+            self.proposer.give_up_round(cx);
+        }
+    }
+
+    /// A node has come back. The Primary of record repeats its question at once, to learn whether it may go on.
+    /// Other nodes do not: one that wants to take over may not have heard yet that the Primary is alive.
+    pub(crate) fn on_arrival(&mut self, me: NodeId, now: Instant) {
+        self.session.note_comparison(now);
+        let newest = self.record().newest();
+        if newest.is_some_and(|view| view.primary == me)
+            && let Some(attempt) = &mut self.proposer.attempt
+        {
+            attempt.repeats = 0;
+            attempt.again_at = now;
+        }
+    }
+
+    /// Handles a voter's answer, which may be for a round that was given up long ago.
+    pub(crate) fn on_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: NodeId,
+        voter: VoterId,
+        part: &Part,
+    ) {
+        let Some(attempt) = &mut self.proposer.attempt else {
+            return;
+        };
+        let round = &mut attempt.round;
+        match part {
+            Part::Promise {
+                ballot, accepted, ..
+            } if *ballot == round.ballot => {
+                let accepted = *accepted;
+                round.note_promise(from, Promise { voter, accepted });
+            }
+            Part::Accepted { ballot, .. } if *ballot == round.ballot => {
+                if let Some(committed) = round.note_accepted(from, voter) {
+                    let Phase::Accepting { change } = attempt.phase else {
+                        return;
+                    };
+                    self.proposer.attempt = None;
+                    self.on_committed(cx, committed, change);
+                }
+            }
+            Part::Nack {
+                ballot, promised, ..
+            } if *ballot == round.ballot => {
+                attempt.refused_by |= 1 << from.index();
+                self.proposer.highest_round = self.proposer.highest_round.max(promised.round);
+                if !matches!(attempt.phase, Phase::Accepting { .. }) {
+                    self.proposer.give_up_round(cx);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles `committed`, which a majority has durably accepted. `change` is this node's own, `None` if the view
+    /// was another node's.
+    fn on_committed(
+        &mut self,
+        cx: &mut Context<'_>,
+        committed: CommittedView,
+        change: Option<Change>,
+    ) {
+        let view = *committed.view();
+        self.proposer.note_commit(cx.now);
+        self.note_committed(cx, view);
+        self.prepared.note_commit(view.number);
+        let resource = self.id;
+        cx.send_others(&Part::Learned { resource, view });
+        cx.outlet.urgent.push(self.id);
+        let newest = self.newest_number();
+        let is_wanted = self.is_up() && !self.orders.wants_down();
+        match Outcome::of(committed, &self.knowledge(cx), change, newest) {
+            Outcome::Activate(activation) if self.replica.can_serve(cx.me, &view) && is_wanted => {
+                self.activate(cx, activation);
+            }
+            Outcome::Activate(_) | Outcome::Learn => {
+                cx.engine(EngineCommand::Committed(committed));
+            }
+            Outcome::Continue => {
+                self.role.continue_in(view);
+                self.session.note_own_commit(cx, &self.peer, &view, change);
+                self.prepared.note_own_commit(change);
+                cx.engine(EngineCommand::Committed(committed));
+                if !self.replica.is_attached() {
+                    // It was detached while the view still counted on the peer's, too.
+                    self.leave_without_replica(cx);
+                }
+            }
+            Outcome::StepDown => {
+                self.step_down(cx, StepDownReason::Superseded);
+                cx.engine(EngineCommand::Learned(view));
+            }
+        }
+    }
+}
