@@ -263,6 +263,7 @@ impl Engine {
             Input::Tick => {}
         }
         self.finish_input(streams, before, out);
+        self.check_safety();
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
@@ -315,6 +316,19 @@ impl Engine {
         }
     }
 
+    /// The invariants on which acknowledged writes depend and that take constant time. Every build checks them after
+    /// every input: a crash leaves the activity log and the bitmap to repair the replicas, and going on may not.
+    fn check_safety(&self) {
+        self.authority.check_safety();
+        self.guests.check_safety(self.authority.is_active());
+        self.rounds.check_safety();
+        let awaits_peer = self.owes_disk() || self.write_log.unretired_len() > 0;
+        assert!(
+            self.peer.session().is_some() || !awaits_peer,
+            "writes of a lost session are not marked (R21)"
+        );
+    }
+
     /// Panics if a part contradicts itself or another one. Builds with debug assertions call this after every input.
     /// Not inlined, so that a count of a write's instructions can leave it out.
     #[inline(never)]
@@ -324,7 +338,7 @@ impl Engine {
         self.disk.check_invariants();
         self.peer.check_invariants();
         self.secondary.check_invariants();
-        let writes = self.guests.check_invariants(is_active);
+        let writes = self.guests.check_invariants();
         self.write_log.check_invariants(&writes);
         self.rounds.check_invariants(&writes);
         self.congestion.check_invariants(&writes);
@@ -335,11 +349,6 @@ impl Engine {
         self.locks
             .check_invariants(self.under_way() + self.verify.under_way());
         assert!(is_active || !(self.quiesce.holds_guests() || self.shrink.is_running()));
-        let awaits_peer = self.owes_disk() || self.write_log.unretired_len() > 0;
-        assert!(
-            self.peer.session().is_some() || !awaits_peer,
-            "writes of a lost session are not marked (R21)"
-        );
     }
 
     /// Releases a lock, and starts the operations that waited for it. Some of them may end at once and release

@@ -297,6 +297,9 @@ impl FlushRounds {
     pub(crate) fn check_invariants(&self, writes: &WriteTotals) {
         let closed = self.running.as_ref().map_or(0, |round| round.writes);
         assert_eq!(self.open_writes + closed, writes.unreleased);
+    }
+
+    pub(crate) fn check_safety(&self) {
         if let Some(round) = &self.running {
             assert!(round.epoch < self.epoch);
             assert!(

@@ -123,14 +123,17 @@ impl GuestIo {
         self.count_writes(memory);
     }
 
-    /// Returns the sums that other parts keep of the writes.
-    pub(crate) fn check_invariants(&self, is_active: bool) -> WriteTotals {
+    pub(crate) fn check_safety(&self, is_active: bool) {
         let is_waited_for =
             self.has_requests() || !self.queues.held.is_empty() || self.is_suspended();
         assert!(
             is_active || !is_waited_for,
             "a request outlives its activation (R9)"
         );
+    }
+
+    /// Returns the sums that other parts keep of the writes.
+    pub(crate) fn check_invariants(&self) -> WriteTotals {
         self.suspend.check_invariants();
         WriteTotals::of(&self.writes)
     }

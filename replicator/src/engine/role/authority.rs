@@ -382,15 +382,18 @@ impl Authority {
         out.push(Action::Event(Event::AddAborted { attempt }));
     }
 
-    pub(crate) fn check_invariants(&self) {
+    pub(crate) fn check_safety(&self) {
         assert!(self.draining.is_none_or(|seal| seal <= self.seal));
+        assert!(
+            (self.active.as_ref()).is_none_or(|active| active.recorded || !active.serving),
+            "guests are served before the activation is recorded"
+        );
+    }
+
+    pub(crate) fn check_invariants(&self) {
         let Some(active) = &self.active else { return };
         assert_eq!(self.view_number(), active.view.number);
         assert!(active.began <= active.view.number);
-        assert!(
-            active.recorded || !active.serving,
-            "guests are served before the activation is recorded"
-        );
         assert!(
             active
                 .add
