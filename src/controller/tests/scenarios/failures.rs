@@ -299,9 +299,7 @@ fn a_frozen_primary_finds_its_successor_when_it_thaws() {
 fn after_a_total_loss_the_primary_of_record_serves_again_whatever_the_order_of_starts() {
     for (first, second) in [(A, B), (B, A)] {
         let mut world = World::pair(30);
-        for node in [A, B, T] {
-            world.kill(node);
-        }
+        world.kill_all();
         world.run(ms(1_000));
         world.restart(T);
         world.restart(first);
@@ -317,9 +315,7 @@ fn after_a_total_loss_the_primary_of_record_serves_again_whatever_the_order_of_s
 #[test]
 fn after_a_total_loss_the_survivor_serves_after_the_boot_wait() {
     let mut world = World::pair(31);
-    for node in [A, B, T] {
-        world.kill(node);
-    }
+    world.kill_all();
     world.restart(T);
     world.restart(B);
     let took = world.run_until(ms(3_000), |world| world.serves(B));
@@ -575,9 +571,7 @@ fn a_demotion_by_hand_holds_against_everything_automatic() {
     world.run(ms(5_000));
     assert_eq!(world.who_serves(), None);
     // Not even a restart of everything lifts it.
-    for node in [A, B, T] {
-        world.kill(node);
-    }
+    world.kill_all();
     for node in [A, B, T] {
         world.restart(node);
     }

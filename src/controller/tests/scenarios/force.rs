@@ -10,9 +10,7 @@ use crate::controller::*;
 fn left_behind(seed: u64) -> World {
     let mut world = World::pair(seed);
     world.kill(B);
-    world.run_until(ms(1_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(1_000), NodeId::A);
     world.run(ms(100));
     world.kill(A);
     world.restart(B);
@@ -71,9 +69,7 @@ fn what_was_decided_unheard_of_is_not_given_up_by_an_order_that_knew_less() {
     world.kill(B);
     world.cut(A, B);
     world.cut(B, T);
-    world.run_until(ms(1_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(1_000), NodeId::A);
     world.run(ms(50));
     world.kill(A);
     world.restart(B);
@@ -410,9 +406,7 @@ fn a_primary_without_a_disk_gets_away_from_a_peer_that_is_gone() {
             if left {
                 let view = world.view(A).number.next();
                 world.report(A, EngineReport::LeavePrepared { view });
-                world.run_until(ms(500), |world| {
-                    world.view(A).in_sync == InSync::only(NodeId::B)
-                });
+                world.run_until_only(ms(500), NodeId::B);
             }
             // The engine cannot make anything durable without B.
             world.quiesce_takes = ms(100_000);
@@ -458,9 +452,7 @@ fn a_primary_without_a_disk_makes_way_for_a_last_copy_that_has_failed() {
     world.report(A, EngineReport::DiskFailed);
     let view = world.view(A).number.next();
     world.report(A, EngineReport::LeavePrepared { view });
-    world.run_until(ms(500), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::B)
-    });
+    world.run_until_only(ms(500), NodeId::B);
     let failed = ReplicaFacts {
         eligible: false,
         ..used_replica(B)
@@ -573,9 +565,7 @@ fn a_primary_that_waits_for_the_end_of_an_add_goes_on_by_force() {
 fn left_behind_by_add(seed: u64) -> World {
     let mut world = World::pair(seed);
     world.kill(B);
-    world.run_until(ms(1_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(1_000), NodeId::A);
     world.restart(B);
     world.run_until(ms(3_000), World::add_is_begun);
     world.kill(T);

@@ -9,9 +9,7 @@ use crate::controller::tests::world::{A, B, T, World, ms};
 /// arbitrator had accepted that. The arbitrator is back.
 fn accepted_by_the_arbitrator(seed: u64, proposer: NodeId, cause: ViewCause) -> World {
     let mut world = World::pair(seed);
-    for node in [A, B, T] {
-        world.kill(node);
-    }
+    world.kill_all();
     let served = world.record(A).committed.expect("founded");
     assert_eq!(served.in_sync, InSync::BOTH);
     let round = world.record(T).acceptor.promised.round + 1;

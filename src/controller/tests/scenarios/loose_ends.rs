@@ -12,9 +12,7 @@ use crate::controller::*;
 fn being_added(seed: u64) -> World {
     let mut world = World::pair(seed);
     world.kill(B);
-    world.run_until(ms(1_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(1_000), NodeId::A);
     world.restart(B);
     world.run_until(ms(3_000), World::add_is_begun);
     world
@@ -122,9 +120,7 @@ fn an_up_or_down_that_is_not_recorded_yet_is_not_done_already() {
 fn a_takeover_that_was_never_decided_does_not_keep_its_node_from_the_next() {
     let mut world = World::new(89, Timing::FAST, true);
     world.found(B);
-    for node in [A, B, T] {
-        world.kill(node);
-    }
+    world.kill_all();
     let served = world.record(A).committed.expect("founded");
     let round = world.record(T).acceptor.promised.round;
     let undecided = View {
@@ -146,9 +142,7 @@ fn a_takeover_that_was_never_decided_does_not_keep_its_node_from_the_next() {
 #[test]
 fn a_node_does_not_serve_from_another_disk_than_the_voters_agreed_to() {
     let mut world = World::pair(90);
-    for node in [A, B, T] {
-        world.kill(node);
-    }
+    world.kill_all();
     world.restart(T);
     world.restart(A);
     world.run_until(ms(1_000), |world| {
@@ -279,9 +273,7 @@ fn an_add_with_unknown_outcome_is_proposed_again_if_the_disk_has_failed() {
     assert_eq!(world.view(A).in_sync, InSync::BOTH, "{}", world.story());
     let view = world.view(A).number.next();
     world.report(A, EngineReport::LeavePrepared { view });
-    world.run_until(ms(3_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::B)
-    });
+    world.run_until_only(ms(3_000), NodeId::B);
 }
 
 /// Story: A's host pauses right after it proposed to add B, and B's answer is lost. B finishes that view, reports it and
@@ -316,9 +308,7 @@ fn a_primary_that_hears_from_others_that_its_add_was_decided_needs_its_lease() {
 fn a_primary_goes_on_with_a_voter_that_missed_its_view() {
     let mut world = World::pair(75);
     world.kill(B);
-    world.run_until(ms(1_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(1_000), NodeId::A);
     // B never accepted the view that it returns to, and is now needed for a majority.
     world.kill(T);
     world.events.clear();
@@ -342,9 +332,7 @@ fn a_peer_that_is_back_before_it_is_removed_stays() {
     world.run(ms(3_000));
     assert_eq!(world.view(A).number, view);
     world.report(A, EngineReport::PeerLost);
-    world.run_until(ms(3_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(3_000), NodeId::A);
 }
 
 #[test]
@@ -531,9 +519,7 @@ fn a_primary_whose_disk_is_in_doubt_does_not_remove_its_peer() {
         ..facts
     };
     world.report_facts(A, answering);
-    world.run_until(ms(1_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(1_000), NodeId::A);
 }
 
 #[test]
@@ -549,9 +535,7 @@ fn a_primary_whose_disk_failed_is_rid_of_a_peer_that_never_joined() {
         "it may have to serve (R18)"
     );
     world.report(A, EngineReport::PeerUnprepared);
-    world.run_until(ms(1_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(1_000), NodeId::A);
 }
 
 /// Story: nobody vouches for the marks of B's whole replica, so it is to leave the view. Before the arbitrator is back to
@@ -579,18 +563,14 @@ fn a_leave_ends_with_the_session_in_which_it_was_prepared() {
     world.report(A, EngineReport::Disconnected);
     world.restart(B);
     world.report(A, EngineReport::PeerUnprepared);
-    world.run_until(ms(5_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(5_000), NodeId::A);
 }
 
 #[test]
 fn late_word_of_an_unprepared_peer_does_not_remove_it_from_a_later_view() {
     let mut world = World::pair(82);
     world.kill(B);
-    world.run_until(ms(3_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(3_000), NodeId::A);
     world.report(A, EngineReport::PeerUnprepared);
     world.restart(B);
     world.run_until(ms(3_000), |world| world.view(A).in_sync == InSync::BOTH);
@@ -604,9 +584,7 @@ fn a_peer_that_gives_its_data_up_is_left_out_and_added_again() {
     let mut world = World::pair(86);
     world.report(A, EngineReport::PeerGivesUpData);
     let both = world.view(A).number;
-    world.run_until(ms(3_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(3_000), NodeId::A);
     assert_eq!(world.view(A).number, both.next(), "{}", world.story());
     world.run_until(ms(5_000), |world| world.view(A).in_sync == InSync::BOTH);
     let joined = world.view(A);
@@ -671,9 +649,7 @@ fn a_peer_that_was_just_made_primary_is_waited_for() {
 fn the_primary_of_record_goes_on_although_the_peer_starts_later() {
     for seed in 0..40 {
         let mut world = World::pair(900 + seed);
-        for node in [A, B, T] {
-            world.kill(node);
-        }
+        world.kill_all();
         world.restart(A);
         world.run(ms(5_000 + 37 * seed));
         world.restart(B);

@@ -14,9 +14,7 @@ fn copying(seed: u64) -> World {
     world.report(A, EngineReport::DiskFailed);
     let view = world.view(A).number.next();
     world.report(A, EngineReport::LeavePrepared { view });
-    world.run_until(ms(500), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::B)
-    });
+    world.run_until_only(ms(500), NodeId::B);
     world.report(A, EngineReport::Detached);
     let new = ReplicaFacts {
         replica: NEW,

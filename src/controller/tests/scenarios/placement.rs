@@ -61,9 +61,7 @@ fn a_peer_that_serves_for_a_detached_disk_is_well() {
     world.report(A, EngineReport::DiskFailed);
     let view = world.view(A).number.next();
     world.report(A, EngineReport::LeavePrepared { view });
-    world.run_until(ms(500), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::B)
-    });
+    world.run_until_only(ms(500), NodeId::B);
     world.report(A, EngineReport::Detached);
     world.run(ms(500));
     assert!(world.snapshot(A).peer_well_since.is_some());

@@ -299,9 +299,7 @@ fn a_peer_that_may_lack_writes_is_not_added_because_the_disk_has_failed() {
         let mut world = configured(protocol, Failover::Manual);
         world.idle = true;
         world.kill(B);
-        world.run_until(ms(1_000), |world| {
-            world.view(A).in_sync == InSync::only(NodeId::A)
-        });
+        world.run_until_only(ms(1_000), NodeId::A);
         world.restart(B);
         world.run_until(ms(3_000), World::add_is_begun);
         world.report(A, world.add_prepared());

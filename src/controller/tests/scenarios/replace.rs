@@ -86,9 +86,7 @@ fn a_data_node_with_a_new_store_is_in_sync_again_once_it_votes() {
 fn a_primary_that_forgot_serves_what_is_its_own_and_votes_again() {
     let mut world = World::pair(303);
     world.kill(B);
-    world.run_until(ms(2_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(2_000), NodeId::A);
     world.restart(B);
     world.cut(A, B);
     forget(&mut world, A);
@@ -133,9 +131,7 @@ fn whoever_comes_in_place_of_a_voter_that_was_replaced_gets_its_vote() {
 fn a_living_voter_is_not_replaced_by_any_other_decision() {
     let mut world = World::pair(327);
     world.kill(B);
-    world.run_until(ms(2_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(2_000), NodeId::A);
     world.kill(A);
     world.restart(A);
     let before = world.view(A).number;
@@ -367,9 +363,7 @@ fn without_an_arbitrator_a_lost_voter_is_overruled_by_force() {
 fn a_primary_alone_among_new_voters_begins_again_by_force() {
     let mut world = World::pair(321);
     world.kill(B);
-    world.run_until(ms(2_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(2_000), NodeId::A);
     world.order(7, A, Order::Force);
     world.run(ms(10));
     assert!(matches!(world.orders[&7], Ok(Done { already: true, .. })));

@@ -20,9 +20,7 @@ fn restored(seed: u64, starts: usize) -> World {
         world.run(ms(1_500));
     }
     world.kill(B);
-    world.run_until(ms(1_000), |world| {
-        world.view(A).in_sync == InSync::only(NodeId::A)
-    });
+    world.run_until_only(ms(1_000), NodeId::A);
     world.run(ms(500));
     world.kill(T);
     world.put_store_back(T, copy);

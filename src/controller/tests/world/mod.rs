@@ -399,6 +399,12 @@ impl World {
         self.check();
     }
 
+    pub(crate) fn kill_all(&mut self) {
+        for node in [A, B, T] {
+            self.kill(node);
+        }
+    }
+
     pub(crate) fn order(&mut self, id: u64, node: usize, what: Order) {
         self.order_within(id, node, what, Duration::from_secs(30));
     }
@@ -514,6 +520,12 @@ impl World {
             assert!(self.step(end), "not within {limit:?}: {}", self.describe());
         }
         (self.now - begin) / 1_000_000
+    }
+
+    /// Runs until A's view counts only on the replica of `node`.
+    #[track_caller]
+    pub(crate) fn run_until_only(&mut self, limit: Duration, node: NodeId) {
+        self.run_until(limit, |world| world.view(A).in_sync == InSync::only(node));
     }
 
     /// The last events, a line each, for failed assertions.
