@@ -4,9 +4,7 @@ use super::*;
 use crate::types::InSync;
 
 fn behind() -> Pair {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.connect();
     pair
@@ -16,9 +14,7 @@ fn behind() -> Pair {
 fn a_view_from_before_the_add_does_not_outdate_what_the_add_made_whole() {
     // Found by the simulator (seed 1400004582): when the process died, the replica had heard of the Add, but its
     // voter store had not. Then A's disk failed, and no node could serve.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     let before = pair.view.unwrap();
     pair.input(B, Input::Learned(Box::new(before)));
     pair.run();
@@ -45,12 +41,10 @@ fn a_write_admitted_before_an_add_is_answered_by_the_stricter_rule() {
     let write = pair.write(A, 9, 9);
     let view = pair.view.unwrap().number.next();
     pair.begin_add(A, view);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.answer(write), None);
     assert!(!pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
     assert!(pair.saw(A, |event| matches!(event, Event::AddPrepared { .. })));
     assert_eq!(pair.disk(B, 9), block(9));
@@ -151,9 +145,7 @@ fn a_record_of_an_add_that_never_was_makes_nobody_in_sync() {
     pair.crash(B);
     pair.restart(B);
     assert_ne!(pair.snapshot(B).disk, DiskState::UpToDate);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
@@ -186,13 +178,10 @@ fn acknowledgements_of_a_dead_session_are_nothing() {
             },
         );
     }
-    pair.hold_inbox(A, false);
-    pair.run();
+    pair.release_inbox(A);
     pair.flushed(A);
     pair.assert_dirty_superset();
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
     assert_eq!(pair.disk(B, 3), block(4));
 }
 
@@ -265,9 +254,7 @@ fn a_crash_right_after_a_remove_loses_no_mark() {
     pair.assert_dirty_superset();
     pair.restart(A);
     pair.recover(A);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
     assert_eq!(pair.view.unwrap().in_sync, InSync::BOTH);
 }
 
@@ -304,9 +291,7 @@ fn a_write_that_fails_during_an_add_costs_the_add_and_not_the_replica() {
     assert_eq!(pair.snapshot(A).disk, DiskState::UpToDate);
     pair.state(A).disk.lost.clear();
     pair.state(B).disk.held_below = 0;
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 /// B has everything, and the voters may be deciding that it counts, when A's disk fails.
@@ -373,8 +358,7 @@ fn the_flush_of_an_add_that_was_given_up_prepares_no_later_one() {
     pair.begin_add(A, view);
     pair.run();
     pair.end_disk_op(B, 0);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     let is_prepared = |event: &Event| matches!(event, Event::AddPrepared { .. });
     assert_ne!(pair.durable(B, 9), block(9));
     assert!(!pair.saw(A, is_prepared));

@@ -22,15 +22,13 @@ fn under_b_a_write_is_answered_once_the_peer_has_received_it() {
     let request = pair.write(A, 5, 0x11);
     pair.run();
     assert_eq!(pair.answer(request), None, "it may not have arrived");
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_eq!(pair.answer(request), OK);
     assert_eq!(pair.disk(B, 5), block(0), "its disk is not waited for");
     let snapshot = pair.snapshot(A);
     assert_eq!(snapshot.lag_bytes, 4096);
     assert!(snapshot.lag_since.is_some());
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.disk(B, 5), block(0x11));
     assert_eq!(pair.snapshot(A).lag_bytes, 0);
     assert_eq!(pair.snapshot(A).lag_since, None);
@@ -44,11 +42,9 @@ fn under_a_a_write_is_answered_once_it_is_sent() {
     pair.hold_disk(A, true);
     pair.run();
     assert_eq!(pair.answer(request), None, "its own disk is waited for");
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.answer(request), OK);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     pair.assert_replicas_equal();
 }
 
@@ -71,8 +67,7 @@ fn flush_and_fua_wait_for_both_disks_under_every_protocol() {
         let flush = pair.flush(A);
         pair.run();
         assert_eq!((pair.answer(fua), pair.answer(flush)), (None, None));
-        pair.hold_disk(B, false);
-        pair.run();
+        pair.release_disk(B);
         assert_eq!((pair.answer(fua), pair.answer(flush)), (OK, OK));
         assert_eq!(pair.durable(B, 1), block(0x11));
         assert_eq!(pair.durable(B, 2), block(0x22));
@@ -90,8 +85,7 @@ fn the_same_block_may_be_written_again_and_ends_newest_on_both() {
             assert_eq!(pair.read_back(A, 5), block(value));
         }
         assert_eq!(pair.disk_ops(B).len(), 1, "one after the other");
-        pair.hold_disk(B, false);
-        pair.run();
+        pair.release_disk(B);
         pair.assert_replicas_equal();
         assert_eq!(pair.disk(B, 5), block(9));
     }
@@ -107,8 +101,7 @@ fn handing_over_waits_for_what_was_answered_ahead() {
     pair.run();
     let quiesced = |pair: &Pair| pair.saw(A, |event| *event == Event::Quiesced(QUIET));
     assert!(!quiesced(&pair), "the peer's disk has not got it");
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert!(quiesced(&pair));
     assert_eq!(pair.durable(B, 5), block(0x11));
 }
@@ -172,8 +165,7 @@ fn what_is_still_to_be_carried_out_keeps_sessions_away() {
     pair.end_disk_op(B, 0);
     pair.run();
     assert_eq!(pair.snapshot(A).replication, ReplicationState::Off);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.snapshot(A).replication, ReplicationState::Established);
     pair.assert_replicas_equal();
 }
@@ -202,11 +194,9 @@ fn a_detach_in_order_gives_the_disk_what_was_received() {
     pair.hold_disk(B, true);
     pair.written(A, 1, 0x11);
     pair.written(A, 2, 0x22);
-    pair.admin(B, AdminRequest::Detach);
-    pair.run();
+    pair.detach(B);
     assert!(!pair.saw(B, |event| *event == Event::Detached));
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert!(pair.saw(B, |event| *event == Event::Detached));
     assert_eq!(pair.durable(B, 2), block(0x22));
 }
@@ -272,8 +262,7 @@ fn an_answer_for_the_peers_memory_means_nothing_once_the_session_is_over() {
     let request = pair.write(A, 1, 0x11);
     pair.run();
     pair.cut_link();
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.answer(request), None, "the peer may have died since");
     pair.remove_peer(A);
     pair.run();
@@ -369,8 +358,7 @@ fn a_primary_restarted_under_c_remembers_that_it_answered_under_a() {
     let request = pair.write(A, 2, 0x22);
     pair.run();
     assert_eq!(pair.answer(request), None);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(request), OK);
 }
 
@@ -393,8 +381,7 @@ fn what_is_answered_ahead_is_bounded() {
         answered += usize::from(pair.answer(request).is_some());
     }
     assert_eq!(answered, most);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_eq!(pair.snapshot(A).inflight, 0, "they go on");
 }
 
@@ -512,8 +499,7 @@ fn a_disk_that_fails_with_writes_only_it_has_ends_the_activation() {
     // Only A has the first write, so it may be promoted again, as a replica that may have lost its cache.
     assert!(!pair.nodes[0].marked_failed);
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.heal_disk(A);
     pair.attach(A);
     let facts = pair.facts(A).unwrap();
@@ -537,8 +523,7 @@ fn a_lost_disk_leaves_once_the_peer_has_what_guests_were_told() {
         pair.run();
         let prepared = |event: &Event| matches!(event, Event::LeavePrepared { .. });
         assert!(!pair.saw(A, prepared), "{protocol:?}");
-        pair.hold_disk(B, false);
-        pair.run();
+        pair.release_disk(B);
         assert!(pair.saw(A, prepared), "{protocol:?}");
         assert!(pair.nodes[0].marked_failed, "B has everything (R23)");
         pair.leave(A);
@@ -563,8 +548,7 @@ fn a_read_waits_for_its_blocks_and_for_no_turn() {
     pair.run();
     let read = pair.read(A, 2);
     pair.run();
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     pair.leave(A);
     pair.run();
     assert_eq!(pair.answer(write), OK);
@@ -579,8 +563,7 @@ fn a_read_waits_for_its_blocks_and_for_no_turn() {
     let (offset, len) = (ByteOffset(2 * BLOCK), ByteLen(2 * BLOCK));
     let read = pair.guest(A, GuestKind::Read { offset, len });
     pair.run();
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert!(pair.answer(read).is_some());
     pair.written(A, 2, 0x33);
 }
@@ -603,8 +586,7 @@ fn a_failed_write_leaves_no_turn_behind() {
     pair.heal_disk(B);
     pair.state(A).disk.bad.clear();
     pair.run();
-    pair.admin(B, AdminRequest::Detach);
-    pair.run();
+    pair.detach(B);
     pair.state(B).marked_failed = false;
     pair.attach(B);
     pair.connect();
@@ -613,8 +595,7 @@ fn a_failed_write_leaves_no_turn_behind() {
     for nr in 1..=3 {
         pair.written(A, nr, 0x21);
     }
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.snapshot(A).lag_bytes, 0);
     pair.crash(A);
     pair.take_over(B);
@@ -676,8 +657,7 @@ fn a_word_that_nobody_asked_for_ends_the_session() {
 fn a_peer_that_is_away_lags_until_it_is_equal() {
     let mut pair = Pair::in_sync();
     assert_eq!(pair.snapshot(A).marked_since, None);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.written(A, 1, 0x11);
     let since = pair.snapshot(A).marked_since;
     pair.live(Duration::from_secs(9));
@@ -703,8 +683,7 @@ fn reads_do_not_wait_for_the_disk_of_the_peer() {
         let of_a_write = pair.read(A, 1099);
         pair.run();
         assert_eq!(pair.answer(of_a_write), None, "it came after that write");
-        pair.hold_disk(B, false);
-        pair.run();
+        pair.release_disk(B);
         assert_eq!(
             pair.answer(of_a_write),
             Some(Ok(GuestReply::Data(block(0x11).into())))
@@ -718,8 +697,7 @@ fn reads_do_not_wait_for_the_disk_of_the_peer() {
 fn a_replica_that_loses_its_source_while_it_is_added_has_no_hole() {
     for protocol in [ReplicationProtocol::A, ReplicationProtocol::B] {
         let mut pair = under(protocol);
-        pair.disconnect();
-        pair.remove_peer(A);
+        pair.go_solo(A);
         pair.written(A, 9, 0x99);
         pair.connect();
         pair.run();
@@ -732,8 +710,7 @@ fn a_replica_that_loses_its_source_while_it_is_added_has_no_hole() {
         pair.begin_add(A, view);
         pair.written(A, 4, 0x11);
         pair.crash(A);
-        pair.hold_disk(B, false);
-        pair.run();
+        pair.release_disk(B);
         let there: Vec<bool> = (1..5).map(|nr| pair.disk(B, nr) == block(0x11)).collect();
         assert!(
             there.is_sorted_by(|earlier, later| earlier >= later),
@@ -760,8 +737,7 @@ fn no_read_passes_the_part_of_a_write_that_waits_for_room() {
     let last = pair.read(A, 1024 + 511);
     pair.run();
     assert_eq!(pair.answer(last), None);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     let data = GuestReply::Data(block(0x22).into());
     assert_eq!(pair.answer(last), Some(Ok(data)));
 }

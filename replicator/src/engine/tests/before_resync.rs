@@ -19,8 +19,7 @@ fn behind_by(blocks: u64) -> Pair {
 }
 
 fn leave_out(pair: &mut Pair) {
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     let view = pair.view.unwrap();
     pair.input(B, Input::Learned(Box::new(view)));
     pair.run();
@@ -145,9 +144,7 @@ fn the_snapshot_waits_for_the_turn_of_the_resync() {
     let state = pair.snapshot(B).replication;
     assert_eq!(state, ReplicationState::WFBitMapT);
     pair.admin(B, AdminRequest::SnapshotDone { asked: nr });
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]

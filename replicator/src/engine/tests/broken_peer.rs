@@ -221,9 +221,7 @@ fn mirroring() -> Pair {
 
 /// A pair that stops after `steps` steps of a resync.
 fn resyncing(steps: usize) -> Pair {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     for nr in (0..300).step_by(10) {
         pair.write(A, nr, 1);
     }
@@ -298,8 +296,7 @@ fn no_message_in_any_phase_panics_or_sticks() {
             pair.hold_disk(A, false);
             pair.hold_disk(B, false);
             pair.hold_inbox(A, false);
-            pair.hold_inbox(B, false);
-            pair.run();
+            pair.release_inbox(B);
         }
     }
 }
@@ -349,9 +346,7 @@ fn digests_that_were_never_asked_for_end_the_session() {
 
 #[test]
 fn an_add_is_not_prepared_by_an_answer_that_was_not_asked_for() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.connect();
     pair.hold_inbox(B, true);
     let view = pair.view.unwrap().number.next();
@@ -363,9 +358,7 @@ fn an_add_is_not_prepared_by_an_answer_that_was_not_asked_for() {
 #[test]
 fn a_target_serves_no_reads_and_takes_no_data_before_its_record() {
     // promise 8.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     for nr in 0..300 {
         pair.write(A, nr, 1);
     }
@@ -381,9 +374,7 @@ fn a_target_serves_no_reads_and_takes_no_data_before_its_record() {
     let read = WriteId(1);
     pair.inject(B, Message::ReadRequest { read, range });
     assert!(pair.disk_ops(B).is_empty());
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.hold_inbox(B, true);
     pair.start_link();
@@ -405,9 +396,7 @@ fn a_target_serves_no_reads_and_takes_no_data_before_its_record() {
 
 #[test]
 fn an_answer_that_leaves_blocks_out_clears_no_mark() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     for nr in 0..64 {
         pair.write(A, nr, 1);
     }
@@ -466,9 +455,7 @@ fn messages_of_another_session_are_dropped() {
 
 #[test]
 fn nothing_is_said_or_done_before_both_greeted() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     for message in messages() {
         if matches!(message, Message::Hello(_)) {
@@ -481,10 +468,7 @@ fn nothing_is_said_or_done_before_both_greeted() {
         assert!(pair.disk_ops(B).is_empty());
         pair.cut_link();
         pair.hold_inbox(A, false);
-        pair.hold_inbox(B, false);
-        pair.run();
+        pair.release_inbox(B);
     }
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }

@@ -49,9 +49,7 @@ fn a_stream_of_writes_is_calm() {
 
 #[test]
 fn a_stream_of_writes_is_calm_during_a_resync() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     for nr in 0..40 {
         pair.written(A, nr, 1);
     }
@@ -81,7 +79,6 @@ fn a_secondary_is_calm_although_it_stepped_down_during_a_flush() {
     pair.run();
     assert_eq!(pair.flushes_under_way(A), 1);
     pair.step_down(A);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert!(!pair.state(A).engine.rounds.is_awaited());
 }

@@ -10,8 +10,7 @@ fn what_a_lonely_primary_lost_with_its_cache_is_made_equal_on_the_peer() {
     let mut pair = Pair::in_sync();
     pair.state(A).disk.held_below = 1;
     pair.written(A, 5, 5);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     // In another extent of the activity log.
     pair.written(A, 2000, 6);
     pair.lose_power(A);
@@ -20,9 +19,7 @@ fn what_a_lonely_primary_lost_with_its_cache_is_made_equal_on_the_peer() {
     pair.assert_dirty_superset();
     pair.restart(A);
     pair.recover(A);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 /// An operator has promoted the peer, which began without the last writes that guests were told of.
@@ -40,8 +37,6 @@ fn what_only_a_dead_primary_had_under_a_is_overwritten_when_it_returns() {
     assert_eq!((pair.disk(B, 1), pair.disk(B, 2)), (block(1), block(0)));
     pair.written(B, 3, 3);
     pair.restart(A);
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
     assert_eq!((pair.disk(A, 1), pair.disk(A, 2)), (block(1), block(0)));
 }

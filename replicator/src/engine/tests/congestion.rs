@@ -44,8 +44,7 @@ fn by_default_guests_wait_for_a_peer_that_is_too_far_behind() {
     let mut pair = under_a(CongestionPolicy::Block);
     pair.hold_inbox(B, true);
     assert_eq!(answered(&mut pair, 9), 4, "by bytes");
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_eq!(answered(&mut pair, 9), 9);
     assert!(!pair.saw(A, |event| *event == Event::PeerBehind));
     // The limit by age: one block is acknowledged, and the next write has to wait.
@@ -55,8 +54,7 @@ fn by_default_guests_wait_for_a_peer_that_is_too_far_behind() {
     assert!(deadline.is_some_and(|at| at <= pair.now.plus(AGE)));
     pair.pass(AGE);
     assert_eq!(answered(&mut pair, 1), 0);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_eq!(answered(&mut pair, 1), 1, "it has caught up");
     pair.assert_replicas_equal();
 }
@@ -75,8 +73,7 @@ fn guests_that_wait_go_at_the_pace_of_the_peer() {
         pair.run();
         assert_eq!(told(&pair), 4 + done);
     }
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(told(&pair), 12);
     pair.assert_replicas_equal();
 }
@@ -128,8 +125,7 @@ fn a_peer_that_is_to_take_over_catches_up_while_guests_write() {
         if protocol == ReplicationProtocol::B {
             assert_eq!(told(&pair), 20, "as ever");
         }
-        pair.hold_disk(B, false);
-        pair.run();
+        pair.release_disk(B);
         pair.assert_replicas_equal();
     }
 }
@@ -146,8 +142,7 @@ fn a_peer_that_is_left_behind_holds_nobody_up_and_catches_up_later() {
         }
         left_out(&mut pair);
         assert_eq!(answered(&mut pair, 9), 9);
-        pair.hold_inbox(B, false);
-        pair.run();
+        pair.release_inbox(B);
         pair.connect();
         let states = [A, B].map(|node| pair.snapshot(node).replication);
         assert_eq!(states, [ReplicationState::Ahead, ReplicationState::Behind]);
@@ -172,8 +167,7 @@ fn one_that_falls_behind_again_is_left_for_longer_while_guests_write() {
         answered(&mut pair, 9);
         left_out(&mut pair);
         pair.state(A).events.clear();
-        pair.hold_inbox(B, false);
-        pair.run();
+        pair.release_inbox(B);
         pair.connect();
         for _ in 1..pause {
             if guests_write {
@@ -193,8 +187,7 @@ fn one_that_falls_behind_again_is_left_for_longer_while_guests_write() {
 #[test]
 fn a_peer_that_falls_behind_during_its_resync_is_left_at_once() {
     let mut pair = under_a(CongestionPolicy::PullAhead);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.written(A, 1, 1);
     pair.admin(A, AdminRequest::Resync(ResyncOrder::Pause));
     pair.connect();
@@ -224,16 +217,13 @@ fn a_peer_that_catches_up_before_it_is_removed_may_stay() {
             pair.hold_inbox(B, true);
             assert_eq!(answered(&mut pair, 9), 9);
             assert_eq!(pair.count(A, |event| *event == Event::PeerBehind), times);
-            pair.hold_inbox(B, false);
-            pair.run();
+            pair.release_inbox(B);
             assert_eq!(pair.count(A, |event| *event == Event::PeerCaughtUp), times);
         }
         // A view that was on its way all the same has no further consequence.
         pair.remove_peer(A);
         pair.run();
-        pair.connect();
-        pair.add_peer(A);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(A);
     }
 }
 
@@ -243,14 +233,11 @@ fn an_operator_ends_the_wait() {
     pair.hold_inbox(B, true);
     answered(&mut pair, 9);
     left_out(&mut pair);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     pair.connect();
     pair.admin(A, AdminRequest::Connect);
     pair.run();
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
@@ -261,18 +248,14 @@ fn a_wait_that_ends_while_the_two_greet_each_other_is_over() {
     pair.hold_inbox(B, true);
     answered(&mut pair, 9);
     left_out(&mut pair);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     pair.hold_inbox(A, true);
     pair.start_link();
     pair.run();
     pair.admin(A, AdminRequest::Connect);
-    pair.hold_inbox(A, false);
-    pair.run();
+    pair.release_inbox(A);
     assert_eq!(pair.snapshot(A).replication, ReplicationState::Off);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
@@ -281,14 +264,11 @@ fn one_that_is_disconnected_for_it_comes_back_by_order() {
     pair.hold_inbox(B, true);
     assert_eq!(answered(&mut pair, 9), 9);
     left_out(&mut pair);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     let connection = pair.snapshot(A).connection;
     assert_eq!(connection, crate::types::ConnectionState::StandAlone);
     pair.admin(A, AdminRequest::Connect);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
@@ -318,8 +298,7 @@ fn flushes_wait_for_this_disk_alone_if_that_was_asked_for() {
             assert_eq!(pair.durable(A, 1), block(0x11));
             assert_eq!(pair.durable(A, 2), block(0x22));
         }
-        pair.hold_inbox(B, false);
-        pair.run();
+        pair.release_inbox(B);
         let late = pair.flush(A);
         pair.run();
         assert_eq!(pair.answer(late), OK);
@@ -361,11 +340,9 @@ fn a_write_through_that_ends_under_stricter_terms_waits_for_both() {
             terms.flush_sync = true;
             pair.admin(A, AdminRequest::AheadTerms(terms));
         }
-        pair.hold_disk(A, false);
-        pair.run();
+        pair.release_disk(A);
         assert_eq!(pair.answer(fua), None);
-        pair.hold_inbox(B, false);
-        pair.run();
+        pair.release_inbox(B);
         assert_eq!(pair.answer(fua), OK);
         assert_eq!(pair.durable(B, 2), block(0x22));
     }
@@ -384,11 +361,9 @@ fn a_flush_that_ends_under_another_protocol_waits_for_both() {
     pair.hold_disk(A, true);
     let flush = pair.flush(A);
     pair.configure(A, ReplicationProtocol::C);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.answer(flush), None);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_eq!(pair.answer(flush), OK);
     assert_eq!(pair.durable(B, 1), block(0x11));
 }
@@ -416,9 +391,7 @@ fn a_flush_that_fails_here_takes_the_replica_out() {
 /// Protocol C: the peer was away and is catching up when its disk hangs, with more writes than may be under way.
 #[test]
 fn a_resync_target_that_does_nothing_is_left_behind_under_any_protocol() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.connect();
     pair.hold_disk(B, true);
@@ -432,17 +405,13 @@ fn a_resync_target_that_does_nothing_is_left_behind_under_any_protocol() {
     }
     pair.hold_disk(B, false);
     pair.live(Duration::from_secs(6));
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 /// The disk of a peer that is catching up is slow: guests go at its pace, or the resync would never end.
 #[test]
 fn a_resync_target_that_is_slow_is_not_left_behind() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.connect();
     pair.hold_disk(B, true);
@@ -479,8 +448,7 @@ fn a_burst_of_small_writes_is_no_peer_that_falls_behind() {
     pair.hold_disk(B, true);
     assert_eq!(answered(&mut pair, BURST), BURST);
     pair.pass(Duration::from_millis(50));
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert!(!pair.saw(A, |event| *event == Event::PeerBehind));
     pair.assert_replicas_equal();
 }
@@ -510,9 +478,7 @@ fn guests_that_write_one_after_the_other_do_not_go_at_the_pace_of_the_peer() {
 /// The same with writes that waited for something else first, so that none arrives while too much is on its way.
 #[test]
 fn a_resync_target_that_does_nothing_is_left_behind_by_writes_that_were_suspended() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.connect();
     pair.admin(A, AdminRequest::SuspendIo);

@@ -18,8 +18,7 @@ fn behind() -> Pair {
     for nr in 0..50 {
         pair.written(A, nr, 3);
     }
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.written(A, 60, 4);
     pair
 }
@@ -154,9 +153,7 @@ fn a_crash_anywhere_in_the_beginning_never_leaves_a_disk_that_is_believed() {
         pair.restart(B);
         let facts = pair.facts(B).unwrap();
         assert!(!facts.eligible, "{steps}");
-        pair.connect();
-        pair.add_peer(A);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(A);
     }
 }
 

@@ -13,13 +13,6 @@ fn durable_write(pair: &mut Pair, nr: u64) -> u64 {
     pair.guest(A, write)
 }
 
-fn alone() -> Pair {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
-    pair
-}
-
 /// Holds flushes, and nothing else that happens in these tests.
 fn hold_flushes(pair: &mut Pair, node: NodeId, held: bool) {
     pair.state(node).disk.held_below = u64::from(held);
@@ -112,13 +105,12 @@ fn a_session_that_ends_between_a_write_and_its_flush_leaves_both_equal() {
 /// No guest is answered any more, and the replica is still good.
 #[test]
 fn a_primary_that_steps_down_between_a_write_and_its_flush_is_let_go_of_in_order() {
-    let mut pair = alone();
+    let mut pair = Pair::solo();
     hold_flushes(&mut pair, A, true);
     let write = durable_write(&mut pair, 5);
     pair.run();
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     assert!(
         !pair.saw(A, |event| *event == Event::Detached),
         "it may yet fail"
@@ -137,7 +129,7 @@ fn a_primary_that_steps_down_between_a_write_and_its_flush_is_let_go_of_in_order
 /// If the write itself fails, earlier writes are not affected: this is an error like that of any other write.
 #[test]
 fn the_only_good_replica_survives_a_durable_write_of_a_bad_sector() {
-    let mut pair = alone();
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.state(A).disk.lost.insert(2);
     let failed = durable_write(&mut pair, 2);
@@ -153,9 +145,7 @@ fn the_only_good_replica_survives_a_durable_write_of_a_bad_sector() {
 /// A durable write includes a flush. If that fails, the next flush would succeed and prove nothing.
 #[test]
 fn the_only_good_replica_holds_after_the_flush_of_a_durable_write_failed() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.state(A).disk.fail_next_flush = true;
     let durable = durable_write(&mut pair, 2);
@@ -167,17 +157,14 @@ fn the_only_good_replica_holds_after_the_flush_of_a_durable_write_failed() {
     assert_eq!(pair.answer(flush), None);
     assert_eq!(pair.snapshot(A).held, Some(HeldReason::NoData));
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.attach(A);
     assert!(pair.facts(A).unwrap().lost_volatile);
 }
 
 #[test]
 fn a_flush_beside_a_durable_write_that_failed_proves_nothing() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.hold_disk(A, true);
     let flush = pair.flush(A);
@@ -185,24 +172,20 @@ fn a_flush_beside_a_durable_write_that_failed_proves_nothing() {
     pair.run();
     pair.state(A).disk.fail_next_flush = true;
     pair.end_disk_op(A, 1);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_ne!(pair.durable(A, 1), block(1), "its disk lost it");
     assert_ne!(pair.answer(flush), Some(Ok(GuestReply::Done)));
 }
 
 #[test]
 fn a_durable_write_beside_one_that_failed_proves_nothing_either() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.hold_disk(A, true);
     let [first, second] = [1, 2].map(|nr| durable_write(&mut pair, nr));
     pair.run();
     pair.state(A).disk.fail_next_flush = true;
     pair.end_disk_op(A, 0);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     for write in [first, second] {
         assert_ne!(pair.answer(write), Some(Ok(GuestReply::Done)));
     }
@@ -213,7 +196,7 @@ fn a_durable_write_beside_one_that_failed_proves_nothing_either() {
 #[test]
 fn the_last_copy_believes_no_flush_beside_a_metadata_write_that_fails() {
     for fails in [false, true] {
-        let mut pair = alone();
+        let mut pair = Pair::solo();
         pair.written(A, 1, 1);
         pair.state(A).meta_held = true;
         // This write's extent is not in the activity log yet.
@@ -248,8 +231,7 @@ fn a_peer_that_leaves_turns_no_unproven_flush_into_a_durable_write() {
     pair.run();
     let disk = &mut pair.state(A).disk;
     disk.completed = disk.durable.clone();
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.run();
     assert_eq!(pair.answer(durable), None);
     pair.state(A).meta_failing = true;
@@ -262,7 +244,7 @@ fn a_peer_that_leaves_turns_no_unproven_flush_into_a_durable_write() {
 /// as successful. The peer that returns lacks blocks that are marked nowhere.
 #[test]
 fn the_last_copy_believes_no_marks_after_a_flush_that_failed() {
-    let mut pair = alone();
+    let mut pair = Pair::solo();
     for nr in 0..50 {
         pair.written(A, nr, 1);
     }
@@ -271,8 +253,7 @@ fn the_last_copy_believes_no_marks_after_a_flush_that_failed() {
     pair.flush(A);
     pair.run();
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.attach(A);
     assert_eq!(pair.snapshot(A).out_of_sync_blocks, 4096);
     pair.recover(A);

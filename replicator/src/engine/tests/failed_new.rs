@@ -8,8 +8,7 @@ use crate::protocol::Refusal;
 fn fail_and_attach(pair: &mut Pair, is_recorded: bool) {
     pair.state(B).disk.fail_next_flush = true;
     pair.state(B).meta_failing = !is_recorded;
-    pair.admin(B, AdminRequest::Detach);
-    pair.run();
+    pair.detach(B);
     assert!(pair.saw(B, |event| *event == Event::Detached));
     assert!(pair.nodes[1].marked_failed);
     pair.state(B).meta_failing = false;
@@ -34,8 +33,7 @@ fn a_new_replica_whose_disk_failed_is_new_until_something_is_copied_to_it() {
         pair.add_peer(A);
         assert!(!pair.facts(B).unwrap().failed_new && !pair.snapshot(B).blank);
         pair.assert_replicas_equal();
-        pair.disconnect();
-        pair.remove_peer(A);
+        pair.go_solo(A);
         fail_and_attach(&mut pair, is_recorded);
         let facts = pair.facts(B).unwrap();
         assert!(!facts.failed_new && !facts.eligible, "it can be forced");
@@ -76,9 +74,7 @@ fn a_resource_can_begin_with_a_replica_whose_disk_failed_while_it_was_new() {
         let facts = pair.facts(B).unwrap();
         assert!(facts.eligible && !facts.is_new(), "{facts:?}");
         pair.recover(B);
-        pair.connect();
-        pair.add_peer(B);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(B);
     }
 }
 

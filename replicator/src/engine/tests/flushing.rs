@@ -20,9 +20,7 @@ fn an_acknowledged_flush_survives_the_power_loss_of_both() {
     assert!(pair.facts(A).unwrap().lost_volatile && pair.facts(B).unwrap().lost_volatile);
     pair.recover(A);
     pair.remove_peer(A);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
@@ -123,8 +121,7 @@ fn an_answer_that_waited_for_the_lease_waits_for_a_restarted_peer_too() {
     let write = pair.write(A, 1, 0x11);
     pair.run();
     pair.lapse_lease(A);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(write), None);
     pair.lose_power(B);
     pair.restart(B);
@@ -160,8 +157,7 @@ fn an_orderly_detach_does_not_bring_back_what_power_loss_took() {
     pair.lose_power(B);
     pair.restart(B);
     assert!(pair.facts(B).unwrap().lost_volatile);
-    pair.admin(B, AdminRequest::Detach);
-    pair.run();
+    pair.detach(B);
     assert!(pair.saw(B, |event| *event == Event::Detached));
     pair.crash(B);
     pair.restart(B);
@@ -177,8 +173,7 @@ fn a_primary_that_left_in_order_lost_nothing_with_the_power() {
     pair.admin(A, AdminRequest::Quiesce(QUIET));
     pair.run();
     pair.input(A, Input::StepDown);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     assert!(pair.saw(A, |event| *event == Event::Detached));
     pair.lose_power(A);
     pair.restart(A);
@@ -230,8 +225,7 @@ fn a_full_activity_log_closes_the_epoch_by_itself() {
         }
     };
     spread(&mut pair, 1);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     spread(&mut pair, 2);
     pair.start_link();
     pair.step(60);
@@ -250,8 +244,7 @@ fn a_flush_that_cannot_be_answered_does_not_stop_the_activity_log() {
     let flush = pair.flush(A);
     pair.run();
     pair.lapse_lease(A);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     for nr in 0..8 {
         assert_eq!(pair.disk(B, nr * 1024), block(1), "the eighth is stuck");
     }
@@ -319,9 +312,7 @@ fn the_log_pins_unflushed_writes_after_a_step_down_and_a_recover() {
     pair.assert_dirty_superset();
     pair.take_over(B);
     pair.restart(A);
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
 }
 
 /// The flush fails and A's cache is lost, so A's disk returns old data from then on.
@@ -364,8 +355,7 @@ fn a_partial_write_of_a_bad_block_waits_for_the_peer() {
     let write = pair.guest(A, part);
     pair.run();
     pair.cut_link();
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_eq!(pair.answer(write), None, "no error for a link that is cut");
     pair.connect();
     assert_eq!(
@@ -378,9 +368,7 @@ fn a_partial_write_of_a_bad_block_waits_for_the_peer() {
 
 /// The view counts on A alone, and the disk of its resync target hangs.
 fn beside_a_target_that_hangs() -> Pair {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.admin(B, AdminRequest::Resync(ResyncOrder::Pause));
     pair.connect();
@@ -424,8 +412,7 @@ fn a_flush_that_fails_fails_for_everybody_who_waited() {
     let flushes: Vec<u64> = (0..3).map(|_| pair.flush(A)).collect();
     pair.run();
     assert_eq!(pair.flushes_under_way(A), 1);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     for flush in flushes {
         assert_ne!(pair.answer(flush), Some(Ok(GuestReply::Done)));
     }
@@ -466,15 +453,13 @@ fn a_flush_that_an_add_overtakes_is_durable_on_both() {
     let flush = pair.flush(A);
     let view = pair.view.unwrap().number.next();
     pair.begin_add(A, view);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(
         pair.answer(flush),
         None,
         "B's cache may have it, its disk not"
     );
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(flush), Some(Ok(GuestReply::Done)));
     assert_eq!(pair.durable(B, 6), block(6));
 }
@@ -488,8 +473,7 @@ fn a_resync_target_that_trails_holds_a_bounded_amount_of_memory() {
         blocks: [20 * 1024; 2],
         ..Shape::SMALL
     });
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.written(A, 1, 1);
     pair.admin(B, AdminRequest::Resync(ResyncOrder::Pause));
     pair.connect();
@@ -511,8 +495,7 @@ fn a_resync_target_that_trails_holds_a_bounded_amount_of_memory() {
         .filter(|write| pair.answer(**write).is_some())
         .count() as u64;
     assert_eq!(answered * PIECE * BLOCK, Engine::TRAILING_BYTES_MAX);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     for write in writes {
         assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
     }

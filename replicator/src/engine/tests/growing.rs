@@ -303,8 +303,7 @@ fn a_disk_that_cannot_zero_stays_the_replica_it_was() {
     order(&mut pair, NEW);
     pair.run();
     pair.state(A).disk.failing = true;
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(end(&pair), Some(GrowEnd::DiskFailed(DiskError::Io)));
     pair.state(A).disk.failing = false;
     assert_eq!(pair.snapshot(A).disk, DiskState::UpToDate);
@@ -378,8 +377,7 @@ fn another_view_in_between_ends_it() {
     let committed = pair.commit(A, |_| {});
     pair.input(A, Input::Committed(Box::new(committed)));
     assert_eq!(end(&pair), Some(GrowEnd::ViewChanged));
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert!(!is_prepared(&pair, A));
     order(&mut pair, NEW);
     pair.run();

@@ -111,8 +111,7 @@ fn a_verify_knows_which_copy_is_wrong_and_repairs_it_unasked() {
 #[test]
 fn a_resync_copies_no_wrong_block() {
     let mut pair = Pair::in_sync_shaped(CHECKED);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.written(A, 3, 1);
     spoil(&mut pair, A, 3, 0xbd);
     pair.connect();
@@ -148,8 +147,7 @@ fn an_orderly_end_keeps_all_checksums() {
     let mut pair = alone(CHECKED);
     pair.written(A, 3, 1);
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.lose_power(A);
     spoil(&mut pair, A, 3, 0xbd);
     pair.restart(A);
@@ -208,8 +206,7 @@ fn no_block_is_written_before_its_checksum_is_off_the_disk() {
     pair.run();
     assert_eq!(pair.disk(B, 3), block(1));
     assert_eq!(pair.snapshot(B).disk, DiskState::Failed);
-    pair.admin(B, AdminRequest::Detach);
-    pair.run();
+    pair.detach(B);
     assert!(pair.saw(B, |it| *it == Event::Detached), "nothing waits");
 }
 

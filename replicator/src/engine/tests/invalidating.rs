@@ -92,8 +92,7 @@ fn what_a_verify_found_is_gone_once_everything_was_copied() {
         pair.connect();
         assert!(resync(&pair).full && is_same(&pair));
         pair.add_peer(A);
-        pair.disconnect();
-        pair.remove_peer(A);
+        pair.go_solo(A);
         pair.written(A, 1, 1);
         pair.connect();
         assert!(!resync(&pair).full && is_same(&pair));
@@ -185,9 +184,7 @@ fn a_crash_anywhere_leaves_the_old_replica_or_a_resync_target() {
 #[test]
 fn an_add_on_its_way_is_waited_for() {
     // B has recorded "in sync from the next view", and cannot know whether this view exists.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     learn(&mut pair);
     pair.written(A, 1, 1);
     pair.connect();
@@ -206,17 +203,13 @@ fn an_add_on_its_way_is_waited_for() {
     learn(&mut pair);
     remove(&mut pair);
     assert_eq!(pair.snapshot(B).disk, DiskState::Inconsistent);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
 fn one_that_is_left_out_already_gives_up_at_once() {
     for connected in [false, true] {
-        let mut pair = Pair::in_sync();
-        pair.disconnect();
-        pair.remove_peer(A);
+        let mut pair = Pair::solo();
         learn(&mut pair);
         pair.written(A, 1, 1);
         if connected {
@@ -264,9 +257,7 @@ fn an_interrupted_copy_of_everything_goes_on_where_it_was() {
     pair.restart(B);
     assert_eq!(pair.snapshot(B).disk, DiskState::Inconsistent);
     learn(&mut pair);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
@@ -329,8 +320,7 @@ fn nothing_is_given_up_for_a_primary_whose_disk_failed() {
     // The view counts on A alone, B has nearly everything, and A's disk fails: B has the only data left.
     let mut pair = Pair::in_sync();
     pair.written(A, 3, 3);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     learn(&mut pair);
     pair.fail_disk(A);
     pair.flush(A);
@@ -371,8 +361,7 @@ fn a_view_heard_of_without_a_session_gives_nothing_up() {
     invalidate(&mut pair);
     pair.run();
     assert!(pair.saw(A, |event| *event == Event::PeerGivesUpData));
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.fail_disk(A);
     pair.flush(A);
     pair.run();

@@ -30,9 +30,7 @@ fn a_failed_write_is_never_old_again_after_a_restart() {
     );
     pair.take_over(B);
     assert_eq!(pair.read_back(B, 6), block(6));
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
 }
 
 #[test]
@@ -104,8 +102,7 @@ fn a_session_that_ends_before_the_leave_is_prepared_only_delays_it() {
     let write = pair.write(A, 6, 6);
     pair.run();
     pair.cut_link();
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert!(!pair.saw(A, |event| matches!(event, Event::LeavePrepared { .. })));
     pair.connect();
     assert!(pair.saw(A, |event| matches!(event, Event::LeavePrepared { .. })));
@@ -128,8 +125,7 @@ fn what_a_disk_took_before_it_failed_counts_for_nothing() {
     pair.flush(A);
     pair.run();
     pair.cut_link();
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     pair.connect();
     assert_eq!(pair.disk(B, 6), block(6), "and so is the peer's");
     assert_eq!(pair.answer(write), None);
@@ -161,17 +157,14 @@ fn what_the_last_copy_took_before_it_failed_counts_for_nothing_either() {
 /// Nobody knows whether the disk lost its cache before or after it took the write.
 #[test]
 fn what_the_last_copy_takes_after_it_failed_counts_for_nothing() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 5, 5);
     pair.hold_disk(A, true);
     pair.flush(A);
     let write = pair.write(A, 6, 6);
     pair.run();
     pair.state(A).disk.fail_next_flush = true;
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.snapshot(A).disk, DiskState::Failed);
     assert_eq!(pair.disk(A, 6), block(6), "it came after the flush");
     assert_eq!(pair.answer(write), None);
@@ -180,9 +173,7 @@ fn what_the_last_copy_takes_after_it_failed_counts_for_nothing() {
 /// What a read wants may still be there after the next attach, so an error would be a lie.
 #[test]
 fn reads_under_way_wait_like_writes_when_the_last_copy_fails() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 5, 5);
     pair.hold_disk(A, true);
     pair.flush(A);
@@ -194,8 +185,7 @@ fn reads_under_way_wait_like_writes_when_the_last_copy_fails() {
     let requests = [pair.read(A, 5), pair.guest(A, part)];
     pair.run();
     pair.state(A).disk.fail_next_flush = true;
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.snapshot(A).disk, DiskState::Failed);
     for request in requests {
         assert_eq!(pair.answer(request), None);
@@ -268,8 +258,7 @@ fn requests_of_a_diskless_primary_survive_a_lost_session() {
     pair.run();
     pair.cut_link();
     pair.run();
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     for request in &requests {
         assert_eq!(pair.answer(*request), None);
     }
@@ -306,9 +295,7 @@ fn a_step_down_of_a_diskless_primary_leaves_no_lock_behind() {
     for nr in 0..20 {
         pair.written(B, nr, 5);
     }
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
 }
 
 #[test]
@@ -340,9 +327,7 @@ fn a_peer_that_lost_its_cache_serves_no_diskless_primary() {
 #[test]
 fn the_only_good_replica_says_so_when_it_fails() {
     // R18: if the view counts on no peer, a failed write is an error, even while a peer is catching up.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.connect();
     pair.hold_disk(A, true);
@@ -350,8 +335,7 @@ fn the_only_good_replica_says_so_when_it_fails() {
     let second = pair.write(A, 2, 3);
     pair.run();
     pair.fail_disk(A);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     for request in [first, second] {
         assert!(matches!(pair.answer(request), Some(Err(GuestError::Io(_)))));
     }
@@ -360,16 +344,12 @@ fn the_only_good_replica_says_so_when_it_fails() {
     assert!(!pair.nodes[0].marked_failed);
     pair.heal_disk(A);
     pair.written(A, 2, 4);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
 fn the_only_good_replica_holds_after_a_failed_flush_until_it_is_attached_again() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.state(A).disk.fail_next_flush = true;
     let flush = pair.flush(A);
@@ -377,8 +357,7 @@ fn the_only_good_replica_holds_after_a_failed_flush_until_it_is_attached_again()
     assert!(matches!(pair.answer(flush), Some(Err(GuestError::Io(_)))));
     assert_eq!(pair.snapshot(A).held, Some(HeldReason::NoData));
     assert!(!pair.nodes[0].marked_failed);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.step_down(A);
     pair.attach(A);
     let lost = |event: &Event| matches!(event, Event::Replica(facts) if facts.lost_volatile);
@@ -411,8 +390,7 @@ fn a_block_that_cannot_be_read_comes_from_an_equal_peer_only() {
     pair.written(A, 1, 1);
     pair.state(A).disk.bad.insert(1);
     assert_eq!(pair.read_back(A, 1), block(1));
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.state(A).disk.bad.clear();
     pair.written(A, 1, 2);
     pair.state(A).disk.bad.insert(1);
@@ -435,8 +413,7 @@ fn a_disk_replaced_while_old_writes_are_under_way_harms_nobody() {
     pair.admin(A, AdminRequest::Detach);
     pair.replace_disk(A, true);
     pair.begin_attach(A);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     if pair.link.is_none() {
         pair.connect();
     }
@@ -446,15 +423,12 @@ fn a_disk_replaced_while_old_writes_are_under_way_harms_nobody() {
 
 #[test]
 fn the_only_good_replica_is_not_written_off_by_the_flush_of_its_detach() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.step_down(A);
     pair.run();
     pair.state(A).disk.fail_next_flush = true;
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.attach(A);
     let lost = |event: &Event| matches!(event, Event::Replica(facts) if facts.lost_volatile && facts.eligible);
     assert!(pair.saw(A, lost), "it may serve, marked lossy");
@@ -476,8 +450,7 @@ fn a_write_that_no_log_lists_waits_for_the_leave() {
         messages.into_iter().filter(data).count()
     };
     assert_eq!(sent(&pair), 0);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     pair.leave(A);
     pair.run();
     assert_eq!(pair.answer(cold), Some(Ok(GuestReply::Done)));
@@ -534,15 +507,13 @@ fn two_disks_that_are_full_serve_again_once_there_is_room() {
         }
         let write = pair.write(A, 2, 2);
         pair.run();
-        pair.hold_disk(later, false);
-        pair.run();
+        pair.release_disk(later);
         assert_eq!(pair.answer(write), None);
         for node in [A, B] {
             assert_eq!(pair.snapshot(node).disk, DiskState::Failed);
             pair.state(node).disk.full = false;
         }
-        pair.admin(B, AdminRequest::Detach);
-        pair.run();
+        pair.detach(B);
         pair.attach(B);
         pair.connect();
         pair.leave(A);
@@ -559,8 +530,7 @@ fn a_full_disk_that_misses_what_guests_were_told_of_is_written_off() {
     pair.hold_disk(B, true);
     pair.written(A, 2, 2);
     pair.state(B).disk.full = true;
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.snapshot(B).disk, DiskState::Failed);
     assert!(pair.state(B).marked_failed);
 }
@@ -619,8 +589,7 @@ fn the_last_copy_of_a_diskless_primary_is_not_written_off_by_a_failed_flush() {
         assert_eq!(pair.snapshot(B).disk, DiskState::Failed);
         // The Leave may have been decided just before.
         pair.input(B, Input::Learned(Box::new(view)));
-        pair.admin(B, AdminRequest::Detach);
-        pair.run();
+        pair.detach(B);
         assert!(!pair.nodes[1].marked_failed, "told: {told}");
         pair.attach(B);
         let facts = pair.facts(B).unwrap();

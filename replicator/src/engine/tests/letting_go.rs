@@ -53,8 +53,7 @@ fn an_answer_to_the_engine_before_ends_nothing_of_this_one() {
         result: Ok(()),
     };
     pair.input(A, late);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.answer(request), Some(Ok(GuestReply::Done)));
 }
 
@@ -67,11 +66,9 @@ fn metadata_that_fails_while_it_is_closed_is_let_go_after_the_record_of_that() {
     pair.write(A, 5, 0x22);
     pair.run();
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.state(A).meta_held = true;
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.meta_ops(A), 2, "marks, and the closing record");
     pair.state(A).meta_failing = true;
     for left in [2, 1, 0] {
@@ -87,14 +84,11 @@ fn metadata_that_fails_while_it_is_closed_is_let_go_after_the_record_of_that() {
 /// Past bug: each failure was recorded again, without end, in the metadata that had failed.
 #[test]
 fn metadata_that_take_nothing_any_more_are_let_go() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 5, 0x22);
     pair.step_down(A);
     pair.state(A).meta_failing = true;
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.state(A).meta_failing = false;
     pair.attach(A);
     assert_eq!(pair.disk(A, 5), block(0x22));
@@ -105,11 +99,9 @@ fn a_detaching_disk_is_not_called_gone_before_its_closing_record() {
     // `down` removes the resource once it is Diskless, so the closing record must be on the disk by then.
     let mut pair = Pair::in_sync();
     pair.hold_disk(B, true);
-    pair.admin(B, AdminRequest::Detach);
-    pair.run();
+    pair.detach(B);
     assert_ne!(pair.snapshot(B).disk, DiskState::Diskless);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.snapshot(B).disk, DiskState::Diskless);
     assert!(!pair.recovered(B).superblock.current().open);
 }
@@ -142,8 +134,7 @@ fn a_detach_while_the_metadata_is_read_is_not_lost() {
     pair.end_meta_op(B);
     pair.run();
     assert_eq!(pair.snapshot(B).disk, DiskState::Attaching);
-    pair.admin(B, AdminRequest::Detach);
-    pair.run();
+    pair.detach(B);
     let detached = |event: &Event| *event == Event::Detached;
     assert!(!pair.saw(B, detached), "the read may still be under way");
     pair.state(B).meta_held = false;
@@ -157,14 +148,11 @@ fn a_detach_while_the_metadata_is_read_is_not_lost() {
 #[test]
 fn the_only_copy_that_comes_back_may_serve_and_says_what_it_may_lack() {
     for only_copy in [true, false] {
-        let mut pair = Pair::in_sync();
-        pair.disconnect();
-        pair.remove_peer(A);
+        let mut pair = Pair::solo();
         pair.written(A, 1, 1);
         let replica = pair.facts(A).unwrap().replica;
         pair.step_down(A);
-        pair.admin(A, AdminRequest::Detach);
-        pair.run();
+        pair.detach(A);
         let known = KnownReplicas {
             blocks: None,
             last: Some(ReplicaId(77)),
@@ -184,8 +172,7 @@ fn the_only_copy_that_comes_back_may_serve_and_says_what_it_may_lack() {
         assert_eq!(pair.nodes[0].marked_failed, !only_copy);
         if only_copy {
             // The next attach still reports this, until the replica has served.
-            pair.admin(A, AdminRequest::Detach);
-            pair.run();
+            pair.detach(A);
             pair.attach(A);
             assert!(pair.facts(A).unwrap().lost_volatile);
             pair.recover(A);
@@ -198,8 +185,7 @@ fn the_only_copy_that_comes_back_may_serve_and_says_what_it_may_lack() {
 #[test]
 fn the_voter_store_calls_a_disk_open_just_if_a_power_cut_takes_its_cache() {
     let detached = |pair: &mut Pair| {
-        pair.admin(B, AdminRequest::Detach);
-        pair.run();
+        pair.detach(B);
     };
     for (story, loses) in [
         ("in use", true),
@@ -255,11 +241,9 @@ fn a_disk_that_fails_after_the_step_down_still_has_what_the_peer_lacks() {
         pair.run();
         // Either a late write fails, or the flush of the detach.
         pair.fail_disk(A);
-        pair.hold_disk(A, false);
-        pair.run();
+        pair.release_disk(A);
         assert_eq!(pair.snapshot(A).disk == DiskState::Failed, writes);
-        pair.admin(A, AdminRequest::Detach);
-        pair.run();
+        pair.detach(A);
         assert!(!pair.nodes[0].marked_failed);
         pair.heal_disk(A);
         pair.attach(A);

@@ -25,8 +25,7 @@ fn a_peer_that_never_acknowledges_a_barrier_fills_no_memory() {
     }
     let engine = &pair.nodes[0].engine;
     assert!(engine.write_log.unretired_len() <= 2 * Engine::UNRETIRED_MAX + Engine::WRITES_MAX);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert!(pair.nodes[0].unanswered.is_empty());
 }
 
@@ -155,9 +154,7 @@ fn large_reads_of_a_diskless_primary_do_not_overrun_the_peer() {
 #[test]
 fn a_long_chain_of_overlapping_requests_unwinds_without_a_deep_stack() {
     // Each request waits for the one before. When the disk fails, all of them end in one step.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.hold_disk(A, true);
     let partial = GuestKind::Write {
         offset: ByteOffset(100),
@@ -168,8 +165,7 @@ fn a_long_chain_of_overlapping_requests_unwinds_without_a_deep_stack() {
     pair.run();
     pair.fail_disk(A);
     pair.write(A, 9, 9);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     for request in requests {
         assert!(matches!(pair.answer(request), Some(Err(GuestError::Io(_)))));
     }

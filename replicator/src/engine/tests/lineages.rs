@@ -63,9 +63,7 @@ fn two_views_of_one_number_overwrite_nothing() {
     pair.admin(A, AdminRequest::Invalidate);
     pair.run();
     pair.admin(B, AdminRequest::Connect);
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
 }
 
 /// A has just started, and its controller has not said anything yet when B greets.
@@ -91,9 +89,7 @@ fn the_copy_of_a_view_that_was_replaced_can_be_given_up() {
     pair.run();
     assert_eq!(pair.snapshot(A).invalidations, 1);
     pair.admin(B, AdminRequest::Connect);
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
 }
 
 #[test]
@@ -147,8 +143,7 @@ fn a_crash_as_another_history_is_heard_of_does_not_hide_it() {
         let mut pair = Pair::in_sync();
         pair.written(A, 1, 1);
         let forgotten = pair.view;
-        pair.disconnect();
-        pair.remove_peer(A);
+        pair.go_solo(A);
         pair.connect();
         let view = pair.view.unwrap().number.next();
         pair.begin_add(A, view);
@@ -205,9 +200,7 @@ fn a_disk_that_is_detached_meanwhile_does_not_look_outdated() {
 fn a_crash_in_an_add_makes_no_other_history() {
     let [first, second] = crate::meta::layout::SUPERBLOCK_OFFSETS.map(|place| Some(place.0));
     for lost in [None, first, second] {
-        let mut pair = Pair::in_sync();
-        pair.disconnect();
-        pair.remove_peer(A);
+        let mut pair = Pair::solo();
         pair.written(A, 1, 1);
         pair.connect();
         let view = pair.view.unwrap().number.next();
@@ -228,18 +221,14 @@ fn a_crash_in_an_add_makes_no_other_history() {
         pair.written(B, 2, 2);
         pair.state(A).meta_bad.extend(lost);
         pair.restart(A);
-        pair.connect();
-        pair.add_peer(B);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(B);
     }
 }
 
 /// The peer was added, and the Primary did not hear of it before it was cut off.
 #[test]
 fn an_add_that_was_decided_unheard_is_no_other_history() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.connect();
     let view = pair.view.unwrap().number.next();
@@ -253,18 +242,14 @@ fn an_add_that_was_decided_unheard_is_no_other_history() {
     pair.take_over(B);
     pair.written(B, 2, 2);
     pair.step_down(A);
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
 }
 
 /// An Add was proposed, and nobody knows its outcome. The peer keeps its record of it through the next session, in
 /// which it cannot be prepared again.
 #[test]
 fn an_add_that_is_begun_again_may_have_been_decided_before() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.connect();
     let view = pair.view.unwrap().number.next();
@@ -290,9 +275,7 @@ fn an_add_that_is_begun_again_may_have_been_decided_before() {
     pair.take_over(B);
     pair.written(B, 3, 3);
     pair.step_down(A);
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
 }
 
 /// A goes on alone because the connection stalls. B hears that from others.
@@ -306,9 +289,7 @@ fn remove_stalled_peer(pair: &mut Pair) {
 fn assert_outdated_and_resynced(pair: &mut Pair) {
     assert!(!pair.facts(B).unwrap().eligible);
     pair.written(A, 2, 2);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
@@ -319,8 +300,7 @@ fn a_hello_that_arrives_after_a_removal_makes_no_other_history() {
     pair.connect();
     remove_stalled_peer(&mut pair);
     pair.run();
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_outdated_and_resynced(&mut pair);
 }
 
@@ -347,8 +327,7 @@ fn a_resync_that_ends_after_a_removal_makes_no_other_history() {
     pair.hold_inbox(B, true);
     pair.run();
     assert_eq!(pair.disk(B, 1), block(1));
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_outdated_and_resynced(&mut pair);
 }
 
@@ -384,9 +363,7 @@ fn force_alone(pair: &mut Pair) {
 #[test]
 fn what_was_forced_alone_can_be_given_up_where_others_went_on() {
     for restarts in [false, true] {
-        let mut pair = Pair::in_sync();
-        pair.disconnect();
-        pair.remove_peer(A);
+        let mut pair = Pair::solo();
         pair.written(A, 2, 2);
         force_alone(&mut pair);
         if restarts {
@@ -401,9 +378,7 @@ fn what_was_forced_alone_can_be_given_up_where_others_went_on() {
         pair.admin(B, AdminRequest::Invalidate);
         pair.run();
         pair.admin(A, AdminRequest::Connect);
-        pair.connect();
-        pair.add_peer(A);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(A);
         // Its record is as usual again.
         pair.crash(B);
         pair.remove_peer(A);
@@ -455,9 +430,7 @@ fn half_a_copy_is_copied_further_after_its_source_was_forced() {
     force(&mut pair, A);
     pair.written(A, 8, 3);
     pair.admin(B, AdminRequest::Resync(ResyncOrder::Resume));
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 /// A disk that failed may have lost blocks that no mark mentions. So what was copied from it counts as a copy of
@@ -484,9 +457,7 @@ fn marks_of_a_disk_that_had_failed_prove_nothing_after_force() {
 #[test]
 fn a_whole_copy_is_kept_when_the_other_one_is_forced() {
     for forced in [A, B] {
-        let mut pair = Pair::in_sync();
-        pair.disconnect();
-        pair.remove_peer(A);
+        let mut pair = Pair::solo();
         pair.written(A, 1, 1);
         if forced == B {
             // B is part old, part new from here on.

@@ -25,8 +25,7 @@ fn marks_that_are_not_on_disk_are_relative_to_nobody() {
     pair.run();
     pair.recover(A);
     pair.run();
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.crash(B);
     pair.replace_disk(B, true);
     pair.restart(B);
@@ -47,9 +46,7 @@ fn marks_that_are_not_on_disk_are_relative_to_nobody() {
     pair.restart(B);
     pair.restart(A);
     pair.take_over(A);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 /// The power was cut while the only replica wrote its metadata, and the disk cannot read that sector until it is
@@ -66,9 +63,7 @@ fn one_sector_that_cannot_be_read_does_not_cost_the_replica() {
         ("the bitmap", 512 << 10),
     ];
     for (what, place) in places {
-        let mut pair = Pair::in_sync();
-        pair.disconnect();
-        pair.remove_peer(A);
+        let mut pair = Pair::solo();
         pair.written(A, 7, 3);
         pair.flushed(A);
         pair.lose_power(A);
@@ -76,9 +71,7 @@ fn one_sector_that_cannot_be_read_does_not_cost_the_replica() {
         pair.restart(A);
         pair.recover(A);
         assert_eq!(pair.read_back(A, 7), block(3), "{what}");
-        pair.connect();
-        pair.add_peer(A);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(A);
     }
 }
 
@@ -86,17 +79,14 @@ fn one_sector_that_cannot_be_read_does_not_cost_the_replica() {
 /// the older one says that everything since the boot is still there.
 #[test]
 fn lost_writes_count_even_if_the_record_of_them_cannot_be_read() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.state(A).disk.fail_next_flush = true;
     pair.flush(A);
     pair.run();
     assert_ne!(pair.durable(A, 1), block(1), "its disk lost it");
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     let boots = SUPERBLOCK_OFFSETS.map(|at| {
         let page = pair.state(A).meta.page(at);
         Superblock::decode(page).unwrap().boot_id
@@ -124,8 +114,7 @@ fn lost_writes_count_even_if_the_record_of_them_cannot_be_written() {
             // The peer counts, but only A has the write.
             pair.hold_inbox(B, true);
         } else {
-            pair.disconnect();
-            pair.remove_peer(A);
+            pair.go_solo(A);
         }
         pair.written(A, 1, 1);
         pair.state(A).disk.fail_next_flush = true;
@@ -138,8 +127,7 @@ fn lost_writes_count_even_if_the_record_of_them_cannot_be_written() {
         assert!(!pair.nodes[0].marked_failed, "no other copy has it");
         if !restarts {
             pair.step_down(A);
-            pair.admin(A, AdminRequest::Detach);
-            pair.run();
+            pair.detach(A);
         }
         // The first attach records it in the metadata, for the next one.
         pair.state(A).meta_failing = false;
@@ -151,8 +139,7 @@ fn lost_writes_count_even_if_the_record_of_them_cannot_be_written() {
             let facts = pair.facts(A).unwrap();
             assert!(facts.eligible && facts.lost_volatile, "{facts:?}");
             assert_eq!(pair.recovered(A).bitmap.count(), BlockCount(4096));
-            pair.admin(A, AdminRequest::Detach);
-            pair.run();
+            pair.detach(A);
         }
     }
 }
@@ -161,9 +148,7 @@ fn lost_writes_count_even_if_the_record_of_them_cannot_be_written() {
 /// Then only the process knows what guests must be told when the disk is attached again.
 #[test]
 fn lost_writes_count_before_anything_has_recorded_them() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     let recorded = pair.nodes[0].opened_in;
     pair.state(A).disk.fail_next_flush = true;
@@ -172,8 +157,7 @@ fn lost_writes_count_before_anything_has_recorded_them() {
     pair.run();
     assert_ne!(pair.disk(A, 1), block(1), "its disk lost it");
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.state(A).meta_failing = false;
     pair.state(A).opened_in = recorded;
     pair.attach(A);
@@ -192,8 +176,7 @@ fn a_failure_counts_before_anything_has_recorded_it() {
     pair.run();
     assert_ne!(pair.disk(B, 1), block(1), "its disk lost it");
     pair.crash(A);
-    pair.admin(B, AdminRequest::Detach);
-    pair.run();
+    pair.detach(B);
     pair.state(B).meta_failing = false;
     pair.state(B).marked_failed = false;
     pair.attach(B);
@@ -213,8 +196,7 @@ fn a_failed_replica_that_became_the_last_copy_is_attached_as_such() {
     pair.remove_peer(A);
     pair.run();
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.state(A).marked_failed = true;
     pair.attach(A);
     let facts = pair.facts(A).unwrap();
@@ -261,50 +243,40 @@ fn metadata_of_which_nothing_can_be_read_are_not_called_damaged() {
 /// was written.
 #[test]
 fn marks_that_the_disk_lost_are_not_taken_for_none() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 7, 3);
     pair.flushed(A);
     // The replica is detached in order, so that the activity log is empty.
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.state(A).meta.pages.remove(&BITMAP_OFFSET.0);
     pair.restart(A);
     pair.recover(A);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 /// Like above, but the metadata could not be written for a moment, and the same process has attached the replica again
 /// since.
 #[test]
 fn marks_that_the_disk_lost_are_missed_after_a_fault_that_has_passed() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.run();
     pair.state(A).meta_failing = true;
     pair.write(A, 1, 1);
     pair.run();
     assert!(pair.saw(A, |event| matches!(event, Event::DiskFailed(_))));
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.state(A).meta_failing = false;
     pair.attach(A);
     pair.recover(A);
     pair.connect();
     pair.add_peer(A);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.written(A, 7, 3);
     pair.flushed(A);
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     let marked = |pair: &Pair| pair.recovered(A).bitmap.count();
     assert!(marked(&pair) < BlockCount(4096), "few are marked");
     pair.state(A).meta.pages.remove(&BITMAP_OFFSET.0);
@@ -322,14 +294,12 @@ fn marks_that_the_disk_lost_are_missed_until_all_others_are_written() {
     };
     for steps in 0..10 {
         let mut pair = Pair::in_sync_shaped(shape);
-        pair.disconnect();
-        pair.remove_peer(A);
+        pair.go_solo(A);
         // This mark is in the last page of the bitmap and of the area.
         pair.written(A, blocks - 1, 3);
         pair.flushed(A);
         pair.step_down(A);
-        pair.admin(A, AdminRequest::Detach);
-        pair.run();
+        pair.detach(A);
         assert_eq!(pair.recovered(A).bitmap.written_pages(), 1);
         let last = pair.state(A).meta.len.0 - 4096;
         assert!(pair.state(A).meta.pages.remove(&last).is_some());
@@ -368,8 +338,7 @@ fn what_an_attach_reads_from_a_cache_is_on_the_disk_before_it_writes() {
         pair.write(A, 9, 9);
         pair.run();
         pair.crash(A);
-        pair.hold_inbox(B, false);
-        pair.run();
+        pair.release_inbox(B);
         assert_eq!(pair.differing(), [9], "only the activity log says so");
         pair.begin_attach(A);
         pair.step(steps);

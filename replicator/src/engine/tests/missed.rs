@@ -30,8 +30,7 @@ fn leave_and_detach(pair: &mut Pair) {
     let view = pair.view.unwrap();
     pair.input(B, Input::Learned(Box::new(view)));
     pair.run();
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     assert_eq!(pair.snapshot(A).disk, DiskState::Diskless);
     pair.state(A).events.clear();
 }
@@ -56,8 +55,7 @@ fn only_what_was_written_meanwhile_is_copied() {
     }
     assert_eq!(copied(&mut pair), (3, false));
     // From now on this disk is enough.
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     assert_eq!(pair.read_back(A, 3000), block(9));
     assert_eq!(pair.read_back(A, 700), block(1));
 }
@@ -142,9 +140,7 @@ fn a_primary_may_die_while_its_disk_gets_what_it_missed() {
         pair.restart(A);
         pair.take_over(B);
         pair.state(B).events.clear();
-        pair.connect();
-        pair.add_peer(B);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(B);
         assert_eq!(pair.disk(A, 95), block(9), "after {steps} steps");
     }
 }
@@ -158,9 +154,7 @@ fn marks_end_with_the_role() {
     pair.take_over(B);
     pair.written(B, 8, 8);
     pair.attach(A);
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
     assert_eq!(pair.disk(A, 8), block(8));
 }
 
@@ -252,8 +246,7 @@ fn a_disk_that_failed_gets_everything() {
     pair.write(A, 6, 6);
     pair.admin(A, AdminRequest::Leave);
     pair.fail_disk(A);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     leave_and_detach(&mut pair);
     pair.heal_disk(A);
     assert_eq!(copied(&mut pair), ALL);

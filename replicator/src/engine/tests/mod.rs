@@ -94,8 +94,7 @@ fn a_write_is_answered_once_both_disks_have_it() {
         None,
         "the peer's disk has not completed it"
     );
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(request), Some(Ok(GuestReply::Done)));
     assert_eq!(pair.disk(B, 5), block(0xaa));
     assert_eq!(pair.disk(A, 5), block(0xaa));
@@ -230,9 +229,7 @@ fn a_step_down_forgets_requests_but_never_their_blocks() {
     pair.step_down(A);
     pair.run();
     assert_eq!(pair.answer(forgotten), None);
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
     assert_eq!(pair.disk(A, 4), block(0));
 }
 
@@ -264,9 +261,7 @@ fn a_failed_local_write_is_answered_only_after_the_leave_is_committed() {
 
 #[test]
 fn guest_writes_during_a_resync_end_newest_on_both() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     for nr in 0..200 {
         pair.write(A, nr, 1);
     }

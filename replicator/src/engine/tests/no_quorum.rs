@@ -55,8 +55,7 @@ fn who_waits_when_the_lease_ends_is_told_then() {
     // A write that has begun may land on both disks, and later writes land after it.
     pair.renew_lease(A);
     let later = pair.write(A, 5, 6);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(later), Some(Ok(GuestReply::Done)));
     assert_eq!(pair.read_back(A, 5), block(6));
     pair.assert_replicas_equal();
@@ -134,8 +133,7 @@ fn what_failed_before_it_was_begun_never_overwrites_what_came_later() {
     pair.renew_lease(A);
     let new = pair.write(A, 3, 9);
     pair.cut_link();
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     pair.connect();
     assert_eq!(pair.answer(new), Some(Ok(GuestReply::Done)));
     assert_eq!(pair.read_back(A, 3), block(9));
@@ -168,8 +166,7 @@ fn zeroes_that_have_not_begun_are_forgotten_with_what_waits_for_them() {
     assert_eq!((pair.answer(zeroes), pair.answer(behind)), (ERROR, ERROR));
     pair.renew_lease(A);
     let later = pair.write(A, blocks - 1, 5);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(later), Some(Ok(GuestReply::Done)));
     assert_eq!(pair.read_back(A, blocks - 1), block(5));
     pair.assert_replicas_equal();
@@ -188,8 +185,7 @@ fn a_process_that_was_stopped_first_tries_to_renew_its_lease() {
     pair.input(A, Input::Tick);
     assert_eq!(pair.answer(write), None);
     pair.renew_lease(A);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
     pair.assert_replicas_equal();
 }

@@ -28,16 +28,14 @@ fn shapes() -> [Shape; 4] {
 /// A has written [`MARKED`] without its peer, and is detached. Its area has room for all options.
 fn detached(shape: Shape) -> Pair {
     let mut pair = Pair::in_sync_shaped(shape);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     for nr in MARKED {
         pair.written(A, nr, 1);
     }
     pair.admin(A, AdminRequest::Quiesce(QUIET));
     pair.run();
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.state(A).meta.len = ByteLen(8 << 20);
     pair
 }
@@ -60,9 +58,7 @@ fn an_attach_converts_the_metadata_and_the_resync_is_as_short_as_before() {
         let marked = pair.snapshot(A).out_of_sync_blocks;
         assert_eq!(marked, 4 * from.granularity.blocks().0);
         pair.recover(A);
-        pair.connect();
-        pair.add_peer(A);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(A);
         assert_eq!(pair.snapshot(A).resync.unwrap().copied_blocks, 4);
     }
 }

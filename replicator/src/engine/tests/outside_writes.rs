@@ -42,9 +42,7 @@ fn neither_copy_is_overwritten_before_somebody_decides() {
     pair.admin(B, AdminRequest::Invalidate);
     pair.run();
     pair.admin(A, AdminRequest::Connect);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
     assert!(!pair.facts(B).unwrap().outside_writes);
 }
 

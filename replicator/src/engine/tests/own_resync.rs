@@ -75,8 +75,7 @@ fn a_new_disk_gets_everything_while_guests_go_on() {
         assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
     }
     // From now on this disk is enough.
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     assert_eq!(pair.read_back(A, 19), block(7));
     assert_eq!(pair.read_back(A, 6), block(6));
 }
@@ -264,8 +263,7 @@ fn a_late_answer_of_the_peer_does_not_stand_for_this_replicas_own_record() {
     pair.begin_add(A, view);
     pair.run();
     pair.state(A).meta_held = true;
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     pair.state(B).meta_held = false;
     pair.run();
     assert!(!pair.saw(A, is_prepared));
@@ -287,8 +285,7 @@ fn requests_of_before_the_add_only_delay_it() {
     let writes = [pair.write(A, 3, 3), pair.write(A, 3, 4)];
     attend(&mut pair);
     pair.run();
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     for write in writes {
         assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
     }
@@ -320,9 +317,7 @@ fn a_primary_may_die_at_any_moment_while_it_gets_a_new_disk() {
             assert_eq!(pair.read_back(B, nr), block(9), "after {steps} steps");
         }
         pair.state(B).events.clear();
-        pair.connect();
-        pair.add_peer(B);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(B);
     }
 }
 
@@ -345,9 +340,7 @@ fn both_hosts_may_lose_power_while_a_primary_gets_a_new_disk() {
             pair.state(node).events.clear();
         }
         pair.take_over(B);
-        pair.connect();
-        pair.add_peer(B);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(B);
         assert_eq!(pair.disk(B, 6), block(6), "after {steps} steps");
         assert_eq!(pair.disk(B, 700), block(1), "after {steps} steps");
     }

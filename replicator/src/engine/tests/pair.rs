@@ -263,6 +263,13 @@ impl Pair {
         pair
     }
 
+    /// A serves alone: B was in sync, and is disconnected and removed from the view.
+    pub(super) fn solo() -> Self {
+        let mut pair = Self::in_sync();
+        pair.go_solo(A);
+        pair
+    }
+
     // --- Inputs ----------------------------------------------------------------------------
 
     pub(super) fn input(&mut self, node: NodeId, input: Input) {
@@ -548,6 +555,11 @@ impl Pair {
         self.input(node, Input::Committed(Box::new(committed)));
     }
 
+    pub(super) fn go_solo(&mut self, node: NodeId) {
+        self.disconnect();
+        self.remove_peer(node);
+    }
+
     pub(super) fn leave(&mut self, node: NodeId) {
         let committed = self.commit(node, |view| view.in_sync = InSync::only(node.peer()));
         self.input(node, Input::Committed(Box::new(committed)));
@@ -662,6 +674,14 @@ impl Pair {
         }
     }
 
+    /// Connects the peer of `primary` and adds it to the view. Both replicas must be equal then.
+    #[track_caller]
+    pub(super) fn assert_peer_rejoins(&mut self, primary: NodeId) {
+        self.connect();
+        self.add_peer(primary);
+        self.assert_replicas_equal();
+    }
+
     // --- Short words for stories -----------------------------------------------------------
 
     pub(super) fn read(&mut self, node: NodeId, nr: u64) -> u64 {
@@ -744,5 +764,22 @@ impl Pair {
 
     pub(super) fn hold_inbox(&mut self, node: NodeId, held: bool) {
         self.state(node).inbox_held = held;
+    }
+
+    /// Delivers what was held for `node`, and runs.
+    pub(super) fn release_inbox(&mut self, node: NodeId) {
+        self.hold_inbox(node, false);
+        self.run();
+    }
+
+    /// Lets the disk of `node` end what it held, and runs.
+    pub(super) fn release_disk(&mut self, node: NodeId) {
+        self.hold_disk(node, false);
+        self.run();
+    }
+
+    pub(super) fn detach(&mut self, node: NodeId) {
+        self.admin(node, AdminRequest::Detach);
+        self.run();
     }
 }

@@ -42,8 +42,7 @@ fn start(pair: &mut Pair, node: NodeId) {
 
 /// Detaches the disk of `node` in order, and ends its process.
 pub(super) fn stop(pair: &mut Pair, node: NodeId) {
-    pair.admin(node, AdminRequest::Detach);
-    pair.run();
+    pair.detach(node);
     pair.crash(node);
 }
 
@@ -247,8 +246,7 @@ fn it_is_not_forgotten_however_often_the_daemon_starts_before_its_peer_is_there(
 fn the_only_copy_is_served_from_a_backup_only_if_people_say_so() {
     let mut pair = Pair::in_sync();
     let backup = copy_of(&pair, A);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.written(A, 1, 1);
     pair.step_down(A);
     stop(&mut pair, A);

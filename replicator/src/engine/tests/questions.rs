@@ -17,8 +17,7 @@ fn what_a_lost_peer_lacks_is_told_in_runs() {
     let mut pair = Pair::in_sync();
     pair.written(A, 3, 3);
     assert_eq!(marks(&mut pair, A, 0, 16, 9), [(16, false)], "both have it");
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     for nr in [7, 8, 10] {
         pair.written(A, nr, 1);
     }

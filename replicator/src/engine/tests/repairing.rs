@@ -24,8 +24,7 @@ fn a_bad_sector_is_served_by_the_peer_and_written_again() {
     assert_eq!(pair.snapshot(A).disk, DiskState::UpToDate);
     pair.assert_replicas_equal();
     // From now on A reads the block from its own disk.
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     assert_eq!(pair.read_back(A, 3), block(7));
 }
 

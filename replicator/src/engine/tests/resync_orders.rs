@@ -20,8 +20,7 @@ fn at_most(rate: u64) -> ResyncOrder {
 /// A pair in which B lacks `blocks` blocks and is not connected.
 fn behind_by(shape: Shape, blocks: u64) -> Pair {
     let mut pair = Pair::in_sync_shaped(shape);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     for nr in 0..blocks {
         pair.write(A, nr, 1);
     }
@@ -167,9 +166,7 @@ fn a_pause_outlives_sessions_and_not_the_process() {
     pair.crash(B);
     pair.restart(B);
     assert!(!pair.snapshot(B).sync_paused);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 #[test]
@@ -522,9 +519,7 @@ fn a_replica_stays_whole_until_its_resync_has_its_turn() {
 fn a_brief_resync_waits_for_nobody() {
     let mut pair = behind_by(Shape::SMALL, 300);
     order(&mut pair, B, ResyncOrder::Wait(true));
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 /// The turn comes while the two greet each other: whichever message is on its way, the resync begins on both sides.
@@ -576,9 +571,7 @@ fn a_source_that_does_not_wait_is_not_refused_again_and_again() {
     pair.connect();
     pair.inject(B, crate::protocol::Message::BitmapEnd);
     pair.run();
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
 }
 
 /// `adjust` has applied another `[resync] max-rate`: it takes effect at once, but not against an operator's order.

@@ -6,9 +6,7 @@ use crate::protocol::{Message, encode};
 use crate::types::BlockIndex;
 
 fn behind_by(blocks: u64) -> Pair {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     for nr in 0..blocks {
         pair.write(A, nr, 1);
     }
@@ -19,9 +17,7 @@ fn behind_by(blocks: u64) -> Pair {
 /// The bitmap knows single blocks, so that a block beside a changed one is not sent.
 #[test]
 fn a_peer_that_lacks_one_percent_is_sent_hardly_more_than_that() {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     let blocks = pair.shape.blocks[0];
     for nr in (0..blocks).step_by(100) {
         pair.write(A, nr, 1);
@@ -87,9 +83,7 @@ fn an_interrupted_resync_loses_no_mark_wherever_it_is_cut() {
             if victim == A {
                 pair.recover(A);
             }
-            pair.connect();
-            pair.add_peer(A);
-            pair.assert_replicas_equal();
+            pair.assert_peer_rejoins(A);
         }
     }
 }
@@ -97,9 +91,7 @@ fn an_interrupted_resync_loses_no_mark_wherever_it_is_cut() {
 /// A resync of [`SCATTERED`] blocks, each with a request of its own, that runs for `steps` steps of 50 ms: long
 /// enough for marks to be settled meanwhile.
 fn slowly_resynced(steps: usize) -> Pair {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     for nr in 0..SCATTERED {
         pair.write(A, nr * 16, 1);
     }
@@ -149,9 +141,7 @@ fn marks_that_are_settled_on_the_way_are_no_ones_loss() {
             if victim == A {
                 pair.recover(A);
             }
-            pair.connect();
-            pair.add_peer(A);
-            pair.assert_replicas_equal();
+            pair.assert_peer_rejoins(A);
         }
     }
 }
@@ -196,8 +186,7 @@ fn guests_wait_until_a_recovered_primary_and_its_peer_are_equal() {
     pair.write(A, 3, 0x33);
     pair.run();
     pair.crash(A);
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     pair.restart(A);
     pair.recover(A);
     let read = pair.read(A, 3);
@@ -282,8 +271,7 @@ fn resynced_zeroes_become_zeroes() {
     // interleavings F17, last case.
     let mut pair = Pair::in_sync();
     pair.written(A, 5, 0xff);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     let len = ByteLen(BLOCK);
     let offset = ByteOffset(5 * BLOCK);
     let (may_unmap, fua) = (true, false);
@@ -316,9 +304,7 @@ fn devices_of_different_size_become_equal_as_far_as_the_volume_goes() {
             pair.found(A);
             assert_eq!(pair.snapshot(A).size_blocks, Some(4096));
             pair.written(A, 4095, 7);
-            pair.connect();
-            pair.add_peer(A);
-            pair.assert_replicas_equal();
+            pair.assert_peer_rejoins(A);
             assert_eq!(pair.snapshot(B).out_of_sync_blocks, 0);
             pair.crash(A);
             pair.take_over(B);
@@ -361,14 +347,11 @@ fn a_replaced_disk_is_made_whole_and_another_lineage_is_refused() {
         for nr in 0..50 {
             pair.written(A, nr, 3);
         }
-        pair.disconnect();
-        pair.remove_peer(A);
+        pair.go_solo(A);
         pair.crash(B);
         pair.replace_disk(B, zero_proven);
         pair.restart(B);
-        pair.connect();
-        pair.add_peer(A);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(A);
     }
     let mut pair = Pair::in_sync();
     pair.disconnect();
@@ -391,9 +374,7 @@ fn a_replaced_disk_is_made_whole_and_another_lineage_is_refused() {
 #[test]
 fn a_primary_under_load_still_greets_its_peer() {
     // promise 10: the guest always has an operation on the disk.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.hold_disk(A, true);
     pair.write(A, 1, 1);
     pair.run();
@@ -407,8 +388,7 @@ fn a_primary_under_load_still_greets_its_peer() {
         }
     }
     assert_ne!(pair.snapshot(A).replication, ReplicationState::Off);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     pair.add_peer(A);
     pair.assert_replicas_equal();
 }
@@ -526,9 +506,7 @@ fn a_full_resync_begins_again_after_a_crash_before_its_marks_are_written() {
             if victim == A {
                 pair.recover(A);
             }
-            pair.connect();
-            pair.add_peer(A);
-            pair.assert_replicas_equal();
+            pair.assert_peer_rejoins(A);
         }
     }
 }
@@ -577,11 +555,8 @@ fn guests_wait_for_a_slow_peer_to_be_equal_no_longer_than_for_a_takeover() {
     pair.remove_peer(A);
     pair.run();
     assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
-    pair.hold_disk(B, false);
-    pair.run();
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.release_disk(B);
+    pair.assert_peer_rejoins(A);
 }
 
 /// The Primary's own disk may be the slow one, too. A peer that is equal before a view has left it out is
@@ -650,8 +625,7 @@ fn a_replica_that_lacks_nothing_yet_stays_a_prefix_of_what_guests_were_told() {
     let mut pair = Pair::in_sync();
     pair.written(A, 1, 1);
     pair.flushed(A);
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.connect();
     assert_eq!(pair.snapshot(B).out_of_sync_blocks, 0);
     pair.hold_disk(B, true);
@@ -677,8 +651,7 @@ fn a_crash_makes_the_next_resync_compare_and_no_later_one() {
     pair.recover(A);
     pair.connect();
     assert_eq!(pair.snapshot(B).resync.map(|it| it.copied_blocks), Some(0));
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.written(A, 2, 2);
     pair.start_link();
     while pair.step_any(|_| 0) {

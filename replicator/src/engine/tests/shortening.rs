@@ -26,8 +26,7 @@ fn a_volume_leaves_once_its_last_requests_are_durable_and_the_other_one_is_serve
         assert_eq!(pair.answer(late), Some(Err(GuestError::OutOfRange)));
         assert_eq!(pair.read_back(A, 1), block(0));
         assert!(!is_prepared(&pair));
-        pair.hold_disk(B, false);
-        pair.run();
+        pair.release_disk(B);
         assert!(is_prepared(&pair));
         assert_eq!(
             [A, B].map(|node| pair.durable(node, FIRST)),

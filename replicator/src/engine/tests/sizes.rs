@@ -56,8 +56,7 @@ fn apart(blocks: u64, al_slots: u16, granularity: Granularity) -> Pair {
         granularity,
         ..Shape::SMALL
     });
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.run();
     pair.state(A).events.clear();
     pair
@@ -178,9 +177,7 @@ fn a_crash_during_the_writeback_loses_no_mark() {
         if victims.contains(&A) {
             pair.recover(A);
         }
-        pair.connect();
-        pair.add_peer(A);
-        pair.assert_replicas_equal();
+        pair.assert_peer_rejoins(A);
     }
 }
 

@@ -75,14 +75,11 @@ fn a_write_that_lands_late_undoes_nothing() {
     assert_eq!(pair.count(A, |event| *event == Event::Detached), 0);
     pair.take_over(B);
     pair.step_down(A);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.disk(A, 6), block(6), "it landed");
     assert_eq!(pair.count(A, |event| *event == Event::Detached), 1);
     pair.attach(A);
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
     assert_eq!(pair.disk(A, 6), block(7));
 }
 
@@ -101,17 +98,14 @@ fn a_failed_disk_is_not_attached_while_something_may_land() {
 #[test]
 fn the_only_replica_waits_for_its_disk() {
     // An error would say that the write failed, but it may still land a moment later.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.hold_disk(A, true);
     let write = pair.write(A, 6, 6);
     pair.live(Duration::from_secs(120));
     assert_eq!(pair.answer(write), None);
     assert_eq!(pair.snapshot(A).held, Some(HeldReason::Disk));
     assert_eq!(pair.nodes[0].engine.next_deadline(), None, "nothing to do");
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
     assert_eq!(pair.snapshot(A).held, None);
     assert_eq!(pair.snapshot(A).disk, DiskState::UpToDate);
@@ -160,8 +154,7 @@ fn a_peer_that_is_gone_as_well_is_not_expelled_while_the_disk_hangs() {
     pair.cut_link();
     pair.live(DISK_TIMEOUT * 10);
     assert!(!pair.saw(A, |event| *event == Event::PeerLost));
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert!(pair.saw(A, |event| *event == Event::PeerLost));
     pair.remove_peer(A);
     pair.run();
@@ -182,8 +175,7 @@ fn a_disk_in_doubt_is_told_of_before_it_is_late_and_no_longer_than_that() {
         A,
         |event| matches!(event, Event::Replica(facts) if facts.doubtful)
     ));
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert!(!doubtful(&pair));
 }
 
@@ -196,8 +188,7 @@ fn what_stops_both_disks_makes_nobody_write_his_own_off() {
     pair.hold_disk(B, true);
     let write = pair.write(A, 6, 6);
     pair.live(DISK_TIMEOUT + Duration::from_millis(500));
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     for _ in 0..4 {
         if pair.link.is_none() {
             pair.start_link();
@@ -294,8 +285,7 @@ fn a_flush_that_lasts_puts_the_disk_in_doubt() {
     assert!(!doubtful(&pair), "a cache may be large");
     pair.live(DISK_TIMEOUT);
     assert!(doubtful(&pair));
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert!(!doubtful(&pair));
 }
 
@@ -385,11 +375,9 @@ fn a_remove_that_overtakes_the_leave_leaves_a_replica_that_can_serve_again() {
     assert_eq!(pair.snapshot(A).disk, DiskState::Failed);
     pair.remove_peer(A);
     pair.live(Duration::from_secs(2));
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.begin_attach(A);
     pair.run();
     let facts = pair.facts(A).unwrap();
@@ -413,8 +401,7 @@ fn a_write_not_asked_of_the_disk_yet_is_held_like_the_others() {
 #[test]
 fn a_primary_that_lets_its_failed_disk_go_meets_its_peer() {
     let (mut pair, _) = hung();
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.cut_link();
     pair.start_link();
     let write = pair.write(A, 9, 9);
@@ -455,9 +442,7 @@ fn a_secondary_whose_disk_hangs_says_so_and_comes_back_by_itself() {
         "what hangs may still land on what is resynced"
     );
     pair.hold_disk(B, false);
-    pair.connect();
-    pair.add_peer(A);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(A);
     assert_eq!(
         pair.snapshot(A)
             .resync
@@ -475,8 +460,7 @@ fn the_only_good_replica_of_a_diskless_primary_waits_for_its_disk() {
     let write = pair.write(A, 9, 9);
     pair.live(DISK_TIMEOUT * 2);
     assert_eq!(pair.answer(write), None);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
     assert_eq!(pair.snapshot(B).disk, DiskState::UpToDate);
     assert_eq!(pair.view.unwrap().in_sync, InSync::only(B));

@@ -91,8 +91,7 @@ fn below_protocol_c_it_waits_for_the_peers_disk_too() {
         pair.written(A, 1, 0x11);
         suspend(&mut pair);
         assert_eq!(pair.snapshot(A).suspension, Some(Suspension::Settling));
-        pair.hold_disk(B, false);
-        pair.run();
+        pair.release_disk(B);
         assert_settled(&pair);
     }
 }

@@ -28,14 +28,12 @@ fn waits_for(pair: &mut Pair) -> [bool; 2] {
     let disk = pair.write(A, 9, 0x99);
     pair.run();
     let waits_for_disk = pair.answer(disk).is_none();
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     pair.hold_inbox(B, true);
     let memory = pair.write(A, 10, 0x99);
     pair.run();
     let waits_for_memory = pair.answer(memory).is_none();
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     [waits_for_disk, waits_for_memory]
 }
 
@@ -133,8 +131,7 @@ fn a_stricter_one_counts_at_once_and_is_claimed_once_older_writes_are_on_both_di
     assert!(pair.facts(B).unwrap().behind, "it lacks what a guest knows");
     assert!(pair.facts(A).unwrap().ahead);
     // This is recorded, so a restart with the new configuration would not hide it.
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(new), OK);
     assert_eq!(pair.durable(B, 1), block(0x11));
     assert_eq!(pair.snapshot(A).protocol, ReplicationProtocol::C);
@@ -166,8 +163,7 @@ fn a_change_taken_back_waits_for_what_was_written_meanwhile() {
     assert!(pair.disk(B, 2) != block(0x22));
     assert!(pair.facts(B).unwrap().behind);
     assert_eq!(pair.snapshot(A).protocol, ReplicationProtocol::A);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.disk(B, 2), block(0x22));
     assert!(!pair.facts(B).unwrap().behind);
 }
@@ -180,8 +176,7 @@ fn a_session_that_ends_in_between_leaves_the_weaker_promise_on_record() {
     pair.written(A, 1, 0x11);
     switch(&mut pair, ReplicationProtocol::C);
     pair.cut_link();
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert!(pair.facts(B).unwrap().behind);
     assert_eq!(pair.snapshot(A).protocol, ReplicationProtocol::A);
     // The peer leaves the view before it is made equal, as under A. After that C is in force.
@@ -230,8 +225,7 @@ fn a_peer_that_serves_for_a_lost_disk_answers_for_everything() {
         let write = pair.write(A, 2, 0x22);
         pair.run();
         assert!(pair.link.is_some(), "what was answered ahead is on its way");
-        pair.hold_disk(B, false);
-        pair.run();
+        pair.release_disk(B);
         // This is recorded before the view counts on B alone, since A may die with its Leave.
         assert!(!pair.facts(B).unwrap().behind, "{protocol:?}");
         pair.leave(A);

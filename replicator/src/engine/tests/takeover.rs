@@ -16,8 +16,7 @@ fn a_takeover_waits_for_every_disk_operation_of_the_old_session() {
     pair.input(B, Input::Drain { seal });
     pair.run();
     assert!(!pair.saw(B, |event| matches!(event, Event::Drained { .. })));
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert!(pair.saw(B, |event| *event == Event::Drained { seal, ok: true }));
     pair.take_over(B);
     pair.written(B, 5, 0x22);
@@ -62,8 +61,7 @@ fn a_write_that_failed_while_draining_vetoes_the_takeover() {
     let seal = pair.view.unwrap().number;
     pair.input(B, Input::Drain { seal });
     pair.fail_disk(B);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert!(pair.saw(B, |event| *event == Event::Drained { seal, ok: false }));
 }
 
@@ -77,8 +75,7 @@ fn a_flush_that_failed_after_its_session_ended_takes_the_replica_out() {
     pair.run();
     pair.crash(A);
     pair.state(B).disk.fail_next_flush = true;
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     let seal = pair.view.unwrap().number;
     pair.input(B, Input::Drain { seal });
     pair.run();
@@ -96,8 +93,7 @@ fn a_flush_that_fails_while_detaching_is_not_forgotten_by_the_next() {
     pair.run();
     pair.state(B).disk.fail_next_flush = true;
     pair.admin(B, AdminRequest::Detach);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert!(pair.saw(B, |event| *event == Event::Detached));
     let superblock = pair.recovered(B).superblock.current().clone();
     assert_eq!(superblock.state, crate::meta::ReplicaState::Failed);
@@ -116,8 +112,7 @@ fn the_only_copy_tells_of_a_flush_that_failed_while_detaching() {
     pair.state(A).disk.fail_next_flush = true;
     pair.input(A, Input::StepDown);
     pair.admin(A, AdminRequest::Detach);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert!(pair.saw(A, |event| *event == Event::Detached));
     pair.attach(A);
     let facts = pair.facts(A).unwrap();
@@ -131,8 +126,7 @@ fn a_flush_that_fails_while_detaching_is_known_though_no_metadata_can_be_written
     pair.written(A, 5, 0x11);
     pair.state(B).disk.fail_next_flush = true;
     pair.state(B).meta_failing = true;
-    pair.admin(B, AdminRequest::Detach);
-    pair.run();
+    pair.detach(B);
     assert!(pair.saw(B, |event| *event == Event::Detached));
     assert!(pair.nodes[1].marked_failed);
     pair.state(B).meta_failing = false;
@@ -153,8 +147,7 @@ fn a_late_write_of_an_earlier_activation_keeps_sessions_away() {
     pair.written(B, 5, 0x22);
     pair.connect();
     assert_eq!(pair.snapshot(A).replication, ReplicationState::Off);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     pair.add_peer(B);
     pair.assert_replicas_equal();
     assert_eq!(pair.disk(A, 5), block(0x22));
@@ -214,15 +207,12 @@ fn writes_under_way_at_a_step_down_are_never_answered_and_never_forgotten() {
     pair.cut_link();
     pair.take_over(B);
     pair.step_down(A);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     for request in requests {
         assert_eq!(pair.answer(request), None);
     }
     pair.assert_dirty_superset();
-    pair.connect();
-    pair.add_peer(B);
-    pair.assert_replicas_equal();
+    pair.assert_peer_rejoins(B);
 }
 
 #[test]
@@ -314,9 +304,7 @@ fn a_node_that_is_not_primary_answers_nobody() {
 #[test]
 fn what_an_edge_read_says_passes_the_gate_too() {
     // promise 3: an error is an answer.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.connect();
     pair.add_peer(A);
     pair.state(A).disk.bad.insert(9);
@@ -330,8 +318,7 @@ fn what_an_edge_read_says_passes_the_gate_too() {
     let write = pair.guest(A, partial);
     pair.run();
     pair.lapse_lease(A);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert_eq!(pair.answer(write), None);
     pair.renew_lease(A);
     pair.run();
@@ -341,9 +328,7 @@ fn what_an_edge_read_says_passes_the_gate_too() {
 #[test]
 fn in_sync_from_counts_even_if_the_view_was_learned_before_the_disk_was_attached() {
     // interleavings F5, last part: the Add was committed, B crashed before it heard of it.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 3, 3);
     pair.connect();
     pair.run();
@@ -385,9 +370,7 @@ fn an_orderly_demotion_with_the_peer_away_waits_for_its_remove_without_flushing_
 #[test]
 fn an_orderly_demotion_ends_though_the_session_does_in_its_middle() {
     // interleavings F21, promise 10: the peer is not needed, and a round is under way when the session ends.
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.written(A, 1, 1);
     pair.connect();
     pair.written(A, 2, 2);
@@ -395,8 +378,7 @@ fn an_orderly_demotion_ends_though_the_session_does_in_its_middle() {
     pair.admin(A, AdminRequest::Quiesce(QUIET));
     pair.run();
     pair.cut_link();
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert!(pair.saw(A, |event| *event == Event::Quiesced(QUIET)));
     assert!(pair.recovered(A).replayed.is_empty());
     pair.assert_dirty_superset();
@@ -444,8 +426,7 @@ fn an_answer_names_the_demotion_that_it_is_for() {
     pair.admin(A, AdminRequest::Quiesce(second));
     pair.run();
     assert!(!answered(&pair, second));
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert!(answered(&pair, second));
 }
 
@@ -460,8 +441,7 @@ fn the_last_flush_of_a_process_outlasts_a_demotion_that_is_given_up() {
     pair.admin(A, AdminRequest::Quiesce(QuiesceId::LAST));
     pair.admin(A, AdminRequest::Unquiesce(QUIET));
     let late = pair.write(A, 2, 2);
-    pair.hold_disk(A, false);
-    pair.run();
+    pair.release_disk(A);
     assert!(pair.saw(A, |event| *event == Event::Quiesced(QuiesceId::LAST)));
     assert_eq!(pair.answer(late), None);
 }
@@ -491,8 +471,7 @@ fn a_claim_serves_nobody_before_the_old_primarys_writes_have_landed() {
     let read = pair.read(B, 7);
     pair.run();
     assert_eq!((pair.answer(flush), pair.answer(read)), (None, None));
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(flush), Some(Ok(GuestReply::Done)));
     assert_eq!(
         pair.durable(B, 7),
@@ -593,8 +572,7 @@ fn an_activation_serves_only_from_the_replica_that_the_view_names() {
     let committed = pair.commit(A, |view| view.replicas[A.index()] = Some(replica));
     pair.activate(A, committed);
     pair.step_down(A);
-    pair.admin(A, AdminRequest::Detach);
-    pair.run();
+    pair.detach(A);
     pair.replace_disk(A, true);
     pair.attach(A);
     let committed = pair.commit(A, |_| {});

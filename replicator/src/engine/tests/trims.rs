@@ -6,9 +6,7 @@ use crate::types::Places;
 
 /// Both nodes have reported on which volumes unmapping frees space.
 fn pair_with(own: Places, peer: Places) -> Pair {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     for (node, places) in [(A, own), (B, peer)] {
         pair.admin(node, AdminRequest::Unmaps(places));
     }
@@ -66,8 +64,7 @@ fn a_trim_is_carried_out_on_both_disks_or_on_none() {
 fn a_peer_that_is_away_is_trimmed_for_as_it_said_last() {
     for (peer, left) in [(Places::ALL, 0), (NONE, 0x11)] {
         let mut pair = pair_with(Places::ALL, peer);
-        pair.disconnect();
-        pair.remove_peer(A);
+        pair.go_solo(A);
         let marked = pair.snapshot(A).out_of_sync_blocks;
         let request = trim(&mut pair);
         pair.run();

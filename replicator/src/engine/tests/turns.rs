@@ -28,8 +28,7 @@ fn what_a_guest_wrote_after_an_answer_is_not_begun_before_what_was_answered() {
     pair.end_disk_op(B, 0);
     pair.run();
     assert_eq!(pair.disk_ops(B).len(), 1);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.disk(B, 3), block(0x33));
 }
 
@@ -71,9 +70,7 @@ fn trail(pair: &mut Pair) -> u64 {
 }
 
 fn with_peer_removed() -> Pair {
-    let mut pair = Pair::in_sync();
-    pair.disconnect();
-    pair.remove_peer(A);
+    let mut pair = Pair::solo();
     pair.connect();
     pair
 }
@@ -82,8 +79,7 @@ fn with_peer_removed() -> Pair {
 fn under_b_guests_are_not_many_turns_ahead() {
     let mut pair = under(ReplicationProtocol::B);
     let request = trail(&mut pair);
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(request), OK);
 }
 
@@ -106,8 +102,7 @@ fn turns_that_were_lost_with_a_session_hold_no_guest() {
     let mut pair = with_peer_removed();
     let request = trail(&mut pair);
     pair.disconnect();
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     assert_eq!(pair.answer(request), OK);
     pair.connect();
     pair.run();

@@ -167,8 +167,7 @@ fn only_writes_of_the_block_being_looked_at_wait() {
     assert_eq!(pair.disk(A, 10), block(1), "the neighbour is written");
     assert_eq!(pair.disk(A, 9), block(0), "this one waits");
     assert_eq!(pair.answer(read), None, "behind the write");
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert!(pair.answer(other).is_some() && pair.answer(same).is_some());
     assert_eq!(report(&pair).differing_blocks, 1);
     pair.assert_replicas_equal();
@@ -236,8 +235,7 @@ fn a_primary_whose_disk_failed_begins_none() {
         order(&mut pair, what);
         assert_eq!(pair.snapshot(A).verify, None);
     }
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     pair.leave(A);
     pair.run();
     assert_eq!(pair.read_back(A, 5), block(5));
@@ -565,8 +563,7 @@ fn nothing_is_repaired_after_everything_was_said_to_be_quiet() {
     pair.run();
     pair.admin(A, AdminRequest::Quiesce(QUIET));
     pair.run();
-    pair.hold_inbox(A, false);
-    pair.run();
+    pair.release_inbox(A);
     assert!(pair.saw(A, |event| *event == Event::Quiesced(QUIET)));
     assert_eq!(pair.disk(B, 9), block(0xbd), "nothing is written");
     pair.admin(A, AdminRequest::Unquiesce(QUIET));
@@ -594,8 +591,7 @@ fn a_write_behind_a_look_is_begun_by_no_step_down() {
         )
     });
     assert!(!begun, "nobody waits for it any more");
-    pair.hold_inbox(B, false);
-    pair.run();
+    pair.release_inbox(B);
     assert_eq!(pair.disk(A, 9), block(0));
 }
 

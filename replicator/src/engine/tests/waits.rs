@@ -20,8 +20,7 @@ fn a_slow_disk_of_the_peer_is_told_from_the_wire_and_from_this_disk() {
     pair.write(A, 5, 0xaa);
     pair.run();
     pair.pass(Duration::from_millis(40));
-    pair.hold_disk(B, false);
-    pair.run();
+    pair.release_disk(B);
     let waits = pair.snapshot(A).waits;
     assert_eq!(total(&waits.write), total(&before.write) + 1);
     for (what, counts) in [("all", &waits.write), ("peer", &waits.peer_disk)] {

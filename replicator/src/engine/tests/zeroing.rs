@@ -203,8 +203,7 @@ fn zeroes_that_pause_for_a_snapshot_are_forgotten_with_their_client() {
 #[test]
 fn zeroes_end_at_the_first_error() {
     let mut pair = Pair::in_sync_shaped(of_parts(100));
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.run();
     pair.fail_disk(A);
     let asked = pair.guest(A, zeroes(0, 100 * PART));
@@ -235,8 +234,7 @@ fn zeroes_that_a_slow_peer_lacks_leave_room_for_writes() {
 #[test]
 fn zeroes_that_a_resync_target_lacks_hold_up_no_write_and_not_for_long() {
     let mut pair = Pair::in_sync_shaped(of_parts(60));
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     pair.written(A, 1, 1);
     pair.connect();
     pair.hold_disk(B, true);
@@ -255,8 +253,7 @@ fn zeroes_that_a_resync_target_lacks_hold_up_no_write_and_not_for_long() {
 #[test]
 fn a_peer_that_returns_during_long_zeroes_is_not_left_behind() {
     let mut pair = Pair::in_sync_shaped(of_parts(200));
-    pair.disconnect();
-    pair.remove_peer(A);
+    pair.go_solo(A);
     let last = 200 * PART - 1;
     pair.written(A, last, 7);
     let asked = [0, 1].map(|_| pair.guest(A, zeroes(0, 199 * PART)));
