@@ -90,11 +90,11 @@ impl ConsentState {
     }
 
     pub(super) fn check_invariants(&self) {
-        assert!(
+        debug_assert!(
             self.question
                 .is_none_or(|it| Some(it.occasion) == self.occasion)
         );
-        assert!(self.answer.is_none() || self.occasion.is_some());
+        debug_assert!(self.answer.is_none() || self.occasion.is_some());
     }
 }
 

@@ -339,7 +339,7 @@ impl Resource {
     }
 
     /// Panics if a part contradicts itself or another one. Runs after every input that concerns the resource. Release
-    /// builds check only what no datagram and no stored record can make false.
+    /// builds check only what safety depends on, and no datagram or stored record can make false: a panic stops guests.
     pub(super) fn check_invariants(&self, me: &Me) {
         let (is_active, seal) = (self.role.is_active(), self.grant.seal());
         self.store.check_invariants();

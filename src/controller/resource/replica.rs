@@ -107,6 +107,6 @@ impl LocalReplica {
     }
 
     pub(super) fn check_invariants(&self) {
-        assert!(!self.reports(|facts| self.cache_lost || facts.ahead != self.ahead));
+        debug_assert!(!self.reports(|facts| self.cache_lost || facts.ahead != self.ahead));
     }
 }

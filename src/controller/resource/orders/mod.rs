@@ -207,8 +207,8 @@ impl Orders {
             }
             Stage::Ending => matches!(order.what, Order::End | Order::Shorten { .. }),
         };
-        assert!(fits, "an order is in a stage of another one: {order:?}");
-        assert!(!order.quiesced || matches!(order.stage, Stage::Holding | Stage::Recording));
+        debug_assert!(fits, "an order is in a stage of another one: {order:?}");
+        debug_assert!(!order.quiesced || matches!(order.stage, Stage::Holding | Stage::Recording));
     }
 }
 

@@ -177,7 +177,7 @@ impl PeerClaims {
 
     pub(crate) fn check_invariants(&self) {
         let Some((at, entry)) = self.last else { return };
-        assert!(self.first_at.is_some_and(|first| first <= at) && self.kept_at <= Some(at));
-        assert!(!entry.handed_over || self.left >= Some(entry.view));
+        debug_assert!(self.first_at.is_some_and(|first| first <= at) && self.kept_at <= Some(at));
+        debug_assert!(!entry.handed_over || self.left >= Some(entry.view));
     }
 }

@@ -180,7 +180,7 @@ impl PeerSession {
     }
 
     pub(crate) fn check_invariants(&self, is_active: bool) {
-        assert!(self.since <= self.compared_at);
-        assert!(is_active || !self.unclean);
+        debug_assert!(self.since <= self.compared_at);
+        debug_assert!(is_active || !self.unclean);
     }
 }
