@@ -95,7 +95,8 @@ impl Writers {
         for guest in &mut self.guests.0 {
             guest.is_connected &= serving.contains(&guest.node);
         }
-        for at in 0..self.guests.0.len() {
+        // The newest first, or a guest that has the volume would always win the race for it.
+        for at in (0..self.guests.0.len()).rev() {
             let guest = self.guests.0[at];
             if guest.is_connected || !serving.contains(&guest.node) || !self.admits(guest) {
                 continue;
