@@ -9,11 +9,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use nbd_frontend::client::Client;
 use nbd_frontend::proto::constants::{command, command_flag};
-use nbd_frontend::proto::reply::ReplyStyle;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use replicator::types::Histogram;
+use replicator::types::{Histogram, SplitMix64};
+use testkit::nbd::Nbd;
 
 /// Bytes of a block, which is written and verified as a whole.
 pub(crate) const BLOCK: usize = 4096;
@@ -167,20 +166,11 @@ impl Link {
         load: Load,
         part: std::ops::Range<usize>,
     ) -> Result<Self> {
-        let mut socket =
-            UnixStream::connect(socket).with_context(|| socket.display().to_string())?;
-        socket.set_read_timeout(Some(Duration::from_secs(20)))?;
-        let mut client = Client::new(export, ReplyStyle::Simple);
-        let mut buffer = vec![0; 1 << 16];
-        while client.export().is_none() {
-            socket.write_all(&client.take_output())?;
-            let received = socket.read(&mut buffer)?;
-            if received == 0 {
-                bail!("the server closed the connection");
-            }
-            client.handle_bytes(&buffer[..received])?;
-        }
-        socket.write_all(&client.take_output())?;
+        let nbd = Nbd::attach(socket, export, Duration::from_secs(20));
+        // Requests are written in place from here on: the client would copy each payload.
+        let socket = nbd
+            .with_context(|| socket.display().to_string())?
+            .socket()?;
         let slot = || Slot {
             request: [vec![0; REQUEST_LEN], pattern(load.len)].concat(),
             block: 0,
@@ -212,7 +202,7 @@ impl Link {
             slot.block = block;
             slot.since = Instant::now();
             let offset = ((self.part.start + block) * BLOCK) as u64;
-            let reads = next(self.random) % 100 < self.load.read_percent;
+            let reads = SplitMix64::first(self.random) % 100 < self.load.read_percent;
             slot.reads = reads.then(|| written[self.part.start + block]);
             let kind = match (reads, self.load.fua) {
                 (true, _) => (0, command::READ),
@@ -225,7 +215,7 @@ impl Link {
                 continue;
             }
             for (index, bytes) in slot.request[REQUEST_LEN..].chunks_mut(BLOCK).enumerate() {
-                self.random = next(self.random);
+                self.random = SplitMix64::first(self.random);
                 stamp(bytes, self.random);
                 written[self.part.start + block + index] = self.random;
             }
@@ -247,7 +237,7 @@ impl Link {
         let blocks = self.load.len / BLOCK;
         let places = self.part.len() / blocks;
         loop {
-            self.random = next(self.random);
+            self.random = SplitMix64::first(self.random);
             self.turn += 1;
             let place = match blocks {
                 1 => usize::try_from(self.random >> 20).unwrap_or(0),
@@ -334,7 +324,7 @@ pub(crate) fn mismatches(image: &Path, written: &Written) -> Result<usize> {
 
 /// The bytes between the stamps of every block: nothing that could be compressed or taken for zeroes.
 fn pattern(len: usize) -> Vec<u8> {
-    let words = (0..BLOCK as u64 / 8).flat_map(|word| next(word).to_le_bytes());
+    let words = (0..BLOCK as u64 / 8).flat_map(|word| SplitMix64::first(word).to_le_bytes());
     let block: Vec<u8> = words.collect();
     block.iter().copied().cycle().take(len).collect()
 }
@@ -343,12 +333,4 @@ fn pattern(len: usize) -> Vec<u8> {
 fn stamp(block: &mut [u8], seed: u64) {
     block[..8].copy_from_slice(&seed.to_le_bytes());
     block[BLOCK - 8..].copy_from_slice(&seed.to_le_bytes());
-}
-
-/// splitmix64.
-pub(crate) fn next(state: u64) -> u64 {
-    let mut z = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }

@@ -198,7 +198,7 @@ fn compare(dir: &Path, options: &Options) -> Result<Results> {
     for (system, written) in systems.iter().zip(&written) {
         check(system, written)?;
     }
-    let echo_us = twinblk::echo_us(dir);
+    let echo_us = twinblk::echo_us(&systems[0]);
     let shown = systems.iter().map(report::Shown::of).collect();
     // The processes end first, then the devices that they hold.
     systems.drain(..).for_each(drop);
@@ -299,7 +299,7 @@ fn measure_one(
 fn shuffled(count: usize, random: &mut u64) -> Vec<usize> {
     let mut order: Vec<usize> = (0..count).collect();
     for last in (1..count).rev() {
-        *random = load::next(*random);
+        *random = testkit::Random::first(*random);
         order.swap(
             last,
             usize::try_from(*random >> 33).unwrap_or(0) % (last + 1),

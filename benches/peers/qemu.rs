@@ -54,7 +54,7 @@ impl Pair {
             export: "vol",
             images: self.replicas.files.clone(),
             servers: self.servers,
-            _children: Rc::new(self.children),
+            processes: Rc::new(self.children),
             _replicas: Some(self.replicas),
         }
     }
@@ -141,7 +141,7 @@ pub(crate) fn nbd(setup: &Setup<'_>, name: &'static str, aio: &str) -> Result<Sy
         export: "vol",
         images: replicas.files.clone(),
         servers,
-        _children: Rc::new(children),
+        processes: Rc::new(children),
         _replicas: Some(replicas),
     })
 }

@@ -70,7 +70,7 @@ pub(crate) fn start(setup: &Setup<'_>, mirrors: bool) -> Result<System> {
         export: server::EXPORT,
         images: replicas.files.clone(),
         servers,
-        _children: Rc::new(children),
+        processes: Rc::new(children),
         _replicas: Some(replicas),
     })
 }

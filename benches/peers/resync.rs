@@ -9,13 +9,12 @@
 //! nothing was copied.
 
 use std::fmt::Write as _;
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
-use serde_json::Value;
+use serde_json::{Value, json};
+use testkit::cluster::{A, B, NAMES, ask_socket};
 
 use crate::load::{self, BLOCK, Load, Run, Written};
 use crate::options::Options;
@@ -93,8 +92,7 @@ pub(crate) fn measure(dir: &Path, options: &Options) -> Result<Vec<Resyncs>> {
 
 /// Two daemons with one volume, which is full of data.
 struct Pair {
-    dir: PathBuf,
-    build: Build,
+    control: PathBuf,
     system: System,
     written: Written,
 }
@@ -112,8 +110,7 @@ impl Pair {
         let mut written = vec![0; usize::try_from(setup.size)? / BLOCK];
         crate::fill(&system, &mut written)?;
         Ok(Self {
-            dir,
-            build,
+            control: twinblk::cluster(&system)?.control_socket(A),
             system,
             written,
         })
@@ -144,11 +141,7 @@ impl Pair {
     /// Compares both replicas; returns how fast that was.
     fn verify(&self) -> Result<f64> {
         let begun = Instant::now();
-        twinblk::order(
-            &self.build,
-            &self.dir,
-            &["verify", self.system.export, "--wait"],
-        )?;
+        twinblk::cluster(&self.system)?.run(A, &["verify", self.system.export, "--wait"])?;
         Ok(self.size() as f64 / f64::from(1 << 30) / begun.elapsed().as_secs_f64())
     }
 
@@ -167,7 +160,7 @@ impl Pair {
 
     /// Writes until the resync is over, but not for ever; returns that run, and how fast was copied meanwhile.
     fn write_during_resync(&mut self) -> Result<(Run, f64)> {
-        let control = self.control();
+        let control = self.control.clone();
         let begun = Instant::now();
         let (run, seen) = std::thread::scope(|scope| {
             let watch = scope.spawn(|| {
@@ -184,9 +177,9 @@ impl Pair {
 
     /// Gives the second replica's data up, and waits until it is copied again.
     fn begin_resync(&self) -> Result<()> {
-        let order = ["invalidate-remote", self.system.export, "--peer", "b"];
-        twinblk::order(&self.build, &self.dir, &order)?;
-        wait(&self.control(), |replica| {
+        let order = ["invalidate-remote", self.system.export, "--peer", NAMES[B]];
+        twinblk::cluster(&self.system)?.run(A, &order)?;
+        wait(&self.control, |replica| {
             let state = &replica["replication"];
             state == "WFBitMapS" || state == "SyncSource"
         })?;
@@ -195,16 +188,12 @@ impl Pair {
 
     /// Waits until both replicas are up to date, and compares them; returns how fast was copied.
     fn end_resync(&self) -> Result<f64> {
-        let replica = wait(&self.control(), is_over)?;
+        let replica = wait(&self.control, is_over)?;
         if replica["last_resync"]["copied_bytes"].as_u64() < Some(self.size()) {
             bail!("not everything was copied in one go: {replica}");
         }
         crate::check(&self.system, &self.written)?;
         Ok(speed(&replica))
-    }
-
-    fn control(&self) -> PathBuf {
-        self.dir.join("a/run/control.sock")
     }
 }
 
@@ -213,13 +202,10 @@ impl Pair {
 fn wait(control: &Path, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
     let begun = Instant::now();
     loop {
-        let mut socket = UnixStream::connect(control)?;
-        socket.write_all(b"{\"verb\":\"status\"}\n")?;
-        let mut answer = String::new();
-        BufReader::new(socket).read_line(&mut answer)?;
-        let status: Value = serde_json::from_str(&answer)?;
+        let status = ask_socket(control, &json!({ "verb": "status" }));
+        let status = status.context("the daemon does not answer")?;
         let replica = status.pointer("/resources/0/peers/0/volumes/0");
-        let replica = replica.with_context(|| format!("the daemon answers {answer}"))?;
+        let replica = replica.with_context(|| format!("the daemon answers {status}"))?;
         if is_wanted(replica) {
             return Ok(replica.clone());
         }

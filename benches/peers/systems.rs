@@ -3,6 +3,7 @@
 //!
 //! All of them run at the same time, but only one at a time has something to do.
 
+use std::any::Any;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
@@ -26,8 +27,8 @@ pub(crate) struct System {
     pub(crate) images: Vec<PathBuf>,
     /// Process ids of the servers on the write path: the primary, and the secondary of a mirror.
     pub(crate) servers: Vec<u32>,
-    /// The processes, which end with the last system that needs them.
-    pub(crate) _children: Rc<Children>,
+    /// The processes, which end with the last system that needs them: a `Cluster` for twinblk, else [`Children`].
+    pub(crate) processes: Rc<dyn Any>,
     /// Dropped last, since the processes hold the devices.
     pub(crate) _replicas: Option<Replicas>,
 }
@@ -128,7 +129,7 @@ fn nbdkit(setup: &Setup<'_>, name: &'static str) -> Result<System> {
         export: "",
         images: replicas.iter().flat_map(|it| it.files.clone()).collect(),
         servers,
-        _children: Rc::new(children),
+        processes: Rc::new(children),
         _replicas: replicas,
     })
 }

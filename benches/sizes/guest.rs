@@ -1,18 +1,17 @@
 //! A guest that always has one request under way: 4 KiB writes all over the volume, and a flush now and then.
 
-use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
-use nbd_frontend::proto::reply::ReplyStyle;
-use nbd_frontend::{Client, ClientCommand};
+use anyhow::{Context, Result};
+use testkit::cluster::RESOURCE;
+use testkit::nbd::Nbd;
 
 use crate::marks::random;
-use crate::pair::{PATIENCE, RESOURCE};
+use crate::pair::TIMEOUT;
 
 const FLUSH_EVERY: u64 = 64;
 
@@ -25,17 +24,13 @@ pub(crate) struct Guest {
 
 impl Guest {
     pub(crate) fn start(path: &Path) -> Result<Self> {
-        let socket = UnixStream::connect(path).with_context(|| path.display().to_string())?;
-        socket.set_read_timeout(Some(PATIENCE))?;
-        let mut connection = Connection {
-            socket: socket.try_clone()?,
-            client: Client::new(RESOURCE, ReplyStyle::Simple),
-        };
-        let blocks = connection.until(|client| client.export().map(|it| it.size / 4096))?;
+        let nbd = Nbd::attach(path, RESOURCE, TIMEOUT);
+        let mut nbd = nbd.with_context(|| path.display().to_string())?;
+        let socket = nbd.socket()?;
         let (sender, waits) = channel();
         let thread = std::thread::spawn(move || {
             for nr in 1.. {
-                let wait = connection.request(nr, blocks);
+                let wait = request(&mut nbd, nr);
                 let has_failed = wait.is_err();
                 if sender.send(wait).is_err() || has_failed {
                     return;
@@ -65,38 +60,13 @@ impl Drop for Guest {
     }
 }
 
-struct Connection {
-    socket: UnixStream,
-    client: Client,
-}
-
-impl Connection {
-    fn request(&mut self, nr: u64, blocks: u64) -> Result<Duration> {
-        let began = Instant::now();
-        self.client.submit(match nr % FLUSH_EVERY {
-            0 => ClientCommand::Flush,
-            _ => ClientCommand::Write {
-                offset: random(nr << 32) % blocks * 4096,
-                data: &[0xa5; 4096],
-                fua: false,
-            },
-        })?;
-        let reply = self.until(Client::next_reply)?;
-        (reply.result).map_err(|error| anyhow!("the guest's request failed: {error}"))?;
-        Ok(began.elapsed())
-    }
-
-    /// Sends and receives until `take` finds something.
-    fn until<T>(&mut self, take: impl Fn(&mut Client) -> Option<T>) -> Result<T> {
-        let mut buffer = [0; 4096];
-        loop {
-            self.socket.write_all(&self.client.take_output())?;
-            if let Some(found) = take(&mut self.client) {
-                return Ok(found);
-            }
-            let len = self.socket.read(&mut buffer).context("the guest waits")?;
-            ensure!(len > 0, "the daemon closed the guest's connection");
-            self.client.handle_bytes(&buffer[..len])?;
-        }
-    }
+/// How long request number `nr` takes.
+fn request(nbd: &mut Nbd, nr: u64) -> Result<Duration> {
+    let began = Instant::now();
+    let done = match nr % FLUSH_EVERY {
+        0 => nbd.flush(),
+        _ => nbd.write(random(nr << 32) % (nbd.size() / 4096) * 4096, &[0xa5; 4096]),
+    };
+    done.context("the guest's request failed")?;
+    Ok(began.elapsed())
 }

@@ -28,10 +28,11 @@ use anyhow::{Context, Result, ensure};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::statvfs;
 use serde_json::Value;
+use testkit::cluster::{A, B, Cluster, RESOURCE};
 
 use guest::Guest;
 use options::{Metadata, Options};
-use pair::{Node, Pair, RESOURCE, peer};
+use pair::{TIMEOUT, peer, wait};
 
 const GOAL: Duration = Duration::from_millis(100);
 /// Bytes that a resize adds. They are zeroed in pieces; the steps that depend on the size come after that.
@@ -127,57 +128,57 @@ fn mount_tmpfs(dir: &Path) -> Result<()> {
 
 impl Case<'_> {
     fn in_sync(&mut self) -> Result<()> {
-        let mut pair = Pair::serving(self.options, self.metadata, self.len - GROWTH, self.len)?;
-        let guest = Guest::start(&pair.socket(Node::A))?;
+        let mut pair = pair::serving(self.options, self.metadata, self.len - GROWTH, self.len)?;
+        let guest = Guest::start(&pair.nbd_socket(A))?;
         self.measure(&guest)?;
 
-        pair.order(Node::A, &["verify", RESOURCE])?;
-        pair.wait(Node::A, "a verify", |it| {
+        pair.run(A, &["verify", RESOURCE])?;
+        wait(&pair, A, "a verify", |it| {
             peer(it)["replication"] == "VerifyS"
         })?;
         self.measure(&guest)?;
-        pair.order(Node::A, &["verify", RESOURCE, "--stop"])?;
+        pair.run(A, &["verify", RESOURCE, "--stop"])?;
 
         let size = format!("{}B", self.len);
-        pair.order(Node::A, &["resize", RESOURCE, "--size", &size])?;
+        pair.run(A, &["resize", RESOURCE, "--size", &size])?;
         self.waits.push(guest.take_longest()?);
 
         // The wait for the takeover depends on the timing profile alone, and `cargo xtask failover` measures it.
-        pair.kill(Node::A)?;
+        pair.kill(A);
         drop(guest);
-        pair.wait(Node::B, "a takeover", |it| it["role"] == "Primary")?;
-        let guest = Guest::start(&pair.socket(Node::B))?;
-        pair.start(Node::A)?;
-        pair.wait(Node::B, "a resync", has_exchanged_marks)?;
+        wait(&pair, B, "a takeover", |it| it["role"] == "Primary")?;
+        let guest = Guest::start(&pair.nbd_socket(B))?;
+        pair.start(A)?;
+        wait(&pair, B, "a resync", has_exchanged_marks)?;
         self.measure(&guest)?;
         self.note_memory(&pair)
     }
 
     fn with_marks(&mut self) -> Result<()> {
-        let mut pair = Pair::serving(self.options, self.metadata, self.len, self.len)?;
-        pair.terminate(Node::B)?;
+        let mut pair = pair::serving(self.options, self.metadata, self.len, self.len)?;
+        pair.stop(B, TIMEOUT)?;
         // The write is answered once the view leaves the Secondary out.
-        Guest::start(&pair.socket(Node::A))?.take_longest()?;
-        pair.terminate(Node::A)?;
-        marks::scatter(&pair.meta(Node::A), self.options.marks)?;
+        Guest::start(&pair.nbd_socket(A))?.take_longest()?;
+        pair.stop(A, TIMEOUT)?;
+        marks::scatter(&pair.meta(A), self.options.marks)?;
         let began = Instant::now();
-        pair.start(Node::A)?;
-        let status = pair.wait(Node::A, "the start", |it| it["role"] == "Primary")?;
+        pair.start(A)?;
+        let status = wait(&pair, A, "the start", |it| it["role"] == "Primary")?;
         self.start = Some(began.elapsed());
         let marked = peer(&status)["out_of_sync_bytes"].as_u64();
         ensure!(marked >= Some(self.options.marks * 4096), "{status}");
 
-        let guest = Guest::start(&pair.socket(Node::A))?;
-        pair.start(Node::B)?;
-        pair.wait(Node::A, "a resync", has_exchanged_marks)?;
+        let guest = Guest::start(&pair.nbd_socket(A))?;
+        pair.start(B)?;
+        wait(&pair, A, "a resync", has_exchanged_marks)?;
         self.waits.push(guest.take_longest()?);
         self.measure(&guest)?;
         self.note_memory(&pair)?;
 
-        pair.kill(Node::B)?;
-        pair.wait(Node::A, "the loss", |it| peer(it)["replication"] == "Off")?;
-        pair.start(Node::B)?;
-        pair.wait(Node::A, "a resync", has_exchanged_marks)?;
+        pair.kill(B);
+        wait(&pair, A, "the loss", |it| peer(it)["replication"] == "Off")?;
+        pair.start(B)?;
+        wait(&pair, A, "a resync", has_exchanged_marks)?;
         self.measure(&guest)?;
         self.note_memory(&pair)
     }
@@ -189,8 +190,8 @@ impl Case<'_> {
         Ok(())
     }
 
-    fn note_memory(&mut self, pair: &Pair<'_>) -> Result<()> {
-        self.memory_kib = self.memory_kib.max(pair.peak_memory_kib()?);
+    fn note_memory(&mut self, pair: &Cluster) -> Result<()> {
+        self.memory_kib = self.memory_kib.max(pair::peak_memory_kib(pair)?);
         Ok(())
     }
 

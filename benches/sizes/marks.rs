@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use replicator::meta::Loader;
-use replicator::types::{BlockCount, BlockIndex, BlockRange, ByteLen};
+use replicator::types::{BlockCount, BlockIndex, BlockRange, ByteLen, SplitMix64};
 
 /// Marks `count` blocks, one at a random place in each of `count` equal parts of the volume.
 pub(crate) fn scatter(path: &Path, count: u64) -> Result<()> {
@@ -31,10 +31,7 @@ pub(crate) fn scatter(path: &Path, count: u64) -> Result<()> {
     Ok(file.sync_all()?)
 }
 
-/// splitmix64.
-pub(crate) fn random(seed: u64) -> u64 {
-    let mut z = seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+/// Number `nr` of the stream of seed 0.
+pub(crate) fn random(nr: u64) -> u64 {
+    SplitMix64::first(nr.wrapping_mul(SplitMix64::STEP))
 }

@@ -42,3 +42,22 @@ pub fn skip(reason: &str) -> bool {
     }
     false
 }
+
+/// Ends the calling test unless its prerequisites hold; each of them calls [`skip`] if it does not.
+#[macro_export]
+macro_rules! require {
+    ($prerequisites:expr) => {
+        if !$prerequisites {
+            return;
+        }
+    };
+}
+
+/// Panics unless the text contains each of the parts, and shows the text then.
+#[macro_export]
+macro_rules! assert_contains {
+    ($text:expr, $($part:expr),+ $(,)?) => {{
+        let text = &$text;
+        $(assert!(text.contains($part), "{:?} is missing in:\n{text}", $part);)+
+    }};
+}

@@ -9,6 +9,9 @@
     reason = "a step that fails is the test that fails"
 )]
 
+#[macro_use]
+extern crate test_common;
+
 mod admin;
 mod alone;
 mod costs;

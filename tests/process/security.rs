@@ -12,15 +12,10 @@ use serde_json::Value;
 use twinblk::identity::files::NodeKeys;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{Ran, twinadm, wait_for};
 
 fn setup() -> Setup {
-    Setup {
-        tls: "required",
-        disk_len: 16 << 20,
-        ..Setup::default()
-    }
+    Setup::default().tls("required").disk_len(16 << 20)
 }
 
 #[track_caller]
@@ -62,10 +57,7 @@ fn a_cluster_gets_its_keys_by_tokens_and_fails_over_within_tls() {
     let refused = cluster.daemon(A).stderr(Stdio::piped()).output().unwrap();
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(refused.status.code(), Some(3), "{text}");
-    assert!(
-        text.contains("E0114") && text.contains("twinadm init lab"),
-        "{text}"
-    );
+    assert_contains!(text, "E0114", "twinadm init lab");
 
     assert!(
         cluster
@@ -86,13 +78,13 @@ fn a_cluster_gets_its_keys_by_tokens_and_fails_over_within_tls() {
         .exits(6);
     cluster.start(A);
     let another = cluster.with_state(B, &["join", &tokens[1]]).exits(4);
-    assert!(another.contains("for another node"), "{another}");
+    assert_contains!(another, "for another node");
     cluster.with_state(B, &["join", &tokens[0]]).ok();
     cluster.with_state(B, &["join", &tokens[1]]).exits(4);
     let used = cluster
         .with_state(ARBITRATOR, &["join", &tokens[0]])
         .exits(4);
-    assert!(used.contains("E0441"), "{used}");
+    assert_contains!(used, "E0441");
     cluster
         .with_state(ARBITRATOR, &["join", "tbj1.AAAA"])
         .exits(2);
@@ -110,21 +102,15 @@ fn a_cluster_gets_its_keys_by_tokens_and_fails_over_within_tls() {
         }
     }
 
-    for node in [A, B] {
-        cluster.adm(node, &["create-md", RES]).ok();
-    }
-    for node in [B, ARBITRATOR] {
-        cluster.start(node);
-    }
+    cluster.adm_on_both(&["create-md", RES]);
+    cluster.start_all(&[B, ARBITRATOR]);
     // The nodes that are seen when the resource is founded vote from then on.
     wait_for("all three see each other", PATIENCE, || {
         let all =
             [A, B].map(|node| cluster_status(&cluster, node).map(|it| it["voters_seen"] == 3));
         (all == [Some(true); 2]).then_some(())
     });
-    for node in [A, B] {
-        cluster.adm(node, &["up", RES]).ok();
-    }
+    cluster.adm_on_both(&["up", RES]);
     cluster.adm(A, &["primary", RES]).ok();
     cluster.wait_both_up_to_date(A);
     let mut nbd = cluster.attach(A);
@@ -133,7 +119,7 @@ fn a_cluster_gets_its_keys_by_tokens_and_fails_over_within_tls() {
     nbd.write(8192, &[0x5a; 4096]).unwrap();
     // Requests are passed on within TLS, orders too, from any port.
     let status = cluster.passed_on(B, A, &["status", RES]).ok();
-    assert!(status.contains("role:Primary"), "{status}");
+    assert_contains!(status, "role:Primary");
     cluster.passed_on(ARBITRATOR, B, &["pause-sync", RES]).ok();
     cluster.passed_on(ARBITRATOR, B, &["resume-sync", RES]).ok();
     let log = fs::read(cluster.disk(B)).unwrap();
@@ -141,14 +127,11 @@ fn a_cluster_gets_its_keys_by_tokens_and_fails_over_within_tls() {
 
     cluster.with_state(B, &["leave"]).exits(4);
     cluster.kill(A);
-    let mut nbd = wait_for("the peer serves", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(B), RES, Duration::from_secs(1)).ok()
-    });
+    let mut nbd = cluster.attach_once_served(B, Duration::from_secs(1));
     assert_eq!(nbd.read(1 << 20, 3 << 20).unwrap(), pattern);
     assert_eq!(nbd.read(8192, 4096).unwrap(), [0x5a; 4096]);
     nbd.write(0, &[0x77; 8192]).unwrap();
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
 
     let secrets = [tokens[0].as_str(), tokens[1].as_str()];
     let logs = NAMES.map(|name| fs::read_to_string(cluster.dir.join(format!("{name}.log"))));
@@ -293,8 +276,7 @@ fn all_keys_are_replaced_while_the_cluster_serves() {
     nbd.write(4096, &[2; 4096]).unwrap();
     // New connections need new certificates.
     cluster.kill(B);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
 
     cluster.kill(ARBITRATOR);
     let tokens = cluster.with_state(A, &["identity", "rotate"]).ok();
@@ -309,7 +291,7 @@ fn all_keys_are_replaced_while_the_cluster_serves() {
     }
     for node in [A, B] {
         let refused = cluster.with_state(node, &["identity", "finish"]).exits(4);
-        assert!(refused.contains("arb"), "{refused}");
+        assert_contains!(refused, "arb");
         cluster
             .with_state(node, &["identity", "finish", "--yes"])
             .ok();
@@ -341,23 +323,17 @@ fn all_keys_are_replaced_while_the_cluster_serves() {
 #[test]
 fn a_node_whose_tls_is_set_otherwise_is_told_of_and_not_heard() {
     let mut cluster = Cluster::new(&setup());
-    for node in [A, B] {
-        cluster.adm(node, &["create-md", RES]).ok();
-    }
-    for node in [A, ARBITRATOR] {
-        cluster.start(node);
-    }
+    cluster.adm_on_both(&["create-md", RES]);
+    cluster.start_all(&[A, ARBITRATOR]);
     wait_for("the arbitrator is seen", PATIENCE, || {
         let status = cluster_status(&cluster, A)?;
         (status["voters_seen"] == 2).then_some(())
     });
-    let config = cluster.dir.join("etc/twinblk.toml");
+    let config = cluster.config_file();
     let text = fs::read_to_string(&config).unwrap();
     fs::write(&config, text.replace("\"required\"", "\"off\"")).unwrap();
     cluster.start(B);
-    for node in [A, B] {
-        cluster.adm(node, &["up", RES]).ok();
-    }
+    cluster.adm_on_both(&["up", RES]);
     for (node, word) in [
         (A, "kvm-b has [net] tls = \"off\""),
         (B, "kvm-a has [net] tls set"),
@@ -374,9 +350,9 @@ fn a_node_whose_tls_is_set_otherwise_is_told_of_and_not_heard() {
         assert_ne!(status["peers"][0]["connection"], "Connected");
     }
     let status = cluster.adm(A, &["status"]).stdout;
-    assert!(status.contains("status: kvm-b has"), "{status}");
+    assert_contains!(status, "status: kvm-b has");
     let refused = cluster.passed_on(B, A, &["status"]).exits(6);
-    assert!(refused.contains("tls differs"), "{refused}");
+    assert_contains!(refused, "tls differs");
     // Garbage that anybody may send has no effect.
     let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
     for len in [0, 1, 32, 64, 96, 1200, 1500] {

@@ -1,81 +1,42 @@
-//! A histogram of latencies for benchmarks: it takes 16 KiB, and every percentile is exact within 1/32.
+//! A histogram of latencies for benchmarks: every percentile is exact within 1 %.
 //!
 //! Long-lived counters use [`LatencyCounts`](super::LatencyCounts), which is smaller and has the buckets that metrics
 //! need.
 
-/// Number of buckets for each power of two.
-const PARTS: u64 = 32;
-const BUCKETS: usize = 64 * 32;
-
 /// Counts of latencies in nanoseconds.
 #[derive(Clone, Debug)]
-pub struct Histogram {
-    counts: Vec<u64>,
-    total: u64,
-}
+pub struct Histogram(hdrhistogram::Histogram<u64>);
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self {
-            counts: vec![0; BUCKETS],
-            total: 0,
-        }
+        Self(hdrhistogram::Histogram::new_with_max(u64::MAX, 2).expect("valid bounds"))
     }
 }
 
 impl Histogram {
     /// Counts one latency.
     pub fn add(&mut self, nanos: u64) {
-        self.counts[bucket(nanos)] += 1;
-        self.total += 1;
+        self.0.saturating_record(nanos);
     }
 
     /// Adds all latencies of `other`.
     pub fn merge(&mut self, other: &Self) {
-        for (own, theirs) in self.counts.iter_mut().zip(&other.counts) {
-            *own += theirs;
-        }
-        self.total += other.total;
+        self.0 += &other.0;
     }
 
     /// Number of latencies counted.
     #[must_use]
     pub fn total(&self) -> u64 {
-        self.total
+        self.0.len()
     }
 
     /// The latency in nanoseconds that `per_mille` of 1000 latencies do not exceed (990 for the 99th
     /// percentile); 0 if none was counted.
     #[must_use]
     pub fn per_mille(&self, per_mille: u64) -> u64 {
-        let wanted = (self.total * per_mille).div_ceil(1000).max(1);
-        let mut seen = 0;
-        let found = self.counts.iter().position(|count| {
-            seen += count;
-            seen >= wanted
-        });
-        found.map_or(0, middle)
+        self.0
+            .median_equivalent(self.0.value_at_quantile(per_mille as f64 / 1000.0))
     }
-}
-
-fn bucket(nanos: u64) -> usize {
-    if nanos < PARTS {
-        return usize::try_from(nanos).expect("below 32");
-    }
-    let power = u64::from(nanos.ilog2());
-    let part = (nanos >> (power - 5)) - PARTS;
-    usize::try_from((power - 4) * PARTS + part).expect("below the number of buckets")
-}
-
-/// The middle of a bucket, in nanoseconds.
-fn middle(bucket: usize) -> u64 {
-    let bucket = u64::try_from(bucket).expect("a few thousand");
-    let (row, part) = (bucket / PARTS, bucket % PARTS);
-    if row == 0 {
-        return part;
-    }
-    let width = 1 << (row - 1);
-    (PARTS + part) * width + width / 2
 }
 
 #[cfg(test)]
@@ -99,7 +60,7 @@ mod tests {
         for per_mille in [1_u64, 500, 990, 999, 1000] {
             let at = usize::try_from((10_000 * per_mille).div_ceil(1000_u64)).unwrap() - 1;
             let (found, exact) = (histogram.per_mille(per_mille), sorted[at]);
-            let most = exact / PARTS + 1;
+            let most = exact / 32 + 1;
             assert!(
                 found.abs_diff(exact) <= most,
                 "{per_mille}: {found}, {exact}"

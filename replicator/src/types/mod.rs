@@ -14,6 +14,7 @@ pub mod placement;
 pub mod places;
 pub mod replica;
 pub mod slab;
+mod splitmix;
 pub mod state;
 pub mod time;
 pub mod units;
@@ -34,6 +35,7 @@ pub use payload::{Loan, Payload};
 pub use placement::{Failback, Window};
 pub use places::Places;
 pub use replica::{ReplicaFacts, ReplicaMark};
+pub use splitmix::SplitMix64;
 pub use state::{
     ConnectionState, DiskState, Failover, ReplicationProtocol, ReplicationState, ResyncRate, Role,
 };

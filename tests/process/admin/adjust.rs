@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
-use crate::support::programs::wait_for;
+use crate::support::programs::{wait_for, wait_until};
 
 const NEW: &str = "vm-mail";
 
@@ -41,7 +41,7 @@ fn a_resource_comes_and_goes_without_a_restart() {
     guest.write(0, &[1; 4096]).unwrap();
     write_resource(&cluster, NEW);
     let unknown = cluster.adm(A, &["role", NEW]).exits(7);
-    assert!(unknown.contains("twinadm adjust"), "{unknown}");
+    assert_contains!(unknown, "twinadm adjust");
     let told = cluster.adm(A, &["adjust", "--dry-run"]);
     assert_eq!(told.code, Some(14), "{told:?}");
     assert!(told.stdout.starts_with("+ resource vm-mail"), "{told:?}");
@@ -49,8 +49,8 @@ fn a_resource_comes_and_goes_without_a_restart() {
     cluster.adm(A, &["adjust"]).ok();
     // The other node gets a signal, which does the same.
     cluster.signal(B, Signal::SIGHUP);
-    wait_for("the other node knows it", PATIENCE, || {
-        (cluster.adm(B, &["role", NEW]).code == Some(0)).then_some(())
+    wait_until("the other node knows it", PATIENCE, || {
+        cluster.adm(B, &["role", NEW]).code == Some(0)
     });
     assert_eq!(cluster.adm(A, &["adjust", "--dry-run"]).ok(), "");
     for node in [A, B] {
@@ -94,7 +94,7 @@ fn up_takes_a_new_resource_from_its_file_and_nothing_else() {
     write_resource(&cluster, NEW);
     write_resource(&cluster, OTHER);
     let refused = cluster.adm(A, &["up", NEW]).exits(4);
-    assert!(refused.contains("twinadm create-md"), "{refused}");
+    assert_contains!(refused, "twinadm create-md");
     for node in [A, B] {
         cluster.adm(node, &["create-md", NEW]).ok();
         cluster.adm(node, &["up", NEW]).ok();
@@ -107,7 +107,7 @@ fn up_takes_a_new_resource_from_its_file_and_nothing_else() {
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace("id = 0", "id = 0\nsausage = 1")).unwrap();
     let refused = cluster.adm(A, &["up", OTHER]).exits(3);
-    assert!(refused.contains("sausage"), "{refused}");
+    assert_contains!(refused, "sausage");
     fs::remove_file(path).unwrap();
     cluster.adm(A, &["up", OTHER]).exits(7);
 }
@@ -124,7 +124,7 @@ fn keys_change_live_or_wait_until_the_resource_is_down() {
         &format!("{head}failover = \"manual\"\nforward = true\n"),
     );
     fs::write(&path, new).unwrap();
-    let cluster_file = cluster.dir.join("etc/twinblk.toml");
+    let cluster_file = cluster.config_file();
     let text = fs::read_to_string(&cluster_file).unwrap();
     fs::write(
         &cluster_file,
@@ -163,10 +163,7 @@ fn files_with_a_mistake_change_nothing() {
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace("id = 0", "id = 0\nsausage = 1")).unwrap();
     let refused = cluster.adm(A, &["adjust"]).exits(3);
-    assert!(
-        refused.contains("sausage") && refused.contains("twinadm check"),
-        "{refused}"
-    );
+    assert_contains!(refused, "sausage", "twinadm check");
     cluster.adm(A, &["role", NEW]).exits(7);
     cluster.adm(A, &["role", RES]).ok();
     cluster.adm(A, &["adjust", "nosuch"]).exits(3);

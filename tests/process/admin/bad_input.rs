@@ -15,8 +15,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
-use crate::support::ports::occupy;
-use crate::support::programs::{Ran, am_root, hold_for, twinadm, wait_for};
+use crate::support::programs::{Ran, am_root, hold_for, occupy, twinadm, wait_for};
 
 /// Starts a daemon that cannot start; returns its message and exit code.
 fn refused_start(cluster: &Cluster, node: usize) -> Ran {
@@ -108,10 +107,7 @@ fn orders_that_cannot_be_carried_out_say_why_and_what_next() {
 fn primary_on_the_other_node_is_refused_while_one_serves() {
     let cluster = Cluster::serving(&Setup::default());
     let words = cluster.adm(B, &["primary", RES]).exits(4);
-    assert!(
-        words.contains("E0412") && words.contains("kvm-a") && words.contains("next"),
-        "{words}"
-    );
+    assert_contains!(words, "E0412", "kvm-a", "next");
 }
 
 #[test]
@@ -120,7 +116,7 @@ fn secondary_names_the_client_it_waits_for_in_vain() {
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
     let words = cluster.adm(A, &["secondary", RES]).exits(4);
-    assert!(words.contains(&std::process::id().to_string()), "{words}");
+    assert_contains!(words, &std::process::id().to_string());
     nbd.write(0, &[2; 4096]).unwrap();
     cluster.adm(A, &["secondary", "--force", RES]).ok();
     assert!(nbd.write(0, &[3; 4096]).is_err());
@@ -129,9 +125,7 @@ fn secondary_names_the_client_it_waits_for_in_vain() {
 #[test]
 fn disks_and_metadata_that_do_not_belong_together_are_not_attached() {
     let mut cluster = Cluster::new(&Setup::default());
-    for node in [A, B] {
-        cluster.adm(node, &["create-md", RES]).ok();
-    }
+    cluster.adm_on_both(&["create-md", RES]);
     // The administrator mixed the metadata files up.
     let [a, b, aside] = ["kvm-a.md", "kvm-b.md", "aside"].map(|name| cluster.dir.join(name));
     fs::rename(&a, &aside).unwrap();
@@ -140,11 +134,11 @@ fn disks_and_metadata_that_do_not_belong_together_are_not_attached() {
     cluster.start(A);
     let up = cluster.adm(A, &["up", RES]);
     assert_ne!(up.code, Some(0), "{up:?}");
-    assert!(up.stderr.contains("next"), "{up:?}");
+    assert_contains!(up.stderr, "next");
 
     fs::write(&a, vec![0xee; 1 << 20]).unwrap();
     let foreign = cluster.adm(A, &["create-md", "--force", RES]).exits(4);
-    assert!(foreign.contains("next"), "{foreign}");
+    assert_contains!(foreign, "next");
 }
 
 #[test]
@@ -160,7 +154,7 @@ fn garbage_on_every_socket_disturbs_nobody_without_tls() {
 /// The view of each data node, and how often it has connected to its peer again.
 fn views_and_reconnects(cluster: &Cluster) -> [[u64; 2]; 2] {
     [A, B].map(|node| {
-        let status = cluster.look(node).unwrap();
+        let status = cluster.query(node).unwrap();
         [&status["view"], &status["peers"][0]["reconnects"]].map(|it| it.as_u64().unwrap())
     })
 }
@@ -224,9 +218,7 @@ fn idle_handshakes_do_not_lock_a_guest_out() {
 #[test]
 fn the_group_of_the_control_socket_only_reads_and_others_get_nothing() {
     const NOBODY: u32 = 65534;
-    if !am_root() {
-        return;
-    }
+    require!(am_root());
     let cluster = Cluster::serving(&Setup::default());
     let socket = fs::metadata(cluster.run_dir(A).join("control.sock")).unwrap();
     // The build may be in a directory that only its owner can enter.
@@ -241,7 +233,7 @@ fn the_group_of_the_control_socket_only_reads_and_others_get_nothing() {
     };
     adm(socket.gid(), "status").ok();
     let refused = adm(socket.gid(), "disconnect").exits(8);
-    assert!(refused.contains("may only read the status"), "{refused}");
+    assert_contains!(refused, "may only read the status");
     adm(NOBODY, "status").exits(8);
     cluster.wait_both_up_to_date(A);
 }

@@ -4,9 +4,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{twinadm, wait_for};
 
 /// `bench net` measures the connection between the nodes, with its TLS setting. A node that is away and a
@@ -39,10 +39,7 @@ fn the_way_to_another_node_is_measured_and_one_that_is_not_there_is_told() {
     let text = cluster
         .adm(B, &["bench", "net", "arb", "--time", "1s"])
         .ok();
-    assert!(
-        text.contains("verdict      this connection carries votes"),
-        "{text}"
-    );
+    assert_contains!(text, "verdict      this connection carries votes");
 
     let own = cluster.adm(A, &["bench", "net", "kvm-a"]);
     assert_eq!((own.code, own.stdout.as_str()), (Some(7), ""), "{own:?}");
@@ -51,7 +48,7 @@ fn the_way_to_another_node_is_measured_and_one_that_is_not_there_is_told() {
     cluster.kill(B);
     let gone = cluster.adm(A, &["bench", "net", "kvm-b"]);
     assert_eq!(gone.code, Some(6), "{gone:?}");
-    assert!(gone.stderr.contains("kvm-b cannot be reached"), "{gone:?}");
+    assert_contains!(gone.stderr, "kvm-b cannot be reached");
 }
 
 #[test]
@@ -59,9 +56,7 @@ fn a_measured_volume_has_its_data_on_both_disks_and_a_chart() {
     let mut cluster = Cluster::serving(&Setup::default());
     let data: Vec<u8> = (0..=250).cycle().take(1 << 20).collect();
     cluster.attach(A).write(4096, &data).unwrap();
-    cluster.wait_status(A, "nobody is attached", |status| {
-        status["volumes"][0]["nbd_clients"] == 0
-    });
+    cluster.wait_field(A, "/volumes/0/nbd_clients", 0);
     let order = ["bench", "volume", RES, "--yes", "--time", "20ms"];
     let text = cluster.adm(A, &order).ok();
     println!("{text}");
@@ -69,7 +64,7 @@ fn a_measured_volume_has_its_data_on_both_disks_and_a_chart() {
         .lines()
         .filter(|line| line.contains(']') && line.ends_with(" %"));
     assert_eq!(bars.count(), 7, "{text}");
-    assert!(text.contains("  verdict  "), "{text}");
+    assert_contains!(text, "  verdict  ");
     let attach = || Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).ok();
     let read = wait_for("guests may attach", PATIENCE, attach).read(4096, 1 << 20);
     assert!(read.unwrap() == data);
@@ -90,9 +85,7 @@ fn a_killed_measurement_of_a_volume_leaves_its_data_its_peer_and_its_guests() {
     let used = cluster.adm(A, &["bench", "volume", RES, "--yes"]);
     assert_eq!(used.code, Some(4), "{used:?}");
     drop(guest);
-    cluster.wait_status(A, "nobody is attached", |status| {
-        status["volumes"][0]["nbd_clients"] == 0
-    });
+    cluster.wait_field(A, "/volumes/0/nbd_clients", 0);
     let unasked = cluster.adm(A, &["bench", "volume", RES]);
     assert_eq!(unasked.code, Some(4), "{unasked:?}");
 

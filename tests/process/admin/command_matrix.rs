@@ -7,10 +7,10 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::{Deserializer, Value, json};
+use test_common::TestDir;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
 use crate::support::programs::{Ran, now, poll, run, twinadm};
-use test_common::TestDir;
 
 const DISK_LEN: u64 = 8 << 20;
 
@@ -175,9 +175,7 @@ fn commands_answer_whatever_a_whole_pair_is_doing() {
 fn commands_answer_whatever_a_pair_lacks() {
     let mut cluster = serving();
     visit(&mut cluster, "down", A, |cluster| {
-        for node in [A, B] {
-            cluster.adm(node, &["down", RES]).ok();
-        }
+        cluster.adm_on_both(&["down", RES]);
     });
     visit(&mut cluster, "resyncing", A, |cluster| {
         let slow = ["resync", RES, "--max-rate", "128KiB/s"];
@@ -199,18 +197,13 @@ fn commands_answer_whatever_a_pair_lacks() {
     visit(&mut cluster, "alone", A, |cluster| {
         cluster.kill(ARBITRATOR);
         cluster.kill(B);
-        cluster.wait_status(A, "it has no quorum", |status| {
-            status["suspended"] == "quorum"
-        });
+        cluster.wait_field(A, "/suspended", "quorum");
     });
 }
 
 /// A pair in sync, with the files that some of the commands need.
 fn serving() -> Cluster {
-    let cluster = Cluster::serving(&Setup {
-        disk_len: DISK_LEN,
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(&Setup::default().disk_len(DISK_LEN));
     fs::create_dir(cluster.dir.join("man")).unwrap();
     let spare = cluster.dir.join("spare.img");
     File::create(&spare).unwrap().set_len(4 << 20).unwrap();
@@ -266,7 +259,7 @@ fn visit(cluster: &mut Cluster, state: &str, asked: usize, enter: fn(&mut Cluste
 /// What tells the states apart.
 fn seen(cluster: &Cluster) -> [(Value, Value, bool, bool); 2] {
     [A, B].map(|node| {
-        let status = cluster.look(node).unwrap_or_default();
+        let status = cluster.query(node).unwrap_or_default();
         let disk = &status["volumes"][0]["disk"];
         let is_away = disk == "Failed" || disk == "Diskless";
         let is_suspended = status["suspended"] == "user";
@@ -343,7 +336,7 @@ fn check(line: &str, ran: &Ran) -> Result<(), &'static str> {
 /// Leads the pair back as the documentation says, until `kvm-a` serves and both replicas are in sync.
 fn recover(cluster: &mut Cluster) {
     for node in [ARBITRATOR, B] {
-        if !cluster.runs(node) {
+        if cluster.process_id(node).is_none() {
             cluster.start(node);
         }
     }

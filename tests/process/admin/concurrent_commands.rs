@@ -8,20 +8,17 @@
 //! `[TWINBLK_TEST_SEED=N] cargo test --test process concurrent_commands -- --ignored`. What it finds gets a test of its own.
 
 use std::ops::Range;
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use std::{env, fs, process, thread};
 
 use nix::sys::signal::Signal;
 use serde_json::json;
+use testkit::Random;
+use testkit::workload::{BLOCKS, Workload};
 
 use crate::guests::is_running;
-use crate::nbd::model::Random;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::{Nbd, NbdFailure};
-use crate::support::programs::{hold_for, now, wait_for};
+use crate::support::programs::{now, wait_for, wait_until};
 
 /// Orders about who serves. None gives an acknowledged write up. `SELF` stands for the node that gets the order, and
 /// `PEER` for the other one.
@@ -116,11 +113,11 @@ impl Crowd<'_> {
     pub(crate) fn operate(&self, cluster: &Cluster) {
         println!("round {}", self.seed);
         let draw = |operator| {
-            let mut random = Random(self.seed * OPERATORS + operator);
+            let mut random = Random::new(self.seed * OPERATORS + operator);
             [(); ORDERS_EACH].map(|()| {
                 (
-                    random.below(2),
-                    self.orders[random.below(self.orders.len())],
+                    random.index(2),
+                    self.orders[random.index(self.orders.len())],
                 )
             })
         };
@@ -146,10 +143,9 @@ impl Crowd<'_> {
     pub(crate) fn mend(&self, cluster: &mut Cluster) -> usize {
         for node in [A, B] {
             if !lives(cluster, node) {
-                cluster.kill(node);
-                cluster.start(node);
+                cluster.restart(node);
             }
-            wait_for("the daemon answers", PATIENCE, || cluster.look(node));
+            wait_for("the daemon answers", PATIENCE, || cluster.query(node));
         }
         for node in [A, B] {
             for order in OPPOSITES {
@@ -158,7 +154,7 @@ impl Crowd<'_> {
         }
         // A node that was demoted while it served from its peer's disk cannot end its hold.
         for node in [A, B] {
-            let status = cluster.look(node).unwrap();
+            let status = cluster.query(node).unwrap();
             if status["held"] == true && status["in_sync"] == json!([NAMES[node]]) {
                 self.order(cluster, node, "primary RES");
             }
@@ -166,7 +162,7 @@ impl Crowd<'_> {
         let primary = cluster.wait_any_primary();
         cluster.wait_both_up_to_date(primary);
         for node in [A, B, ARBITRATOR] {
-            let log = fs::read_to_string(cluster.dir.join(format!("{}.log", NAMES[node]))).unwrap();
+            let log = fs::read_to_string(cluster.log(node)).unwrap();
             assert!(!log.contains("panicked"), "{log}");
         }
         primary
@@ -177,9 +173,7 @@ impl Crowd<'_> {
         if order == KILL {
             println!("{}: SIGKILL", NAMES[node]);
             cluster.signal(node, Signal::SIGKILL);
-            wait_for("the daemon has ended", PATIENCE, || {
-                (!lives(cluster, node)).then_some(())
-            });
+            wait_until("the daemon has ended", PATIENCE, || !lives(cluster, node));
             return String::new();
         }
         let words = order.split(' ').map(|word| match word {
@@ -210,68 +204,17 @@ fn lives(cluster: &Cluster, node: usize) -> bool {
     is_running(cluster.pid(node).try_into().unwrap())
 }
 
-/// A guest that writes a few blocks in turn, and checks each one before it writes it again. Like QEMU, it repeats a
-/// request whose connection has ended.
-#[derive(Default)]
-struct Writer {
-    /// Number of its next write.
-    next: AtomicU64,
-    is_over: AtomicBool,
-}
-
-impl Writer {
-    const BLOCKS: u64 = 64;
-    const BLOCK_LEN: u32 = 4096;
-    /// From the start of one block to the next, in bytes.
-    const DISTANCE: u64 = 128 << 10;
-
-    fn run(&self, sockets: &[PathBuf; 2]) {
-        for socket in sockets.iter().cycle() {
-            let served = Nbd::attach(socket, RES, 4 * PATIENCE).and_then(|disk| self.write(disk));
-            assert_ne!(served, Err(NbdFailure::Silent), "the guest hangs");
-            if self.is_over.load(Ordering::Relaxed) {
-                return;
-            }
-            hold_for(Duration::from_millis(2), || ());
-        }
-    }
-
-    /// Writes until the connection ends.
-    fn write(&self, mut disk: Nbd) -> Result<(), NbdFailure> {
-        let block = |number: u64| number.to_le_bytes().repeat(Self::BLOCK_LEN as usize / 8);
-        while !self.is_over.load(Ordering::Relaxed) {
-            let number = self.next.load(Ordering::Relaxed);
-            let offset = number % Self::BLOCKS * Self::DISTANCE;
-            let found = disk.read(offset, Self::BLOCK_LEN)?;
-            if let Some(last) = number.checked_sub(Self::BLOCKS) {
-                // The last connection may have ended between this write and its answer.
-                assert!(
-                    found == block(last) || found == block(number),
-                    "write {last} is lost"
-                );
-            }
-            disk.write(offset, &block(number))?;
-            self.next.fetch_add(1, Ordering::Relaxed);
-            if number.is_multiple_of(Self::BLOCKS / 4) {
-                hold_for(Duration::from_millis(2), || ());
-            }
-        }
-        disk.flush()
-    }
-}
-
 fn rounds(resource: &'static str, orders: &[&str]) {
-    let mut cluster = Cluster::serving(&Setup {
-        disk_len: Writer::BLOCKS * Writer::DISTANCE,
-        resource,
-        ..Setup::default()
-    });
-    let writer = Arc::new(Writer::default());
-    let sockets = [A, B].map(|node| cluster.nbd_socket(node));
-    let guest = thread::spawn({
-        let writer = Arc::clone(&writer);
-        move || writer.run(&sockets)
-    });
+    const DISK_LEN: u64 = 8 << 20;
+    let mut cluster = Cluster::serving(&Setup::default().disk_len(DISK_LEN).resource(resource));
+    let workload = Workload {
+        spacing: DISK_LEN / BLOCKS as u64,
+        reads_back: true,
+        pauses: [3, 50].map(Duration::from_millis),
+        tolerates_errors: true,
+        ..cluster.workload(&[A, B])
+    };
+    let guest = workload.start();
     for seed in seeds() {
         for node in [A, B] {
             let disk = fs::File::options()
@@ -288,14 +231,10 @@ fn rounds(resource: &'static str, orders: &[&str]) {
         };
         crowd.operate(&cluster);
         crowd.mend(&mut cluster);
-        let before = writer.next.load(Ordering::Relaxed);
-        wait_for("the guest has checked all blocks", PATIENCE, || {
-            assert!(!guest.is_finished(), "{}", cluster.logs());
-            (writer.next.load(Ordering::Relaxed) > before + Writer::BLOCKS).then_some(())
-        });
+        // By then it has checked all blocks.
+        guest.wait_for_writes(BLOCKS as u64);
     }
-    writer.is_over.store(true, Ordering::Relaxed);
-    guest.join().unwrap();
+    guest.stop();
     cluster.kill_and_compare_disks();
 }
 

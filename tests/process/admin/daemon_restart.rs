@@ -6,7 +6,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,62 +17,21 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use replicator::io::inherited;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+use testkit::nbd::{Nbd, NbdError};
+use testkit::workload::Running;
 
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Tcp};
-use crate::support::nbd::{Nbd, NbdFailure};
-use crate::support::programs::{have, now, program, wait_for};
+use crate::support::programs::{have, now, program, wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(20);
 /// How long a client waits for the daemon to serve again.
 const RETURN_PATIENCE: Duration = Duration::from_millis(900);
-const BLOCK: usize = 4096;
-const BLOCKS: usize = 256;
 
-/// A guest: writes one block after the other, and after a lost connection sends again what was not
-/// answered, as QEMU does.
-struct Guest {
-    stop: Arc<AtomicBool>,
-    written: Arc<AtomicU64>,
-    thread: JoinHandle<Outcome>,
-}
-
-/// What a guest saw.
-#[derive(Default)]
-struct Outcome {
-    /// The number last written to each block.
-    model: Vec<Option<u64>>,
-    reconnects: usize,
-    /// Number of attempts to attach while nothing listened on the socket.
-    refused: usize,
-    /// Number of attempts that reached a listener, but were not served.
-    turned_away: usize,
-}
-
-impl Guest {
-    fn start(socket: PathBuf) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let written = Arc::new(AtomicU64::new(0));
-        let (stopping, count) = (Arc::clone(&stop), Arc::clone(&written));
-        let thread = thread::spawn(move || run(&socket, &stopping, &count));
-        Self {
-            stop,
-            written,
-            thread,
-        }
-    }
-
-    /// Waits until it has written some more.
-    fn goes_on(&self) {
-        let before = self.written.load(Ordering::Relaxed);
-        wait_for("the guest writes", LIMIT, || {
-            (self.written.load(Ordering::Relaxed) > before + 50).then_some(())
-        });
-    }
-
-    fn end(self) -> Outcome {
-        self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().unwrap()
-    }
+/// A guest on `kvm-a`. It tries again at once, so that it notices any moment in which nothing listens.
+fn start_guest(cluster: &Cluster) -> Running {
+    let mut workload = cluster.workload(&[A]);
+    workload.pauses = [Duration::ZERO; 2];
+    workload.start()
 }
 
 /// Connects by TCP, again and again.
@@ -146,7 +105,7 @@ impl Qemu {
         let (stopping, count) = (Arc::clone(&stop), Arc::clone(&runs));
         let fio = thread::spawn(move || {
             while !stopping.load(Ordering::Relaxed) {
-                // These blocks are behind those that [`Guest`] writes.
+                // These blocks are behind those that the other guest writes.
                 program("fio", &[FIO, &[uri.as_str()]].concat()).ok();
                 count.fetch_add(1, Ordering::Relaxed);
             }
@@ -198,63 +157,6 @@ const FIO: &[&str] = &[
     "--verify_state_save=0",
 ];
 
-fn run(socket: &Path, stop: &AtomicBool, written: &AtomicU64) -> Outcome {
-    let mut outcome = Outcome {
-        model: vec![None; BLOCKS],
-        ..Outcome::default()
-    };
-    let mut number = 0;
-    while !stop.load(Ordering::Relaxed) {
-        let mut nbd = match Nbd::attach(socket, RES, LIMIT) {
-            Ok(nbd) => nbd,
-            Err(failure) => {
-                let nobody =
-                    matches!(&failure, NbdFailure::Closed(why) if why.contains("os error"));
-                outcome.refused += usize::from(nobody);
-                outcome.turned_away += usize::from(!nobody);
-                thread::yield_now();
-                continue;
-            }
-        };
-        outcome.reconnects += 1;
-        while !stop.load(Ordering::Relaxed) {
-            let block = usize::try_from(number).unwrap() % BLOCKS;
-            match nbd.write((block * BLOCK) as u64, &content(number)) {
-                Ok(()) => {}
-                Err(NbdFailure::Closed(why)) => {
-                    assert!(
-                        !why.contains("answered"),
-                        "an error reached the guest: {why}"
-                    );
-                    break;
-                }
-                Err(NbdFailure::Silent) => panic!("write {number} was not answered"),
-            }
-            outcome.model[block] = Some(number);
-            number += 1;
-            written.store(number, Ordering::Relaxed);
-        }
-    }
-    outcome
-}
-
-fn content(number: u64) -> [u8; BLOCK] {
-    let mut block = [0; BLOCK];
-    for word in block.chunks_exact_mut(8) {
-        word.copy_from_slice(&number.to_le_bytes());
-    }
-    block
-}
-
-fn holds(cluster: &Cluster, outcome: &Outcome) {
-    let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap();
-    for (block, number) in outcome.model.iter().enumerate() {
-        let Some(number) = number else { continue };
-        let found = nbd.read((block * BLOCK) as u64, 4096).unwrap();
-        assert!(found == content(*number), "block {block}, write {number}");
-    }
-}
-
 fn descriptors(cluster: &Cluster) -> usize {
     let dir = format!("/proc/{}/fd", cluster.pid(A));
     fs::read_dir(dir).unwrap().count()
@@ -265,11 +167,7 @@ fn descriptors(cluster: &Cluster) -> usize {
 /// what changed.
 #[test]
 fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
-    let mut cluster = Cluster::serving(&Setup {
-        timing: "default",
-        tcp: Tcp::Clear,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().timing("default").tcp(Tcp::Clear));
     let plan = cluster.adm(A, &["reexec", "--dry-run"]);
     assert!(
         plan.code == Some(14) && plan.stdout.contains(RES),
@@ -280,8 +178,8 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
         .adm(B, &["maintenance", "on", "--node", "kvm-b"])
         .ok();
     let qemu = Qemu::start(&cluster);
-    let guest = Guest::start(cluster.nbd_socket(A));
-    guest.goes_on();
+    let guest = start_guest(&cluster);
+    guest.wait_for_writes(50);
     let (pid, before) = (cluster.pid(A), descriptors(&cluster));
     let knocker = Knocker::start(cluster.nbd_address(A));
     let mut in_time = true;
@@ -292,31 +190,28 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
         in_time &= begun.elapsed() < RETURN_PATIENCE;
         println!("{} in {:?}", again.stderr.trim(), begun.elapsed());
         assert_eq!(again.code, Some(0), "{again:?}\n{}", cluster.logs());
-        assert!(again.stderr.contains(RES), "{again:?}");
-        guest.goes_on();
+        assert_contains!(again.stderr, RES);
+        guest.wait_for_writes(50);
     }
     assert_eq!(knocker.end(), 0, "somebody found nobody listening by TCP");
     assert!(
         Path::new(&format!("/proc/{pid}")).exists(),
         "it is the same process"
     );
-    wait_for("nothing more is open than before", PATIENCE, || {
-        (descriptors(&cluster) <= before).then_some(())
+    wait_until("nothing more is open than before", PATIENCE, || {
+        descriptors(&cluster) <= before
     });
     // With files that a daemon could not start with, nothing happens.
-    let broken = cluster.dir.join("etc/twinblk.toml");
+    let broken = cluster.config_file();
     let valid = fs::read_to_string(&broken).unwrap();
     fs::write(&broken, format!("{valid}\nprefered = 1\n")).unwrap();
     let refused = cluster.adm(A, &["reexec"]).exits(4);
-    assert!(
-        refused.contains("E0454") && refused.contains("E0103"),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0454", "E0103");
     fs::write(&broken, valid).unwrap();
-    guest.goes_on();
-    let seen = guest.end();
+    guest.wait_for_writes(50);
+    let seen = guest.stop();
     assert_eq!(
-        (seen.refused, seen.reconnects),
+        (seen.refused, seen.connections),
         (0, 3),
         "{}",
         cluster.logs()
@@ -324,25 +219,24 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
     // A client that is turned away comes back late: QEMU waits a second. On a busy machine a start may take longer
     // than clients are kept waiting.
     assert!(!in_time || seen.turned_away == 0, "{}", cluster.logs());
-    holds(&cluster, &seen);
+    seen.assert_acknowledged(&mut Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap());
     let status = cluster.wait_both_up_to_date(A);
     let last = &status["peers"][0]["volumes"][0]["last_resync"];
     assert!(last["copied_bytes"].as_u64().unwrap() <= 16 << 20, "{last}");
 
-    let guest = Guest::start(cluster.nbd_socket(A));
-    guest.goes_on();
+    let guest = start_guest(&cluster);
+    guest.wait_for_writes(50);
     qemu.iter().for_each(Qemu::goes_on);
     cluster.terminate(A, LIMIT);
     cluster.start(A);
-    guest.goes_on();
+    guest.wait_for_writes(50);
     qemu.iter().for_each(Qemu::goes_on);
-    cluster.kill(A);
-    cluster.start(A);
-    guest.goes_on();
-    let seen = guest.end();
-    assert_eq!(seen.reconnects, 3, "{}", cluster.logs());
+    cluster.restart(A);
+    guest.wait_for_writes(50);
+    let seen = guest.stop();
+    assert_eq!(seen.connections, 3, "{}", cluster.logs());
     qemu.into_iter().for_each(Qemu::end);
-    holds(&cluster, &seen);
+    seen.assert_acknowledged(&mut Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap());
     cluster.wait_both_up_to_date(A);
     for node in [B, crate::support::cluster::ARBITRATOR] {
         cluster.adm(node, &["reexec"]).ok();
@@ -371,26 +265,16 @@ fn a_start_that_would_change_a_guests_disk_is_refused() {
     );
     let refused = cluster.adm(A, &["reexec"]).exits(4);
     let next = format!("twinadm replace-disk {RES} kvm-a:{other}");
-    assert!(
-        refused.contains("E0454") && refused.contains(&next),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0454", &next);
     cluster.adm(B, &["reexec"]).ok();
     fs::remove_file(&file).unwrap();
     let refused = cluster.adm(A, &["reexec"]).exits(4);
-    assert!(
-        refused.contains(&format!("twinadm down {RES}")),
-        "{refused}"
-    );
+    assert_contains!(refused, &format!("twinadm down {RES}"));
     assert_eq!(guest.read(0, 4096).unwrap(), [7; 4096]);
     // After a kill nothing can refuse the start: the daemon reports what it does not serve any more.
-    cluster.kill(B);
-    cluster.start(B);
+    cluster.restart(B);
     let told = cluster.adm(B, &["status"]).ok();
-    assert!(
-        told.contains(&format!("status: {RES} was up on kvm-b")),
-        "{told}"
-    );
+    assert_contains!(told, &format!("status: {RES} was up on kvm-b"));
     fs::write(&file, &old).unwrap();
     cluster.adm(B, &["adjust"]).ok();
     let told = cluster.adm(B, &["status"]).ok();
@@ -442,16 +326,12 @@ fn no_start_is_begun_that_could_not_write_its_voter_store() {
     fs::remove_file(&path).unwrap();
     let at = format!("/proc/{}/fd/{}", std::process::id(), disk.as_raw_fd());
     std::os::unix::fs::symlink(at, &path).unwrap();
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     cluster.adm(B, &["reexec"]).ok();
     cluster.wait_both_up_to_date(A);
     fcntl_add_seals(&disk, SealFlags::WRITE).unwrap();
     let refused = cluster.adm(B, &["reexec"]).exits(4);
-    assert!(
-        refused.contains("E0454") && refused.contains("voter store"),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0454", "voter store");
     cluster.adm(B, &["role", RES]).ok();
 }
 
@@ -471,7 +351,7 @@ fn next_kept(manager: &UnixDatagram) -> (String, OwnedFd) {
         let state = String::from_utf8_lossy(&text[..len]).into_owned();
         if let Some(fd) = fds {
             let name = state.lines().find_map(|line| line.strip_prefix("FDNAME="));
-            assert!(state.contains("FDSTORE=1"), "{state}");
+            assert_contains!(state, "FDSTORE=1");
             return (name.unwrap().to_owned(), inherited::take(fd).unwrap());
         }
     }
@@ -480,13 +360,8 @@ fn next_kept(manager: &UnixDatagram) -> (String, OwnedFd) {
 /// Story: `systemctl restart`. The service manager keeps the socket meanwhile, and new clients wait in its queue.
 #[test]
 fn a_client_waits_in_the_socket_that_the_service_manager_keeps() {
-    if !have(&["bash"]) {
-        return;
-    }
-    let mut cluster = Cluster::serving(&Setup {
-        timing: "default",
-        ..Setup::default()
-    });
+    require!(have(&["bash"]));
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
     let path = cluster.dir.join("notify.sock");
     let manager = UnixDatagram::bind(&path).unwrap();
     manager.set_read_timeout(Some(LIMIT)).unwrap();
@@ -499,9 +374,7 @@ fn a_client_waits_in_the_socket_that_the_service_manager_keeps() {
         daemon.env("NOTIFY_SOCKET", &path).env("FDSTORE", "16")
     });
     let (name, socket) = next_kept(&manager);
-    let mut guest = wait_for("it serves", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).ok()
-    });
+    let mut guest = cluster.attach_once_served(A, LIMIT);
     guest.write(0, &[5; 512]).unwrap();
     cluster.terminate(A, LIMIT);
     assert!(guest.read(0, 512).is_err());
@@ -540,13 +413,8 @@ pub(crate) fn wrap<'a>(command: &'a mut Command, words: &[&str]) -> &'a mut Comm
 /// then are refused at once.
 #[test]
 fn a_socket_of_the_service_manager_starts_the_daemon_and_stays() {
-    if !have(&["systemd-socket-activate"]) {
-        return;
-    }
-    let mut cluster = Cluster::serving(&Setup {
-        timing: "default",
-        ..Setup::default()
-    });
+    require!(have(&["systemd-socket-activate"]));
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
     cluster
         .adm(B, &["maintenance", "on", "--node", "kvm-b"])
         .ok();
@@ -574,7 +442,7 @@ fn a_socket_of_the_service_manager_starts_the_daemon_and_stays() {
     let begun = now();
     assert!(matches!(
         Nbd::attach(&socket, RES, LIMIT),
-        Err(NbdFailure::Closed(_))
+        Err(NbdError::Closed(_))
     ));
     assert!(begun.elapsed() < LIMIT);
     cluster.adm(A, &["up", RES]).ok();

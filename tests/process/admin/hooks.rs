@@ -152,10 +152,8 @@ fn nothing_waits_for_a_hook_that_hangs() {
     cluster.attach(B).write(0, &[1; 4096]).unwrap();
     hangs(&cluster, B);
     cluster.wait_both_up_to_date(B);
-    cluster.kill(B);
-    cluster.wait_primary(A);
+    cluster.fail_over_to(A);
     assert_eq!(cluster.attach(A).read(0, 4096).unwrap(), [1; 4096]);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     cluster.adm(A, &["down", RES, "--force"]).ok();
 }

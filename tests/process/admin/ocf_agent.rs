@@ -69,10 +69,7 @@ fn may_be_promoted(cluster: &Cluster, node: usize) -> bool {
 /// repeated, as Pacemaker does when it was not told the result.
 #[test]
 fn pacemaker_moves_a_resource_and_stops_it_while_both_replicas_stay_up() {
-    let cluster = Cluster::serving(&Setup {
-        resource: MANUAL,
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(&Setup::default().resource(MANUAL));
     expect(&cluster, A, "validate-all", SUCCESS);
     expect(&cluster, A, "monitor", RUNNING_PROMOTED);
     expect(&cluster, B, "monitor", NOT_RUNNING);
@@ -85,10 +82,7 @@ fn pacemaker_moves_a_resource_and_stops_it_while_both_replicas_stay_up() {
 
     // Never both: the refusal says why, in the line that `pcs status` shows.
     let refused = expect(&cluster, B, "promote", ERR_GENERIC);
-    assert!(
-        refused.contains("ocf-exit-reason:error[E0412]"),
-        "{refused}"
-    );
+    assert_contains!(refused, "ocf-exit-reason:error[E0412]");
     expect(&cluster, A, "monitor", RUNNING_PROMOTED);
     for _ in 0..2 {
         expect(&cluster, A, "demote", SUCCESS);
@@ -118,17 +112,13 @@ fn pacemaker_moves_a_resource_and_stops_it_while_both_replicas_stay_up() {
 /// old data (row 84 of the failure model).
 #[test]
 fn pacemaker_promotes_the_survivor_and_never_the_old_copy() {
-    let mut cluster = Cluster::serving(&Setup {
-        resource: MANUAL,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().resource(MANUAL));
     for node in [A, B] {
         expect(&cluster, node, "start", SUCCESS);
     }
     expect(&cluster, A, "promote", SUCCESS);
     // A daemon that is started again is no failure, although it does not serve at once.
-    cluster.kill(A);
-    cluster.start(A);
+    cluster.restart(A);
     cluster.adm(A, &["status"]).ok();
     expect(&cluster, A, "monitor", RUNNING_PROMOTED);
     cluster.wait_both_up_to_date(A);
@@ -138,18 +128,14 @@ fn pacemaker_promotes_the_survivor_and_never_the_old_copy() {
     assert!(!may_be_promoted(&cluster, A));
     expect(&cluster, A, "stop", SUCCESS);
     expect(&cluster, B, "promote", SUCCESS);
-    cluster.wait_status(B, "it serves alone", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    cluster.wait_in_sync(B, 1);
     cluster.kill(B);
     cluster.start(A);
-    cluster.wait_status(A, "it knows that it was left out", |status| {
-        status["volumes"][0]["disk"] == "Outdated"
-    });
+    cluster.wait_field(A, "/volumes/0/disk", "Outdated");
     expect(&cluster, A, "start", SUCCESS);
     assert!(!may_be_promoted(&cluster, A));
     let refused = expect(&cluster, A, "promote", ERR_GENERIC);
-    assert!(refused.contains("E0411"), "{refused}");
+    assert_contains!(refused, "E0411");
     expect(&cluster, A, "monitor", SUCCESS);
 }
 
@@ -157,10 +143,7 @@ fn pacemaker_promotes_the_survivor_and_never_the_old_copy() {
 /// fence its host.
 #[test]
 fn a_daemon_that_hangs_is_not_reported_as_stopped() {
-    let cluster = Cluster::serving(&Setup {
-        resource: MANUAL,
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(&Setup::default().resource(MANUAL));
     expect(&cluster, A, "monitor", RUNNING_PROMOTED);
     cluster.signal(A, Signal::SIGSTOP);
     expect(&cluster, A, "monitor", ERR_GENERIC);
@@ -171,10 +154,7 @@ fn a_daemon_that_hangs_is_not_reported_as_stopped() {
 /// say so either.
 #[test]
 fn a_demotion_that_nobody_can_record_fails() {
-    let mut cluster = Cluster::serving(&Setup {
-        resource: MANUAL,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().resource(MANUAL));
     cluster.kill(B);
     cluster.kill(ARBITRATOR);
     expect(&cluster, A, "demote", ERR_GENERIC);
@@ -190,7 +170,7 @@ fn the_agent_refuses_what_pacemaker_cannot_manage() {
     let cluster = Cluster::serving(&Setup::default());
     for action in ["validate-all", "start"] {
         let refused = expect(&cluster, B, action, ERR_ARGS);
-        assert!(refused.contains("failover = \"manual\""), "{refused}");
+        assert_contains!(refused, "failover = \"manual\"");
         agent(&cluster, B, "vm-other", action).exits(ERR_ARGS);
     }
     for name in ["", "all", "--force", "vm-web:kvm-a"] {
@@ -207,9 +187,7 @@ fn the_agent_refuses_what_pacemaker_cannot_manage() {
 /// crmsh and pcs read this, and refuse an agent whose description they cannot parse.
 #[test]
 fn the_agent_describes_each_of_its_actions_in_xml() {
-    if !have(&["python3"]) {
-        return;
-    }
+    require!(have(&["python3"]));
     let agent = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/packaging/ocf/twinblk");
     let described = run(Command::new(agent).arg("meta-data")).ok();
     let names = "import sys, xml.etree.ElementTree as tree\n\

@@ -4,8 +4,9 @@ use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use testkit::nbd::Nbd;
+
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{am_root, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -14,9 +15,7 @@ const NEW: &str = "vm-new";
 /// Three daemons, and a directory for images on each data node.
 fn running() -> (Cluster, [PathBuf; 2]) {
     let mut cluster = Cluster::new(&Setup::default());
-    for node in [ARBITRATOR, A, B] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[ARBITRATOR, A, B]);
     let pools = [A, B].map(|node| cluster.dir.join(format!("images-{}", NAMES[node])));
     for pool in &pools {
         fs::create_dir(pool).unwrap();
@@ -54,10 +53,7 @@ fn one_order_makes_a_replicated_volume_of_files() {
     let theirs = pools[B].join(format!("{NEW}.img"));
     fs::write(&theirs, "somebody's").unwrap();
     let refused = cluster.adm(A, &create).exits(4);
-    assert!(
-        refused.contains("E0471") && refused.contains("kvm-b: "),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0471", "kvm-b: ");
     assert_eq!(fs::read(&theirs).unwrap(), b"somebody's");
     assert_eq!(fs::read_dir(&pools[A]).unwrap().count(), 0);
     assert!(!resource_file(&cluster).exists());
@@ -88,13 +84,11 @@ fn one_order_makes_a_replicated_volume_of_files() {
         "{again:?}"
     );
     let other = cluster.adm(A, &order("16MiB", &named)).exits(4);
-    assert!(other.contains("E0480"), "{other}");
+    assert_contains!(other, "E0480");
     drop(nbd);
 
     // The nodes remember another resource by this name, with other disks.
-    for node in [A, B] {
-        cluster.adm(node, &["down", NEW]).ok();
-    }
+    cluster.adm_on_both(&["down", NEW]);
     fs::remove_file(resource_file(&cluster)).unwrap();
     for node in [A, B] {
         cluster.adm(node, &["adjust"]).ok();
@@ -103,7 +97,7 @@ fn one_order_makes_a_replicated_volume_of_files() {
     }
     for words in [&[][..], &["-n"]] {
         let known = cluster.adm(A, &[&create[..], words].concat()).exits(4);
-        assert!(known.contains("E0480"), "{known}");
+        assert_contains!(known, "E0480");
     }
     assert_eq!(fs::read_dir(&pools[A]).unwrap().count(), 0);
     assert!(!resource_file(&cluster).exists());
@@ -191,9 +185,7 @@ impl Drop for FakeLvm {
 /// An order that failed half-way continues when it is given again, and takes no volume that was used since.
 #[test]
 fn logical_volumes_are_made_and_an_order_goes_on_where_it_was() {
-    if !am_root() {
-        return;
-    }
+    require!(am_root());
     let mut cluster = Cluster::new(&Setup::default());
     let lvm = [A, B].map(|node| FakeLvm::new(&cluster.dir, node));
     for node in [ARBITRATOR, A, B] {
@@ -207,17 +199,14 @@ fn logical_volumes_are_made_and_an_order_goes_on_where_it_was() {
     let create = order("16MiB", &groups);
 
     let large = cluster.adm(A, &order("64MiB", &groups)).exits(1);
-    assert!(large.contains("enough free space"), "{large}");
+    assert_contains!(large, "enough free space");
     assert!(!resource_file(&cluster).exists());
     lvm[B].is_full(true);
     let failed = cluster.adm(A, &create).exits(1);
-    assert!(
-        failed.contains("E1020") && failed.contains("kvm-b: lvcreate"),
-        "{failed}"
-    );
+    assert_contains!(failed, "E1020", "kvm-b: lvcreate");
     lvm[B].is_full(false);
     let other = cluster.adm(A, &order("8MiB", &groups)).exits(4);
-    assert!(other.contains("is up on another disk"), "{other}");
+    assert_contains!(other, "is up on another disk");
     // The volume was made by the order, and used by somebody meanwhile.
     cluster.adm(A, &["down", NEW]).ok();
     let disk = lvm[A].volumes.join(NEW);
@@ -227,10 +216,7 @@ fn logical_volumes_are_made_and_an_order_goes_on_where_it_was() {
     };
     write(b"a filesystem");
     let refused = cluster.adm(A, &create).exits(4);
-    assert!(
-        refused.contains("E0471") && refused.contains("byte 1024"),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0471", "byte 1024");
     write(&[0; 12]);
 
     cluster.adm(A, &create).ok();
@@ -268,7 +254,7 @@ fn a_disk_with_data_is_served_in_place_and_copied() {
     let guest = OpenOptions::new().write(true).open(&old).unwrap();
     let used = cluster.adm(A, &adopt).exits(4);
     let pid = format!("({})", std::process::id());
-    assert!(used.contains("E0404") && used.contains(&pid), "{used}");
+    assert_contains!(used, "E0404", &pid);
     drop(guest);
     // A disk beneath a snapshot is only open for reading.
     let guest = File::open(&old).unwrap();
@@ -280,20 +266,14 @@ fn a_disk_with_data_is_served_in_place_and_copied() {
     theirs.write_all_at(b"!", 9 * MIB).unwrap();
     drop(theirs);
     let taken = cluster.adm(A, &adopt).exits(4);
-    assert!(
-        taken.contains("E0471") && taken.contains("byte 9437184"),
-        "{taken}"
-    );
+    assert_contains!(taken, "E0471", "byte 9437184");
     assert!(!resource_file(&cluster).exists() && is_untouched());
     fs::remove_file(&copy).unwrap();
     // Old metadata beside the disk are not trusted: the order is refused.
     let meta = pools[A].join("old.raw.md");
     fs::write(&meta, [7; 4096]).unwrap();
     let remembered = cluster.adm(A, &adopt).exits(4);
-    assert!(
-        remembered.contains("old.raw.md exists already"),
-        "{remembered}"
-    );
+    assert_contains!(remembered, "old.raw.md exists already");
     fs::remove_file(&meta).unwrap();
 
     cluster.adm(A, &adopt).ok();
@@ -318,14 +298,14 @@ fn a_disk_with_data_is_served_in_place_and_copied() {
 
     // While the resource was down on both nodes, the guest may have used the plain disk.
     let ended = cluster.adm(A, &adopt).exits(4);
-    assert!(ended.contains("E0480"), "{ended}");
+    assert_contains!(ended, "E0480");
     // The same disk by another path, for another resource.
     let alias = pools[A].join("alias");
     std::os::unix::fs::symlink(&old, &alias).unwrap();
     let source = alias.display().to_string();
     let other = ["adopt", "vm-2", "--source", &source, "--peer-disk", &back];
     let twice = cluster.adm(A, &other).exits(3);
-    assert!(twice.contains("E0116"), "{twice}");
+    assert_contains!(twice, "E0116");
     assert!(is_untouched());
 }
 
@@ -371,7 +351,7 @@ fn a_disk_is_adopted_again_after_its_resource_was_removed() {
     cluster.adm(A, &["secondary", NEW]).ok();
     let removed = cluster.adm(A, &["remove", NEW, "--yes"]);
     let again = format!("twinadm adopt {NEW} --source {source}");
-    assert!(removed.stderr.contains(&again), "{removed:?}");
+    assert_contains!(removed.stderr, &again);
     // The copy on the other node is not overwritten unasked.
     cluster.adm(A, &adopt).exits(4);
     fs::remove_file(&copy).unwrap();
@@ -441,14 +421,11 @@ fn an_order_for_other_disks_is_no_success_on_the_old_ones() {
     fs::remove_file(pools[A].join("vm-2.img")).unwrap();
     fs::remove_file(pools[A].join("vm-2.img.md")).unwrap();
     let refused = cluster.adm(A, &create).exits(4);
-    assert!(
-        refused.contains("kvm-b: vm-2 is up on another"),
-        "{refused}"
-    );
+    assert_contains!(refused, "kvm-b: vm-2 is up on another");
     cluster.adm(B, &["down", "vm-2"]).ok();
     cluster.adm(A, &create).ok();
     let status = cluster.adm(B, &["status", "vm-2", "--json"]).ok();
-    assert!(status.contains("/other/vm-2.img"), "{status}");
+    assert_contains!(status, "/other/vm-2.img");
 }
 
 /// Two operators adopt two disks under one name, each on another node: neither disk is copied over the other.

@@ -11,10 +11,10 @@ use replicator::admin::REQUEST_LEN_MAX;
 use replicator::protocol::{PREAMBLE_REPLY_LEN, RelayPreamble, VersionRange};
 use replicator::types::{NodeId, ResourceId};
 use serde_json::Value;
+use test_common::TestDir;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{Ran, am_root, have, now, run, twinadm, wait_for};
-use test_common::TestDir;
 
 /// How long a node that is not there may keep an operator waiting: connecting is tried for 3 s at
 /// most, and the machine is busy.
@@ -113,10 +113,7 @@ fn a_request_about_another_node_is_answered_by_that_node() {
     let role = |about| through(&cluster, A, about, &["role", RES]).ok();
     assert_eq!([role(A).trim(), role(B).trim()], ["Primary", "Secondary"]);
     let version = through(&cluster, A, ARBITRATOR, &["version"]).ok();
-    assert!(
-        version.contains("twinblk-arbitrator") && version.contains("on arb"),
-        "{version}"
-    );
+    assert_contains!(version, "twinblk-arbitrator", "on arb");
     through(&cluster, B, A, &["wait-connect", RES]).ok();
     through(&cluster, A, B, &["wait-sync", RES]).ok();
     assert!(
@@ -127,7 +124,7 @@ fn a_request_about_another_node_is_answered_by_that_node() {
 
     // The other node's own refusal, its progress, and its exit code.
     let words = through(&cluster, A, B, &["primary", RES]).exits(4);
-    assert!(words.contains("E0412"), "{words}");
+    assert_contains!(words, "E0412");
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
     drop(nbd);
@@ -144,15 +141,11 @@ fn a_request_about_another_node_is_answered_by_that_node() {
 /// until no grant from before the crash can be valid, and reports that meanwhile.
 #[test]
 fn an_order_that_waits_tells_what_for_through_another_node() {
-    let mut cluster = Cluster::serving(&Setup {
-        timing: "default",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
     cluster.kill(A);
-    cluster.kill(B);
-    cluster.start(B);
+    cluster.restart(B);
     wait_for("it is up again", PATIENCE, || {
-        let status = cluster.look(B)?;
+        let status = cluster.query(B)?;
         (status["up"] == true).then_some(())
     });
     let ran = through(&cluster, ARBITRATOR, B, &["primary", RES]);
@@ -169,7 +162,7 @@ fn an_order_that_waits_tells_what_for_through_another_node() {
 fn events_and_a_watched_status_stream_through_the_other_node() {
     let mut cluster = Cluster::serving(&Setup::default());
     let snapshot = through(&cluster, A, B, &["events2", "--now"]).ok();
-    assert!(snapshot.contains("role:Secondary"), "{snapshot}");
+    assert_contains!(snapshot, "role:Secondary");
     assert!(snapshot.trim_end().ends_with("exists -"), "{snapshot}");
 
     let mut events = Watcher::start(&mut command(&cluster, A, NAMES[B], &["events2", RES]));
@@ -191,7 +184,7 @@ fn events_and_a_watched_status_stream_through_the_other_node() {
     cluster.kill(B);
     let (code, words) = events.end();
     assert_eq!(code, Some(6), "{words}");
-    assert!(words.contains("kvm-b disconnected"), "{words}");
+    assert_contains!(words, "kvm-b disconnected");
 }
 
 /// Starts a client on A that watches B's events, as soon as it gets some: there may be no place yet, and a busy machine
@@ -208,23 +201,17 @@ fn watcher(cluster: &Cluster) -> Watcher {
 /// The other host vanishes without closing its connections: neither end of a silent stream waits for ever.
 #[test]
 fn a_stream_from_a_host_that_vanished_ends() {
-    if !(am_root() && have(&["ip", "nft"])) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        namespace: true,
-        tls: "off",
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["ip", "nft"]));
+    let cluster = Cluster::serving(&Setup::default().firewalled().tls("off"));
     let watchers: Vec<_> = (0..RELAYS_MAX).map(|_| watcher(&cluster)).collect();
     cluster.isolate(B, true);
     for watcher in watchers {
         let (code, words) = watcher.end();
         assert_eq!(code, Some(6), "{words}");
-        assert!(words.contains("kvm-b disconnected"), "{words}");
+        assert_contains!(words, "kvm-b disconnected");
     }
     let words = through(&cluster, A, B, &["status"]).exits(6);
-    assert!(words.contains("no answer in time"), "{words}");
+    assert_contains!(words, "no answer in time");
     cluster.isolate(B, false);
     // Fails if the places of the ended streams were not freed.
     wait_for("it is passed on", PATIENCE, || {
@@ -243,7 +230,7 @@ fn watchers_that_leave_give_their_places_back() {
             watchers.push(watcher(&cluster));
         }
         let one_too_many = through(&cluster, A, B, &["status"]).exits(1);
-        assert!(one_too_many.contains("E1007"), "{one_too_many}");
+        assert_contains!(one_too_many, "E1007");
         assert_eq!(status(&cluster, A, A)["node"], NAMES[A], "its own is free");
     }
 }
@@ -252,10 +239,7 @@ fn watchers_that_leave_give_their_places_back() {
 fn a_node_that_is_not_there_is_said_so_within_its_time() {
     let mut cluster = Cluster::serving(&Setup::default());
     let words = run(&mut command(&cluster, A, "kvm-z", &["status"])).exits(7);
-    assert!(
-        words.contains("E0702") && words.contains("kvm-z"),
-        "{words}"
-    );
+    assert_contains!(words, "E0702", "kvm-z");
     let gone = |cluster: &Cluster, words: &[&str]| {
         let start = now();
         let ran = through(cluster, A, B, words);
@@ -298,10 +282,7 @@ fn relay(cluster: &Cluster, preamble: RelayPreamble, to: usize) -> (TcpStream, b
 /// A request that comes by the data port is checked before it is answered, and never passed on again.
 #[test]
 fn a_relay_is_refused_unless_it_is_meant_for_this_node() {
-    let cluster = Cluster::serving(&Setup {
-        tls: "off",
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(&Setup::default().tls("off"));
     let good = RelayPreamble {
         versions: VersionRange::RELAY,
         cluster: ResourceId::of_name("lab").0,
@@ -329,16 +310,13 @@ fn a_relay_is_refused_unless_it_is_meant_for_this_node() {
         };
         assert!(ask("{\"verb\":\"version\"}\n").contains(NAMES[to]));
         let again = ask("{\"verb\":\"version\",\"node\":\"kvm-a\"}\n");
-        assert!(again.contains("E1004"), "{again}");
+        assert_contains!(again, "E1004");
         assert!(ask("nonsense\n").contains("E1004"));
         assert!(ask(&"x".repeat(REQUEST_LEN_MAX + 1)).contains("longer than"));
         // A user who may only read on the other node may only read here.
         let order = format!("{{\"verb\":\"down\",\"resource\":\"{RES}\"}}\n");
         let refused = ask(&order);
-        assert!(
-            refused.contains("E0801") && refused.contains("4711"),
-            "{refused}"
-        );
+        assert_contains!(refused, "E0801", "4711");
     }
 }
 
@@ -367,10 +345,7 @@ fn a_relay_that_does_not_wait_for_the_answer_is_closed() {
 /// A path that is down, and one on which nobody answers, do not hide the one that works.
 #[test]
 fn each_address_of_the_other_node_is_tried() {
-    let mut cluster = Cluster::new(&Setup {
-        tls: "off",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(&Setup::default().tls("off"));
     cluster.start(B);
     wait_for("the daemon answers", PATIENCE, || {
         let ran = cluster.adm(B, &["version"]);
@@ -379,7 +354,7 @@ fn each_address_of_the_other_node_is_tried() {
     // As if two of its interfaces had gone: nothing listens on the first, the second is silent.
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let silent = (silent.local_addr().unwrap(), silent);
-    let file = cluster.dir.join("etc/twinblk.toml");
+    let file = cluster.config_file();
     let text = fs::read_to_string(&file).unwrap();
     let own = format!("\"127.0.0.1:{}\"", cluster.ports[B]);
     let more = format!("\"127.0.0.1:1\", \"{}\", {own}", silent.0);
@@ -391,7 +366,7 @@ fn each_address_of_the_other_node_is_tried() {
     cluster.kill(B);
     let words = through(&cluster, A, B, &["status"]).exits(6);
     assert_eq!(words.matches("127.0.0.1:").count(), 3, "{words}");
-    assert!(words.contains("no answer in time"), "{words}");
+    assert_contains!(words, "no answer in time");
 }
 
 /// Connections that send nothing, half a preamble or garbage delay neither guests nor orders.
@@ -427,13 +402,8 @@ fn strangers_on_the_port_do_not_keep_requests_from_being_passed_on() {
 /// change anything, and its order is refused with the reason.
 #[test]
 fn an_order_of_a_stranger_on_a_node_of_the_cluster_is_refused() {
-    if !(am_root() && have(&["bash", "setpriv"])) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        tls: "off",
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["bash", "setpriv"]));
+    let cluster = Cluster::serving(&Setup::default().tls("off"));
     let preamble = RelayPreamble {
         versions: VersionRange::RELAY,
         cluster: ResourceId::of_name("lab").0,
@@ -458,13 +428,10 @@ fn an_order_of_a_stranger_on_a_node_of_the_cluster_is_refused() {
         run(&mut command).ok()
     };
     let refused = ask("65534");
-    assert!(
-        refused.contains("E0801") && refused.contains("kvm-a"),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0801", "kvm-a");
     let whole = status(&cluster, B, B);
     let connection = &whole["resources"][0]["peers"][0]["connection"];
     assert_eq!(connection, "Connected");
     let done = ask("0");
-    assert!(done.contains("disconnected from"), "{done}");
+    assert_contains!(done, "disconnected from");
 }

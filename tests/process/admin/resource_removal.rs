@@ -6,8 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use testkit::nbd::Nbd;
+
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{twinadm, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -78,39 +79,27 @@ fn a_name_is_free_again_once_its_resource_is_removed() {
     // First a guest uses the resource; then none does, but it is still served.
     let nbd = cluster.attach(A);
     let refused = cluster.adm(B, &["remove", RES]).exits(4);
-    assert!(
-        refused.contains("E0486") && refused.contains("uses it on kvm-a"),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0486", "uses it on kvm-a");
     drop(nbd);
     let served = wait_for("the client is gone", PATIENCE, || {
         let refused = cluster.adm(B, &["remove", RES]).exits(4);
         refused.contains("is Primary of it").then_some(refused)
     });
-    assert!(
-        served.contains("twinadm secondary vm-web --node kvm-a"),
-        "{served}"
-    );
+    assert_contains!(served, "twinadm secondary vm-web --node kvm-a");
     cluster.demote(A);
     cluster.adm(B, &["remove", RES, "-n"]).exits(14);
     let asked = cluster.adm(B, &["remove", RES]);
-    assert!(asked.stderr.contains("remove vm-web --yes"), "{asked:?}");
+    assert_contains!(asked.stderr, "remove vm-web --yes");
     cluster
         .adm(B, &["remove", RES, "--yes-lose=vm-web@1"])
         .exits(4);
     let removed = cluster.adm(B, &["remove", RES, "--yes"]);
     assert_eq!(removed.code, Some(0), "{removed:?}");
-    assert!(
-        removed.stderr.contains("its name can be used again"),
-        "{removed:?}"
-    );
+    assert_contains!(removed.stderr, "its name can be used again");
     for node in [A, B] {
         cluster.adm(node, &["status", RES]).exits(7);
         let disk = cluster.disk(node);
-        assert!(
-            removed.stderr.contains(&format!("rm {}", disk.display())),
-            "{removed:?}"
-        );
+        assert_contains!(removed.stderr, &format!("rm {}", disk.display()));
         assert_eq!(&on_disk(&disk, MIB), OLD, "the disks stay");
         let meta = fs::read(disk.with_extension("md")).unwrap();
         assert!(meta.iter().all(|byte| *byte == 0), "the metadata do not");
@@ -128,8 +117,7 @@ fn a_name_is_free_again_once_its_resource_is_removed() {
 #[test]
 fn a_host_that_was_away_never_serves_the_old_disk_as_the_new_one() {
     let (mut cluster, text) = used();
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     cluster.adm(B, &["secondary", RES]).ok();
     // Only one disk has what was written last.
     let refused = cluster.adm(B, &["remove", RES]).exits(4);
@@ -137,13 +125,11 @@ fn a_host_that_was_away_never_serves_the_old_disk_as_the_new_one() {
     let yes = format!("--yes-lose={}", word.split_whitespace().next().unwrap());
     let removed = cluster.adm(B, &["remove", RES, &yes]);
     assert_eq!(removed.code, Some(0), "{removed:?}");
-    assert!(removed.stderr.contains("kvm-a is away"), "{removed:?}");
+    assert_contains!(removed.stderr, "kvm-a is away");
     make_anew(&cluster, &text, &[B]);
 
     cluster.start(A);
-    let left = cluster.wait_status(A, "it knows what it has", |status| {
-        status["problem"] == "W0185"
-    });
+    let left = cluster.wait_field(A, "/problem", "W0185");
     assert_eq!(left["role"], "Secondary", "{left}");
     // Neither replica is offered as the one to keep, and the advice about the old resource cannot remove the new one.
     let shown = cluster.adm(B, &["split-brain", "show", RES]).ok();
@@ -151,7 +137,7 @@ fn a_host_that_was_away_never_serves_the_old_disk_as_the_new_one() {
     cluster.adm(A, &["remove", RES, "--left-over"]).exits(4);
     cluster.kill(B);
     let forced = cluster.adm(A, &["primary", RES, "--force"]).exits(4);
-    assert!(forced.contains("E0413"), "{forced}");
+    assert_contains!(forced, "E0413");
     let tried = cluster.adm(A, &["primary", RES, "--timeout", "6s"]);
     assert!(matches!(tried.code, Some(4 | 5 | 9)), "{tried:?}");
     assert_eq!(cluster.status(A).unwrap()["role"], "Secondary");
@@ -182,9 +168,7 @@ fn a_host_and_then_the_arbitrator_were_away_when_it_was_removed() {
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
     fs::write(cluster.resource_file(), &text).unwrap();
     cluster.start(B);
-    let left = cluster.wait_status(B, "it hears of the end", |status| {
-        status["problem"] == "W0185"
-    });
+    let left = cluster.wait_field(B, "/problem", "W0185");
     assert!(
         left["action"].as_str().unwrap().contains("--left-over"),
         "{left}"

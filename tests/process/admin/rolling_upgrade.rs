@@ -3,11 +3,11 @@
 use std::fs;
 
 use serde_json::Value;
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::newer_version::{Network, Program};
-use crate::support::programs::wait_for;
+use crate::support::programs::{wait_for, wait_until};
 
 fn pair() -> (Cluster, Network) {
     let mut cluster = Cluster::new(&Setup {
@@ -31,8 +31,8 @@ fn seen_by(cluster: &Cluster, node: usize) -> Value {
 fn wait_for_all(cluster: &Cluster, primary: usize) {
     cluster.wait_both_up_to_date(primary);
     for node in [A, B] {
-        wait_for("all voters are seen", PATIENCE, || {
-            (seen_by(cluster, node)["voters_seen"] == 3).then_some(())
+        wait_until("all voters are seen", PATIENCE, || {
+            seen_by(cluster, node)["voters_seen"] == 3
         });
     }
     cluster.wait_status(1 - primary, "it could take over", |status| {
@@ -102,11 +102,11 @@ fn a_host_with_no_version_in_common_is_named_as_that() {
     });
     assert!(why.starts_with(said), "{why}");
     let shown = cluster.adm(A, &["status"]).ok();
-    assert!(shown.contains("install the same version"), "{shown}");
+    assert_contains!(shown, "install the same version");
     let why = cluster.adm(A, &["why", RES]).ok();
-    assert!(why.contains(said), "{why}");
+    assert_contains!(why, said);
     let log = fs::read_to_string(cluster.dir.join("kvm-a.log")).unwrap();
-    assert!(log.contains(said), "{log}");
+    assert_contains!(log, said);
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
     nbd.write(0, &[1; 4096]).unwrap();
 }

@@ -3,8 +3,9 @@
 use std::thread;
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::hold_for;
 
 const LIMIT: Duration = Duration::from_secs(10);
@@ -19,18 +20,11 @@ fn suspended_writes_wait_both_disks_are_equal_and_whoever_would_undo_it_is_refus
     let plan = cluster.adm(A, &["suspend-io", RES, "--dry-run"]);
     assert_eq!(plan.code, Some(14), "{plan:?}");
     let elsewhere = cluster.adm(B, &["suspend-io", RES]).exits(4);
-    assert!(
-        elsewhere.contains(&format!("--node {}", NAMES[A])),
-        "{elsewhere}"
-    );
+    assert_contains!(elsewhere, &format!("--node {}", NAMES[A]));
 
     let told = cluster.adm(A, &["suspend-io", RES]);
     assert_eq!(told.code, Some(0), "{told:?}");
-    assert!(
-        told.stderr
-            .contains("both disks durably hold the same data"),
-        "{told:?}"
-    );
+    assert_contains!(told.stderr, "both disks durably hold the same data");
     cluster.adm(A, &["suspend-io", RES]).ok();
     // What snapshots of the backing devices would hold.
     let both = cluster.compare_disks();
@@ -50,8 +44,8 @@ fn suspended_writes_wait_both_disks_are_equal_and_whoever_would_undo_it_is_refus
         &["move", RES, NAMES[B]],
     ] {
         let refused = cluster.adm(A, order).exits(4);
-        assert!(refused.contains("E0450"), "{refused}");
-        assert!(refused.contains("twinadm resume-io"), "{refused}");
+        assert_contains!(refused, "E0450");
+        assert_contains!(refused, "twinadm resume-io");
     }
 
     cluster.adm(A, &["resume-io", RES]).ok();
@@ -61,8 +55,8 @@ fn suspended_writes_wait_both_disks_are_equal_and_whoever_would_undo_it_is_refus
     assert!(status["suspended"].is_null() && status["problem"].is_null());
     // A script that made snapshots meanwhile must see that they may differ.
     let again = cluster.adm(A, &["resume-io", RES]).exits(4);
-    assert!(again.contains("E0453"), "{again}");
-    assert!(again.contains("has ended that with resume-io"), "{again}");
+    assert_contains!(again, "E0453");
+    assert_contains!(again, "has ended that with resume-io");
 }
 
 /// Without a lease it is not known whether the other node has taken over, and served guests while snapshots were taken.
@@ -72,12 +66,10 @@ fn a_node_without_a_quorum_vouches_for_no_snapshot() {
     cluster.adm(A, &["suspend-io", RES]).ok();
     cluster.kill(ARBITRATOR);
     cluster.kill(B);
-    cluster.wait_status(A, "it has no lease", |status| {
-        status["suspended"] == "quorum"
-    });
+    cluster.wait_field(A, "/suspended", "quorum");
     let resume = ["resume-io", RES, "--timeout", "1s"];
     let refused = cluster.adm(A, &resume).exits(5);
-    assert!(refused.contains("E0501"), "{refused}");
+    assert_contains!(refused, "E0501");
     let again = cluster.adm(A, &resume).exits(4);
-    assert!(again.contains("E0453"), "{again}");
+    assert_contains!(again, "E0453");
 }

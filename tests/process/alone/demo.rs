@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
+use test_common::TestDir;
 
 use crate::support::concurrency::Turn;
 use crate::support::programs::{Ran, run, twinadm};
-use test_common::TestDir;
 
 /// Longest run, in seconds: what the demo promises a newcomer.
 const WALL_MAX: f64 = 20.0;

@@ -2,28 +2,22 @@
 
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::nbd::clients::qemu_io;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{have, wait_for};
 
 /// As on the first page: qemu-io writes, the Primary is killed, its peer serves the same data, the killed
 /// node returns by itself, and only what changed is copied.
 #[test]
 fn a_killed_primary_is_replaced_and_returns_with_only_the_changes_copied() {
-    if !have(&["qemu-io"]) {
-        return;
-    }
-    let mut cluster = Cluster::serving(&Setup {
-        disk_len: 256 << 20,
-        ..Setup::default()
-    });
+    require!(have(&["qemu-io"]));
+    let mut cluster = Cluster::serving(&Setup::default().disk_len(256 << 20));
     qemu_io(&cluster.nbd_uri(A), &["write -P 0x5a 1M 3M", "flush"]);
 
     cluster.kill(A);
-    let mut nbd = wait_for("the peer serves", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(B), RES, Duration::from_secs(1)).ok()
-    });
+    let mut nbd = cluster.attach_once_served(B, Duration::from_secs(1));
     assert!(
         nbd.read(1 << 20, 4096)
             .unwrap()
@@ -46,8 +40,7 @@ fn a_killed_primary_is_replaced_and_returns_with_only_the_changes_copied() {
         "what was written meanwhile is copied: {copied}"
     );
     assert!(copied < 32 << 20, "and not the whole volume: {copied}");
-    let returned =
-        cluster.wait_status(A, "it is Secondary", |status| status["role"] == "Secondary");
+    let returned = cluster.wait_field(A, "/role", "Secondary");
     assert_eq!(returned["volumes"][0]["disk"], "UpToDate");
     cluster.kill_and_compare_disks();
 }
@@ -73,14 +66,11 @@ fn roles_change_places_by_hand() {
 /// An order has done what it promises when it returns, even if the state changed a moment before.
 #[test]
 fn orders_by_hand_are_done_when_they_return() {
-    let mut cluster = Cluster::serving(&Setup {
-        timing: "default",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
     // `up` also gives a resource that is already up its disk and its peer back.
     cluster.adm(B, &["detach", RES]).ok();
     let said = cluster.adm(B, &["up", RES]).exits(0);
-    assert!(said.contains("vm-web is up"), "{said}");
+    assert_contains!(said, "vm-web is up");
     assert_ne!(
         cluster.status(B).unwrap()["volumes"][0]["disk"],
         "Diskless",
@@ -92,7 +82,7 @@ fn orders_by_hand_are_done_when_they_return() {
     assert_ne!(cluster.adm(A, &["cstate", RES]).ok(), "StandAlone\n");
     cluster.wait_both_up_to_date(A);
     let said = cluster.adm(A, &["up", RES]).exits(0);
-    assert!(said.contains("already up"), "{said}");
+    assert_contains!(said, "already up");
 
     // The new Primary answers requests at once.
     cluster.adm(A, &["secondary", RES]).ok();
@@ -134,17 +124,16 @@ fn a_stopped_primary_without_a_client_hands_over_first() {
     nbd.write(0, &[3; 4096]).unwrap();
     drop(nbd);
     wait_for("the client is gone", PATIENCE, || {
-        let clients = cluster.look(A)?["volumes"][0]["nbd_clients"].as_u64();
+        let clients = cluster.query(A)?["volumes"][0]["nbd_clients"].as_u64();
         (clients == Some(0)).then_some(())
     });
     cluster.terminate(A, PATIENCE);
     let log = cluster.logs();
-    assert!(log.contains("handed over"), "{log}");
+    assert_contains!(log, "handed over");
     cluster.wait_primary(B);
     let mut nbd = cluster.attach(B);
     assert_eq!(nbd.read(0, 4096).unwrap(), [3; 4096]);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
 }
 
 /// With a client attached the daemon is expected back within the client's reconnect delay.

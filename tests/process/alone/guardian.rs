@@ -12,10 +12,7 @@ use crate::support::programs::hold_for;
 /// Two hosts with a network namespace each, of which `kvm-a` runs the guest.
 fn running() -> Option<Hosts> {
     // With `fast`, the daemon would have a tenth of a second for a kill, on a machine that may be busy.
-    let setup = Setup {
-        timing: "default",
-        ..Setup::default()
-    };
+    let setup = Setup::default().timing("default");
     Hosts::apart(&setup, "")
 }
 
@@ -23,13 +20,13 @@ fn running() -> Option<Hosts> {
 /// guest by itself before the other host starts it, although libvirt hangs, too.
 #[test]
 fn the_guest_of_a_guardian_that_hangs_is_killed_by_the_daemon() {
-    let Some(hosts) = running() else {
+    let Some(mut hosts) = running() else {
         return;
     };
     let process = guardian(&hosts);
     let stopped = Stopped::new(process);
     hosts.libvirts[A].as_ref().unwrap().signal(Signal::SIGSTOP);
-    hosts.network.as_ref().unwrap().unplug(A);
+    hosts.cluster.set_unplugged(&[A], true).unwrap();
     hosts.wait_guest(B, "running");
     assert_eq!(hosts.process(A), None);
     assert!(stopped.is_still_stopped());

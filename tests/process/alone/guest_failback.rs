@@ -11,8 +11,7 @@ use crate::guests::plain::Plain;
 use crate::guests::{DOMAIN, Hosts, LIMIT, is_running, write_boot_sector};
 use crate::support::cgroups::Hierarchy;
 use crate::support::cluster::{A, B, NAMES, RES, Setup};
-use crate::support::network::Network;
-use crate::support::programs::{have, now, program, wait_for};
+use crate::support::programs::{have, have_own_hosts, now, program, wait_for};
 
 /// Like [`crate::guests::BOOT`], but it obeys the power button, and writes only at each sixteenth tick: several of
 /// these guests leave the processors to others.
@@ -92,10 +91,7 @@ fn disk(hosts: &Hosts, node: usize, guest: &str) -> PathBuf {
 
 /// Both hosts with their guests under libvirt. Each guest is at home.
 fn under_libvirt(homes: Homes) -> Option<Hosts> {
-    let setup = Setup {
-        resource: PREFERS[A],
-        ..Setup::default()
-    };
+    let setup = Setup::default().resource(PREFERS[A]);
     let table = format!("on-demote = \"{ON_DEMOTE}\"\n");
     let hosts = Hosts::booting(&setup, &table, POLITE, true)?;
     for (home, guest) in further(homes) {
@@ -109,17 +105,12 @@ fn under_libvirt(homes: Homes) -> Option<Hosts> {
 /// moment: each process holds its guest's lock for as long as it exists, and one that does not get it says so in
 /// the file `twice`.
 fn without_libvirt(homes: Homes) -> Option<Hosts> {
-    if !have(&["flock"]) {
+    if !(have(&["flock"]) && have_own_hosts()) {
         return None;
     }
     // Ten guests that boot at once keep two cores busy for longer than a lease of `fast`.
-    let setup = Setup {
-        resource: PREFERS[A],
-        timing: "default",
-        ..Setup::default()
-    };
-    let mut hosts = Hosts::plain(&setup, Hierarchy::None)?;
-    hosts.network = Some(Network::part(&mut hosts.cluster)?);
+    let setup = Setup::default().resource(PREFERS[A]).timing("default");
+    let mut hosts = Hosts::plain(&setup.own_hosts(), Hierarchy::None)?;
     for (home, guest) in further(homes) {
         write_preferring(&hosts, guest, home);
     }
@@ -149,9 +140,7 @@ fn without_libvirt(homes: Homes) -> Option<Hosts> {
     }
     hosts.cluster.bring_up();
     for (home, guest) in further(homes) {
-        for node in [A, B] {
-            hosts.cluster.adm(node, &["up", guest]).ok();
-        }
+        hosts.cluster.adm_on_both(&["up", guest]);
         hosts.cluster.adm(home, &["primary", guest]).ok();
     }
     Some(hosts)

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::{Nbd, NbdFailure};
+use crate::support::cluster::{
+    A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, Topology,
+};
 use crate::support::programs::{am_root, have, hold_for, now, wait_for};
 
 /// The lease of the `fast` profile, and the time by which a check may be late.
@@ -18,13 +20,8 @@ const TRIES: usize = 5;
 /// Story: the cable between the hosts is loose.
 #[test]
 fn a_peer_that_is_lost_again_and_again_has_to_wait_and_status_says_so() {
-    if !(am_root() && have(&["ip", "nft"])) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        namespace: true,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["ip", "nft"]));
+    let cluster = Cluster::serving(&Setup::default().firewalled());
     let mut nbd = cluster.attach(A);
     // With `fast` the wait is 1.3 s after the third loss, and doubles: long enough for a busy machine to see one of them.
     let told = (1..=6).find_map(|fill| {
@@ -53,13 +50,8 @@ fn a_peer_that_is_lost_again_and_again_has_to_wait_and_status_says_so() {
 /// the peer serves. When the network is back, it becomes Secondary by itself.
 #[test]
 fn a_primary_cut_off_from_both_answers_nothing_and_steps_down_when_healed() {
-    if !(am_root() && have(&["ip", "nft"])) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        namespace: true,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["ip", "nft"]));
+    let cluster = Cluster::serving(&Setup::default().firewalled());
     let mut old = Nbd::attach(&cluster.nbd_socket(A), RES, Duration::from_millis(100)).unwrap();
     old.write(0, &[1; 4096]).unwrap();
 
@@ -74,7 +66,7 @@ fn a_primary_cut_off_from_both_answers_nothing_and_steps_down_when_healed() {
             match nbd.read(0, 4096) {
                 Ok(_) => last_answered = asked,
                 // The request is held, and another one would queue behind it.
-                Err(NbdFailure::Silent | NbdFailure::Closed(_)) => attached = None,
+                Err(_) => attached = None,
             }
         }
         Nbd::attach(&cluster.nbd_socket(B), RES, LIMIT).ok()
@@ -92,7 +84,7 @@ fn a_primary_cut_off_from_both_answers_nothing_and_steps_down_when_healed() {
     });
 
     cluster.isolate(A, false);
-    cluster.wait_status(A, "it is Secondary", |status| status["role"] == "Secondary");
+    cluster.wait_field(A, "/role", "Secondary");
     cluster.wait_both_up_to_date(B);
     assert_eq!(new.read(0, 4096).unwrap(), [2; 4096]);
 }
@@ -101,13 +93,8 @@ fn a_primary_cut_off_from_both_answers_nothing_and_steps_down_when_healed() {
 /// not report an outage.
 #[test]
 fn a_cut_cable_between_the_hosts_is_not_told_as_an_outage() {
-    if !(am_root() && have(&["ip", "nft"])) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        namespace: true,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["ip", "nft"]));
+    let cluster = Cluster::serving(&Setup::default().firewalled());
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
     cluster.cut_between_data_nodes();
@@ -126,14 +113,8 @@ fn a_cut_cable_between_the_hosts_is_not_told_as_an_outage() {
 /// leaves the view, and data return to the backplane once it works again.
 #[test]
 fn data_go_by_the_other_path_while_the_first_one_is_cut() {
-    if !(am_root() && have(&["ip"])) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        namespace: true,
-        second_path: true,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["ip"]));
+    let cluster = Cluster::serving(&Setup::default().topology(Topology::TwoPaths));
     let used = |nr: usize| move |status: &Value| status["peers"][0]["paths"][nr]["used"] == true;
     let view = cluster.wait_status(A, "by the first path", used(0))["view"].clone();
     let mut nbd = cluster.attach(A);
@@ -144,11 +125,11 @@ fn data_go_by_the_other_path_while_the_first_one_is_cut() {
     let detour = cluster.wait_status(A, "by the second path", used(1));
     let detour = match detour["problem"].as_str() {
         Some("W0152") => detour,
-        _ => cluster.wait_status(A, "it says so", |status| status["problem"] == "W0152"),
+        _ => cluster.wait_field(A, "/problem", "W0152"),
     };
     assert_eq!(detour["view"], view, "nobody left: {detour}");
     let shown = cluster.adm(B, &["status", RES]).ok();
-    assert!(shown.contains(" path:127.2.0.1:"), "{shown}");
+    assert_contains!(shown, " path:127.2.0.1:");
 
     cluster.cut_first_path(false);
     let healed = cluster.wait_status(A, "by the first path again", used(0));
@@ -165,9 +146,7 @@ fn a_primary_paused_past_its_lease_answers_nothing_afterwards() {
     let mut old = Nbd::attach(&cluster.nbd_socket(A), RES, Duration::from_secs(2)).unwrap();
     old.write(0, &[1; 4096]).unwrap();
     cluster.signal(A, Signal::SIGSTOP);
-    let mut new = wait_for("the peer serves", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(B), RES, LIMIT).ok()
-    });
+    let mut new = cluster.attach_once_served(B, LIMIT);
     new.write(0, &[2; 4096]).unwrap();
     cluster.signal(A, Signal::SIGCONT);
     assert!(old.read(0, 4096).is_err(), "the past was served");
@@ -210,23 +189,16 @@ fn a_dead_secondary_stalls_the_primary_for_less_than_its_lease() {
         let begun = now();
         nbd.write(4096, &[2; 4096]).unwrap();
         let took = begun.elapsed();
-        let alone = cluster.wait_status(A, "it serves alone", |status| {
-            status["in_sync"]
-                .as_array()
-                .is_some_and(|nodes| nodes.len() == 1)
-        });
+        let alone = cluster.wait_in_sync(A, 1);
         assert_eq!(alone["role"], "Primary");
         nbd.write(8192, &[3; 4096]).unwrap();
-        cluster.start(B);
-        cluster.wait_both_up_to_date(A);
+        cluster.rejoin(B);
         seen.push(took);
         took < LEASE_OVER
     });
     assert!(goes_on, "a write took {seen:?}");
     cluster.kill(A);
-    let mut new = wait_for("the peer serves", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(B), RES, LIMIT).ok()
-    });
+    let mut new = cluster.attach_once_served(B, LIMIT);
     assert_eq!(
         new.read(0, 12_288).unwrap(),
         [[1; 4096], [2; 4096], [3; 4096]].concat()
@@ -237,19 +209,12 @@ fn a_dead_secondary_stalls_the_primary_for_less_than_its_lease() {
 /// decide alone, so both wait for the other one.
 #[test]
 fn without_the_arbitrator_a_cut_link_stops_both_until_it_works_again() {
-    if !(am_root() && have(&["ip", "nft"])) {
-        return;
-    }
-    let mut cluster = Cluster::serving(&Setup {
-        namespace: true,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["ip", "nft"]));
+    let mut cluster = Cluster::serving(&Setup::default().firewalled());
     cluster.attach(A).write(0, &[1; 4096]).unwrap();
     cluster.kill(ARBITRATOR);
     cluster.cut_between_data_nodes();
-    cluster.wait_status(A, "its lease is over", |status| {
-        status["suspended"] == "quorum"
-    });
+    cluster.wait_field(A, "/suspended", "quorum");
     let read = |node: usize| {
         Nbd::attach(&cluster.nbd_socket(node), RES, Duration::from_millis(200))
             .and_then(|mut nbd| nbd.read(0, 4096))
@@ -280,13 +245,12 @@ fn a_stale_node_does_not_serve_even_with_the_arbitrator() {
     cluster.kill(A);
     for _ in 0..2 {
         cluster.start(B);
-        cluster.wait_status(B, "it is up", |status| status["up"] == true);
+        cluster.wait_field(B, "/up", true);
         hold_for(Duration::from_secs(2), || {
             assert!(Nbd::attach(&cluster.nbd_socket(B), RES, Duration::from_secs(1)).is_err());
         });
         cluster.kill(B);
-        cluster.kill(ARBITRATOR);
-        cluster.start(ARBITRATOR);
+        cluster.restart(ARBITRATOR);
     }
     cluster.start(B);
     cluster.start(A);

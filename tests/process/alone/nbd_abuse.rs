@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use nbd_frontend::{ClientCommand, HANDSHAKE_TIMEOUT};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use testkit::nbd::Nbd;
 
 use crate::costs::idle::{resident, resident_max, unshared};
 use crate::nbd::tcp::{Site, option, reply};
 use crate::support::cluster::{A, Cluster, PATIENCE, RES, Setup, Tcp};
-use crate::support::nbd::Nbd;
-use crate::support::programs::{have, hold_for, now, program, skip, wait_for};
+use crate::support::programs::{have, hold_for, now, program, skip, wait_for, wait_until};
 
 pub(crate) const LIMIT: Duration = Duration::from_secs(20);
 const MIB: u64 = 1 << 20;
@@ -69,8 +69,8 @@ pub(crate) fn descriptors(cluster: &Cluster) -> usize {
 
 /// Waits until the daemon has no more descriptors open than before.
 pub(crate) fn no_descriptor_is_left(cluster: &Cluster, before: usize) {
-    wait_for("the connections are closed", PATIENCE, || {
-        (descriptors(cluster) <= before).then_some(())
+    wait_until("the connections are closed", PATIENCE, || {
+        descriptors(cluster) <= before
     });
 }
 
@@ -186,10 +186,7 @@ fn thousands_of_idle_connections_cost_little_and_nobody_else() {
     if !may_connect(count) {
         return;
     }
-    let cluster = Cluster::serving(&Setup {
-        nbd: "max-connections = 16384\n",
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(&Setup::default().nbd("max-connections = 16384\n"));
     let mut other = attach(&cluster);
     let (memory, before) = (Memory::of(&cluster), descriptors(&cluster));
     let idle = cost_nothing(|| {
@@ -257,10 +254,7 @@ fn a_write_that_ends_at_any_byte_is_whole_or_nothing() {
 #[test]
 fn clients_that_vanish_with_answers_on_the_way_leave_nothing() {
     const READS: u64 = 16;
-    let cluster = Cluster::serving(&Setup {
-        tcp: Tcp::Clear,
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(&Setup::default().tcp(Tcp::Clear));
     let mut other = attach(&cluster);
     // Zeroes might take no memory.
     other.write(0, &vec![0x11; 2 << 20]).unwrap();
@@ -372,9 +366,7 @@ fn strangers_keep_nobody_out() {
 /// Story: the daemon may open no further descriptor, and clients keep connecting.
 #[test]
 fn a_daemon_without_descriptors_serves_on_and_accepts_again() {
-    if !have(&["prlimit"]) {
-        return;
-    }
+    require!(have(&["prlimit"]));
     let cluster = Cluster::serving(&Setup::default());
     let mut guest = attach(&cluster);
     let before = descriptors(&cluster);
@@ -383,8 +375,8 @@ fn a_daemon_without_descriptors_serves_on_and_accepts_again() {
     let strangers: Vec<UnixStream> = (0..50)
         .map(|_| UnixStream::connect(cluster.nbd_socket(A)).unwrap())
         .collect();
-    wait_for("all descriptors are taken", PATIENCE, || {
-        (descriptors(&cluster) >= most).then_some(())
+    wait_until("all descriptors are taken", PATIENCE, || {
+        descriptors(&cluster) >= most
     });
     // Longer than a takeover takes.
     let (time, begun) = (Duration::from_secs(1), shard_time(&cluster));
@@ -500,10 +492,7 @@ fn a_stop_waits_for_no_unfinished_handshake() {
     if !may_connect(2 * EACH) {
         return;
     }
-    let mut cluster = Cluster::serving(&Setup {
-        tcp: Tcp::Clear,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().tcp(Tcp::Clear));
     let mut guest = attach(&cluster);
     guest.write(0, &[0x11; 512]).unwrap();
     let before = descriptors(&cluster);

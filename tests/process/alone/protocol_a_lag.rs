@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use testkit::nbd::Nbd;
 
 use crate::failover::protocols::{newest, serving, write_some};
 use crate::support::cluster::{A, B, RES};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{hold_for, now};
 
 /// Under protocol A writes wait only for the local disk, and a flush waits for both. An operator orders the takeover,
@@ -46,6 +46,5 @@ fn under_a_writes_do_not_wait_for_the_peer_and_a_flush_does() {
     for block in 1..40 {
         assert_eq!(nbd.read(block * 4096, 4096).unwrap(), newest(block));
     }
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
 }

@@ -1,16 +1,16 @@
 //! A QEMU guest (software emulation is enough) on the NBD socket, across a daemon's death.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
+
+use test_common::TestDir;
 
 use crate::support::cluster::{A, B, Cluster, Setup};
 use crate::support::programs::{have, run, skip};
-use test_common::TestDir;
 
 /// Enough for booting under emulation and all writes, on a loaded machine.
 const LIMIT: Duration = Duration::from_secs(120);
@@ -59,21 +59,15 @@ fn a_guest_survives_a_daemon_restart() {
     let mut cluster = Cluster::serving(&Setup::default());
     // Without the peer, which would take over: this guest knows only one socket.
     cluster.kill(B);
-    cluster.wait_status(A, "it serves alone", |status| {
-        status["in_sync"]
-            .as_array()
-            .is_some_and(|nodes| nodes.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     let initrd = cluster.dir.join("initrd");
     fs::write(&initrd, initramfs(&kernel)).unwrap();
     let mut guest = Guest::boot(&kernel.image, &initrd, &cluster.nbd_socket(A));
     guest.wait_for("GUEST WROTE 5");
-    cluster.kill(A);
-    cluster.start(A);
+    cluster.restart(A);
     guest.wait_for("GUEST PASSED");
     drop(guest);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
 }
 
 struct Kernel {
@@ -302,9 +296,7 @@ impl Drop for Guest {
 /// busybox can read the archive, so the kernel should, too.
 #[test]
 fn the_initramfs_is_a_readable_archive() {
-    if !have(&["busybox"]) {
-        return;
-    }
+    require!(have(&["busybox"]));
     let mut archive = Vec::new();
     cpio_entry(&mut archive, "dir", 0o040_755, &[]);
     cpio_entry(&mut archive, "dir/file", 0o100_644, b"seven b");

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, RES, Setup, pair};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{hold_for, now};
 
 const MIB: u64 = 1 << 20;
@@ -54,7 +54,7 @@ fn a_held_resync_waits_while_guests_write_and_goes_on_when_told() {
         assert_eq!(pair(&status)["disk"], "Inconsistent");
     });
     let text = cluster.adm(B, &["status", RES]).ok();
-    assert!(text.contains("paused:user"), "{text}");
+    assert_contains!(text, "paused:user");
     let resume = format!("twinadm resume-sync {RES} --node {}", NAMES[A]);
     assert!(text.replace("\n        ", " ").contains(&resume), "{text}");
     assert_eq!(cluster.adm(A, &["status", "--check"]).code, Some(12));
@@ -115,8 +115,8 @@ fn orders_about_resyncs_are_refused_where_there_is_nothing_to_order() {
     for order in orders {
         let refused = cluster.adm(B, order);
         assert_eq!(refused.code, Some(4), "{refused:?}");
-        assert!(refused.stderr.contains("E0405"), "{refused:?}");
-        assert!(refused.stderr.contains("twinadm up"), "{refused:?}");
+        assert_contains!(refused.stderr, "E0405");
+        assert_contains!(refused.stderr, "twinadm up");
     }
     assert_eq!(cluster.adm(A, &["pause-sync", "vm-none"]).code, Some(7));
     // `resync` without an option puts the resource first, if there is something to copy.

@@ -20,11 +20,7 @@ const ARBITRATOR_MAX: u64 = if cfg!(debug_assertions) { 20 } else { 10 } * MIB;
 /// arbitrator within 10 MiB.
 #[test]
 fn an_idle_terabyte_costs_its_bitmap_and_little_more() {
-    let cluster = Cluster::serving(&Setup {
-        disk_len: 1 << 40,
-        timing: "default",
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(&Setup::default().disk_len(1 << 40).timing("default"));
     for node in [A, B] {
         let resident = resident(cluster.pid(node));
         assert!(resident <= 64 * MIB + BITMAP, "{} MiB", resident / MIB);
@@ -50,10 +46,7 @@ const TAKEOVERS: usize = 3;
 /// votes moves all of them.
 #[test]
 fn idle_resources_are_looked_after_and_taken_over_together() {
-    let mut cluster = Cluster::serving(&Setup {
-        timing: "default",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
     let names: Vec<String> = (0..QUIET).map(|nr| format!("quiet-{nr}")).collect();
     for name in &names {
         write_resource(&cluster, name);
@@ -89,7 +82,7 @@ fn idle_resources_are_looked_after_and_taken_over_together() {
     let (mut primary, mut seen) = (A, Vec::new());
     let is_one_round = (0..TAKEOVERS).any(|_| {
         let survivor = 1 - primary;
-        if !cluster.runs(survivor) {
+        if cluster.process_id(survivor).is_none() {
             cluster.start(survivor);
         }
         cluster.adm(primary, &["wait-sync", "all"]).ok();
@@ -122,10 +115,7 @@ const CALM: Duration = Duration::from_secs(11);
 /// What waits for a change instead ends with the daemon, even if that is killed.
 #[test]
 fn a_guest_that_just_runs_needs_no_virsh() {
-    let setup = Setup {
-        timing: "default",
-        ..Setup::default()
-    };
+    let setup = Setup::default().timing("default");
     let Some(mut hosts) = Hosts::running(&setup, "") else {
         return;
     };

@@ -4,10 +4,10 @@
 use std::process::Command;
 
 use replicator::types::ReplicationProtocol;
+use test_common::TestDir;
 use test_common::engine_pair::Pair;
 
 use crate::support::programs::have;
-use test_common::TestDir;
 
 /// Set for the process that runs under callgrind.
 const COUNTED_VARIABLE: &str = "TWINBLK_TEST_COUNTED";
@@ -36,9 +36,7 @@ fn the_engines_need_few_instructions_at_any_depth() {
     if std::env::var_os(COUNTED_VARIABLE).is_some() {
         return write_all_cases();
     }
-    if !have(&["valgrind"]) {
-        return;
-    }
+    require!(have(&["valgrind"]));
     let dir = TestDir::new("instructions");
     let ran = Command::new("valgrind")
         .args(["--tool=callgrind", "--toggle-collect=*::Engine*::handle"])

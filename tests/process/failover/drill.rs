@@ -3,11 +3,11 @@
 use std::process::Command;
 
 use serde_json::Value;
+use testkit::nbd::NbdError;
 
 use crate::failover::node_drain::wait_held_back;
 use crate::storage::verify::while_guests_write;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::NbdFailure;
 use crate::support::programs::{Ran, run, twinadm, wait_for};
 
 /// Longer than a takeover lasts on a busy machine.
@@ -37,10 +37,7 @@ fn a_drill_moves_the_volume_and_ends_by_itself() {
             refused.code == Some(4) && words.contains("E0422"),
             "{refused:?}"
         );
-        assert!(
-            words.contains(&format!("if {} died now", NAMES[isolated])),
-            "{words}"
-        );
+        assert_contains!(words, &format!("if {} died now", NAMES[isolated]));
         let told = drill(
             &cluster,
             asked,
@@ -77,20 +74,14 @@ fn a_drill_of_the_secondary_leaves_the_volume_where_it_is() {
 /// for nothing.
 #[test]
 fn a_drill_that_is_too_short_for_a_takeover_is_refused() {
-    let cluster = Cluster::serving(&Setup {
-        timing: "relaxed",
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(&Setup::default().timing("relaxed"));
     let view = cluster.wait_both_up_to_date(A)["view"].clone();
     let refused = wait_for("kvm-b knows who serves", PATIENCE, || {
         let refused = drill(&cluster, A, &[NAMES[A], "--for", "10s", "--dry-run"]);
         (refused.code == Some(4)).then_some(refused.stderr)
     });
     let next = "twinadm drill isolate kvm-a --for 14s";
-    assert!(
-        refused.contains("E0434") && refused.contains(next),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0434", next);
     drill(&cluster, A, &[NAMES[A], "--for", "10s", "--yes"]).exits(4);
     drill(&cluster, A, &[NAMES[A], "--for", "14s", "--dry-run"]).exits(14);
     assert_eq!(cluster.wait_both_up_to_date(A)["view"], view);
@@ -122,7 +113,7 @@ fn a_frozen_pair_takes_nothing_over_until_told() {
     for node in [A, B] {
         cluster.adm(node, &["freeze-automation", "on"]).ok();
         let shown = cluster.adm(node, &["status"]);
-        assert!(shown.stdout.contains("AUTOMATION:frozen"), "{shown:?}");
+        assert_contains!(shown.stdout, "AUTOMATION:frozen");
     }
     cluster.kill(A);
     wait_held_back(&cluster, B, "frozen");
@@ -135,10 +126,7 @@ fn a_frozen_pair_takes_nothing_over_until_told() {
 /// requests.
 #[test]
 fn without_a_quorum_guests_get_errors_if_that_is_wanted() {
-    let mut cluster = Cluster::serving(&Setup {
-        quorum: "on-no-quorum = \"io-error\"\n",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().quorum("on-no-quorum = \"io-error\"\n"));
     let mut nbd = cluster.attach(A);
     nbd.write(0, &[1; 4096]).unwrap();
     cluster.kill(ARBITRATOR);
@@ -147,13 +135,12 @@ fn without_a_quorum_guests_get_errors_if_that_is_wanted() {
     for _ in 0..2 {
         let failed = nbd.write(4096, &[2; 4096]);
         assert!(
-            matches!(&failed, Err(NbdFailure::Closed(words)) if words.starts_with("answered")),
+            matches!(&failed, Err(NbdError::Failed(_))),
             "{failed:?}\n{}",
             cluster.logs()
         );
     }
-    cluster.wait_status(A, "it says so", |status| status["suspended"] == "io-error");
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.wait_field(A, "/suspended", "io-error");
+    cluster.rejoin(B);
     nbd.write(4096, &[3; 4096]).unwrap();
 }

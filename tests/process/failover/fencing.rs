@@ -124,9 +124,7 @@ fn alone(cluster: &Cluster, node: usize) -> (Value, String) {
 /// must stay off although the first one takes over, too.
 #[test]
 fn only_a_host_that_fell_silent_and_serves_nothing_is_restarted() {
-    if !have(&["python3"]) {
-        return;
-    }
+    require!(have(&["python3"]));
     let mut cluster = Cluster::serving(&Setup::default());
     let fencing = Fencing::new(&cluster);
     cluster.kill(A);
@@ -159,11 +157,10 @@ fn only_a_host_that_fell_silent_and_serves_nothing_is_restarted() {
     *back.pointer_mut(seen).unwrap() = json!(0.5);
     put(&fencing.dir.join("notes.then"), &back.to_string(), 0o644);
     let (said, asked) = fencing.call(&status, &history, "0", "0");
-    assert!(said.contains("not restarted now: it was heard"), "{said}");
+    assert_contains!(said, "not restarted now: it was heard");
     assert_eq!(asked, ASKED_STATUS);
 
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     cluster.terminate(B, PATIENCE);
     let (status, history) = alone(&cluster, A);
     let nothing = (String::new(), String::new());
@@ -173,16 +170,14 @@ fn only_a_host_that_fell_silent_and_serves_nothing_is_restarted() {
 /// Row 82 of the failure model. That an agent lies changes nothing either: nobody is told what it said.
 #[test]
 fn an_agent_that_fails_or_hangs_is_tried_twice_and_a_host_that_is_off_stays_off() {
-    if !have(&["python3"]) {
-        return;
-    }
+    require!(have(&["python3"]));
     let mut cluster = Cluster::serving(&Setup::default());
     let fencing = Fencing::new(&cluster);
     cluster.kill(A);
     let (status, history) = alone(&cluster, B);
 
     let (said, asked) = fencing.call(&status, &history, "2", "0");
-    assert!(said.contains("kvm-a is off"), "{said}");
+    assert_contains!(said, "kvm-a is off");
     assert_eq!(asked, ASKED_STATUS);
 
     let (said, asked) = fencing.call(&status, &history, "1", "5");
@@ -202,9 +197,7 @@ fn an_agent_that_fails_or_hangs_is_tried_twice_and_a_host_that_is_off_stays_off(
 /// As the hook `fence` it tries once, and its exit code says whether guests may start.
 #[test]
 fn guests_are_released_only_by_an_agent_that_succeeds() {
-    if !have(&["python3"]) {
-        return;
-    }
+    require!(have(&["python3"]));
     let mut cluster = Cluster::serving(&Setup::default());
     let fencing = Fencing::new(&cluster);
     cluster.kill(A);
@@ -236,8 +229,7 @@ fn guests_are_released_only_by_an_agent_that_succeeds() {
     }
 
     // The next daemon process has never heard the other host.
-    cluster.kill(B);
-    cluster.start(B);
+    cluster.restart(B);
     let status = wait_for("the arbitrator was asked", PATIENCE, || {
         let status = cluster.ask_status_of_all(B)?;
         let unheard = status["cluster"]["arbitrator"]["hears_peer"] == false;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{hold_for, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -20,9 +20,7 @@ fn diverged(status: &Value) -> bool {
 fn a_replica_left_behind_serves_by_force_and_the_other_history_is_kept_until_given_up() {
     let mut cluster = Cluster::serving(&Setup::default());
     cluster.kill(B);
-    cluster.wait_status(A, "it goes on alone", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
@@ -32,19 +30,15 @@ fn a_replica_left_behind_serves_by_force_and_the_other_history_is_kept_until_giv
     cluster.wait_both_up_to_date(A);
     let live = cluster.adm(B, &force);
     assert_eq!(live.code, Some(4), "{live:?}");
-    assert!(live.stderr.contains("E0412"), "{live:?}");
+    assert_contains!(live.stderr, "E0412");
     cluster.kill(B);
-    cluster.wait_status(A, "it goes on alone again", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     nbd.write(9 * MIB, &vec![9; 1 << 20]).unwrap();
     nbd.flush().unwrap();
     cluster.kill(A);
     drop(nbd);
     cluster.start(B);
-    cluster.wait_status(B, "it knows that it is left out", |status| {
-        status["volumes"][0]["disk"] == "Outdated"
-    });
+    cluster.wait_field(B, "/volumes/0/disk", "Outdated");
     let mut told = None;
     for words in [
         &force[..3],
@@ -107,10 +101,7 @@ fn a_replica_left_behind_serves_by_force_and_the_other_history_is_kept_until_giv
             cluster.adm(A, &["down", RES]).ok();
         }
         let given_up = cluster.adm(A, &["replace-disk", RES, &target]).exits(4);
-        assert!(
-            given_up.contains("E0203") && given_up.contains("--yes-discard="),
-            "{given_up}"
-        );
+        assert_contains!(given_up, "E0203", "--yes-discard=");
     }
     cluster.adm(A, &["up", RES]).ok();
     cluster.wait_status(B, "it is still there", diverged);
@@ -138,9 +129,7 @@ fn what_force_would_serve_is_not_called_old_when_it_is_half_a_copy() {
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     cluster.start(B);
-    cluster.wait_status(B, "its resync has begun", |status| {
-        status["peers"][0]["volumes"][0]["replication"] == "PausedSyncT"
-    });
+    cluster.wait_field(B, "/peers/0/volumes/0/replication", "PausedSyncT");
     cluster.kill(A);
     drop(nbd);
     cluster.kill(B);
@@ -176,7 +165,7 @@ fn a_primary_that_sees_nobody_stays_up_and_says_what_helps() {
     });
     let down = ["--timeout", "1s", "down", RES, "--force"];
     let refused = cluster.adm(A, &down).exits(5);
-    assert!(refused.contains("stop its daemon"), "{refused}");
+    assert_contains!(refused, "stop its daemon");
     assert!(!refused.contains("twinadm primary"), "{refused}");
     let status = cluster.status(A).unwrap();
     assert_eq!(status["volumes"][0]["disk"], "UpToDate");
@@ -187,13 +176,11 @@ fn a_primary_that_sees_nobody_stays_up_and_says_what_helps() {
 #[test]
 fn two_replicas_that_may_not_serve_do_not_point_at_each_other() {
     let mut cluster = Cluster::serving(&Setup::default());
-    cluster.kill_all();
+    cluster.kill_all(&[ARBITRATOR, B, A]);
     for node in [A, B] {
         cluster.with_record(node, |record| record.replica_failed = true);
     }
-    for node in [ARBITRATOR, A, B] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[ARBITRATOR, A, B]);
     for (node, peer) in [(A, NAMES[B]), (B, NAMES[A])] {
         let either = format!("{peer} cannot serve it either");
         wait_for("it has heard of the other replica", PATIENCE, || {
@@ -206,7 +193,7 @@ fn two_replicas_that_may_not_serve_do_not_point_at_each_other() {
             refused.contains(&either).then_some(refused)
         });
         assert!(!refused.contains(&format!("on {peer}:")), "{refused}");
-        assert!(refused.contains("vm-web --force"), "{refused}");
+        assert_contains!(refused, "vm-web --force");
     }
     // What they advise does help.
     let told = cluster.adm(A, &["primary", RES, "--force"]).exits(4);

@@ -2,9 +2,9 @@
 
 use nbd_frontend::client::ClientCommand;
 use serde_json::Value;
+use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
+use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Topology};
 use crate::support::programs::{am_root, have};
 
 /// A switch without jumbo frames, between hosts that send them.
@@ -14,12 +14,15 @@ fn serving(second_path: bool) -> Option<(Cluster, Nbd)> {
     if !(am_root() && have(&["ip", "nft"])) {
         return None;
     }
-    let cluster = Cluster::serving(&Setup {
-        namespace: true,
-        second_path,
-        timing: "default",
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(
+        &Setup::default()
+            .topology(if second_path {
+                Topology::TwoPaths
+            } else {
+                Topology::PrivateLoopback
+            })
+            .timing("default"),
+    );
     cluster.wait_status(A, "it uses the first path", uses(0));
     let nbd = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE * 2).unwrap();
     Some((cluster, nbd))

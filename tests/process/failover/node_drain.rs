@@ -1,9 +1,9 @@
 //! `node drain`, `maintenance`, `confirm-fenced`: what a node leaves to people.
 
 use serde_json::Value;
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::wait_for;
 
 /// Waits until only an operator's order keeps `node` from taking over.
@@ -45,24 +45,23 @@ fn a_drained_node_and_a_pair_in_maintenance_take_nothing_over_until_told() {
     let obstacle = cluster.state_dir(A).join("automation.new");
     std::fs::create_dir(&obstacle).unwrap();
     let said = cluster.adm(A, &["node", "drain", NAMES[A]]).exits(1);
-    assert!(said.contains("twinadm move RES kvm-b"), "{said}");
+    assert_contains!(said, "twinadm move RES kvm-b");
     std::fs::remove_dir(&obstacle).unwrap();
     // A client that no `[guest]` names: `drain` reports that it stays behind.
     let used = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
     let drained = cluster.adm(A, &["node", "drain", NAMES[A]]);
     assert_eq!(drained.code, Some(0), "{drained:?}");
-    assert!(drained.stderr.contains("1 moved to kvm-b"), "{drained:?}");
+    assert_contains!(drained.stderr, "1 moved to kvm-b");
     let left = format!("vm-web: process {}", std::process::id());
-    assert!(drained.stderr.contains(&left), "{drained:?}");
+    assert_contains!(drained.stderr, &left);
     drop(used);
     cluster.wait_both_up_to_date(B);
     // The other node cannot be drained as well: one of them has to serve.
     let both = cluster.adm(B, &["node", "drain", NAMES[B]]).exits(4);
-    assert!(both.contains("twinadm node resume kvm-a"), "{both}");
+    assert_contains!(both, "twinadm node resume kvm-a");
     assert_eq!(told(&cluster, B)["standby"], false);
     cluster.kill(A);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     assert_eq!(told(&cluster, A)["standby"], true);
     let alive = cluster.adm(A, &["confirm-fenced", NAMES[B]]);
     assert!(
@@ -73,8 +72,7 @@ fn a_drained_node_and_a_pair_in_maintenance_take_nothing_over_until_told() {
     wait_held_back(&cluster, A, "standby");
     cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
     cluster.wait_primary(A);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     for node in [A, B] {
         cluster.adm(node, &["maintenance", "on"]).ok();
         wait_for("that is the only problem", PATIENCE, || {

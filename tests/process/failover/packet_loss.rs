@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use testkit::nbd::{Nbd, NbdError};
+
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::{Nbd, NbdFailure};
 use crate::support::programs::{am_root, have, hold_for, wait_for};
 
 /// How long the guest waits for an answer before it asks the other node.
@@ -24,14 +25,13 @@ impl Guest {
     fn turn(&mut self, cluster: &Cluster) {
         for node in [A, B] {
             let asked = self.ask(cluster, node);
-            let is_error =
-                matches!(&asked, Err(NbdFailure::Closed(why)) if why.starts_with("answered"));
+            let is_error = matches!(&asked, Err(NbdError::Failed(_)));
             assert!(!is_error, "{asked:?} by {}", NAMES[node]);
         }
     }
 
     /// Reads the block from this node, and writes the next number there.
-    fn ask(&mut self, cluster: &Cluster, node: usize) -> Result<(), NbdFailure> {
+    fn ask(&mut self, cluster: &Cluster, node: usize) -> Result<(), NbdError> {
         // It is used again only if it has answered everything.
         let mut nbd = match self.connections[node].take() {
             Some(nbd) => nbd,
@@ -61,13 +61,8 @@ impl Guest {
 /// both copies are equal in the end.
 #[test]
 fn nodes_that_lose_30_percent_of_all_packets_decide_nothing_wrong() {
-    if !(am_root() && have(&["ip", "nft"])) {
-        return;
-    }
-    let mut cluster = Cluster::serving(&Setup {
-        namespace: true,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["ip", "nft"]));
+    let mut cluster = Cluster::serving(&Setup::default().firewalled());
     cluster.nft(
         "add table inet loss; \
          add chain inet loss wall { type filter hook input priority 0; }; \

@@ -7,7 +7,7 @@ use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{am_root, have, wait_for};
 
 fn word(cluster: &Cluster, node: usize) -> Option<String> {
-    let status = cluster.look(node)?;
+    let status = cluster.query(node)?;
     Some(status["placement"]["word"].as_str()?.to_owned())
 }
 
@@ -28,21 +28,15 @@ fn place(cluster: &Cluster, node: usize) -> String {
 /// restart.
 #[test]
 fn a_resource_goes_home_by_itself_and_stays_where_people_put_it() {
-    let mut cluster = Cluster::serving(&Setup {
-        resource: "prefer = \"kvm-a\"\nhold-down = \"500ms\"\n",
-        ..Setup::default()
-    });
+    let mut cluster =
+        Cluster::serving(&Setup::default().resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n"));
     wait_word(&cluster, A, "home");
     wait_word(&cluster, B, "not-here");
 
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     wait_word(&cluster, B, "not-ready");
     let shown = cluster.adm(B, &["status", RES]);
-    assert!(
-        shown.stdout.contains("prefer:kvm-a failback:not-ready"),
-        "{shown:?}"
-    );
+    assert_contains!(shown.stdout, "prefer:kvm-a failback:not-ready");
     cluster.start(A);
     cluster.wait_both_up_to_date(A);
     wait_for("the reason is noted", PATIENCE, || {
@@ -64,8 +58,7 @@ fn a_resource_goes_home_by_itself_and_stays_where_people_put_it() {
     }
     // The move by hand survives a restart.
     cluster.kill(A);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     wait_word(&cluster, B, "by-hand");
     wait_for("the other node knows it, too", PATIENCE, || {
         place(&cluster, A)
@@ -73,20 +66,14 @@ fn a_resource_goes_home_by_itself_and_stays_where_people_put_it() {
             .then_some(())
     });
     let up = cluster.adm(A, &["up", RES]);
-    assert!(
-        up.stderr.contains("its preferred node counts again"),
-        "{up:?}"
-    );
+    assert_contains!(up.stderr, "its preferred node counts again");
     cluster.wait_both_up_to_date(A);
 }
 
 /// A full disk does not prevent a move. Its record is written once there is room.
 #[test]
 fn a_move_says_that_it_is_not_recorded_and_is_recorded_later() {
-    let cluster = Cluster::serving(&Setup {
-        resource: "prefer = \"kvm-a\"\n",
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(&Setup::default().resource("prefer = \"kvm-a\"\n"));
     let obstacle = cluster.state_dir(A).join("placement.new");
     std::fs::create_dir(&obstacle).unwrap();
     let moved = cluster.adm(A, &["move", RES, NAMES[B]]);
@@ -104,10 +91,10 @@ fn a_move_says_that_it_is_not_recorded_and_is_recorded_later() {
 /// `prefer` and `failback` can be adjusted while the resource serves.
 #[test]
 fn a_preference_is_adjusted_while_it_serves() {
-    let cluster = Cluster::serving(&Setup {
-        resource: "prefer = \"kvm-b\"\nhold-down = \"0s\"\nfailback = \"never\"\n",
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(
+        &Setup::default()
+            .resource("prefer = \"kvm-b\"\nhold-down = \"0s\"\nfailback = \"never\"\n"),
+    );
     wait_word(&cluster, A, "never");
     for node in [A, B] {
         let file = cluster.dir.join("etc/resources.d/vm-web.toml");
@@ -149,14 +136,10 @@ fn lose_network(cluster: &Cluster) {
 /// Story: a host with a hundred guests lost its LAN. They shut down one after the other, and each took a minute.
 #[test]
 fn guests_on_a_host_without_their_network_shut_down_together() {
-    if !(am_root() && have(&["ip", "nft"])) {
-        return;
-    }
-    let setup = Setup {
-        namespace: true,
-        quorum: "ping = [\"127.0.0.2\"]\n",
-        ..Setup::default()
-    };
+    require!(am_root() && have(&["ip", "nft"]));
+    let setup = Setup::default()
+        .firewalled()
+        .quorum("ping = [\"127.0.0.2\"]\n");
     let on_demote = "on-demote = \"shutdown:5s,destroy\"\n";
     let Some(hosts) = Hosts::running(&setup, on_demote) else {
         return;
@@ -184,24 +167,19 @@ fn guests_on_a_host_without_their_network_shut_down_together() {
 /// an order, and returns only once its preferred host reaches the address again.
 #[test]
 fn a_host_that_lost_the_guests_network_gives_them_to_the_other() {
-    if !(am_root() && have(&["ip", "nft"])) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        namespace: true,
-        quorum: "ping = [\"127.0.0.2\"]\n",
-        resource: "prefer = \"kvm-a\"\nhold-down = \"500ms\"\n",
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["ip", "nft"]));
+    let cluster = Cluster::serving(
+        &Setup::default()
+            .firewalled()
+            .quorum("ping = [\"127.0.0.2\"]\n")
+            .resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n"),
+    );
     lose_network(&cluster);
     let told = cluster.adm(A, &["status"]);
-    assert!(
-        told.stdout.contains("127.0.0.2 of [quorum] ping"),
-        "{told:?}"
-    );
+    assert_contains!(told.stdout, "127.0.0.2 of [quorum] ping");
     // Five lost answers, ten seconds of waiting, and a question to the other host every five seconds.
     wait_for("the other host serves", PATIENCE * 3, || {
-        (cluster.look(B)?["role"] == "Primary").then_some(())
+        (cluster.query(B)?["role"] == "Primary").then_some(())
     });
     wait_for("it is told why", PATIENCE, || {
         let told = cluster.adm(A, &["history", RES]);

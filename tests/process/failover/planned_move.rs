@@ -1,92 +1,30 @@
 //! `twinadm move`: the planned change of the Primary, with real processes and a client that writes.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{now, wait_for};
 
 /// The lease of a dead Primary with timing `default`, for which a planned change must not wait.
 const GRANT: Duration = Duration::from_secs(3);
-
-/// When a client's writes were acknowledged, and by which node.
-type Acknowledged = Vec<(Instant, usize)>;
-
-/// A guest that writes one block after the other. When it is cut off, it connects to the node that accepts it. It
-/// ends when `stop` is set, and returns its acknowledged writes.
-fn write_on(
-    sockets: [PathBuf; 2],
-    stop: Arc<AtomicBool>,
-    newest: Arc<AtomicUsize>,
-) -> thread::JoinHandle<Acknowledged> {
-    thread::spawn(move || {
-        let mut acknowledged = Vec::new();
-        let mut attached: Option<(usize, Nbd)> = None;
-        let mut nr = 0_u64;
-        while !stop.load(Ordering::Acquire) {
-            let Some((node, nbd)) = &mut attached else {
-                attached = [A, B].into_iter().find_map(|node| {
-                    let nbd = Nbd::attach(&sockets[node], RES, LIMIT).ok()?;
-                    Some((node, nbd))
-                });
-                if attached.is_none() {
-                    // The nodes need the processor more.
-                    thread::park_timeout(Duration::from_millis(5));
-                }
-                continue;
-            };
-            let block = block_of(nr);
-            match nbd.write(nr % 1024 * 4096, &block) {
-                Ok(()) => {
-                    acknowledged.push((now(), *node));
-                    newest.store(*node, Ordering::Release);
-                    nr += 1;
-                }
-                Err(_) => attached = None,
-            }
-        }
-        acknowledged
-    })
-}
-
-fn block_of(nr: u64) -> Vec<u8> {
-    nr.to_le_bytes().repeat(512)
-}
-
-/// How long the volume was down at each change: from the last acknowledgement of one node to the first of the other.
-fn downtimes(acknowledged: &Acknowledged) -> Vec<Duration> {
-    acknowledged
-        .windows(2)
-        .filter(|pair| pair[0].1 != pair[1].1)
-        .map(|pair| pair[1].0.duration_since(pair[0].0))
-        .collect()
-}
 
 /// The Primary moves there and back under load, by orders given on each of the three nodes. No move waits for a lease
 /// or loses writes, and both replicas are in sync after each.
 #[test]
 fn a_primary_is_moved_under_load_without_waiting_for_a_lease() {
     for timing in ["default", "fast"] {
-        let mut cluster = Cluster::serving(&Setup {
-            timing,
-            ..Setup::default()
-        });
-        let stop = Arc::new(AtomicBool::new(false));
-        let sockets = [A, B].map(|node| cluster.nbd_socket(node));
-        let newest = Arc::new(AtomicUsize::new(usize::MAX));
+        let mut cluster = Cluster::serving(&Setup::default().timing(timing));
+        let mut workload = cluster.workload(&[A, B]);
+        workload.tolerates_errors = true;
+        let writer = workload.start();
         let served_by = |node: usize| {
             wait_for("a write is acknowledged", PATIENCE, || {
-                (newest.load(Ordering::Acquire) == node).then_some(())
+                writer.history().last.filter(|(by, _)| *by == node)
             });
         };
-        let writer = write_on(sockets, Arc::clone(&stop), Arc::clone(&newest));
         served_by(A);
         let mut primary = A;
         let asked = [A, B, B, A, ARBITRATOR, ARBITRATOR];
@@ -94,31 +32,19 @@ fn a_primary_is_moved_under_load_without_waiting_for_a_lease() {
             let to = 1 - primary;
             let told = cluster.adm(asked, &["move", RES, NAMES[to]]);
             assert_eq!(told.code, Some(0), "{told:?}{}", cluster.logs());
-            assert!(told.stderr.contains("moved from"), "{told:?}");
+            assert_contains!(told.stderr, "moved from");
             cluster.wait_both_up_to_date(to);
             served_by(to);
             primary = to;
         }
-        stop.store(true, Ordering::Release);
-        let acknowledged = writer.join().unwrap();
-        let downtimes = downtimes(&acknowledged);
-        let count = acknowledged.len();
+        let history = writer.stop();
+        let (count, downtimes) = (history.writes, &history.downtimes);
         eprintln!("timing {timing}: {count} writes, volume down for {downtimes:?}");
         assert_eq!(downtimes.len(), asked.len(), "each change was noticed once");
         if timing == "default" {
             assert!(downtimes.iter().all(|it| *it < GRANT), "{downtimes:?}");
         }
-        let mut nbd = cluster.attach(primary);
-        for nr in u64::try_from(count).unwrap().saturating_sub(1024)..count as u64 {
-            let found = nbd.read(nr % 1024 * 4096, 4096).unwrap();
-            // The write after the last acknowledged one may have happened too.
-            let next = block_of(nr + 1024);
-            assert!(
-                found == block_of(nr) || found == next,
-                "block of write {nr}"
-            );
-        }
-        drop(nbd);
+        history.assert_acknowledged(&mut cluster.attach(primary));
         cluster.kill_and_compare_disks();
     }
 }
@@ -129,7 +55,7 @@ fn a_move_that_has_nothing_to_do_or_cannot_be_done_says_so_at_once() {
     for asked in [A, B, ARBITRATOR] {
         let told = cluster.adm(asked, &["move", RES, NAMES[A]]);
         assert_eq!(told.code, Some(0), "{told:?}");
-        assert!(told.stderr.contains("already"), "{told:?}");
+        assert_contains!(told.stderr, "already");
     }
     let plan = cluster.adm(A, &["move", RES, NAMES[A], "--dry-run"]);
     assert_eq!(plan.code, Some(0), "{plan:?}");
@@ -154,25 +80,17 @@ fn a_move_that_has_nothing_to_do_or_cannot_be_done_says_so_at_once() {
     ] {
         for asked in [A, B] {
             let said = cluster.adm(asked, &words).exits(code);
-            assert!(said.contains(id), "{said}");
+            assert_contains!(said, id);
         }
     }
     // A move to a node that the view leaves out is refused at once.
     cluster.kill(B);
-    cluster.wait_status(A, "it serves alone", |status| {
-        status["in_sync"]
-            .as_array()
-            .is_some_and(|nodes| nodes.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     let began = now();
     let said = cluster.adm(A, &["move", RES, NAMES[B]]).exits(4);
-    assert!(
-        said.contains("E0419") && said.contains("leaves kvm-b out"),
-        "{said}"
-    );
+    assert_contains!(said, "E0419", "leaves kvm-b out");
     assert!(began.elapsed() < LIMIT, "at once");
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
 }
 
 /// Story: a script runs the commands of docs/trying.md without a pause. After each change the view leaves the old
@@ -207,11 +125,11 @@ fn a_hold_by_hand_ends_with_up_and_with_move() {
     let cluster = Cluster::serving(&Setup::default());
     cluster.demote(A);
     let elsewhere = cluster.adm(B, &["up", RES]);
-    assert!(elsewhere.stderr.contains("--node kvm-a"), "{elsewhere:?}");
+    assert_contains!(elsewhere.stderr, "--node kvm-a");
     assert_eq!(cluster.adm(B, &["up", RES, "-n"]).code, Some(0));
     assert_eq!(cluster.adm(A, &["up", RES, "-n"]).code, Some(14));
     let lifted = cluster.adm(A, &["up", RES]);
-    assert!(lifted.stderr.contains("lifted"), "{lifted:?}");
+    assert_contains!(lifted.stderr, "lifted");
     cluster.wait_both_up_to_date(A);
     for (asked, to) in [(A, B), (A, A), (B, A)] {
         let primary = if cluster.adm(A, &["role", RES]).ok() == "Primary\n" {
@@ -241,14 +159,11 @@ fn a_successor_that_stands_still_leaves_the_volume_served() {
         status["role"] == "Primary" && status["suspended"].is_null()
     });
     assert_eq!(status["held"], false, "{status}");
-    let mut nbd = wait_for("it takes clients", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).ok()
-    });
+    let mut nbd = cluster.attach_once_served(A, LIMIT);
     nbd.write(0, &[1; 4096]).unwrap();
     drop(nbd);
     cluster.kill(B);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     cluster.adm(B, &["move", RES, NAMES[B]]).ok();
     cluster.wait_both_up_to_date(B);
 }

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
-use crate::support::programs::{am_root, have, wait_for};
+use crate::support::programs::{am_root, have, wait_for, wait_until};
 
 /// Puts a hook beside the configuration in `etc`.
 pub(crate) fn put_hook(etc: &Path, name: &str, script: &str) {
@@ -26,10 +26,7 @@ pub(crate) fn put_file(etc: &Path, name: &str, content: &str, mode: u32) {
 
 /// A pair in which kvm-a serves. The hook notes what it reads, and then runs the file `answer`, if there is one.
 fn asking(timing: &'static str) -> Cluster {
-    let mut cluster = Cluster::new(&Setup {
-        timing,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(&Setup::default().timing(timing));
     let (etc, dir) = (cluster.dir.join("etc"), cluster.dir.display());
     let script = format!("cat >> {dir}/asked\n[ ! -e {dir}/answer ] || . {dir}/answer");
     put_hook(&etc, "pre-promote", &script);
@@ -74,7 +71,7 @@ fn a_move_that_the_hook_refuses_interrupts_nothing() {
     answer(&cluster, REFUSAL);
     let said = cluster.adm(B, &["move", RES, NAMES[B]]).exits(4);
     let words = "the hook pre-promote on kvm-b refuses: no licence for vm-web (move)";
-    assert!(said.contains("E0495") && said.contains(words), "{said}");
+    assert_contains!(said, "E0495", words);
     nbd.write(0, &[1; 4096]).unwrap();
     assert_eq!(cluster.wait_both_up_to_date(A)["view"], view);
 
@@ -91,10 +88,7 @@ fn a_takeover_that_the_hook_refuses_is_explained_and_follows_when_it_agrees() {
     cluster.kill(A);
     assert_eq!(wait_refused(&cluster)["problem"], "E0504");
     let why = cluster.adm(B, &["why", RES]).ok();
-    assert!(
-        why.contains("NO   pre-promote") && why.contains("no licence"),
-        "{why}"
-    );
+    assert_contains!(why, "NO   pre-promote", "no licence");
     let why = cluster.adm(B, &["why", RES, "-o", "json"]).ok();
     let why: Value = serde_json::from_str(&why).unwrap();
     assert_eq!(why["grant"]["seal"], 0, "nothing is sealed");
@@ -109,14 +103,10 @@ fn force_goes_past_the_hook_and_gives_nothing_up() {
     cluster.kill(A);
     wait_refused(&cluster);
     let said = cluster.adm(B, &["primary", RES]).exits(4);
-    assert!(
-        said.contains("no licence for vm-web (primary)") && said.contains("--force"),
-        "{said}"
-    );
+    assert_contains!(said, "no licence for vm-web (primary)", "--force");
     cluster.adm(B, &["primary", RES, "--force"]).ok();
     assert_eq!(cluster.wait_primary(B)["forced"], false);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
 }
 
 /// Row 85 of the failure model. Story: the hook asks a licence server, which was a guest of the host that died.
@@ -130,13 +120,10 @@ fn a_hook_that_hangs_delays_a_takeover_and_does_not_prevent_it() {
     );
     cluster.kill(A);
     wait_for("it has taken over", PATIENCE * 2, || {
-        (cluster.look(B)?["role"] == "Primary").then_some(())
+        (cluster.query(B)?["role"] == "Primary").then_some(())
     });
     let history = cluster.adm(B, &["history", RES]).ok();
-    assert!(
-        history.contains("counts as yes: it was killed after 10 s"),
-        "{history}"
-    );
+    assert_contains!(history, "counts as yes: it was killed after 10 s");
     let pid = fs::read_to_string(pid).unwrap();
     assert!(!Path::new("/proc").join(pid.trim()).exists(), "{pid}");
 }
@@ -183,34 +170,24 @@ fn a_hook_that_cannot_be_run_prevents_nothing_and_its_cause_is_named() {
 
     put_file(&etc, "pre-promote", "#!/bin/sh -e\r\ntrue\r\n", 0o755);
     let doctor = cluster.adm(A, &["doctor"]).stdout;
-    assert!(
-        doctor.contains("W0260") && doctor.contains("CRLF"),
-        "{doctor}"
-    );
-    cluster.kill(B);
-    cluster.wait_primary(A);
+    assert_contains!(doctor, "W0260", "CRLF");
+    cluster.fail_over_to(A);
     wait_named(&cluster, A, "CRLF");
 }
 
 /// Row 83 of the failure model. The lease of kvm-a lasts for 8 s, so it usually still has it when kvm-b serves.
 #[test]
 fn a_node_that_is_wrongly_confirmed_as_dead_acknowledges_nothing_and_raises_an_alarm() {
-    if !(am_root() && have(&["ip", "nft"])) {
-        return;
-    }
-    let mut cluster = Cluster::serving(&Setup {
-        namespace: true,
-        timing: "relaxed",
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["ip", "nft"]));
+    let mut cluster = Cluster::serving(&Setup::default().firewalled().timing("relaxed"));
     cluster.attach(A).write(0, &[1; 4096]).unwrap();
     let socket = cluster.nbd_socket(A);
     let mut old = wait_for("a client is attached", PATIENCE, || {
         Nbd::attach(&socket, RES, Duration::from_millis(500)).ok()
     });
     cluster.isolate(A, true);
-    wait_for("the word is taken", PATIENCE, || {
-        (cluster.adm(B, &["confirm-fenced", NAMES[A]]).code == Some(0)).then_some(())
+    wait_until("the word is taken", PATIENCE, || {
+        cluster.adm(B, &["confirm-fenced", NAMES[A]]).code == Some(0)
     });
     cluster.wait_primary(B);
     assert!(old.write(0, &[2; 4096]).is_err());

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use replicator::types::AheadTerms;
+use test_common::TestDir;
+use testkit::nbd::Nbd;
 
 use crate::costs::idle::resident;
 use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
-use crate::support::programs::{now, wait_for};
-use test_common::TestDir;
+use crate::support::programs::now;
 
 const MIB: u64 = 1 << 20;
 /// How much a Primary may grow while its peer hangs: by what guests may be ahead of it, and by the idle buffers that
@@ -20,10 +20,7 @@ const MIB: u64 = 1 << 20;
 const GROWTH_MAX: u64 = AheadTerms::BYTES_MAX + 32 * MIB;
 
 pub(crate) fn serving(resource: &'static str) -> Cluster {
-    Cluster::serving(&Setup {
-        resource,
-        ..Setup::default()
-    })
+    Cluster::serving(&Setup::default().resource(resource))
 }
 
 /// 200 writes over 40 blocks, each answered before the next.
@@ -47,14 +44,11 @@ fn under_b_a_killed_primary_costs_nothing_that_was_answered() {
     let mut nbd = cluster.attach(A);
     write_some(&mut nbd);
     cluster.kill(A);
-    let mut nbd = wait_for("the peer serves", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(B), RES, Duration::from_secs(1)).ok()
-    });
+    let mut nbd = cluster.attach_once_served(B, Duration::from_secs(1));
     for block in 0..40 {
         assert_eq!(nbd.read(block * 4096, 4096).unwrap(), newest(block));
     }
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
 }
 
 #[test]
@@ -64,9 +58,7 @@ fn under_manual_failover_nobody_takes_over_without_a_person() {
     write_some(&mut nbd);
     nbd.flush().unwrap();
     // `status` may still show the state before the flush.
-    cluster.wait_status(A, "all of it is durable on both", |status| {
-        status["peers"][0]["volumes"][0]["lag_bytes"] == 0
-    });
+    cluster.wait_field(A, "/peers/0/volumes/0/lag_bytes", 0);
     cluster.kill(A);
     let late = now() + Duration::from_secs(3);
     while now() < late {
@@ -85,8 +77,7 @@ fn under_manual_failover_nobody_takes_over_without_a_person() {
         assert_eq!(nbd.read(block * 4096, 4096).unwrap(), newest(block));
     }
     assert_eq!(cluster.status(B).unwrap()["lossy"], false);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
 }
 
 /// Under protocol A with bounded failover the other node takes over by itself. Writes may be lost, which was accepted
@@ -98,9 +89,7 @@ fn under_bounded_failover_the_other_node_takes_over_by_itself() {
     write_some(&mut nbd);
     nbd.flush().unwrap();
     cluster.kill(A);
-    let mut nbd = wait_for("the other node serves", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(B), RES, Duration::from_secs(1)).ok()
-    });
+    let mut nbd = cluster.attach_once_served(B, Duration::from_secs(1));
     for block in 0..40 {
         assert_eq!(nbd.read(block * 4096, 4096).unwrap(), newest(block));
     }
@@ -110,8 +99,7 @@ fn under_bounded_failover_the_other_node_takes_over_by_itself() {
         let there = &status["peers"][0]["volumes"][0];
         there["lag_bytes"].as_u64() > Some(0) && there["lag_seconds"].as_f64() > Some(0.0)
     });
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
 }
 
 /// A peer that may lack acknowledged writes leaves the view before it is resynced.
@@ -121,8 +109,7 @@ fn under_a_a_peer_that_comes_back_is_made_equal_outside_the_view() {
     let before = cluster.status(A).unwrap()["view"].as_u64().unwrap();
     let mut nbd = cluster.attach(A);
     write_some(&mut nbd);
-    cluster.kill(B);
-    cluster.start(B);
+    cluster.restart(B);
     nbd.write(0, &[0xbb; 4096]).unwrap();
     // `status` may still show the state before B died.
     cluster.wait_status(A, "a Remove and an Add", |status| {
@@ -140,12 +127,9 @@ fn under_b_a_pair_that_dies_together_comes_back_with_all_that_was_answered() {
     let mut nbd = cluster.attach(A);
     write_some(&mut nbd);
     cluster.kill(B);
-    cluster.kill(A);
-    cluster.start(A);
+    cluster.restart(A);
     cluster.start(B);
-    let mut nbd = wait_for("it serves again", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(A), RES, Duration::from_secs(1)).ok()
-    });
+    let mut nbd = cluster.attach_once_served(A, Duration::from_secs(1));
     for block in 0..40 {
         assert_eq!(nbd.read(block * 4096, 4096).unwrap(), newest(block));
     }
@@ -176,7 +160,7 @@ fn the_protocol_changes_while_a_guest_writes() {
             assert_eq!(planned.code, Some(14), "{planned:?}");
             let live = |line: &str| line.ends_with("live, no interruption");
             assert!(planned.stdout.lines().all(live), "{planned:?}");
-            assert!(planned.stdout.contains("vm-web.protocol"), "{planned:?}");
+            assert_contains!(planned.stdout, "vm-web.protocol");
             cluster.adm(node, &["adjust", RES]).ok();
             write_some(&mut nbd);
         }
@@ -189,7 +173,7 @@ fn the_protocol_changes_while_a_guest_writes() {
     }
     // `[net] protocol` applies to all resources that name none.
     fs::write(&path, &first).unwrap();
-    let net = cluster.dir.join("etc/twinblk.toml");
+    let net = cluster.config_file();
     let text = fs::read_to_string(&net).unwrap();
     for (protocol, text) in [
         ("B", text.replace("[net]\n", "[net]\nprotocol = \"B\"\n")),
@@ -208,9 +192,7 @@ fn the_protocol_changes_while_a_guest_writes() {
     let view = cluster.status(A).unwrap()["view"].clone();
     // Under protocol C again, no answered write is lost, and the peer takes over without an operator.
     cluster.kill(A);
-    let mut nbd = wait_for("the peer serves", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(B), RES, Duration::from_secs(1)).ok()
-    });
+    let mut nbd = cluster.attach_once_served(B, Duration::from_secs(1));
     for block in 0..40 {
         assert_eq!(nbd.read(block * 4096, 4096).unwrap(), newest(block));
     }
@@ -234,13 +216,9 @@ fn under_a_a_peer_that_cannot_keep_up_is_left_behind_and_catches_up() {
     cluster.signal(B, Signal::SIGSTOP);
     write_some(&mut nbd);
     cluster.signal(B, Signal::SIGCONT);
-    let told = cluster.wait_status(A, "it is left behind", |status| {
-        status["peers"][0]["volumes"][0]["replication"] == "Ahead"
-    });
+    let told = cluster.wait_field(A, "/peers/0/volumes/0/replication", "Ahead");
     assert_eq!(told["problem"], "W0158");
-    cluster.wait_status(B, "it knows", |status| {
-        status["peers"][0]["volumes"][0]["replication"] == "Behind"
-    });
+    cluster.wait_field(B, "/peers/0/volumes/0/replication", "Behind");
     write_some(&mut nbd);
     cluster.wait_both_up_to_date(A);
     cluster.compare_disks();
@@ -310,15 +288,13 @@ fn under_a_what_the_peer_kept_through_a_power_cut_is_not_overwritten_by_a_plain_
     drop(nbd);
     assert!(!cluster.reboot(A), "its replica was open");
     cluster.start(A);
-    cluster.wait_status(A, "it sees its peer", |status| {
-        status["peers"][0]["connection"] == "Connected"
-    });
+    cluster.wait_field(A, "/peers/0/connection", "Connected");
     let begun = now();
     let plain = cluster.adm(A, &["primary", RES]).exits(4);
-    assert!(plain.contains("twinadm primary vm-web --force"), "{plain}");
+    assert_contains!(plain, "twinadm primary vm-web --force");
     assert!(begun.elapsed() < LIMIT, "nothing is waited for");
     let asked = cluster.adm(A, &["primary", RES, "--force"]).exits(4);
-    assert!(asked.contains("of the latest writes"), "{asked}");
+    assert_contains!(asked, "of the latest writes");
     let mut words = asked.split_whitespace();
     let word = words.rfind(|word| word.starts_with("--yes-lose=vm-web@"));
     let word = word.expect("what to type").to_owned();

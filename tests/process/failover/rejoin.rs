@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
-use crate::support::programs::{hold_for, wait_for};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, RES, Setup};
+use crate::support::programs::hold_for;
 
 /// Longer than any grant of the `fast` profile.
 const GRANT_OVER: Duration = Duration::from_secs(1);
@@ -54,16 +54,14 @@ fn a_primary_that_returns_alone_waits_for_a_second_voter() {
     assert!(!cluster.reboot(A), "it was closed in order");
     returns_with_the_arbitrator(&mut cluster, 1);
 
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     cluster.attach(A).write(0, &[2; 4096]).unwrap();
     for node in [A, B, ARBITRATOR] {
         cluster.kill(node);
     }
     assert!(!cluster.reboot(A), "it was closed in order");
     returns_with_the_arbitrator(&mut cluster, 2);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
 }
 
 /// Story: power fails everywhere, and one of the three machines does not come back.
@@ -94,9 +92,7 @@ fn nodes_that_are_paused_one_after_the_other_serve_the_newest_data() {
     for (nr, old, new) in [(1, A, B), (3, B, A)] {
         cluster.attach(old).write(0, &[nr; 4096]).unwrap();
         cluster.signal(old, Signal::SIGSTOP);
-        let mut guest = wait_for("the peer serves", PATIENCE, || {
-            Nbd::attach(&cluster.nbd_socket(new), RES, LIMIT).ok()
-        });
+        let mut guest = cluster.attach_once_served(new, LIMIT);
         guest.write(0, &[nr + 1; 4096]).unwrap();
 
         cluster.signal(new, Signal::SIGSTOP);

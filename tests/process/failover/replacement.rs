@@ -4,10 +4,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::support::cluster::{
     A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, pair,
 };
-use crate::support::nbd::Nbd;
 use crate::support::programs::{hold_for, now, wait_for};
 
 const MIB: u64 = 1 << 20;
@@ -36,7 +37,7 @@ fn an_arbitrator_whose_store_is_lost_votes_again_by_one_order() {
     // An easy mistake: the arbitrator was not started yet. The order must fail soon, even with many resources.
     let begun = now();
     let silent = cluster.adm(A, &["voter", "readmit", NAMES[ARBITRATOR]]);
-    assert!(silent.stderr.contains("start its daemon"), "{silent:?}");
+    assert_contains!(silent.stderr, "start its daemon");
     assert!(begun.elapsed() < 2 * LIMIT, "{silent:?}");
     cluster.start(ARBITRATOR);
     wait_without_vote(&cluster, ARBITRATOR);
@@ -46,15 +47,13 @@ fn an_arbitrator_whose_store_is_lost_votes_again_by_one_order() {
         .ok();
     let alive = cluster.adm(A, &["voter", "replace", NAMES[ARBITRATOR]]);
     assert_eq!(alive.code, Some(4), "{alive:?}");
-    assert!(alive.stderr.contains("E0426"), "{alive:?}");
+    assert_contains!(alive.stderr, "E0426");
     // For this resource only its Primary could end a vote, and that is kvm-a itself.
     let skipped = cluster.adm(B, &["voter", "replace", NAMES[A]]);
     assert_eq!(skipped.code, Some(4), "{skipped:?}");
-    assert!(skipped.stderr.contains(RES), "{skipped:?}");
+    assert_contains!(skipped.stderr, RES);
     cluster.kill(A);
-    cluster.wait_status(B, "its vote makes the majority", |status| {
-        status["role"] == "Primary"
-    });
+    cluster.wait_field(B, "/role", "Primary");
 }
 
 /// Story: a script replaces the store and gives the vote back at once, while the hosts still take the arbitrator for
@@ -65,7 +64,7 @@ fn an_arbitrator_is_readmitted_as_soon_as_it_was_started() {
     lose_voter_store(&mut cluster, ARBITRATOR);
     cluster.start(ARBITRATOR);
     let order = cluster.adm(A, &["voter", "readmit", NAMES[ARBITRATOR]]);
-    assert!(order.stderr.contains("votes again"), "{order:?}");
+    assert_contains!(order.stderr, "votes again");
 }
 
 #[test]
@@ -97,10 +96,7 @@ fn a_host_and_then_the_other_ones_disk_are_replaced_under_a_writer() {
     let replace = ["replace-disk", RES, &target];
     // It works, so perhaps the other one's is meant.
     let refused = cluster.adm(A, &replace).exits(4);
-    assert!(
-        refused.contains("E0422") && refused.contains("on kvm-b: twinadm replace-disk"),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0422", "on kvm-b: twinadm replace-disk");
     cluster.wait_both_up_to_date(A);
     cluster.adm(A, &[&replace[..], &["--yes"]].concat()).ok();
     nbd.write(13 * MIB, &vec![13; 1 << 20]).unwrap();
@@ -119,9 +115,7 @@ fn a_host_and_then_the_other_ones_disk_are_replaced_under_a_writer() {
 fn the_only_copy_is_not_forgotten_for_a_new_disk() {
     let mut cluster = Cluster::serving(&Setup::default());
     cluster.kill(B);
-    cluster.wait_status(A, "it goes on alone", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     let refused = cluster.adm(A, &["detach", RES]).exits(4);
     assert!(refused.contains("E0408"), "guests need it: {refused}");
     cluster.adm(A, &["down", RES]).ok();
@@ -131,13 +125,12 @@ fn the_only_copy_is_not_forgotten_for_a_new_disk() {
     cluster.adm(A, &["create-md", RES]).ok();
     let refused = cluster.adm(A, &["up", RES]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
-    assert!(refused.stderr.contains("E0429"), "{refused:?}");
+    assert_contains!(refused.stderr, "E0429");
     // Nothing was forgotten: with its old metadata the replica serves again.
     fs::rename(&kept, &meta).unwrap();
     cluster.adm(A, &["up", RES]).ok();
     cluster.adm(A, &["primary", RES]).ok();
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     // While no node is Primary, the view still counts on a peer that has died.
     cluster.adm(A, &["secondary", RES]).ok();
     cluster.kill(B);
@@ -145,7 +138,7 @@ fn the_only_copy_is_not_forgotten_for_a_new_disk() {
     let before = fs::read(&meta).unwrap();
     let refused = cluster.adm(A, &["replace-disk", RES, &target]);
     assert_ne!(refused.code, Some(0), "{refused:?}");
-    assert!(refused.stderr.contains("is not given up"), "{refused:?}");
+    assert_contains!(refused.stderr, "is not given up");
     assert!(fs::read(&meta).unwrap() == before, "nothing was written");
 }
 
@@ -177,9 +170,7 @@ fn a_disk_made_anew_under_its_old_name_gets_everything() {
     cluster.kill(B);
     fs::remove_file(cluster.disk(B)).unwrap();
     cluster.start(B);
-    cluster.wait_status(B, "it waits for its disk", |status| {
-        status["volumes"][0]["disk"] == "Attaching"
-    });
+    cluster.wait_field(B, "/volumes/0/disk", "Attaching");
     nbd.write(9 * MIB, &vec![9; 1 << 20]).unwrap();
     make_disk_anew(&cluster, B);
     cluster.wait_both_up_to_date(A);
@@ -214,10 +205,10 @@ fn a_primary_gets_a_new_disk_while_its_guest_writes() {
     cluster.adm(A, &["replace-disk", RES, &target]).ok();
     // The guest lives on the other disk until everything is copied.
     let refused = cluster.adm(A, &["disconnect", RES]).exits(4);
-    assert!(refused.contains("E0408"), "{refused}");
+    assert_contains!(refused, "E0408");
     // After a start only the other node could serve.
     let refused = cluster.adm(A, &["reexec"]).exits(4);
-    assert!(refused.contains("E0409"), "{refused}");
+    assert_contains!(refused, "E0409");
     cluster.adm(A, &["resume-sync", RES]).ok();
     nbd.write(9 * MIB, &vec![9; 1 << 20]).unwrap();
     cluster.wait_both_up_to_date(A);
@@ -237,7 +228,7 @@ fn up_names_the_node_that_can_serve_after_a_primary_without_a_disk_was_taken_dow
     }
     let said = cluster.adm(A, &["up", RES]).exits(0);
     let step = ["primary", RES, "--node", NAMES[B]];
-    assert!(said.contains(&step.join(" ")), "{said}");
+    assert_contains!(said, &step.join(" "));
     cluster.adm(B, &step[..2]).ok();
     cluster.wait_both_up_to_date(B);
 }
@@ -280,9 +271,7 @@ fn a_primary_gets_a_disk_with_another_path_while_its_guest_writes() {
         for wanted in [id, "twinadm adjust vm-web, and twinadm attach vm-web"] {
             assert!(refused.stderr.contains(wanted), "{name}: {refused:?}");
         }
-        cluster.wait_status(A, "it is given back", |status| {
-            status["volumes"][0]["disk"] == "Diskless"
-        });
+        cluster.wait_field(A, "/volumes/0/disk", "Diskless");
         nbd.write(9 * MIB, &vec![9; 1 << 20]).unwrap();
     }
     let others = fs::read(cluster.dir.join("others.img")).unwrap();
@@ -318,8 +307,7 @@ fn replace_disk_takes_another_path_and_leaves_the_guest_where_it_is() {
     cluster.kill(A);
     drop(nbd);
     cluster.wait_primary(B);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     fs::rename(&new, cluster.disk(A)).unwrap();
     assert_both_hold(&mut cluster, &[(5, 7), (9, 9)]);
 }
@@ -337,13 +325,11 @@ fn a_primary_whose_disk_was_exchanged_leaves_its_guests_to_the_other_node() {
     cluster.kill(B);
     make_disk_anew(&cluster, A);
     cluster.start(A);
-    cluster.wait_status(A, "it is not believed", |status| {
-        status["volumes"][0]["disk"] == "Inconsistent"
-    });
+    cluster.wait_field(A, "/volumes/0/disk", "Inconsistent");
     let refused = cluster
         .adm(A, &["--timeout", "2s", "primary", RES])
         .exits(4);
-    assert!(refused.contains("E0449"), "{refused}");
+    assert_contains!(refused, "E0449");
     cluster.start(B);
     cluster.wait_both_up_to_date(B);
     assert_both_hold(&mut cluster, &[(5, 7)]);
@@ -368,15 +354,11 @@ fn the_only_copy_on_another_disk_is_served_once_people_say_that_it_is_the_same()
         assert!(refused.contains(wanted), "{wanted}: {refused}");
     }
     let asked = cluster.adm(A, &["repair-md", RES]).exits(4);
-    assert!(
-        asked.contains("E0422") && asked.contains("file "),
-        "{asked}"
-    );
+    assert_contains!(asked, "E0422", "file ");
     cluster.adm(A, &["repair-md", RES, "--yes"]).ok();
     cluster.adm(A, &["up", RES]).ok();
     cluster.adm(A, &["primary", RES]).ok();
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     assert_both_hold(&mut cluster, &[(5, 7)]);
 }
 
@@ -404,31 +386,27 @@ fn the_only_copy_whose_metadata_were_forgotten_is_served_again() {
     cluster.adm(A, &["down", RES]).ok();
 
     let wiped = cluster.adm(A, &["wipe-md", RES, "--yes"]).exits(4);
-    assert!(wiped.contains("E0408"), "{wiped}");
+    assert_contains!(wiped, "E0408");
     cluster.kill(A);
     let state_dir = cluster.state_dir(A).display().to_string();
     let forget = ["create-md", RES, "--force", "--state-dir", &state_dir];
     let refused = cluster.adm(A, &forget).exits(4);
-    assert!(
-        refused.contains("only this replica is in sync"),
-        "{refused}"
-    );
+    assert_contains!(refused, "only this replica is in sync");
     let yes = told(&refused, "--yes-lose=");
     let made = cluster.adm(A, &[&forget[..], &[yes]].concat());
-    assert!(made.stderr.contains("is given up"), "{made:?}");
+    assert_contains!(made.stderr, "is given up");
     made.ok();
     cluster.start(A);
 
     let refused = cluster.adm(A, &["up", RES]).exits(4);
-    assert!(refused.contains("E0429"), "{refused}");
-    assert!(refused.contains("twinadm repair-md vm-web"), "{refused}");
+    assert_contains!(refused, "E0429");
+    assert_contains!(refused, "twinadm repair-md vm-web");
     let asked = cluster.adm(A, &["repair-md", RES, "--yes"]).exits(4);
     let yes = told(&asked, "--yes-same-data=");
     cluster.adm(A, &["repair-md", RES, yes]).ok();
     cluster.adm(A, &["up", RES]).ok();
     cluster.adm(A, &["primary", RES]).ok();
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     assert_both_hold(&mut cluster, &[(5, 8), (9, 9)]);
 }
 
@@ -454,10 +432,10 @@ fn a_disk_without_its_metadata_serves_where_the_other_host_is_gone() {
     let yes_lose = told(&asked, "--yes-lose=").to_owned();
     let force = [&force[..], &[&yes_lose]].concat();
     let refused = cluster.adm(A, &force).exits(4);
-    assert!(refused.contains("repair-md vm-web"), "{refused}");
+    assert_contains!(refused, "repair-md vm-web");
     cluster.adm(A, &["down", RES]).ok();
     let asked = cluster.adm(A, &["repair-md", RES]).exits(4);
-    assert!(asked.contains("the other node's"), "{asked}");
+    assert_contains!(asked, "the other node's");
     let yes = told(&asked, "--yes-same-data=");
     cluster.adm(A, &["repair-md", RES, yes]).ok();
     cluster.adm(A, &["up", RES]).ok();
@@ -470,10 +448,7 @@ fn a_disk_without_its_metadata_serves_where_the_other_host_is_gone() {
 /// Story: the link to the other site is slow, so a copy of the disk is carried there. Guests write meanwhile.
 #[test]
 fn a_copy_that_was_carried_to_the_other_site_gets_only_what_differs() {
-    let mut cluster = Cluster::new(&Setup {
-        nbd: "[resync]\nchecksum-first = true\n",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(&Setup::default().nbd("[resync]\nchecksum-first = true\n"));
     cluster.bring_up_alone();
     let mut nbd = cluster.attach(A);
     // The mark of a partition table.
@@ -512,7 +487,7 @@ fn a_disk_that_cannot_be_used_is_refused_before_anything_is_taken_down() {
     let target = format!("{}:{}", NAMES[A], short.display());
     for words in [&["replace-disk"][..], &["--dry-run", "replace-disk"]] {
         let refused = cluster.adm(A, &[words, &[RES, &target]].concat());
-        assert!(refused.stderr.contains("E0117"), "{refused:?}");
+        assert_contains!(refused.stderr, "E0117");
         let status = cluster.status(A).unwrap();
         assert_eq!(
             (&status["role"], &status["up"]),
@@ -526,8 +501,7 @@ fn a_disk_that_cannot_be_used_is_refused_before_anything_is_taken_down() {
 #[test]
 fn a_host_of_another_name_does_not_take_the_place_of_the_one_that_is_left() {
     let mut cluster = Cluster::serving(&Setup::default());
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     let files = ["etc/twinblk.toml", "etc/resources.d/vm-web.toml"].map(|it| cluster.dir.join(it));
     let rename = |from: &str, to: &str| {
         for file in &files {
@@ -544,8 +518,7 @@ fn a_host_of_another_name_does_not_take_the_place_of_the_one_that_is_left() {
             "{refused:?}"
         );
     }
-    cluster.kill(B);
-    cluster.start(B);
+    cluster.restart(B);
     wait_for("it does not start", PATIENCE, || {
         let log = fs::read_to_string(cluster.dir.join("kvm-b.log")).unwrap();
         log.contains("kvm-b is not the same node as before")
@@ -579,8 +552,7 @@ fn a_replica_that_was_put_back_to_a_backup_is_noticed() {
     write(&cluster, 5);
     cluster.terminate(B, PATIENCE);
     copy_replica(&cluster, B, ".kept", "");
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     assert_both_hold(&mut cluster, &[(5, 7)]);
     // If this is the only copy, no peer has what it lacks, so an operator must confirm.
     cluster.start(A);
@@ -593,14 +565,13 @@ fn a_replica_that_was_put_back_to_a_backup_is_noticed() {
     cluster.adm(A, &["down", RES]).ok();
     copy_replica(&cluster, A, ".kept", "");
     let refused = cluster.adm(A, &["up", RES]);
-    assert!(refused.stderr.contains("E0449"), "{refused:?}");
+    assert_contains!(refused.stderr, "E0449");
     let asked = cluster.adm(A, &["repair-md", RES]);
-    assert!(asked.stderr.contains("older data"), "{asked:?}");
+    assert_contains!(asked.stderr, "older data");
     cluster.adm(A, &["repair-md", RES, "--yes"]).ok();
     cluster.adm(A, &["up", RES]).ok();
     cluster.adm(A, &["primary", RES]).ok();
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     assert_both_hold(&mut cluster, &[(5, 7), (9, 0)]);
 }
 
@@ -631,19 +602,17 @@ fn replicas_that_were_both_put_back_serve_only_by_order() {
         cluster.start(node);
     }
     for node in [A, B] {
-        cluster.wait_status(node, "it does not trust its disk", |status| {
-            status["volumes"][0]["disk"] == "Inconsistent"
-        });
+        cluster.wait_field(node, "/volumes/0/disk", "Inconsistent");
     }
     // Longer than a takeover takes.
     hold_for(Duration::from_secs(2), || {
         for node in [A, B] {
-            assert_eq!(cluster.look(node).unwrap()["role"], "Secondary");
+            assert_eq!(cluster.query(node).unwrap()["role"], "Secondary");
         }
     });
     for node in [A, B] {
         let refused = cluster.adm(node, &["primary", RES]).exits(4);
-        assert!(refused.contains("restored from a backup"), "{refused}");
+        assert_contains!(refused, "restored from a backup");
     }
     // As the refusal advises.
     cluster.adm(A, &["down", RES]).ok();
@@ -695,24 +664,19 @@ fn a_primary_alone_among_new_voters_stays_and_begins_again_by_force() {
         }
     };
     cluster.kill(B);
-    cluster.wait_status(A, "it goes on alone", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     lose_voter_store(&mut cluster, ARBITRATOR);
     cluster.start(ARBITRATOR);
     cluster.wait_status(A, "the arbitrator has no vote", without_vote(1));
     let refused = cluster.adm(A, &["reexec"]).exits(5);
-    assert!(refused.contains("with a vote"), "{refused}");
+    assert_contains!(refused, "with a vote");
     fs::remove_file(cluster.state_dir(B).join("voter-store")).unwrap();
     cluster.start(B);
     cluster.adm(B, &["up", "all"]).ok();
     cluster.wait_status(A, "nobody else has a vote", without_vote(2));
     let force = ["primary", RES, "--force"];
     let refused = cluster.adm(A, &force).exits(4);
-    assert!(
-        refused.contains("E0424") && refused.contains("its guests"),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0424", "its guests");
     let word = told(&refused, "--yes-lose=");
     cluster.adm(A, &[&force[..], &[word]].concat()).ok();
     cluster.wait_status(A, "all vote again", |status| {

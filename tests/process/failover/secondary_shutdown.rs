@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{hold_for, now};
 
 /// Shorter than the wait for a broken link, and longer than a busy machine takes to change the view.

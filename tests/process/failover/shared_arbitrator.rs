@@ -175,12 +175,10 @@ fn store_in_memory(arbitrator: &Arbitrator, cluster: usize) -> File {
 #[test]
 fn a_further_pair_joins_a_running_arbitrator_by_one_command() {
     let turn = Turn::take();
-    let setup = Setup {
-        disk_len: 16 << 20,
-        timing: "default",
-        tls: "required",
-        ..Setup::default()
-    };
+    let setup = Setup::default()
+        .disk_len(16 << 20)
+        .timing("default")
+        .tls("required");
     let mut first = Cluster::serving_within(&turn, &setup);
     let mut second = Cluster::within(None, &setup);
     let file = second.dir.join("etc/twinblk.toml");
@@ -206,10 +204,7 @@ fn a_further_pair_joins_a_running_arbitrator_by_one_command() {
         )
     };
     let refusal = add(&first.dir.join("etc/twinblk.toml")).stderr;
-    assert!(
-        refusal.contains("it serves a cluster called lab,"),
-        "{refusal}"
-    );
+    assert_contains!(refusal, "it serves a cluster called lab,");
     add(&file).ok();
     wait_for("all voters are met", PATIENCE, || {
         (second.ask_status(A)?["cluster"]["voters_seen"] == 3).then_some(())
@@ -223,7 +218,7 @@ fn a_further_pair_joins_a_running_arbitrator_by_one_command() {
         let status = cluster.passed_on(A, ARBITRATOR, &["status"]).stdout;
         assert!(status.starts_with(name), "{status}");
         let refusal = cluster.passed_on(A, ARBITRATOR, &["reexec"]).stderr;
-        assert!(refusal.contains("of other clusters, too"), "{refusal}");
+        assert_contains!(refusal, "of other clusters, too");
     }
 
     first.kill(A);

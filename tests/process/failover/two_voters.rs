@@ -12,11 +12,8 @@ use crate::support::programs::{Ran, hold_for, twinadm};
 const TAKEOVER: Duration = Duration::from_millis(1500);
 
 fn pair_alone() -> Cluster {
-    let mut cluster = Cluster::new(&Setup {
-        tls: "off",
-        ..Setup::default()
-    });
-    let file = cluster.dir.join("etc/twinblk.toml");
+    let mut cluster = Cluster::new(&Setup::default().tls("off"));
+    let file = cluster.config_file();
     let text = fs::read_to_string(&file).unwrap();
     let (head, rest) = text.split_once("[node.arb]").unwrap();
     fs::write(
@@ -28,9 +25,7 @@ fn pair_alone() -> Cluster {
         cluster.adm(node, &["create-md", RES]).ok();
         cluster.start(node);
     }
-    for node in [A, B] {
-        cluster.adm(node, &["up", RES]).ok();
-    }
+    cluster.adm_on_both(&["up", RES]);
     cluster.adm(A, &["primary", RES]).ok();
     cluster.wait_both_up_to_date(A);
     cluster
@@ -67,23 +62,20 @@ fn without_an_arbitrator_only_a_typed_force_replaces_a_dead_primary() {
 
     cluster.kill(B);
     hold_for(TAKEOVER, || {
-        assert!(cluster.look(A).is_none_or(|it| it["role"] == "Secondary"));
+        assert!(cluster.query(A).is_none_or(|it| it["role"] == "Secondary"));
     });
     for words in [["primary", RES], ["confirm-fenced", NAMES[B]]] {
         let refused = cluster
             .adm(A, &[&words[..], &["--timeout", "2s"]].concat())
             .exits(5);
-        assert!(
-            refused.contains("if kvm-b is dead, see what force would lose"),
-            "{refused}"
-        );
+        assert_contains!(refused, "if kvm-b is dead, see what force would lose");
         assert!(!refused.contains("the arbitrator"), "{refused}");
     }
 
     for (flags, typed) in [("", "yes"), ("--yes", ""), ("", "vm-web@999")] {
         let refused = force_on_terminal(&cluster, A, flags, typed);
         assert_eq!(refused.code, Some(4), "{refused:?}");
-        assert!(refused.stdout.contains("type vm-web@VIEW"), "{refused:?}");
+        assert_contains!(refused.stdout, "type vm-web@VIEW");
     }
     force_on_terminal(&cluster, A, "", &format!("{RES}@{view}")).ok();
     let mut nbd = cluster.attach(A);
@@ -91,7 +83,7 @@ fn without_an_arbitrator_only_a_typed_force_replaces_a_dead_primary() {
     nbd.write(8192, &[3; 4096]).unwrap();
 
     cluster.start(B);
-    cluster.wait_status(A, "it refuses kvm-b", |status| status["problem"] == "E0301");
+    cluster.wait_field(A, "/problem", "E0301");
     let resolve = [
         "split-brain",
         "resolve",
@@ -105,11 +97,8 @@ fn without_an_arbitrator_only_a_typed_force_replaces_a_dead_primary() {
 
     // Now the Primary is the one that is left: its guests wait until the peer is back.
     cluster.kill(B);
-    cluster.wait_status(A, "it holds its guests", |status| {
-        status["suspended"] == "quorum"
-    });
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.wait_field(A, "/suspended", "quorum");
+    cluster.rejoin(B);
     nbd.write(12_288, &[4; 4096]).unwrap();
     drop(nbd);
     cluster.kill_and_compare_disks();

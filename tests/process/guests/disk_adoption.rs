@@ -5,11 +5,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::guests::BOOT;
 use crate::support::cluster::{A, Cluster, NAMES, RES, Setup};
 use crate::support::libvirt::Libvirt;
-use crate::support::nbd::Nbd;
-use crate::support::programs::{am_root, have, wait_for};
+use crate::support::programs::{am_root, have, wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(20);
 const LEN: u64 = 64 << 20;
@@ -25,9 +26,7 @@ fn ticks(disk: &Path) -> u32 {
 #[track_caller]
 fn wait_for_ticks(disk: &Path) {
     let before = ticks(disk);
-    wait_for("the guest goes on", LIMIT, || {
-        (ticks(disk) > before + 3).then_some(())
-    });
+    wait_until("the guest goes on", LIMIT, || ticks(disk) > before + 3);
 }
 
 fn blank(path: &Path, len: u64) {
@@ -37,16 +36,10 @@ fn blank(path: &Path, len: u64) {
 #[test]
 fn a_running_guest_moves_into_a_resource_and_out_again() {
     let programs = ["libvirtd", "virsh", "qemu-system-x86_64", "unshare"];
-    if !have(&programs) || !am_root() {
-        return;
-    }
-    let mut cluster = Cluster::new(&Setup {
-        timing: "default",
-        disk_len: LEN,
-        ..Setup::default()
-    });
+    require!(have(&programs) && am_root());
+    let mut cluster = Cluster::new(&Setup::default().timing("default").disk_len(LEN));
     let libvirt = Libvirt::start(&cluster.dir.join("libvirt"), 7);
-    let file = cluster.dir.join("etc/twinblk.toml");
+    let file = cluster.config_file();
     let table = format!("[node.{}]\n", NAMES[A]);
     let with = format!("{table}libvirt = \"{}\"\n", libvirt.uri());
     let text = fs::read_to_string(&file).unwrap().replace(&table, &with);
@@ -69,10 +62,7 @@ fn a_running_guest_moves_into_a_resource_and_out_again() {
     let guest = |words: &[&str]| cluster.adm(A, &[&["guest"], words].concat());
     // The disk of a guest that is off is not copied; the refusal changes nothing.
     let told = guest(&["migrate-in", "web", "vda", "--into", RES]).exits(4);
-    assert!(
-        told.contains(&format!("twinadm guest bind web vda --into {RES}")),
-        "{told}"
-    );
+    assert_contains!(told, &format!("twinadm guest bind web vda --into {RES}"));
     guest(&["migrate-in", "web", "vdb", "--into", RES]).exits(7);
     guest(&["migrate-in", "nobody", "vda", "--into", RES]).exits(7);
     libvirt.virsh(&["start", "web"]).ok();
@@ -85,7 +75,7 @@ fn a_running_guest_moves_into_a_resource_and_out_again() {
     nbd.write(8192, &[0; 4096]).unwrap();
     drop(nbd);
     wait_for("the client is gone", LIMIT, || {
-        let status = cluster.look(A)?;
+        let status = cluster.query(A)?;
         (status["volumes"][0]["nbd_clients"] == 0).then_some(())
     });
     guest(&["migrate-in", "web", "vda", "--into", RES]).ok();

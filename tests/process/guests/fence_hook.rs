@@ -10,7 +10,7 @@ use super::plain::running_after;
 use super::{Hosts, LIMIT, processes_with};
 use crate::failover::pre_promote_hook::{put_file, put_hook};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES};
-use crate::support::programs::{hold_for, wait_for};
+use crate::support::programs::{hold_for, wait_for, wait_until};
 
 /// kvm-a runs the guest, and kvm-b has a hook `fence` that fails until the file `mended` is there.
 fn with_fence() -> Option<Hosts> {
@@ -53,8 +53,7 @@ fn a_guest_waits_for_the_fence_hook_also_after_a_restart_and_its_volume_does_not
     hosts.cluster.kill(A);
     wait_blocked(&hosts);
     hosts.cluster.attach(B).write(1 << 20, &[1; 4096]).unwrap();
-    hosts.cluster.kill(B);
-    hosts.cluster.start(B);
+    hosts.cluster.restart(B);
     wait_blocked(&hosts);
 
     fs::write(hosts.cluster.dir.join("mended"), "").unwrap();
@@ -63,8 +62,7 @@ fn a_guest_waits_for_the_fence_hook_also_after_a_restart_and_its_volume_does_not
 
     // Nobody is fenced for a guest that runs.
     let before = calls(&hosts);
-    hosts.cluster.kill(B);
-    hosts.cluster.start(B);
+    hosts.cluster.restart(B);
     hosts.wait_guest(B, "running");
     hold_for(Duration::from_millis(500), || {
         assert_eq!(calls(&hosts), before)
@@ -116,12 +114,10 @@ fn the_guest_of_a_host_that_was_wrongly_confirmed_as_dead_is_killed_when_it_is_b
     kill(guardian.0, Signal::SIGSTOP).unwrap();
     hosts.cluster.signal(A, Signal::SIGSTOP);
     wait_blocked(&hosts);
-    wait_for("the word is taken", LIMIT, || {
-        (hosts.cluster.adm(B, &["confirm-fenced", NAMES[A]]).code == Some(0)).then_some(())
+    wait_until("the word is taken", LIMIT, || {
+        hosts.cluster.adm(B, &["confirm-fenced", NAMES[A]]).code == Some(0)
     });
-    hosts.cluster.wait_status(B, "its guest runs", |status| {
-        status["guest"]["state"] == "running"
-    });
+    hosts.cluster.wait_field(B, "/guest/state", "running");
     assert!(hosts.process(A).is_some());
 
     hosts.cluster.signal(A, Signal::SIGCONT);
@@ -174,7 +170,7 @@ fn a_move_that_pre_promote_refuses_stops_no_guest() {
     };
     let guest = hosts.process(A);
     let said = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(4);
-    assert!(said.contains("refuses: no bridge"), "{said}");
+    assert_contains!(said, "refuses: no bridge");
     assert_eq!(hosts.process(A), guest);
     hosts.wait_boots(A, 1);
 }

@@ -13,7 +13,7 @@ use super::stopped::{Stopped, guardians};
 use super::{Hosts, LIMIT};
 use crate::support::cgroups::{Cgroups, Hierarchy};
 use crate::support::cluster::{A, ARBITRATOR, B, Setup};
-use crate::support::programs::wait_for;
+use crate::support::programs::{wait_for, wait_until};
 
 /// The cgroup that the daemon makes for the guest.
 const MADE: &str = "twinblk-guest-web";
@@ -61,10 +61,7 @@ const V2: Case = Case {
 impl Case {
     /// Two hosts, of which `kvm-a` runs the guest.
     fn running(&self, timing: &'static str) -> Option<Hosts> {
-        let setup = Setup {
-            timing,
-            ..Setup::default()
-        };
+        let setup = Setup::default().timing(timing);
         let hosts = Hosts::plain(&setup, self.hierarchy)?;
         let host = hosts.cluster.dir.join("cgroup");
         let hosts = hosts.run_plain(&format!("host={}\n{}", host.display(), self.before));
@@ -103,9 +100,7 @@ impl Case {
             Some(name) => cgroups(hosts).is_frozen(A, name),
             None => status_of(guest).contains("T (stopped)"),
         };
-        wait_for("it is frozen", LIMIT, || {
-            (is_frozen() || is_killed(guest)).then_some(())
-        });
+        wait_until("it is frozen", LIMIT, || is_frozen() || is_killed(guest));
         (!is_killed(guest)).then_some(voters)
     }
 
@@ -144,8 +139,8 @@ impl Case {
         }
         wait_gone(hosts);
         if let Some(name) = self.cgroup {
-            wait_for("no helper stays frozen", LIMIT, || {
-                (!cgroups(hosts).is_frozen(A, name)).then_some(())
+            wait_until("no helper stays frozen", LIMIT, || {
+                !cgroups(hosts).is_frozen(A, name)
             });
         }
         Some(())
@@ -233,13 +228,13 @@ fn a_new_daemon_and_a_new_guardian_thaw_what_they_find_frozen() {
     };
     let guest = hosts.process(A);
     let said = hosts.cluster.adm(A, &["doctor"]);
-    assert!(said.stdout.contains("1 by cgroup2"), "{said:?}");
+    assert_contains!(said.stdout, "1 by cgroup2");
     hosts.cluster.kill(B);
     hosts.wait_alone(A);
     // The daemon first waits ten seconds for an answer of the frozen QEMU, and up to five until it asks.
     let wait_thawed = |hosts: &Hosts| {
-        wait_for("it is thawed", 3 * LIMIT, || {
-            (!cgroups(hosts).is_frozen(A, MADE)).then_some(())
+        wait_until("it is thawed", 3 * LIMIT, || {
+            !cgroups(hosts).is_frozen(A, MADE)
         });
         hosts.wait_boots(A, 1);
         assert_eq!(hosts.process(A), guest);

@@ -12,19 +12,14 @@ use crate::support::programs::wait_for;
 #[test]
 fn a_takeover_that_the_other_node_finishes_starts_the_guest() {
     // A stall of a busy machine must not leave kvm-b out.
-    let setup = Setup {
-        timing: "default",
-        ..Setup::default()
-    };
+    let setup = Setup::default().timing("default");
     let Some(mut hosts) = Hosts::running(&setup, "") else {
         return;
     };
     let cluster = &mut hosts.cluster;
     cluster.wait_both_up_to_date(A);
-    for node in [A, B] {
-        cluster.adm(node, &["freeze-automation", "on"]).ok();
-    }
-    cluster.kill_all();
+    cluster.adm_on_both(&["freeze-automation", "on"]);
+    cluster.kill_all(&[ARBITRATOR, B, A]);
     let records = [A, B, ARBITRATOR].map(|node| cluster.with_record(node, |it| *it));
     let views = records.iter().filter_map(|it| it.newest());
     let served = *views.max_by_key(|it| it.number).unwrap();

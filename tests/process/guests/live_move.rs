@@ -12,8 +12,7 @@ use std::{fs, io};
 use super::{DOMAIN, Hosts, LIMIT};
 use crate::admin::concurrent_commands::{ABOUT_ROLES, Crowd, seeds};
 use crate::support::cluster::{A, B, NAMES, RES, Setup};
-use crate::support::ports::occupy;
-use crate::support::programs::{Ran, have, hold_for, program, run, wait_for};
+use crate::support::programs::{Ran, have, hold_for, occupy, program, run, wait_for, wait_until};
 
 /// Options with which the guest's memory goes straight to the target.
 const DIRECT: &str = "--migrateuri unix://{dir}/{node}.memory";
@@ -105,7 +104,7 @@ impl Halted {
     /// Waits until the order has given the migration up, and returns what it says.
     fn fails(self) -> String {
         let said = self.order.join().unwrap().exits(1);
-        assert!(said.contains("E1016"), "{said}");
+        assert_contains!(said, "E1016");
         said
     }
 }
@@ -114,15 +113,12 @@ impl Halted {
 /// same.
 #[test]
 fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
-    let setup = Setup {
-        resource: "prefer = \"kvm-a\"\nhold-down = \"500ms\"\n",
-        ..Setup::default()
-    };
+    let setup = Setup::default().resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n");
     let Some(mut hosts) = Hosts::live(&setup, DIRECT) else {
         return;
     };
     let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(0);
-    assert!(drained.contains("migrating web to kvm-b"), "{drained}");
+    assert_contains!(drained, "migrating web to kvm-b");
     assert_eq!(hosts.process(A), None);
     hosts.wait_only_on(B, 1);
 
@@ -132,7 +128,7 @@ fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
     let (moved, pause) =
         hosts.with_longest_pause(|| hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(0));
     println!("the guest did not write for {} ms", pause.as_millis());
-    assert!(moved.contains("web was migrated live"), "{moved}");
+    assert_contains!(moved, "web was migrated live");
     hosts.wait_only_on(B, 1);
     // With libvirt 9.0 it would have been paused if it had lost its connection.
     let logs = hosts.cluster.logs();
@@ -159,8 +155,7 @@ fn whoever_dies_in_the_middle_of_a_migration_the_other_host_runs_the_guest() {
     assert_eq!(hosts.process(A), process);
 
     hosts.start_libvirt(B);
-    hosts.cluster.start(B);
-    hosts.cluster.wait_both_up_to_date(A);
+    hosts.cluster.rejoin(B);
     let halted = Halted::begin(&hosts);
     let incoming = hosts.process(B);
     hosts.lose(A);
@@ -181,18 +176,18 @@ fn a_migration_is_given_up_when_the_nodes_lose_each_other() {
     let halted = Halted::begin(&hosts);
     for node in [A, B] {
         let refused = hosts.cluster.adm(node, &["reexec"]).exits(4);
-        assert!(refused.contains("is being migrated"), "{refused}");
+        assert_contains!(refused, "is being migrated");
     }
     hosts.cluster.adm(A, &["suspend-io", RES]).exits(4);
     hosts.cluster.adm(B, &["node", "drain", NAMES[B]]).ok();
     let said = halted.fails();
-    assert!(said.contains("kvm-b awaits it no longer"), "{said}");
+    assert_contains!(said, "kvm-b awaits it no longer");
     hosts.wait_only_on(A, 1);
 
     let halted = Halted::begin(&hosts);
     hosts.cluster.kill(B);
     let said = halted.fails();
-    assert!(said.contains("kvm-b"), "{said}");
+    assert_contains!(said, "kvm-b");
     hosts.cluster.start(B);
     hosts.wait_only_on(A, 1);
     assert_eq!(hosts.process(A), process);
@@ -201,9 +196,7 @@ fn a_migration_is_given_up_when_the_nodes_lose_each_other() {
 /// Story: ssh to the other host hangs, and fails in the end. Meanwhile somebody starts a QEMU there.
 #[test]
 fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_instead() {
-    if !have(&["qemu-io"]) {
-        return;
-    }
+    require!(have(&["qemu-io"]));
     let Some(hosts) = Hosts::live(&Setup::default(), DIRECT) else {
         return;
     };
@@ -225,17 +218,14 @@ fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_in
     qemu(signature).ok();
     assert_ne!(qemu("write -P 7 1M 4k").code, Some(0));
     let tool = program("qemu-io", &["-f", "raw", "-c", signature, &uri]);
-    assert!(tool.stderr.contains("not Primary"), "{tool:?}");
+    assert_contains!(tool.stderr, "not Primary");
 
     drop(silent);
     let said = order.join().unwrap().exits(1);
-    assert!(
-        said.contains("E1016") && said.contains("--restart"),
-        "{said}"
-    );
+    assert_contains!(said, "E1016", "--restart");
     hosts.wait_only_on(A, 1);
-    wait_for("nobody is awaited any more", LIMIT, || {
-        (qemu(signature).code != Some(0)).then_some(())
+    wait_until("nobody is awaited any more", LIMIT, || {
+        qemu(signature).code != Some(0)
     });
 
     hosts
@@ -253,10 +243,7 @@ fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_in
 /// guest is on its way to its preferred node over that network, and the operator calls it back.
 #[test]
 fn a_migration_shows_how_far_it_is_and_is_given_up_when_it_stands_still() {
-    let setup = Setup {
-        resource: "prefer = \"kvm-b\"\nhold-down = \"500ms\"\n",
-        ..Setup::default()
-    };
+    let setup = Setup::default().resource("prefer = \"kvm-b\"\nhold-down = \"500ms\"\n");
     let Some(hosts) = Hosts::live(&setup, SWALLOWED) else {
         return;
     };

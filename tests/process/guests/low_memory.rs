@@ -15,15 +15,12 @@ const ON_DEMOTE: &str = "on-demote = \"destroy\"\n";
 #[test]
 fn a_guest_that_does_not_fit_is_not_moved_and_starts_once_there_is_room() {
     // Each guest has to outlive the loss of the other host's daemon, also on a busy machine.
-    let setup = Setup {
-        timing: "default",
-        ..Setup::default()
-    };
+    let setup = Setup::default().timing("default");
     let Some(mut hosts) = Hosts::running(&setup, ON_DEMOTE) else {
         return;
     };
     // Each guest has 64 MiB.
-    let file = hosts.cluster.dir.join("etc/twinblk.toml");
+    let file = hosts.cluster.config_file();
     let text = fs::read_to_string(&file).unwrap();
     let limited = "[node.kvm-b]\nguest-memory = \"100MiB\"\n";
     fs::write(&file, text.replace("[node.kvm-b]\n", limited)).unwrap();
@@ -46,14 +43,14 @@ fn a_guest_that_does_not_fit_is_not_moved_and_starts_once_there_is_room() {
     let process = hosts.process(A);
     for order in [["move", RES, NAMES[B]], ["node", "drain", NAMES[A]]] {
         let refused = hosts.cluster.adm(A, &order).exits(4);
-        assert!(refused.contains("needs 64.0 MiB of memory"), "{refused}");
+        assert_contains!(refused, "needs 64.0 MiB of memory");
         assert_eq!(hosts.process(A), process);
     }
 
     // So do a dry run and a drill, which would kill the guest.
     hosts.cluster.wait_both_up_to_date(A);
     let told = hosts.cluster.adm(B, &["what-if", "kill", NAMES[A]]).ok();
-    assert!(told.contains("would not be started on kvm-b"), "{told}");
+    assert_contains!(told, "would not be started on kvm-b");
     let drill = ["drill", "isolate", NAMES[A], "--for", "5s", "--yes"];
     let refused = hosts.cluster.adm(A, &drill).exits(4);
     let (_, error) = refused.split_once("error[").expect(&refused);

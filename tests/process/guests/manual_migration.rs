@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use super::{DOMAIN, Hosts};
-use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use crate::support::cluster::{A, B, NAMES, RES, Setup, Topology};
 use crate::support::programs::have;
 
 impl Hosts {
@@ -61,10 +61,7 @@ impl Hosts {
 }
 
 fn forwarding() -> Setup {
-    Setup {
-        resource: "forward = true\n",
-        ..Setup::default()
-    }
+    Setup::default().resource("forward = true\n")
 }
 
 /// Story: a host is emptied without a pause. First the guest migrates, and reaches its volume through the Secondary
@@ -90,18 +87,16 @@ fn a_guest_is_migrated_live_and_its_volume_follows() {
     // Who forgets the migration finds the guest off, and is told so.
     hosts.cluster.wait_both_up_to_date(B);
     let drained = hosts.cluster.adm(B, &["node", "drain", NAMES[B]]).exits(0);
-    assert!(drained.contains("on kvm-a: virsh start web"), "{drained}");
+    assert_contains!(drained, "on kvm-a: virsh start web");
 }
 
 /// Story: the link is cut when the guest has been migrated, but not its volume. The guest waits for its disk, and
 /// nothing starts another one where the volume is. After the repair the volume follows, and the guest goes on.
 #[test]
 fn a_migrated_guest_that_is_cut_off_from_its_volume_is_the_only_one() {
-    if !have(&["ip", "nft"]) {
-        return;
-    }
+    require!(have(&["ip", "nft"]));
     let setup = Setup {
-        namespace: true,
+        topology: Topology::PrivateLoopback,
         ..forwarding()
     };
     let Some(hosts) = Hosts::migratable(&setup) else {

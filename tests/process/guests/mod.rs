@@ -9,15 +9,14 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use testkit::nbd::Nbd;
 use twinblk::guests::STARTS_MAX;
 
 use crate::admin::adjust::write_resource;
 use crate::support::cgroups::Cgroups;
-use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, Topology};
 use crate::support::libvirt::Libvirt;
-use crate::support::nbd::Nbd;
-use crate::support::network::Network;
-use crate::support::programs::{am_root, have, poll, wait_for};
+use crate::support::programs::{am_root, have, have_own_hosts, poll, wait_for, wait_until};
 
 mod disk_adoption;
 mod fence_hook;
@@ -54,8 +53,6 @@ pub(crate) const BOOT: &[u8] = &[
 pub(crate) struct Hosts {
     pub(crate) cluster: Cluster,
     pub(crate) libvirts: [Option<Libvirt>; 2],
-    /// `None`: all nodes are on one loopback.
-    pub(crate) network: Option<Network>,
     /// The cgroups that the daemons see; `None`: those of this machine.
     cgroups: Option<Cgroups>,
 }
@@ -88,11 +85,10 @@ impl Hosts {
         if !have(&programs) || !am_root() {
             return None;
         }
-        let mut cluster = Cluster::new(setup);
-        let network = match apart {
-            true => Some(Network::part(&mut cluster)?),
-            false => None,
-        };
+        if apart && !have_own_hosts() {
+            return None;
+        }
+        let mut cluster = Cluster::new(&if apart { setup.own_hosts() } else { *setup });
         let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
         configure(&cluster, &libvirts, guest);
         for node in [A, B] {
@@ -104,7 +100,6 @@ impl Hosts {
         Some(Self {
             cluster,
             libvirts: libvirts.map(Some),
-            network,
             cgroups: None,
         })
     }
@@ -145,7 +140,7 @@ impl Hosts {
 
     /// The guest's status, as `node` reports it.
     pub(crate) fn guest(&self, node: usize) -> Option<Value> {
-        Some(self.cluster.look(node)?["guest"].take())
+        Some(self.cluster.query(node)?["guest"].take())
     }
 
     /// Waits for a state of the guest on `node`, and checks meanwhile that the guest never runs twice.
@@ -181,11 +176,7 @@ impl Hosts {
     /// Waits until `node` serves without its peer.
     #[track_caller]
     fn wait_alone(&self, node: usize) {
-        self.cluster.wait_status(node, "it serves alone", |status| {
-            status["in_sync"]
-                .as_array()
-                .is_some_and(|nodes| nodes.len() == 1)
-        });
+        self.cluster.wait_in_sync(node, 1);
     }
 
     /// Checks from outside that the guest does not run on both hosts. A stopped process does not count, nor the target
@@ -219,8 +210,8 @@ impl Hosts {
     /// A host dies: all its processes at once, as far as signals can do that. With a network of its own it says
     /// nothing more, not even that its connections have ended.
     pub(crate) fn lose(&mut self, node: usize) {
-        if let Some(network) = &self.network {
-            network.unplug(node);
+        if self.cluster.topology == Topology::Hosts {
+            self.cluster.set_unplugged(&[node], true).unwrap();
         }
         // It must not start its guests again.
         self.cluster.signal(node, Signal::SIGSTOP);
@@ -238,8 +229,11 @@ impl Hosts {
 
     /// A host that was lost boots again. It has a libvirt if the other one has.
     pub(crate) fn regain(&mut self, node: usize) {
-        if let Some(network) = &self.network {
-            network.boot(node);
+        if self.cluster.topology == Topology::Hosts {
+            self.cluster
+                .change_network(|it| it.renew_host(node))
+                .unwrap();
+            self.cluster.set_unplugged(&[node], false).unwrap();
         }
         if self.libvirts[1 - node].is_some() {
             self.start_libvirt(node);
@@ -310,11 +304,15 @@ pub(crate) fn is_running(pid: i32) -> bool {
 
 fn libvirt_of(cluster: &Cluster, node: usize) -> Libvirt {
     let dir = cluster.dir.join(format!("libvirt-{node}"));
-    Libvirt::start_on(&cluster.on_host[node], &dir, u8::try_from(node).unwrap())
+    Libvirt::start_on(
+        &cluster.host_prefix(node),
+        &dir,
+        u8::try_from(node).unwrap(),
+    )
 }
 
 fn configure(cluster: &Cluster, libvirts: &[Libvirt; 2], guest: &str) {
-    let file = cluster.dir.join("etc/twinblk.toml");
+    let file = cluster.config_file();
     let mut text = fs::read_to_string(&file).unwrap();
     for node in [A, B] {
         let table = format!("[node.{}]\n", NAMES[node]);
@@ -358,12 +356,7 @@ fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
 
     // Drains the host: when the order ends, the guest runs there again, though the host is in standby.
     let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(4);
-    assert!(
-        drained.contains("E0427")
-            && drained.contains("did not start on kvm-b")
-            && drained.contains("br7"),
-        "{drained}"
-    );
+    assert_contains!(drained, "E0427", "did not start on kvm-b", "br7");
     hosts.wait_guest(A, "running");
     hosts.wait_boots(A, 2);
     hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
@@ -373,10 +366,7 @@ fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
         status["problem"] == "W0145" && said.contains("br7")
     });
     let noted = hosts.cluster.adm(B, &["history", RES]).ok();
-    assert!(
-        noted.contains("since web did not start on kvm-b"),
-        "{noted}"
-    );
+    assert_contains!(noted, "since web did not start on kvm-b");
 
     // The operator may try again. Now the guest does not start where it came from either: its volume stays there, and
     // the guest is off.
@@ -404,10 +394,7 @@ fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
 /// back, or shut down after two and stayed off.
 #[test]
 fn a_guest_that_nobody_ordered_away_leaves_when_it_is_done() {
-    let setup = Setup {
-        resource: "prefer = \"kvm-b\"\nhold-down = \"500ms\"\n",
-        ..Setup::default()
-    };
+    let setup = Setup::default().resource("prefer = \"kvm-b\"\nhold-down = \"500ms\"\n");
     let Some(hosts) = Hosts::running(&setup, "on-demote = \"shutdown:1s,destroy\"\n") else {
         return;
     };
@@ -471,8 +458,7 @@ fn a_guest_that_never_started_elsewhere_goes_back_when_its_host_returns() {
     let Some(mut hosts) = stranded() else {
         return;
     };
-    hosts.cluster.kill(B);
-    hosts.cluster.start(B);
+    hosts.cluster.restart(B);
     hosts.wait_given_up(B);
     hosts.cluster.start(A);
     // Both replicas must first be in sync for a while.
@@ -495,7 +481,7 @@ fn who_waits_for_a_guest_to_shut_down_is_told_so() {
     // `twinadm` waits 5 s more than this for each answer, which is less than the shutdown takes.
     let words = ["node", "drain", NAMES[A], "--timeout", "8s"];
     let told = hosts.cluster.adm(A, &words).exits(0);
-    assert!(told.contains("waiting for web to shut down, "), "{told}");
+    assert_contains!(told, "waiting for web to shut down, ");
     hosts.wait_guest(B, "running");
 }
 
@@ -513,7 +499,7 @@ fn a_drain_of_the_wrong_host_ends_with_its_standby() {
         hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
         drain.join().unwrap().exits(4)
     });
-    assert!(drained.contains("0 moved to kvm-b"), "{drained}");
+    assert_contains!(drained, "0 moved to kvm-b");
     assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
     hosts.wait_guest(A, "running");
     hosts.wait_boots(A, 2);
@@ -536,7 +522,7 @@ fn a_guest_that_was_shut_down_for_nothing_is_named() {
         hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
         drain.join().unwrap().exits(4)
     });
-    assert!(drained.contains("on kvm-a: virsh start web"), "{drained}");
+    assert_contains!(drained, "on kvm-a: virsh start web");
     assert_eq!(hosts.process(A), None);
 }
 
@@ -551,8 +537,7 @@ fn a_guest_survives_its_daemons_restart_and_keeps_its_volume_until_forced() {
     hosts.cluster.kill(B);
     hosts.wait_alone(A);
     let pid = hosts.process(A).unwrap();
-    hosts.cluster.kill(A);
-    hosts.cluster.start(A);
+    hosts.cluster.restart(A);
     hosts.wait_guest(A, "running");
     hosts.wait_boots(A, 1);
     assert_eq!(hosts.process(A), Some(pid));
@@ -565,22 +550,20 @@ fn a_guest_survives_its_daemons_restart_and_keeps_its_volume_until_forced() {
     let domain = |name: &str| format!("domain = \"{name}\"");
     fs::write(&file, old.replace(&domain(DOMAIN), &domain(other))).unwrap();
     let refused = hosts.cluster.adm(A, &["reexec"]).exits(4);
-    assert!(refused.contains("web runs here"), "{refused}");
-    hosts.cluster.kill(A);
-    hosts.cluster.start(A);
+    assert_contains!(refused, "web runs here");
+    hosts.cluster.restart(A);
     hosts.wait_guest(A, "waiting-to-retry");
     let libvirt = hosts.libvirts[A].as_ref().unwrap();
     let state = libvirt.virsh(&["domstate", other]).ok();
     assert_eq!(state.trim(), "shut off");
     fs::write(&file, old).unwrap();
-    hosts.cluster.kill(A);
-    hosts.cluster.start(A);
+    hosts.cluster.restart(A);
     hosts.wait_guest(A, "running");
     assert_eq!(hosts.process(A), Some(pid));
 
     // The guest ignores the power button, and `destroy` is not configured: it stays until `--force` is used.
     let refused = hosts.cluster.adm(A, &["secondary", RES]).exits(4);
-    assert!(refused.contains("E0430"), "{refused}");
+    assert_contains!(refused, "E0430");
     hosts.wait_guest(A, "running");
     assert_eq!(hosts.process(A), Some(pid));
     assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
@@ -613,8 +596,7 @@ fn a_guest_that_was_switched_off_stays_off_though_libvirt_has_forgotten_it() {
     let libvirt = hosts.start_libvirt(A);
     let state = libvirt.virsh(&["domstate", DOMAIN, "--reason"]).ok();
     assert_eq!(state.trim(), "shut off (unknown)");
-    hosts.cluster.kill(A);
-    hosts.cluster.start(A);
+    hosts.cluster.restart(A);
     stays_off(&hosts);
 }
 
@@ -635,18 +617,14 @@ fn a_guest_that_has_a_snapshots_file_for_its_disk_is_not_started() {
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
 
-    hosts.cluster.start(A);
-    hosts.cluster.wait_both_up_to_date(B);
+    hosts.cluster.rejoin(A);
     let names_it = |why: &Value| why.as_str().is_some_and(|why| why.contains("vda is /"));
     let status = hosts.cluster.wait_status(A, "it is told of", |status| {
         status["problem"] == "W0145" && names_it(&status["guest"]["why"])
     });
     assert!(names_it(&status["status"]), "{status}");
     let refused = hosts.cluster.adm(B, &["move", RES, NAMES[A]]).exits(4);
-    assert!(
-        refused.contains("E0430") && refused.contains("web.b"),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0430", "web.b");
 
     // A takeover that nobody ordered does not start it either.
     hosts.cluster.kill(B);
@@ -677,10 +655,7 @@ fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
     hosts.libvirts[A].as_ref().unwrap().virsh(&words).ok();
     let refused = || {
         let refused = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(4);
-        assert!(
-            refused.contains("E0430") && refused.contains("web.b"),
-            "{refused}"
-        );
+        assert_contains!(refused, "E0430", "web.b");
     };
     // The order has a look at the disk, which would otherwise take up to a minute.
     refused();
@@ -709,9 +684,7 @@ fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
     libvirt.virsh(&["start", DOMAIN]).ok();
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
-    wait_for("the decision is noted", LIMIT, || {
-        (!is_noted()).then_some(())
-    });
+    wait_until("the decision is noted", LIMIT, || !is_noted());
 }
 
 /// Story: somebody copied a guest's definition to try something out, and left the disk in it. Both guests would have
@@ -766,10 +739,7 @@ fn saved_memory_does_not_outlive_the_volumes_change_of_place() {
 #[test]
 fn a_guest_survives_a_reexec_moves_right_after_a_define_and_stays_off_after_sigterm() {
     // The next daemon must be there within a lease, also on a busy machine.
-    let setup = Setup {
-        timing: "relaxed",
-        ..Setup::default()
-    };
+    let setup = Setup::default().timing("relaxed");
     let Some(hosts) = Hosts::running(&setup, "on-demote = \"destroy\"\n") else {
         return;
     };

@@ -15,10 +15,7 @@ const ON_DEMOTE: &str = "on-demote = \"destroy\"\n";
 #[test]
 fn the_guests_of_a_drained_host_run_on_the_other_and_it_stays_their_replica() {
     // A stall of a busy machine must not move anything.
-    let setup = Setup {
-        timing: "default",
-        ..Setup::default()
-    };
+    let setup = Setup::default().timing("default");
     let Some(hosts) = Hosts::apart(&setup, ON_DEMOTE) else {
         return;
     };
@@ -49,7 +46,7 @@ fn the_guests_of_a_drained_host_run_on_the_other_and_it_stays_their_replica() {
     });
 
     let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(0);
-    assert!(drained.contains("2 moved to kvm-b"), "{drained}");
+    assert_contains!(drained, "2 moved to kvm-b");
     assert_eq!(hosts.processes(A, ""), [0; 0]);
     for guest in [DOMAIN, OTHER] {
         assert!(matches!(hosts.processes(B, guest)[..], [pid] if is_running(pid)));

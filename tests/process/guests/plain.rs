@@ -81,7 +81,6 @@ impl Hosts {
         Some(Self {
             cluster,
             libvirts: [None, None],
-            network: None,
             cgroups,
         })
     }
@@ -153,8 +152,7 @@ fn a_guest_without_libvirt_follows_its_volume() {
     hosts.cluster.kill(A);
     hosts.wait_alone(B);
     let guest = hosts.process(B).unwrap();
-    hosts.cluster.kill(B);
-    hosts.cluster.start(B);
+    hosts.cluster.restart(B);
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
     assert_eq!(hosts.process(B), Some(guest));
@@ -175,8 +173,7 @@ fn a_guest_without_libvirt_may_be_switched_off() {
     hosts.wait_alone(A);
     order(&hosts, A, "system_reset");
     stays_off(&hosts, A);
-    hosts.cluster.kill(A);
-    hosts.cluster.start(A);
+    hosts.cluster.restart(A);
     stays_off(&hosts, A);
 }
 
@@ -218,11 +215,8 @@ fn a_drill_reports_what_became_of_the_guest() {
 
     let report = drill(A);
     let killed = "guest killed on kvm-a, now web@kvm-b running";
-    assert!(
-        report.contains("kvm-b took over") && report.contains(killed),
-        "{report}"
-    );
+    assert_contains!(report, "kvm-b took over", killed);
     hosts.wait_boots(B, 2);
     let report = drill(B);
-    assert!(report.contains("; guest web@kvm-b running"), "{report}");
+    assert_contains!(report, "; guest web@kvm-b running");
 }

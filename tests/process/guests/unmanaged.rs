@@ -3,10 +3,11 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::guests::BOOT;
 use crate::storage::volume_del::IdleGuest;
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{have, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(30);
@@ -41,13 +42,8 @@ fn nor_does_one_that_shares_the_volume_with_others() {
 }
 
 fn leave_behind(resource: &'static str) {
-    if !have(&["qemu-system-x86_64"]) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        resource,
-        ..Setup::default()
-    });
+    require!(have(&["qemu-system-x86_64"]));
+    let cluster = Cluster::serving(&Setup::default().resource(resource));
     let mut sector = BOOT.to_vec();
     sector.resize(510, 0);
     sector.extend([0x55, 0xaa]);
@@ -93,10 +89,7 @@ fn leave_behind(resource: &'static str) {
 /// Story: a guest writes once an hour. It has no connection since the daemon restarted, and now the daemon is stopped.
 #[test]
 fn an_idle_guest_keeps_its_volume() {
-    let mut cluster = Cluster::serving(&Setup {
-        timing: "default",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
     let Some(guest) = IdleGuest::attach(&cluster, RES) else {
         return;
     };

@@ -34,9 +34,7 @@ fn alerts_name_metrics_and_errors_that_there_are() {
 
 #[test]
 fn alerts_fire_when_they_should() {
-    if !have(&["promtool"]) {
-        return;
-    }
+    require!(have(&["promtool"]));
     for file in ["twinblk.rules.test.yml", "verify-stale.test.yml"] {
         let path = format!("{DIR}/{file}");
         program("promtool", &["test", "rules", &path]).ok();

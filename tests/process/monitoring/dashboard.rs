@@ -5,9 +5,9 @@ use std::fs;
 
 use replicator::admin::{ErrorId, Metric, MetricKind, Severity};
 use serde_json::{Value, json};
+use test_common::TestDir;
 
 use crate::support::programs::{have, program};
-use test_common::TestDir;
 
 const DASHBOARD: &str = include_str!("../../../tools/packaging/prometheus/twinblk.dashboard.json");
 
@@ -103,9 +103,7 @@ fn a_wrong_metric_or_label_is_found() {
 
 #[test]
 fn prometheus_parses_the_queries() {
-    if !have(&["promtool"]) {
-        return;
-    }
+    require!(have(&["promtool"]));
     let rules = panel_queries().into_iter().enumerate().map(|(nr, it)| {
         json!({ "record": format!("query{nr}"), "expr": it.0.replace("$__rate_interval", "1m") })
     });

@@ -5,9 +5,10 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use test_common::TestDir;
+
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
 use crate::support::programs::{have, program, skip, twinadm, wait_for};
-use test_common::TestDir;
 
 /// The private keys in a node's state directory: the bytes as they are stored, and as PEM, which people
 /// paste.
@@ -26,18 +27,13 @@ fn private_keys(state_dir: &Path) -> Vec<(Vec<u8>, String)> {
 
 #[test]
 fn no_key_is_in_the_bundle_even_where_somebody_left_one() {
-    if !have(&["openssl"]) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        tls: "required",
-        ..Setup::default()
-    });
+    require!(have(&["openssl"]));
+    let cluster = Cluster::serving(&Setup::default().tls("required"));
     let keys = [A, B, ARBITRATOR].map(|node| private_keys(&cluster.state_dir(node)));
     let keys = keys.concat();
     assert_eq!(keys.len(), 4, "one of each node, and the authority's");
     // Somebody pasted the keys and a token into the configuration.
-    let config = cluster.dir.join("etc/twinblk.toml");
+    let config = cluster.config_file();
     let mut text = fs::read_to_string(&config).unwrap();
     for (_, pem) in &keys {
         text += &format!("\n# {}\n", pem.trim().replace('\n', "\n# "));
@@ -145,7 +141,7 @@ fn doctor_asks_every_node() {
         "files      ok",
         "clocks     ok",
     ] {
-        assert!(said.stdout.contains(wanted), "{said:?}");
+        assert_contains!(said.stdout, wanted);
     }
 }
 
@@ -165,6 +161,6 @@ fn doctor_finds_an_arbitrator_that_keeps_its_votes_in_memory() {
     cluster.bring_up();
     let said = cluster.adm(A, &["doctor"]);
     let wanted = format!("W0216  {} of arb is in memory", state.display());
-    assert!(said.stdout.contains(&wanted), "{said:?}");
+    assert_contains!(said.stdout, &wanted);
     assert_eq!(said.code, Some(12));
 }

@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::programs::wait_for;
+use crate::support::programs::{wait_for, wait_until};
 
 #[track_caller]
 fn json(cluster: &Cluster, asked: usize, words: &[&str]) -> Value {
@@ -60,7 +60,7 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
         text.starts_with("kvm-b is Secondary for vm-web: kvm-a is Primary"),
         "{text}"
     );
-    assert!(text.contains("twinadm move vm-web kvm-b"), "{text}");
+    assert_contains!(text, "twinadm move vm-web kvm-b");
     wait_for("all three are seen", PATIENCE, || {
         let text = cluster.adm(B, &["why", RES]).ok();
         text.contains("3 of 3 seen, 2 needed").then_some(())
@@ -72,7 +72,7 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
         let held = wait_why(&cluster, node, "awaits-order");
         assert_eq!(met(&held, "not-held"), false, "{held:#}");
         let help = held["help"].to_string();
-        assert!(help.contains("twinadm primary"), "{help}");
+        assert_contains!(help, "twinadm primary");
     }
     cluster.adm(A, &["primary", RES]).ok();
     cluster.wait_both_up_to_date(A);
@@ -85,9 +85,7 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
         nbd.write(nr << 16, &[7; 1 << 16]).unwrap();
     }
     cluster.start(B);
-    cluster.wait_status(B, "its resync is held", |status| {
-        status["peers"][0]["volumes"][0]["replication"] == "PausedSyncT"
-    });
+    cluster.wait_field(B, "/peers/0/volumes/0/replication", "PausedSyncT");
     // At first it may still wait for a grant from before its end, and then reports only that.
     let behind = wait_why(&cluster, B, "blocked");
     assert_eq!(met(&behind, "in-sync"), false, "{behind:#}");
@@ -112,11 +110,8 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
     });
     assert_eq!(alone["verdict"], "waiting", "{alone:#}");
     let text = cluster.adm(B, &["why", RES]).ok();
-    assert!(
-        text.contains("kvm-b sees too few voters with a vote: 1"),
-        "{text}"
-    );
-    assert!(text.contains("kvm-a silent for"), "{text}");
+    assert_contains!(text, "kvm-b sees too few voters with a vote: 1");
+    assert_contains!(text, "kvm-a silent for");
 
     for (words, code) in [
         (vec!["why", "vm-none"], 7),
@@ -155,11 +150,8 @@ fn quorum_show_names_the_voters_and_what_they_recorded() {
         let text = cluster.adm(A, &["quorum", "show"]).ok();
         text.contains("arb arbitrator silent for").then_some(text)
     });
-    assert!(text.contains("the arbitrator is away"), "{text}");
-    assert!(
-        text.contains("takes over after 0.65 s of silence"),
-        "{text}"
-    );
+    assert_contains!(text, "the arbitrator is away");
+    assert_contains!(text, "takes over after 0.65 s of silence");
 }
 
 fn history(cluster: &Cluster, node: usize) -> Vec<Value> {
@@ -187,8 +179,7 @@ fn decisions_explain_themselves_after_a_restart_too() {
     let mut cluster = Cluster::serving(&Setup::default());
     cluster.adm(B, &["move", RES, NAMES[B]]).ok();
     cluster.wait_both_up_to_date(B);
-    cluster.kill(B);
-    cluster.wait_primary(A);
+    cluster.fail_over_to(A);
     for (kind, words) in [
         ("order", "move to kvm-b: vm-web moved from kvm-a to kvm-b"),
         ("secondary", "as ordered"),
@@ -219,9 +210,7 @@ fn decisions_explain_themselves_after_a_restart_too() {
     let mut file = File::options().append(true).open(path).unwrap();
     file.write_all(b"00000000 {\"resource\":\"vm-web\",\"unix_mil")
         .unwrap();
-    for node in [A, B] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[A, B]);
     let serving = cluster.wait_any_primary();
     cluster.wait_both_up_to_date(serving);
     for (node, kind, words) in [
@@ -261,8 +250,8 @@ fn why_tells_a_primary_without_a_lease_from_one_that_serves() {
     );
     assert!(held["help"].to_string().contains("twinadm quorum show"));
     cluster.signal(B, Signal::SIGCONT);
-    wait_for("the lease is back", PATIENCE, || {
-        (why(&cluster, A, A)["lease"]["lapsed"] == false).then_some(())
+    wait_until("the lease is back", PATIENCE, || {
+        why(&cluster, A, A)["lease"]["lapsed"] == false
     });
 }
 
@@ -301,7 +290,7 @@ fn what_if_foretells_what_then_happens() {
         assert_eq!(fate(&cluster, asked, ARBITRATOR)["fate"], "unaffected");
     }
     let text = cluster.adm(A, &["what-if", "kill", "arb"]).ok();
-    assert!(text.contains("the arbitrator is away"), "{text}");
+    assert_contains!(text, "the arbitrator is away");
     cluster.adm(A, &["what-if", "kill", "kvm-z"]).exits(7);
 
     cluster.kill(ARBITRATOR);

@@ -8,11 +8,10 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use replicator::admin::{METRICS, Metric};
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
-use crate::support::ports::occupy;
-use crate::support::programs::{now, program, skip, wait_for};
+use crate::support::programs::{now, occupy, program, skip, wait_for};
 
 /// A cluster whose `kvm-a` was started with metrics at that port.
 fn with_metrics() -> (Cluster, u16) {
@@ -20,7 +19,7 @@ fn with_metrics() -> (Cluster, u16) {
     // NBD is not served by TCP here.
     let address = cluster.nbd_address(A);
     let held = occupy(|| TcpListener::bind(address));
-    let path = cluster.dir.join("etc/twinblk.toml");
+    let path = cluster.config_file();
     let text = fs::read_to_string(&path).unwrap();
     let listen = format!("[metrics]\nlisten = \"{address}\"\n");
     fs::write(&path, text.replace("[metrics]\nlisten = \"\"\n", &listen)).unwrap();
@@ -29,7 +28,7 @@ fn with_metrics() -> (Cluster, u16) {
     let refused = cluster.daemon(A).output().unwrap();
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(refused.status.code(), Some(1), "{said}");
-    assert!(said.contains(&address.to_string()), "{said}");
+    assert_contains!(said, &address.to_string());
     drop(held);
     cluster.start(A);
     let serving = cluster.wait_any_primary();

@@ -72,9 +72,7 @@ fn the_page_for_operators_shows_what_a_cluster_prints() {
     // A daemon that is killed may not have written its newest decisions down.
     cluster.wait_written_down(B, "hold the same data");
     cluster.kill(B);
-    cluster.wait_status(A, "it serves alone", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     cluster.kill(A);
     cluster.start(B);
 
@@ -90,8 +88,7 @@ fn the_page_for_operators_shows_what_a_cluster_prints() {
 
     cluster.start(A);
     cluster.wait_both_up_to_date(A);
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     wait_noted(&cluster, &shown("says afterwards who decided what"));
 }
 

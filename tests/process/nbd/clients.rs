@@ -9,18 +9,16 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
+use test_common::TestDir;
+use testkit::nbd::{Nbd, NbdError};
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::{Nbd, NbdFailure};
 use crate::support::programs::{have, hold_for, now, program, skip, wait_for};
-use test_common::TestDir;
 
 /// `nbdinfo` sees the export under its name, its size, and what it can do.
 #[test]
 fn nbdinfo_shows_the_export() {
-    if !have(&["nbdinfo"]) {
-        return;
-    }
+    require!(have(&["nbdinfo"]));
     let cluster = Cluster::serving(&Setup::default());
     let text = program("nbdinfo", &["--json", &cluster.nbd_uri(A)]).ok();
     let info: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -57,13 +55,8 @@ fn nbdinfo_shows_the_export() {
 /// A backup reads by a read-only export with its own name, which `status` and LIST show.
 #[test]
 fn a_backup_reads_by_an_export_that_cannot_be_written() {
-    if !have(&["nbdinfo", "qemu-img", "qemu-io"]) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        resource: "read-only-export = true\n",
-        ..Setup::default()
-    });
+    require!(have(&["nbdinfo", "qemu-img", "qemu-io"]));
+    let cluster = Cluster::serving(&Setup::default().resource("read-only-export = true\n"));
     qemu_io(&cluster.nbd_uri(A), &["write -P 0x77 1M 64k", "flush"]);
     let status = cluster.status(A).unwrap();
     let uri = status["volumes"][0]["export_read_only"].as_str().unwrap();
@@ -101,9 +94,7 @@ fn a_backup_reads_by_an_export_that_cannot_be_written() {
 /// An unknown export and a node that may not serve are refused at once, with a message.
 #[test]
 fn unknown_exports_and_secondaries_refuse_at_once() {
-    if !have(&["nbdinfo", "qemu-img"]) {
-        return;
-    }
+    require!(have(&["nbdinfo", "qemu-img"]));
     let cluster = Cluster::serving(&Setup::default());
     let unknown = cluster.nbd_uri(A).replace("vm-web?", "other?");
     let begun = now();
@@ -168,16 +159,14 @@ fn a_slow_handshake_ends_after_ten_seconds() {
     assert!(took.as_secs() < 18, "took {took:?}");
     assert_eq!(attached.read(0, 512).unwrap(), [8; 512]);
     for mut nbd in stalled.into_iter().take(3) {
-        assert!(matches!(nbd.answer(), Err(NbdFailure::Closed(_))));
+        assert!(matches!(nbd.answer(), Err(NbdError::Closed(_))));
     }
 }
 
 /// A file copied in and out again by libnbd's and by QEMU's tools is the same file.
 #[test]
 fn what_is_copied_in_comes_out_the_same() {
-    if !have(&["nbdcopy", "qemu-img"]) {
-        return;
-    }
+    require!(have(&["nbdcopy", "qemu-img"]));
     let mut cluster = Cluster::serving(&Setup::default());
     let source = patchwork(&cluster, 64 << 20);
     let back = cluster.dir.join("back");
@@ -214,9 +203,7 @@ fn what_is_copied_in_comes_out_the_same() {
 /// Block status reports holes, data, and what a lost peer lacks.
 #[test]
 fn block_status_tells_holes_data_and_what_the_peer_lacks() {
-    if !have(&["nbdinfo", "qemu-io", "qemu-img"]) {
-        return;
-    }
+    require!(have(&["nbdinfo", "qemu-io", "qemu-img"]));
     let mut cluster = Cluster::serving(&Setup::default());
     let uri = cluster.nbd_uri(A);
     assert_eq!(map(&uri, "base:allocation"), [(0, 64 << 20, 3)]);
@@ -278,9 +265,7 @@ pub(crate) fn qemu_io(uri: &str, commands: &[&str]) {
 /// Trim, zeroes and odd offsets through qemu-io, checked by patterns.
 #[test]
 fn qemu_io_trims_zeroes_and_writes_at_odd_offsets() {
-    if !have(&["qemu-io"]) {
-        return;
-    }
+    require!(have(&["qemu-io"]));
     let cluster = Cluster::serving(&Setup::default());
     let commands = [
         "write -P 0x11 0 64k",
@@ -301,9 +286,7 @@ fn qemu_io_trims_zeroes_and_writes_at_odd_offsets() {
 /// fio's nbd engine writes and verifies at depth.
 #[test]
 fn fio_verifies_what_it_wrote() {
-    if !have(&["fio"]) {
-        return;
-    }
+    require!(have(&["fio"]));
     let cluster = Cluster::serving(&Setup::default());
     let uri = cluster.nbd_uri(A);
     let said = program(
@@ -325,7 +308,7 @@ fn fio_verifies_what_it_wrote() {
         ],
     )
     .ok();
-    assert!(said.contains("err= 0"), "{said}");
+    assert_contains!(said, "err= 0");
 }
 
 /// A file with data, zeroes and more data: 4 MiB of each in turn.
@@ -445,7 +428,7 @@ sys.stdin.read()
     assert!(served.starts_with("b'\\x00"), "{served}");
     let refused = choose(&mut second);
     let whose = format!("{RES} is the disk of process {}", first.0.id());
-    assert!(refused.contains(&whose), "{refused}");
+    assert_contains!(refused, &whose);
     for (mut guest, _) in [first, second] {
         drop(guest.stdin.take());
         guest.wait().unwrap();
@@ -455,9 +438,7 @@ sys.stdin.read()
 /// nbdkit as a proxy between the daemon and another client, QEMU's benchmark, and its map of the disk.
 #[test]
 fn nbdkit_and_the_rest_of_qemu_img_work_too() {
-    if !have(&["nbdkit", "qemu-img", "nbdcopy"]) {
-        return;
-    }
+    require!(have(&["nbdkit", "qemu-img", "nbdcopy"]));
     let cluster = Cluster::serving(&Setup::default());
     let uri = cluster.nbd_uri(A);
     let source = patchwork(&cluster, 64 << 20);
@@ -496,10 +477,7 @@ fn the_sockets_are_where_the_files_say() {
     let outside = TestDir::new("sockets");
     let home = outside.join("nbd");
     let line = format!("socket-dir = \"{}/{{node}}\"", home.display());
-    let mut cluster = Cluster::serving(&Setup {
-        nbd: line.leak(),
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().nbd(line.leak()));
     let dir = home.join(NAMES[A]);
     let socket = dir.join(format!("{RES}.sock"));
     let status = cluster.status(A).unwrap();
@@ -508,8 +486,7 @@ fn the_sockets_are_where_the_files_say() {
     assert_eq!(export, Some(expected.as_str()));
     let foreign = dir.join("somebody.sock");
     let _foreign = UnixListener::bind(&foreign).unwrap();
-    cluster.kill(A);
-    cluster.start(A);
+    cluster.restart(A);
     wait_for("the volume is served again", PATIENCE, || {
         Nbd::attach(&socket, RES, PATIENCE).ok()
     });

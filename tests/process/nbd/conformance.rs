@@ -4,10 +4,11 @@ mod bare;
 
 use std::path::PathBuf;
 
+use test_common::TestDir;
+
 use crate::nbd::tcp::Site;
 use crate::support::cluster::{A, B, Cluster, RES, Setup, Tcp};
 use crate::support::programs::{built, program};
-use test_common::TestDir;
 
 /// The server violates no sentence of the specification, MUST or SHOULD, and both replicas are equal after
 /// everything that `nbd-conformance` wrote, trimmed and zeroed.
@@ -26,10 +27,7 @@ fn a_replicated_export_keeps_every_sentence() {
 
 #[test]
 fn a_replicated_export_keeps_every_sentence_by_tcp() {
-    let mut cluster = Cluster::serving(&Setup {
-        tcp: Tcp::Clear,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().tcp(Tcp::Clear));
     let [primary, secondary] = [A, B].map(|it| format!("nbd://{}/{RES}", cluster.nbd_address(it)));
     let rows = judge_writable(&primary, &["--refused-uri", &secondary]);
     expect_passed(&rows, &["policy-"]);
@@ -49,10 +47,7 @@ fn a_replicated_export_keeps_every_sentence_within_tls() {
 /// Only here do the sentences about read-only exports apply, and those about a second export.
 #[test]
 fn a_read_only_export_keeps_every_sentence() {
-    let mut cluster = Cluster::serving(&Setup {
-        resource: "read-only-export = true\n",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().resource("read-only-export = true\n"));
     let socket = cluster.nbd_socket(A);
     judge(
         &format!("nbd+unix:///{RES}/ro?socket={}", socket.display()),

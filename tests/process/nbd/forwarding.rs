@@ -9,17 +9,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
+use testkit::nbd::{Nbd, NbdError};
 
 use crate::nbd::tcp::{option, reply};
 use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
-use crate::support::nbd::{Nbd, NbdFailure};
-use crate::support::programs::{have, now, program, wait_for};
+use crate::support::programs::{have, now, program, wait_for, wait_until};
 
 fn serving() -> Cluster {
-    Cluster::serving(&Setup {
-        resource: "forward = true\n",
-        ..Setup::default()
-    })
+    Cluster::serving(&Setup::default().resource("forward = true\n"))
 }
 
 /// A separate process between the test and an NBD socket. The daemon takes it for a newly started guest; the
@@ -64,7 +61,7 @@ impl Carrier {
         Self { process, socket }
     }
 
-    fn attach(&self) -> Result<Nbd, NbdFailure> {
+    fn attach(&self) -> Result<Nbd, NbdError> {
         Nbd::attach(&self.socket, RES, LIMIT)
     }
 }
@@ -124,23 +121,23 @@ fn a_client_of_the_secondary_works_on_the_primarys_volume() {
         assert!(disk[16 << 20..21 << 20] == long, "replica of {node}");
     }
     let clients = |node| {
-        let status = cluster.look(node)?;
+        let status = cluster.query(node)?;
         status["volumes"][0]["nbd_clients"].as_u64()
     };
-    wait_for("both count their clients", PATIENCE, || {
-        ((clients(A), clients(B)) == (Some(2), Some(1))).then_some(())
+    wait_until("both count their clients", PATIENCE, || {
+        (clients(A), clients(B)) == (Some(2), Some(1))
     });
     // `down` on the Secondary is refused because of the client, as on the Primary, and names it.
     let refused = cluster.adm(B, &["down", RES]).exits(4);
     let its = format!("process {}", carrier.process.id());
-    assert!(refused.contains(&its), "{refused}");
+    assert_contains!(refused, &its);
     // The Primary knows that the peer passes one of its clients on.
     let refused = cluster.adm(A, &["secondary", RES]).exits(4);
-    assert!(refused.contains("passed on by the peer"), "{refused}");
+    assert_contains!(refused, "passed on by the peer");
     // A client that closed in order is not counted any more.
     drop(there);
-    wait_for("it has left", PATIENCE, || {
-        ((clients(A), clients(B)) == (Some(1), Some(0))).then_some(())
+    wait_until("it has left", PATIENCE, || {
+        (clients(A), clients(B)) == (Some(1), Some(0))
     });
 }
 
@@ -170,9 +167,7 @@ fn what_was_sent_before_a_goodbye_is_passed_on_though_nobody_listens() {
 /// Real clients, each a new process, work through the Secondary without noticing it.
 #[test]
 fn programs_work_through_the_secondary() {
-    if !have(&["qemu-img", "fio"]) {
-        return;
-    }
+    require!(have(&["qemu-img", "fio"]));
     let cluster = serving();
     let uri = cluster.nbd_uri(B);
     let verified = program(
@@ -191,7 +186,7 @@ fn programs_work_through_the_secondary() {
         ],
     )
     .ok();
-    assert!(verified.contains("err= 0"), "{verified}");
+    assert_contains!(verified, "err= 0");
     let primary = cluster.nbd_uri(A);
     let compare = ["compare", "-f", "raw", "-F", "raw", &uri, &primary];
     program("qemu-img", &compare).ok();
@@ -205,17 +200,11 @@ fn whoever_was_superseded_is_not_passed_on() {
     let old = Carrier::new(&cluster, A);
     old.attach().unwrap().write(0, &[0x41; 4096]).unwrap();
     cluster.kill(A);
-    let on_b = wait_for("the survivor serves", PATIENCE, || {
-        Nbd::attach(&cluster.nbd_socket(B), RES, LIMIT).ok()
-    });
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    let on_b = cluster.attach_once_served(B, LIMIT);
+    cluster.rejoin(A);
     // The old guest still tries to reconnect.
     let refused = old.attach().err();
-    assert!(
-        matches!(refused, Some(NbdFailure::Closed(_))),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Some(NbdError::Closed(_))), "{refused:?}");
     let new = Carrier::new(&cluster, A);
     assert_eq!(new.attach().unwrap().read(0, 4096).unwrap(), [0x41; 4096]);
     // The same holds after an orderly change of roles: this node does not know what the guest still has in
@@ -267,7 +256,7 @@ fn a_takeover_cuts_those_who_were_passed_on() {
     there.write(0, &[0x31; 4096]).unwrap();
     cluster.kill(A);
     let ended = there.read(0, 4096).unwrap_err();
-    assert!(matches!(ended, NbdFailure::Closed(_)), "{ended:?}");
+    assert!(matches!(ended, NbdError::Closed(_)), "{ended:?}");
     // Nobody serves yet: refused soon, not left waiting.
     let begun = now();
     let early = carrier.attach();
@@ -293,9 +282,7 @@ fn a_client_that_comes_before_its_volume_is_served_when_that_is_here() {
         };
         let before = threads();
         let mut early = UnixStream::connect(&carrier.socket).unwrap();
-        wait_for("the carrier has connected", PATIENCE, || {
-            (threads() > before).then_some(())
-        });
+        wait_until("the carrier has connected", PATIENCE, || threads() > before);
         early.set_read_timeout(Some(LIMIT)).unwrap();
         cluster.adm(B, &["primary", RES]).ok();
         early.read_exact(&mut [0; 18]).unwrap();

@@ -5,13 +5,13 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
+use testkit::nbd::Nbd;
 
 use crate::alone::nbd_abuse::{
     LIMIT, Memory, SLACK, attach, begin_handshake, descriptors, may_connect, no_descriptor_is_left,
 };
 use crate::nbd::tcp::{Site, option, reply};
 use crate::support::cluster::{A, Cluster, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{now, wait_for};
 
 /// Replies without data take memory, too: these clients only send requests that are refused.

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use nbd_frontend::proto::reply::ReplyStyle;
 use nbd_frontend::{ClientCommand, ClientReply};
+use testkit::Random;
+use testkit::nbd::{Endpoint, Nbd};
 
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::wait_for;
 
 const LEN: usize = 64 << 20;
@@ -33,23 +34,6 @@ const SEEDS_VARIABLE: &str = "TWINBLK_TEST_NBD_SEEDS";
 const SEEDS: usize = 3;
 const REQUESTS_VARIABLE: &str = "TWINBLK_TEST_NBD_REQUESTS";
 const REQUESTS: usize = 1_024;
-
-/// SplitMix64.
-pub(crate) struct Random(pub(crate) u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut word = self.0;
-        word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        word ^ (word >> 31)
-    }
-
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.next() % bound as u64).unwrap()
-    }
-}
 
 /// A request that can be sent again.
 enum Order {
@@ -106,10 +90,7 @@ fn random_requests_over_connections_leave_what_a_model_holds() {
 /// answered, and clients send the other requests again there.
 #[test]
 fn random_requests_through_a_failover_leave_what_a_model_holds() {
-    let mut cluster = Cluster::serving(&Setup {
-        disk_len: LEN as u64,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().disk_len(LEN as u64));
     let (mut model, mut primary) = (vec![0; LEN], A);
     for seed in 0..number(SEEDS_VARIABLE, SEEDS) {
         let signalled = std::cell::Cell::new(false);
@@ -120,8 +101,7 @@ fn random_requests_through_a_failover_leave_what_a_model_holds() {
         });
         assert!(reconnects > 0, "seed {seed}");
         // The clients have noticed its death; this waits for the process and starts the node again.
-        cluster.kill(primary);
-        cluster.start(primary);
+        cluster.restart(primary);
         primary = 1 - primary;
         cluster.wait_both_up_to_date(primary);
     }
@@ -152,7 +132,9 @@ fn attach(cluster: &Cluster, style: ReplyStyle) -> Nbd {
     wait_for("a node serves", PATIENCE, || {
         let nodes = [A, B].into_iter();
         nodes
-            .filter_map(|node| Nbd::attach_in(&cluster.nbd_socket(node), RES, limit, style).ok())
+            .filter_map(|node| {
+                Nbd::connect(&Endpoint::Unix(cluster.nbd_socket(node)), RES, limit, style).ok()
+            })
             .next()
     })
 }
@@ -160,7 +142,7 @@ fn attach(cluster: &Cluster, style: ReplyStyle) -> Nbd {
 /// Runs one seed. `sent` is called each time requests are in flight; its argument says whether half of all
 /// were sent. Returns how often a connection was lost.
 fn one_seed(cluster: &Cluster, model: &mut [u8], seed: usize, sent: impl Fn(bool)) -> usize {
-    let mut random = Random(seed as u64);
+    let mut random = Random::new(seed as u64);
     let styles = [
         ReplyStyle::Simple,
         ReplyStyle::Structured,
@@ -168,7 +150,7 @@ fn one_seed(cluster: &Cluster, model: &mut [u8], seed: usize, sent: impl Fn(bool
     ];
     let count = CONNECTIONS[seed % CONNECTIONS.len()];
     let mut connections: Vec<Connection> = (0..count)
-        .map(|nr| styles[(nr + random.below(3)) % 3])
+        .map(|nr| styles[(nr + random.index(3)) % 3])
         .map(|style| Connection {
             nbd: attach(cluster, style),
             style,
@@ -204,7 +186,7 @@ impl Connection {
         random: &mut Random,
     ) {
         let slots = LEN / parts / SLOT_LEN;
-        let first = random.below(slots);
+        let first = random.index(slots);
         for nr in 0..DEPTH {
             let slot = part * slots + (first + nr * STRIDE) % slots;
             let flight = one_order(model, slot * SLOT_LEN, random);
@@ -266,19 +248,19 @@ impl Connection {
 }
 
 fn one_order(model: &mut [u8], slot: usize, random: &mut Random) -> Flight {
-    let at = random.below(SLOT_LEN);
-    let len = match random.below(4) {
-        0 => 1 + random.below(16),
-        1 => 1 + random.below(BLOCK_LEN),
-        _ => 1 + random.below(SLOT_LEN),
+    let at = random.index(SLOT_LEN);
+    let len = match random.index(4) {
+        0 => 1 + random.index(16),
+        1 => 1 + random.index(BLOCK_LEN),
+        _ => 1 + random.index(SLOT_LEN),
     }
     .min(SLOT_LEN - at);
     let (offset, end) = (slot + at, slot + at + len);
-    let fua = random.below(8) == 0;
-    let order = match random.below(11) {
+    let fua = random.index(8) == 0;
+    let order = match random.index(11) {
         0..4 => {
             for bytes in model[offset..end].chunks_mut(8) {
-                bytes.copy_from_slice(&random.next().to_le_bytes()[..bytes.len()]);
+                bytes.copy_from_slice(&random.next_u64().to_le_bytes()[..bytes.len()]);
             }
             let data = model[offset..end].to_vec();
             Order::Write { data, fua }
@@ -289,7 +271,7 @@ fn one_order(model: &mut [u8], slot: usize, random: &mut Random) -> Flight {
         8 => {
             model[offset..end].fill(0);
             Order::Zeroes {
-                no_hole: random.below(2) == 0,
+                no_hole: random.index(2) == 0,
                 fua,
             }
         }

@@ -19,7 +19,7 @@ const EACH: usize = 20;
 /// the nodes are left out, since they ping each other.
 fn counters(cluster: &Cluster) -> [Value; 2] {
     [A, B].map(|node| {
-        let status = cluster.look(node).unwrap();
+        let status = cluster.query(node).unwrap();
         let disk = &status["volumes"][0]["statistics"];
         let reconnects = &status["peers"][0]["reconnects"];
         assert!(disk["reads"].is_u64() && reconnects.is_u64(), "{status}");

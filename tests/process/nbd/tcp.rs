@@ -14,12 +14,11 @@ use rcgen::{DnType, SerialNumber};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use test_common::authority::{Authority, Use};
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Tcp};
-use crate::support::nbd::Nbd;
-use crate::support::ports::occupy;
-use crate::support::programs::{Ran, have, now, program, wait_for};
-use test_common::authority::{Authority, Use};
+use crate::support::programs::{Ran, have, now, occupy, program, wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -37,11 +36,7 @@ pub(crate) struct Site {
 impl Site {
     /// `resource`: lines for the resource's table.
     pub(crate) fn serving(resource: &'static str) -> Self {
-        Self::with(&Setup {
-            tcp: Tcp::Tls,
-            resource,
-            ..Setup::default()
-        })
+        Self::with(&Setup::default().tcp(Tcp::Tls).resource(resource))
     }
 
     /// Like [`Self::serving`], with a `setup` that has [`Tcp::Tls`].
@@ -162,13 +157,8 @@ fn rest(mut stream: TcpStream) -> Vec<u8> {
 /// export. `secondary` names the client that it waits for, and a node that is not Primary refuses.
 #[test]
 fn a_loopback_listener_serves_in_clear_text() {
-    if !have(&["nbdinfo", "qemu-img"]) {
-        return;
-    }
-    let cluster = Cluster::serving(&Setup {
-        tcp: Tcp::Clear,
-        ..Setup::default()
-    });
+    require!(have(&["nbdinfo", "qemu-img"]));
+    let cluster = Cluster::serving(&Setup::default().tcp(Tcp::Clear));
     let address = cluster.nbd_address(A);
     for export in [RES, "vm-web/0", ""] {
         let uri = format!("nbd://{address}/{export}");
@@ -199,7 +189,7 @@ fn a_loopback_listener_serves_in_clear_text() {
     drop(attached);
     let uri = format!("nbd://{}/{RES}", cluster.nbd_address(B));
     let refused = program("qemu-img", &["info", "-f", "raw", &uri]).exits(1);
-    assert!(refused.contains("Primary"), "{refused}");
+    assert_contains!(refused, "Primary");
     let status = cluster.status(A).unwrap();
     assert_eq!(
         status["volumes"][0]["export_tcp"],
@@ -210,9 +200,7 @@ fn a_loopback_listener_serves_in_clear_text() {
 /// QEMU and libnbd write and read through TLS.
 #[test]
 fn qemu_and_libnbd_are_served_within_tls() {
-    if !have(&["nbdinfo", "nbdcopy", "qemu-img", "qemu-io"]) {
-        return;
-    }
+    require!(have(&["nbdinfo", "nbdcopy", "qemu-img", "qemu-io"]));
     let site = Site::serving("");
     let client = site.client("kvm-a");
     let commands = [
@@ -246,16 +234,14 @@ fn qemu_and_libnbd_are_served_within_tls() {
 /// disturb no others.
 #[test]
 fn strangers_are_refused_and_disturb_nobody() {
-    if !have(&["nbdinfo", "qemu-img", "qemu-io"]) {
-        return;
-    }
+    require!(have(&["nbdinfo", "qemu-img", "qemu-io"]));
     let site = Site::serving("");
     let good = site.client("good");
     let mut guest = Nbd::attach(&site.cluster.nbd_socket(A), RES, LIMIT).unwrap();
 
     let clear = format!("nbd://{}/{RES}", site.cluster.nbd_address(A));
     let refused = program("qemu-img", &["info", "-f", "raw", &clear]).exits(1);
-    assert!(refused.contains("TLS"), "{refused}");
+    assert_contains!(refused, "TLS");
     let stranger = site.cluster.dir.join("stranger");
     write_client(&Authority::new(), &stranger, "good");
     fs::copy(good.join("ca-cert.pem"), stranger.join("ca-cert.pem")).unwrap();
@@ -340,9 +326,7 @@ fn a_slow_tls_handshake_ends_after_ten_seconds() {
 /// socket.
 #[test]
 fn nbd_allow_opens_a_resource_to_whom_it_names() {
-    if !have(&["nbdinfo", "qemu-io"]) {
-        return;
-    }
+    require!(have(&["nbdinfo", "qemu-io"]));
     let site = Site::serving("nbd-allow = [\"CN=kvm-a\", \"CN=backup,O=Example\"]\n");
     let (named, other) = (site.client("kvm-a"), site.client("kvm-b"));
     let issue = |dir: &str, change: &dyn Fn(&mut rcgen::CertificateParams)| {
@@ -367,7 +351,7 @@ fn nbd_allow_opens_a_resource_to_whom_it_names() {
     for refused in [&other, &less, &more] {
         assert!(!site.serves(refused));
         let words = site.qemu_io(refused, RES, &["read 0 4096"]).exits(1);
-        assert!(words.contains("nbd-allow"), "{words}");
+        assert_contains!(words, "nbd-allow");
     }
     let listed = |client: &Path| {
         let uri = site.uri(A, "", client);
@@ -382,10 +366,7 @@ fn nbd_allow_opens_a_resource_to_whom_it_names() {
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, text.replace("CN=kvm-a", "CN=kvm-b")).unwrap();
     let told = site.cluster.adm(A, &["adjust"]).ok();
-    assert!(
-        told.contains("nbd-allow") && told.contains("live"),
-        "{told}"
-    );
+    assert_contains!(told, "nbd-allow", "live");
     assert!(site.serves(&other) && !site.serves(&named));
 }
 
@@ -393,9 +374,7 @@ fn nbd_allow_opens_a_resource_to_whom_it_names() {
 /// neither list names is refused, with its name in the log.
 #[test]
 fn a_backup_host_reads_what_it_cannot_write() {
-    if !have(&["nbdinfo", "nbdcopy", "qemu-io"]) {
-        return;
-    }
+    require!(have(&["nbdinfo", "nbdcopy", "qemu-io"]));
     let site = Site::serving("nbd-allow = [\"CN=kvm-a\"]\nnbd-allow-read = [\"CN=backup\"]\n");
     let (guest, backup) = (site.client("kvm-a"), site.client("backup"));
     site.qemu_io(&guest, RES, &["write -P 9 0 64k"]).ok();
@@ -419,11 +398,11 @@ fn a_backup_host_reads_what_it_cannot_write() {
 /// Story: the backup runs for an hour, and a node is to be maintained now.
 #[test]
 fn a_backup_does_not_hold_up_a_change_of_roles() {
-    let cluster = Cluster::serving(&Setup {
-        tcp: Tcp::Clear,
-        resource: "read-only-export = true\n",
-        ..Setup::default()
-    });
+    let cluster = Cluster::serving(
+        &Setup::default()
+            .tcp(Tcp::Clear)
+            .resource("read-only-export = true\n"),
+    );
     let mut backup = TcpStream::connect(cluster.nbd_address(A)).unwrap();
     backup.set_read_timeout(Some(LIMIT)).unwrap();
     backup.write_all(&3u32.to_be_bytes()).unwrap();
@@ -448,9 +427,7 @@ fn a_backup_does_not_hold_up_a_change_of_roles() {
 /// old one stays in use. Attached clients notice nothing.
 #[test]
 fn certificates_are_read_again_on_sighup() {
-    if !have(&["nbdinfo", "nbdcopy"]) {
-        return;
-    }
+    require!(have(&["nbdinfo", "nbdcopy"]));
     let site = Site::serving("");
     let mut params = Authority::params(Use::Client, "old");
     params.serial_number = Some(SerialNumber::from_slice(&[7]));
@@ -468,8 +445,8 @@ fn certificates_are_read_again_on_sighup() {
     .unwrap();
     assert!(site.serves(&old), "not before the signal");
     site.cluster.signal(A, Signal::SIGHUP);
-    wait_for("the revoked client is refused", PATIENCE, || {
-        (!site.serves(&old)).then_some(())
+    wait_until("the revoked client is refused", PATIENCE, || {
+        !site.serves(&old)
     });
     assert!(site.serves(&good));
 
@@ -497,9 +474,7 @@ fn certificates_are_read_again_on_sighup() {
 /// The commands of docs/nbd.md make certificates that are accepted.
 #[test]
 fn the_documented_commands_make_certificates_that_work() {
-    if !have(&["bash", "openssl", "nbdinfo", "qemu-io"]) {
-        return;
-    }
+    require!(have(&["bash", "openssl", "nbdinfo", "qemu-io"]));
     let text = include_str!("../../../docs/nbd.md");
     let (_, from) = text.split_once("```sh\n").expect("a block of commands");
     let (commands, _) = from.split_once("```").expect("its end");
@@ -509,9 +484,7 @@ fn the_documented_commands_make_certificates_that_work() {
 /// As the guides of QEMU and libvirt make them: RSA keys, in files that begin with a description.
 #[test]
 fn certtool_makes_certificates_that_work() {
-    if !have(&["bash", "certtool", "nbdinfo", "qemu-io"]) {
-        return;
-    }
+    require!(have(&["bash", "certtool", "nbdinfo", "qemu-io"]));
     expect_certificates_that_work(
         r#"key() { certtool --generate-privkey --bits 2048 > "$1"; }
         key ca-key.pem
@@ -530,11 +503,11 @@ fn certtool_makes_certificates_that_work() {
 
 /// `commands` make the directories `kvm-a` for the server, and `backup` for a client of that name.
 fn expect_certificates_that_work(commands: &str) {
-    let mut cluster = Cluster::new(&Setup {
-        tcp: Tcp::Tls,
-        resource: "nbd-allow = [\"CN=backup\"]\n",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(
+        &Setup::default()
+            .tcp(Tcp::Tls)
+            .resource("nbd-allow = [\"CN=backup\"]\n"),
+    );
     let script = format!("set -e; cd {}\n{commands}", cluster.dir.display());
     program("bash", &["-c", &script]).ok();
     fs::rename(cluster.dir.join("kvm-a"), cluster.tls_dir()).unwrap();
@@ -560,10 +533,7 @@ fn a_listener_that_cannot_be_is_refused_at_start() {
         let words = String::from_utf8_lossy(&output.stderr).into_owned();
         (output.status.code(), words)
     };
-    let cluster = Cluster::new(&Setup {
-        tcp: Tcp::Tls,
-        ..Setup::default()
-    });
+    let cluster = Cluster::new(&Setup::default().tcp(Tcp::Tls));
     let (code, words) = start(&cluster);
     assert_eq!(code, Some(3), "{words}");
     for part in ["E0120", "ca-cert.pem", "next"] {
@@ -573,10 +543,7 @@ fn a_listener_that_cannot_be_is_refused_at_start() {
     let _taken = occupy(|| TcpListener::bind(cluster.nbd_address(A)));
     let (code, words) = start(&cluster);
     assert_eq!(code, Some(1), "{words}");
-    assert!(
-        words.contains(&cluster.nbd_address(A).to_string()),
-        "{words}"
-    );
+    assert_contains!(words, &cluster.nbd_address(A).to_string());
 }
 
 /// A flood of idle connections from one address does not close a connection from another address that is in

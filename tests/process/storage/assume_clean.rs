@@ -26,9 +26,7 @@ fn with_data() -> Cluster {
             write_to_disk(&cluster, node, nr * MIB + 4096, &[0xda; 4096]);
         }
     }
-    for node in [ARBITRATOR, A, B] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[ARBITRATOR, A, B]);
     cluster
 }
 
@@ -58,10 +56,10 @@ fn two_equal_disks_are_in_sync_without_a_copy_and_then_compared() {
         "{status}"
     );
     let refused = cluster.adm(A, &["move", RES, "kvm-b"]);
-    assert!(refused.stderr.contains("E0448"), "{refused:?}");
+    assert_contains!(refused.stderr, "E0448");
     let refused = cluster.adm(A, &["node", "drain", "kvm-a"]);
     let says = "is in standby and still serves vm-web";
-    assert!(refused.stderr.contains(says), "{refused:?}");
+    assert_contains!(refused.stderr, says);
     cluster.adm(A, &["node", "resume", "kvm-a"]).ok();
     cluster.adm(A, &["freeze-automation", "off"]).ok();
     let mut nbd = cluster.attach(A);
@@ -129,17 +127,14 @@ fn what_was_said_of_one_disk_or_of_two_that_differ_is_refused() {
     let refused = cluster.adm(A, &["primary", RES]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
     let says = "kvm-a was set up as if both disks were equal (--assume-clean), but kvm-b was not";
-    assert!(
-        refused.stderr.contains("E0447") && refused.stderr.contains(says),
-        "{refused:?}"
-    );
+    assert_contains!(refused.stderr, "E0447", says);
     // As the refusal advises. Meanwhile somebody mounted the disk, which changed it.
     write_to_disk(&cluster, B, MIB + 1024, b"mounted");
     cluster.adm(B, &["down", RES]).ok();
     create(&cluster, B, &["--force", "--assume-clean"]);
     let refused = cluster.adm(B, &["primary", RES]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
-    assert!(refused.stderr.contains("but they are not"), "{refused:?}");
+    assert_contains!(refused.stderr, "but they are not");
     for node in [A, B] {
         cluster.adm(node, &["down", RES]).ok();
         create(&cluster, node, &["--force"]);

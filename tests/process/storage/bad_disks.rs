@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::support::cluster::{A, B, LIMIT, RES};
 use crate::support::fault_disks::{Fault, Lab, can_run};
-use crate::support::nbd::Nbd;
 use crate::support::programs::now;
 
 const MIB: usize = 1 << 20;
@@ -18,9 +19,7 @@ const TIMING: &str = "relaxed";
 fn a_slow_secondary_is_waited_for_and_a_frozen_one_is_left_behind() {
     // Far below `disk-timeout` (5 s), also if a flush is under way before the write.
     const SLOW: Duration = Duration::from_millis(300);
-    if !can_run() {
-        return;
-    }
+    require!(can_run());
     let mut lab = Lab::serving_with(TIMING);
     let view = lab.cluster.wait_both_up_to_date(A)["view"].take();
     let disk = &lab.disks[B].data;
@@ -35,9 +34,7 @@ fn a_slow_secondary_is_waited_for_and_a_frozen_one_is_left_behind() {
     disk.break_bytes(Fault::Freeze, ALL);
     nbd.write(4096, &[2; 4096]).unwrap();
     nbd.flush().unwrap();
-    lab.cluster.wait_status(A, "it serves alone", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    lab.cluster.wait_in_sync(A, 1);
     disk.heal();
     lab.cluster.wait_both_up_to_date(A);
     drop(nbd);
@@ -47,9 +44,7 @@ fn a_slow_secondary_is_waited_for_and_a_frozen_one_is_left_behind() {
 
 #[test]
 fn verify_finds_writes_that_were_lost_or_went_astray() {
-    if !can_run() {
-        return;
-    }
+    require!(can_run());
     let mut lab = Lab::serving_with(TIMING);
     let disk = &lab.disks[B].data;
     let mut nbd = lab.cluster.attach(A);
@@ -60,7 +55,7 @@ fn verify_finds_writes_that_were_lost_or_went_astray() {
     }
     let words = lab.cluster.adm(A, &["verify", RES, "--wait"]).exits(1);
     // The block that was lost, the one that went astray, and the one that it hit.
-    assert!(words.contains("12.0 KiB of 16.0 MiB"), "{words}");
+    assert_contains!(words, "12.0 KiB of 16.0 MiB");
     let mend = ["verify", RES, "--repair", "--wait"];
     lab.cluster.adm(A, &mend).ok();
     drop(nbd);

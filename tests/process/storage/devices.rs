@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
+use test_common::TestDir;
+use testkit::nbd::Nbd;
 
 use crate::nbd::clients::map;
 use crate::nbd::shards::bring_up;
 use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, Tcp};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{am_root, have, hold_for, program, skip, wait_for};
-use test_common::TestDir;
 
 /// Another resource than the first.
 const OTHER: &str = "vm-mail";
@@ -49,9 +49,7 @@ impl Drop for Loops {
 /// The disk is configured like an LV: by a link to a block device.
 #[test]
 fn block_devices_of_any_sector_sizes_fail_over_with_any_alignment() {
-    if !(am_root() && have(&["losetup"])) {
-        return;
-    }
+    require!(am_root() && have(&["losetup"]));
     for sectors in [["512"; 2], ["4096"; 2], ["512", "4096"]] {
         let mut loops = Loops::default();
         let mut cluster = Cluster::new(&Setup::default());
@@ -70,8 +68,7 @@ fn block_devices_of_any_sector_sizes_fail_over_with_any_alignment() {
         nbd.write(10 << 20, &[5; 4096]).unwrap();
         expect_zeroes(&cluster, A);
         drop(nbd);
-        cluster.kill(A);
-        cluster.wait_primary(B);
+        cluster.fail_over_to(B);
         let mut nbd = cluster.attach(B);
         assert_eq!(nbd.read(0, 2).unwrap(), [0, 1], "{sectors:?}");
         assert_eq!(nbd.read(4094, 4).unwrap(), [0, 2, 2, 0], "{sectors:?}");
@@ -82,8 +79,7 @@ fn block_devices_of_any_sector_sizes_fail_over_with_any_alignment() {
         );
         expect_zeroes(&cluster, B);
         drop(nbd);
-        cluster.start(A);
-        cluster.wait_both_up_to_date(B);
+        cluster.rejoin(A);
         cluster.kill(A);
         cluster.kill(B);
         let bytes = [A, B].map(|node| fs::read(cluster.disk(node)).unwrap());
@@ -98,9 +94,7 @@ fn block_devices_of_any_sector_sizes_fail_over_with_any_alignment() {
 /// resource is taken up again. No mark covers what was written meanwhile.
 #[test]
 fn what_others_wrote_to_the_disk_of_a_resource_that_was_down_is_noticed() {
-    if !(am_root() && have(&["losetup"])) {
-        return;
-    }
+    require!(am_root() && have(&["losetup"]));
     let mut loops = Loops::default();
     let mut cluster = Cluster::new(&Setup::default());
     let backing = cluster.disk(B).with_extension("backing");
@@ -120,8 +114,7 @@ fn what_others_wrote_to_the_disk_of_a_resource_that_was_down_is_noticed() {
         cluster.wait_both_up_to_date(A);
     }
     cluster.terminate(B, PATIENCE);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
 
     cluster.adm(B, &["down", RES]).ok();
     let mut disk = File::options().write(true).open(&device).unwrap();
@@ -130,18 +123,14 @@ fn what_others_wrote_to_the_disk_of_a_resource_that_was_down_is_noticed() {
     drop(disk);
     cluster.adm(B, &["up", RES]).ok();
     for node in [A, B] {
-        cluster.wait_status(node, "it waits for a decision", |status| {
-            status["problem"] == "E0301"
-        });
+        cluster.wait_field(node, "/problem", "E0301");
     }
 }
 
 /// Checks that discarded blocks are reported as zeroes on either replica until they are written. (Others may be, too:
 /// a first sync makes zeroes.)
 fn expect_zeroes(cluster: &Cluster, node: usize) {
-    if !have(&["nbdinfo"]) {
-        return;
-    }
+    require!(have(&["nbdinfo"]));
     let map = map(&cluster.nbd_uri(node), "base:allocation");
     let all = |wanted: bool, start: u64, len: u64| {
         let inside =
@@ -193,20 +182,15 @@ fn on_small_disk(cluster: &Cluster, node: usize) -> Small {
     small
 }
 
-fn fill(nbd: &mut Nbd, bytes: u64) -> Result<(), crate::support::nbd::NbdFailure> {
+fn fill(nbd: &mut Nbd, bytes: u64) -> Result<(), testkit::nbd::NbdError> {
     (0..bytes >> 16).try_for_each(|nr| nbd.write(nr << 16, &[7; 1 << 16]))
 }
 
 /// The guest gets the error that any full disk returns; nothing else stops, and nothing has to be repaired.
 #[test]
 fn a_full_filesystem_under_the_only_replica_fails_writes_until_there_is_room() {
-    if !(am_root() && have(&["mount", "umount"])) {
-        return;
-    }
-    let mut cluster = Cluster::new(&Setup {
-        disk_len: 32 << 20,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["mount", "umount"]));
+    let mut cluster = Cluster::new(&Setup::default().disk_len(32 << 20));
     let small = on_small_disk(&cluster, A);
     cluster.bring_up_alone();
     let mut nbd = cluster.attach(A);
@@ -225,14 +209,9 @@ fn a_full_filesystem_under_the_only_replica_fails_writes_until_there_is_room() {
 /// the view then says that something may be missing.
 #[test]
 fn the_only_replica_whose_metadata_failed_is_attached_again_in_place() {
-    if !(am_root() && have(&["mount", "umount", "losetup"])) {
-        return;
-    }
+    require!(am_root() && have(&["mount", "umount", "losetup"]));
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup {
-        disk_len: 256 << 20,
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::new(&Setup::default().disk_len(256 << 20));
     // A device over a file in a full filesystem: where the file has a hole it cannot be written.
     let small = Small::mount();
     let backing = small.0.join("meta");
@@ -275,13 +254,8 @@ fn the_only_replica_whose_metadata_failed_is_attached_again_in_place() {
 /// on the guest depends on the peer's disk, so `detach`, `disconnect` and `down` are refused there.
 #[test]
 fn a_full_filesystem_under_one_of_two_replicas_costs_the_guest_nothing() {
-    if !(am_root() && have(&["mount", "umount"])) {
-        return;
-    }
-    let mut cluster = Cluster::new(&Setup {
-        disk_len: 32 << 20,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["mount", "umount"]));
+    let mut cluster = Cluster::new(&Setup::default().disk_len(32 << 20));
     let _small = on_small_disk(&cluster, A);
     cluster.bring_up();
     let mut nbd = cluster.attach(A);
@@ -293,14 +267,12 @@ fn a_full_filesystem_under_one_of_two_replicas_costs_the_guest_nothing() {
     cluster.wait_status(B, "it has the only copy", |status| {
         status["view"].as_u64() >= Some(3)
     });
-    let told = cluster.wait_status(B, "beacons say why", |status| {
-        status["peers"][0]["disk_ailment"] == "full"
-    });
+    let told = cluster.wait_field(B, "/peers/0/disk_ailment", "full");
     let action = told["action"].as_str().unwrap();
     assert!(action.starts_with("free space on kvm-a"), "{told}");
     for order in ["detach", "disconnect", "down"] {
         let refused = cluster.adm(B, &[order, RES]);
-        assert!(refused.stderr.contains("E0408"), "{refused:?}");
+        assert_contains!(refused.stderr, "E0408");
         refused.exits(4);
         nbd.write(0, &[8; 4096]).unwrap();
     }
@@ -320,9 +292,7 @@ impl Drop for ReadOnly<'_> {
 
 #[test]
 fn a_disk_that_becomes_read_only_costs_the_guest_nothing() {
-    if !(am_root() && have(&["losetup", "blockdev"])) {
-        return;
-    }
+    require!(am_root() && have(&["losetup", "blockdev"]));
     let mut loops = Loops::default();
     let mut cluster = Cluster::new(&Setup::default());
     let backing = cluster.disk(A).with_extension("backing");
@@ -346,8 +316,7 @@ fn a_disk_that_becomes_read_only_costs_the_guest_nothing() {
         status["role"] == "Primary" && status["volumes"][0]["disk"] == "Failed"
     });
     drop(nbd);
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     assert_eq!(cluster.attach(B).read(0, 4096).unwrap(), [2; 4096]);
 }
 
@@ -355,13 +324,8 @@ fn a_disk_that_becomes_read_only_costs_the_guest_nothing() {
 /// kvm-b loses its root disk. Either node tells what helps, and that does not take force.
 #[test]
 fn the_only_copy_is_served_without_a_vote_by_the_commands_that_status_shows() {
-    if !(am_root() && have(&["mount", "umount"])) {
-        return;
-    }
-    let mut cluster = Cluster::new(&Setup {
-        disk_len: 32 << 20,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["mount", "umount"]));
+    let mut cluster = Cluster::new(&Setup::default().disk_len(32 << 20));
     let small = on_small_disk(&cluster, A);
     cluster.bring_up();
     let mut nbd = cluster.attach(A);
@@ -386,10 +350,10 @@ fn the_only_copy_is_served_without_a_vote_by_the_commands_that_status_shows() {
             status["problem"] == "E0504" && action.ends_with(&shown)
         });
         let why = cluster.adm(node, &["why", RES]).ok();
-        assert!(why.contains(&shown), "{why}");
+        assert_contains!(why, &shown);
         for order in [&["primary", RES][..], &["primary", RES, "--force"]] {
             let refused = cluster.adm(node, order).exits(4);
-            assert!(refused.contains(&shown), "{refused}");
+            assert_contains!(refused, &shown);
         }
     }
     for (node, verb) in orders {
@@ -412,22 +376,15 @@ fn the_only_copy_is_served_without_a_vote_by_the_commands_that_status_shows() {
 /// force.
 #[test]
 fn full_filesystems_under_both_replicas_hold_guests_until_there_is_room() {
-    if !(am_root() && have(&["mount", "umount"])) {
-        return;
-    }
-    let mut cluster = Cluster::new(&Setup {
-        disk_len: 32 << 20,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["mount", "umount"]));
+    let mut cluster = Cluster::new(&Setup::default().disk_len(32 << 20));
     let small = [A, B].map(|node| on_small_disk(&cluster, node));
     cluster.bring_up();
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, Duration::from_secs(1)).unwrap();
     fill(&mut nbd, 16 << 20).expect_err("the filesystems have 4 MiB");
     drop(nbd);
     for node in [A, B] {
-        cluster.wait_status(node, "its disk is full", |status| {
-            status["volumes"][0]["disk"] == "Failed"
-        });
+        cluster.wait_field(node, "/volumes/0/disk", "Failed");
     }
     small.iter().for_each(Small::grow);
     cluster.adm(B, &["attach", RES]).ok();
@@ -491,13 +448,8 @@ impl Drop for Hanging {
 /// the resync.
 #[test]
 fn a_disk_that_hangs_costs_a_stall_and_what_lands_late_is_overwritten() {
-    if !(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"])) {
-        return;
-    }
-    let mut cluster = Cluster::new(&Setup {
-        disk_len: 16 << 20,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"]));
+    let mut cluster = Cluster::new(&Setup::default().disk_len(16 << 20));
     let hanging = Hanging::under_disk(&cluster, A);
     cluster.bring_up();
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
@@ -524,13 +476,8 @@ fn a_disk_that_hangs_costs_a_stall_and_what_lands_late_is_overwritten() {
 /// after its end, and is not removed by it.
 #[test]
 fn a_resource_taken_down_on_a_hanging_disk_is_up_again_only_after_it_answered() {
-    if !(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"])) {
-        return;
-    }
-    let mut cluster = Cluster::new(&Setup {
-        disk_len: 16 << 20,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"]));
+    let mut cluster = Cluster::new(&Setup::default().disk_len(16 << 20));
     let hanging = Hanging::under_disk(&cluster, A);
     cluster.bring_up();
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
@@ -542,31 +489,23 @@ fn a_resource_taken_down_on_a_hanging_disk_is_up_again_only_after_it_answered() 
     });
     // Guests are served from the other disk, but this one could still be written to.
     let words = cluster.adm(A, &["--timeout", "1s", "attach", RES]).exits(9);
-    assert!(words.contains("have not ended"), "{words}");
+    assert_contains!(words, "have not ended");
     nbd.flush().unwrap();
     drop(nbd);
     cluster.adm(A, &["move", RES, "kvm-b"]).ok();
     let words = cluster.adm(A, &["--timeout", "1s", "attach", RES]).exits(9);
-    assert!(
-        words.contains("E0901") && words.contains("have not ended"),
-        "{words}"
-    );
+    assert_contains!(words, "E0901", "have not ended");
     for _ in 0..2 {
         let words = cluster.adm(A, &["--timeout", "1s", "down", RES]).exits(9);
-        assert!(
-            words.contains("E0901") && words.contains("have not ended"),
-            "{words}"
-        );
+        assert_contains!(words, "E0901", "have not ended");
     }
     let words = cluster.adm(A, &["--timeout", "1s", "up", RES]).exits(9);
-    assert!(words.contains("fix the disk"), "{words}");
+    assert_contains!(words, "fix the disk");
     cluster.adm(A, &["attach", RES]).exits(4);
-    let status = cluster.wait_status(A, "it leaves", |status| {
-        status["volumes"][0]["disk"] == "Detaching"
-    });
+    let status = cluster.wait_field(A, "/volumes/0/disk", "Detaching");
     assert_eq!(status["up"], true);
     hanging.freeze(false);
-    cluster.wait_status(A, "it is gone", |status| status["up"] == false);
+    cluster.wait_field(A, "/up", false);
     cluster.adm(A, &["up", RES]).ok();
     cluster.wait_both_up_to_date(B);
     // A repaired disk can serve again.
@@ -578,26 +517,18 @@ fn a_resource_taken_down_on_a_hanging_disk_is_up_again_only_after_it_answered() 
 /// disk in the kernel; the host's other resources must not.
 #[test]
 fn a_disk_that_hangs_keeps_no_other_resource_from_the_next_daemon() {
-    if !(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"])) {
-        return;
-    }
-    let mut cluster = Cluster::new(&Setup {
-        disk_len: 16 << 20,
-        tcp: Tcp::Clear,
-        ..Setup::default()
-    });
+    require!(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"]));
+    let mut cluster = Cluster::new(&Setup::default().disk_len(16 << 20).tcp(Tcp::Clear));
     let hanging = Hanging::under_disk(&cluster, A);
     cluster.bring_up();
     bring_up(&cluster, OTHER);
     let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
     hanging.freeze(true);
     nbd.write(4096, &[2; 4096]).unwrap();
-    cluster.wait_status(A, "its replica is out", |status| {
-        status["volumes"][0]["disk"] == "Failed"
-    });
+    cluster.wait_field(A, "/volumes/0/disk", "Failed");
     let words = cluster.adm(A, &["reexec"]).exits(4);
     let disk = cluster.disk(A).display().to_string();
-    assert!(words.contains("E0454") && words.contains(&disk), "{words}");
+    assert_contains!(words, "E0454", &disk);
     drop(nbd);
 
     let old = cluster.pid(A);
@@ -637,7 +568,7 @@ fn what_was_up_is_attached_once_its_device_is_there() {
         });
         assert_eq!(status["up"], true);
         let action = status["action"].as_str().unwrap();
-        assert!(action.contains("automatically"), "{action}");
+        assert_contains!(action, "automatically");
     };
     start_without_disk(&mut cluster);
     fs::rename(&away, cluster.disk(B)).unwrap();
@@ -646,9 +577,7 @@ fn what_was_up_is_attached_once_its_device_is_there() {
     // An order to detach it is followed.
     start_without_disk(&mut cluster);
     cluster.adm(B, &["detach", RES]).ok();
-    cluster.wait_status(B, "nobody tries", |status| {
-        status["volumes"][0]["disk"] == "Diskless"
-    });
+    cluster.wait_field(B, "/volumes/0/disk", "Diskless");
     cluster.adm(B, &["attach", RES]).exits(1);
     fs::rename(&away, cluster.disk(B)).unwrap();
     cluster.adm(B, &["attach", RES]).ok();
@@ -676,7 +605,7 @@ fn what_was_up_is_exported_once_its_socket_can_be_created() {
             volume["disk"] == "Attaching" && why.is_some_and(|it| it.contains("NBD socket"))
         });
         let action = status["action"].as_str().unwrap();
-        assert!(action.contains("automatically"), "{action}");
+        assert_contains!(action, "automatically");
     };
     start_without_socket(&mut cluster);
     fs::remove_dir(&socket).unwrap();

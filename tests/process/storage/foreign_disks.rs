@@ -66,8 +66,7 @@ fn two_names_that_a_restart_exchanged_cost_neither_resource_its_data() {
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     nbd.flush().unwrap();
     drop(nbd);
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     let own = cluster.disk(A);
     let others = cluster.dir.join(format!("{}-{OTHER}.img", NAMES[A]));
     exchange(&own, &others);
@@ -76,7 +75,7 @@ fn two_names_that_a_restart_exchanged_cost_neither_resource_its_data() {
         error_of(status).contains("is the disk of vm-mail")
     });
     let shown = cluster.adm(A, &["up", OTHER]).exits(4);
-    assert!(shown.contains("E0466") && shown.contains(RES), "{shown}");
+    assert_contains!(shown, "E0466", RES);
     // Where the first resource's disk is now.
     let kept = fs::read(&others).unwrap();
     assert!(kept[5 << 20..6 << 20].iter().all(|byte| *byte == 7));
@@ -103,9 +102,7 @@ fn write_table(disk: &Path) {
 
 /// Makes metadata on both nodes, and starts the daemons of `nodes`.
 fn make_and_start(cluster: &mut Cluster, nodes: &[usize]) {
-    for node in [A, B] {
-        cluster.adm(node, &["create-md", RES]).ok();
-    }
+    cluster.adm_on_both(&["create-md", RES]);
     nodes.iter().for_each(|node| cluster.start(*node));
 }
 
@@ -155,9 +152,7 @@ fn data_of_a_host_that_was_away_are_not_overwritten_when_it_returns() {
     make_disk_of_others(&disk);
     make_and_start(&mut cluster, &[ARBITRATOR, A, B]);
     wait_until_they_know_each_other(&cluster);
-    for node in [A, B] {
-        cluster.adm(node, &["up", RES]).ok();
-    }
+    cluster.adm_on_both(&["up", RES]);
     cluster.kill(B);
     cluster.adm(A, &["primary", RES]).ok();
     cluster.start(B);
@@ -172,7 +167,7 @@ fn data_of_a_host_that_was_away_are_not_overwritten_when_it_returns() {
     let create = ["create-md", RES, "--force"];
     let refused = cluster.adm(B, &create).exits(4);
     let word = format!("--yes-overwrite={}", disk.display());
-    assert!(refused.contains(&word), "{refused}");
+    assert_contains!(refused, &word);
     cluster.adm(B, &[&create[..], &[&word]].concat()).ok();
     cluster.adm(B, &["up", RES]).ok();
     cluster.adm(A, &["connect", RES]).ok();
@@ -217,16 +212,11 @@ fn data_are_not_cut_to_the_smaller_disk_of_the_other_host() {
     set_len(48 * MIB);
     make_and_start(&mut cluster, &[ARBITRATOR, A, B]);
     wait_until_they_know_each_other(&cluster);
-    for node in [A, B] {
-        cluster.adm(node, &["up", RES]).ok();
-    }
+    cluster.adm_on_both(&["up", RES]);
     let longer = format!("truncate -s {} {}", 64 * MIB, small.display());
     for order in [&["primary", RES][..], &["primary", RES, "--force"]] {
         let refused = cluster.adm(A, order).exits(4);
-        assert!(
-            refused.contains("E0467") && refused.contains(&longer),
-            "{refused}"
-        );
+        assert_contains!(refused, "E0467", &longer);
     }
     cluster.adm(B, &["down", RES]).ok();
     set_len(64 * MIB);
@@ -250,7 +240,7 @@ fn a_disk_that_was_filled_since_its_metadata_were_made_is_copied_all_the_same() 
     write_table(&cluster.disk(A));
     for force in [&["primary", RES][..], &["primary", RES, "--force"]] {
         let refused = cluster.adm(A, force).exits(4);
-        assert!(refused.contains("written to since"), "{refused}");
+        assert_contains!(refused, "written to since");
     }
     // Attaching examines the disk again, so no force is needed.
     cluster.adm(A, &["down", RES]).ok();
@@ -298,15 +288,12 @@ fn a_disk_with_a_partition_table_is_copied_over_only_once_it_is_named() {
     let target = format!("{}:{}", NAMES[B], disk.display());
     let refused = cluster.adm(B, &["replace-disk", RES, &target]).exits(4);
     let word = format!("--yes-overwrite={}", disk.display());
-    assert!(
-        refused.contains("E0457") && refused.contains(&word),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0457", &word);
     // `create-md --force` is refused in the same way.
     cluster.adm(B, &["down", RES]).ok();
     let by_hand = ["create-md", RES, "--force"];
     let refused = cluster.adm(B, &by_hand).exits(4);
-    assert!(refused.contains(&word), "{refused}");
+    assert_contains!(refused, &word);
     let mut begin = [0; 512];
     let file = File::open(&disk).unwrap();
     file.read_exact_at(&mut begin, 0).unwrap();

@@ -10,9 +10,7 @@ const MIB: u64 = 1 << 20;
 
 /// Changes bytes of B's backing file without the daemon's knowledge.
 fn spoil(cluster: &Cluster) {
-    cluster.wait_status(A, "it goes on alone", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     let file = OpenOptions::new()
         .write(true)
         .open(cluster.disk(B))
@@ -43,8 +41,7 @@ fn a_secondary_thrown_away_is_copied_whole_while_guests_write() {
     nbd.flush().unwrap();
     cluster.kill(B);
     spoil(&cluster);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     let order = ["invalidate", RES, "--from", NAMES[A]];
     let mut plan = order.to_vec();
     plan.push("--dry-run");
@@ -68,8 +65,7 @@ fn the_primary_orders_it_for_its_peer() {
     spoil(&cluster);
     let refused = cluster.adm(A, &["invalidate-remote", RES, "--peer", NAMES[B]]);
     assert_eq!(refused.code, Some(6), "B is not there: {refused:?}");
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     cluster
         .adm(A, &["invalidate-remote", RES, "--peer", NAMES[B]])
         .ok();
@@ -82,7 +78,7 @@ fn it_is_refused_where_data_would_be_lost_and_done_once_when_asked_twice() {
     let mut cluster = Cluster::serving(&Setup::default());
     let on_primary = cluster.adm(A, &["invalidate", RES, "--from", NAMES[B]]);
     assert_eq!(on_primary.code, Some(4), "{on_primary:?}");
-    assert!(on_primary.stderr.contains("E0408"), "{on_primary:?}");
+    assert_contains!(on_primary.stderr, "E0408");
     assert!(on_primary.stderr.contains("twinadm secondary"));
     assert_eq!(
         cluster.adm(B, &["invalidate", RES, "--from", "kvm-c"]).code,
@@ -112,13 +108,13 @@ fn it_is_refused_where_data_would_be_lost_and_done_once_when_asked_twice() {
     );
     let again = cluster.adm(B, &["invalidate", RES, "--from", NAMES[A]]);
     assert_eq!(again.code, Some(0), "{again:?}");
-    assert!(again.stderr.contains("already"), "{again:?}");
+    assert_contains!(again.stderr, "already");
     cluster.kill(B);
     // A has the only up-to-date copy now, and no peer to copy from.
     cluster.adm(A, &["secondary", RES]).ok();
     let only = cluster.adm(A, &["invalidate", RES, "--from", NAMES[B]]);
     assert_eq!(only.code, Some(4), "{only:?}");
-    assert!(only.stderr.contains("only up-to-date copy"), "{only:?}");
+    assert_contains!(only.stderr, "only up-to-date copy");
     cluster.start(B);
     cluster.adm(A, &["primary", RES]).ok();
     cluster
@@ -140,7 +136,7 @@ fn a_replica_that_never_held_anything_cannot_be_invalidated_and_then_forced() {
     cluster.wait_status(B, "it knows the volume", |status| status["view"].is_u64());
     let order = ["invalidate", RES, "--from", NAMES[A]];
     let refused = cluster.adm(B, &order).exits(4);
-    assert!(refused.contains("E0425"), "{refused}");
+    assert_contains!(refused, "E0425");
     cluster.kill(A);
     wait_for("kvm-a counts as lost", PATIENCE, || {
         (cluster.ask_status(B)?["cluster"]["voters_seen"] == 2).then_some(())
@@ -150,7 +146,7 @@ fn a_replica_that_never_held_anything_cannot_be_invalidated_and_then_forced() {
     let word = words.rfind(|word| word.starts_with("--yes-lose=vm-web@"));
     let force = ["primary", RES, "--force", word.expect("what to type")];
     let forced = cluster.adm(B, &force).exits(4);
-    assert!(forced.contains("E0425"), "{forced}");
+    assert_contains!(forced, "E0425");
     assert_eq!(cluster.status(B).unwrap()["role"], "Secondary");
 }
 
@@ -165,8 +161,7 @@ fn a_kill_at_any_moment_leaves_the_old_copy_or_one_to_be_copied_whole() {
                 pair(status)["replication"] != "Established"
             });
         }
-        cluster.kill(victim);
-        cluster.start(victim);
+        cluster.restart(victim);
         cluster.wait_both_up_to_date(A);
     }
     cluster.kill_and_compare_disks();
@@ -178,8 +173,7 @@ fn what_only_one_replica_has_is_lost_only_by_its_size() {
     let mut nbd = cluster.attach(A);
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     drop(nbd);
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     cluster.adm(B, &["disconnect", RES]).ok();
     cluster.start(A);
     // A's last writes may be on its disk alone, and it is not connected.
@@ -194,9 +188,9 @@ fn what_only_one_replica_has_is_lost_only_by_its_size() {
     };
     let refused = order(&[]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
-    assert!(refused.stderr.contains("E0203"), "{refused:?}");
-    assert!(refused.stderr.contains("1024 blocks"), "{refused:?}");
-    assert!(refused.stderr.contains("--yes-discard=4MiB"), "{refused:?}");
+    assert_contains!(refused.stderr, "E0203");
+    assert_contains!(refused.stderr, "1024 blocks");
+    assert_contains!(refused.stderr, "--yes-discard=4MiB");
     assert_eq!(order(&["--yes-discard=3MiB"]).code, Some(4));
     order(&["--yes-discard=4MiB"]).ok();
     let status = cluster.status(A).unwrap();

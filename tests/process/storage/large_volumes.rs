@@ -5,9 +5,9 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
+use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, pair};
-use crate::support::nbd::Nbd;
 use crate::support::programs::wait_for;
 
 const DISK_LEN: u64 = 12 << 40;
@@ -26,11 +26,7 @@ fn content(nr: u64) -> Vec<u8> {
 
 #[test]
 fn a_secondary_of_twelve_tebibytes_gets_scattered_blocks_while_the_guest_writes() {
-    let mut cluster = Cluster::serving(&Setup {
-        disk_len: DISK_LEN,
-        timing: "default",
-        ..Setup::default()
-    });
+    let mut cluster = Cluster::serving(&Setup::default().disk_len(DISK_LEN).timing("default"));
     cluster.terminate(B, PATIENCE);
     let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, PATIENCE).unwrap();
     for batch in 0..BLOCKS / DEPTH {
@@ -48,7 +44,7 @@ fn a_secondary_of_twelve_tebibytes_gets_scattered_blocks_while_the_guest_writes(
     let status = wait_for("the resync is over", LONG, || {
         written += 1;
         guest.write(4096 * written, &content(written)).unwrap();
-        cluster.look(A).filter(|it| pair(it)["disk"] == "UpToDate")
+        cluster.query(A).filter(|it| pair(it)["disk"] == "UpToDate")
     });
     let copied = pair(&status)["last_resync"]["copied_bytes"].as_u64();
     assert!(copied.unwrap() <= (BLOCKS + written) * 4096, "{status}");

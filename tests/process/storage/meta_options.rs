@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use serde_json::Value;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
-use crate::support::programs::{program, wait_for};
+use crate::support::programs::{program, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -84,8 +84,8 @@ fn checksums_are_switched_on_under_a_guest_and_keep_wrong_data_from_it() {
     spoil(&cluster, secondary, 9 * MIB, b"rot");
     let mut guest = cluster.attach(primary);
     assert_eq!(guest.read(MIB, 8192).unwrap(), [1; 8192]);
-    wait_for("it is written again", PATIENCE, || {
-        (counted(&cluster, primary, "mended_blocks") == 1).then_some(())
+    wait_until("it is written again", PATIENCE, || {
+        counted(&cluster, primary, "mended_blocks") == 1
     });
     cluster.adm(primary, &["verify", RES, "--wait"]).ok();
     assert_eq!(
@@ -135,8 +135,7 @@ fn without_an_activity_log_everything_is_compared_after_a_crash() {
     // As if a write had been under way.
     spoil(&cluster, A, 60 * MIB, b"never acknowledged");
     cluster.wait_primary(B);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     cluster.kill_and_compare_disks();
 }
 
@@ -160,23 +159,22 @@ fn internal_metadata_are_out_of_a_guests_reach_and_can_be_moved_out() {
     for wrong in ["31MiB", "65024KiB"] {
         edit(&cluster, |text| text.replace("63MiB", wrong));
         let said = cluster.with_state(A, &["create-md", RES, "--force"]).stderr;
-        assert!(said.contains("at the wrong place"), "{said}");
+        assert_contains!(said, "at the wrong place");
         edit(&cluster, |text| text.replace(wrong, "63MiB"));
     }
     cluster.wait_primary(B);
     cluster.attach(B).write(0, &[8; 4096]).unwrap();
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     assert!(volumes_are_equal(&cluster, 63 * MIB));
     let said = cluster.adm(A, &["resize", RES, "--size", "64MiB"]).exits(4);
-    assert!(said.contains("internal"), "{said}");
+    assert_contains!(said, "internal");
 
     // The way that docs/metadata.md describes, one node after the other.
     let mut places = ["\"internal\"".to_owned(), "\"internal\"".to_owned()];
     for node in [A, B] {
         cluster.adm(node, &["move", RES, NAMES[1 - node]]).ok();
         cluster.adm(node, &["down", RES]).ok();
-        let external = cluster.dir.join(format!("{}.md", NAMES[node]));
+        let external = cluster.meta(node);
         let (from, to) = (cluster.disk(node), external.display());
         let (from, to) = (format!("if={}", from.display()), format!("of={to}"));
         program("dd", &[&from, &to, "bs=1M", "skip=63", "conv=fsync"]).ok();
@@ -201,10 +199,10 @@ fn internal_metadata_never_take_the_end_of_data_and_are_erased_alone() {
     let cluster = with_internal();
     spoil(&cluster, A, 510, b"\x55\xaa");
     let said = cluster.adm(A, &["create-md", RES]).exits(4);
-    assert!(said.contains("cannot have internal metadata"), "{said}");
+    assert_contains!(said, "cannot have internal metadata");
     spoil(&cluster, B, 64 * MIB - 3, b"end");
     let said = cluster.adm(B, &["create-md", RES, "--force"]).exits(4);
-    assert!(said.contains("holds something else"), "{said}");
+    assert_contains!(said, "holds something else");
     spoil(&cluster, B, 64 * MIB - 3, &[0; 3]);
     cluster.adm(B, &["create-md", RES]).ok();
     spoil(&cluster, B, 63 * MIB - 4, b"data");

@@ -2,7 +2,7 @@
 
 use crate::storage::foreign_disks::Qemu;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::programs::wait_for;
+use crate::support::programs::{wait_for, wait_until};
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -19,7 +19,7 @@ fn metadata_is_shown_while_a_guest_writes_and_after_its_daemon_died() {
     for round in 0_u64..40 {
         nbd.write(round % 16 * (4 << 20), &[1; 4096]).unwrap();
         let ran = cluster.adm(A, &["dump-md", RES]);
-        assert!(ran.stderr.contains("may be changing"), "{ran:?}");
+        assert_contains!(ran.stderr, "may be changing");
         let shown = ran.ok();
         for part in [" in-use:yes ", "\nstate InSync ", " ours:yes\n", "open:yes"] {
             assert!(shown.contains(part), "{part:?} not in\n{shown}");
@@ -40,7 +40,7 @@ fn metadata_is_shown_while_a_guest_writes_and_after_its_daemon_died() {
         let shown = cluster.adm(A, &["dump-md", RES]).ok();
         shown.contains(" in-use:no ").then_some(shown)
     });
-    assert!(shown.contains("\nextents first:0 "), "{shown}");
+    assert_contains!(shown, "\nextents first:0 ");
     assert!(!shown.contains("\nmarked blocks:0 "), "{shown}");
 }
 
@@ -119,25 +119,20 @@ fn a_smaller_disk_that_comes_later_is_refused_with_the_command_that_mends_it() {
         disk.and_then(|disk| disk.set_len(len)).unwrap();
     };
     set_len(len / 2);
-    for node in [ARBITRATOR, A, B] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[ARBITRATOR, A, B]);
     cluster.adm(A, &["create-md", RES]).ok();
     cluster.adm(A, &["up", RES]).ok();
     cluster.adm(A, &["primary", RES]).ok();
     cluster.wait_status(B, "it knows the volume", |status| status["view"].is_u64());
     let refused = cluster.adm(B, &["create-md", RES]).exits(3);
     let mends = format!("truncate -s +{} ", len / 2);
-    assert!(
-        refused.contains("E0117") && refused.contains(&mends),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0117", &mends);
     set_len(len);
     cluster.adm(B, &["create-md", RES]).ok();
     cluster.adm(B, &["up", RES]).ok();
     cluster.wait_both_up_to_date(A);
     let asked = cluster.adm(ARBITRATOR, &["role", RES]).exits(7);
-    assert!(asked.contains("it is the arbitrator"), "{asked}");
+    assert_contains!(asked, "it is the arbitrator");
 }
 
 /// Story: kvm-b is replaced after the volume grew, and its metadata are made before its daemon runs, when nothing there
@@ -151,9 +146,7 @@ fn a_replica_that_was_made_too_small_is_repaired_by_the_printed_commands() {
         let disk = OpenOptions::new().write(true).open(&path);
         disk.and_then(|disk| disk.set_len(len)).unwrap();
     };
-    for node in [ARBITRATOR, A] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[ARBITRATOR, A]);
     for words in [["create-md", RES], ["up", RES], ["primary", RES]] {
         cluster.adm(A, &words).ok();
     }
@@ -231,8 +224,8 @@ fn what_a_guest_wrote_to_its_old_disk_is_kept_until_somebody_decides() {
             NAMES[keep],
             "--yes-discard",
         ];
-        wait_for("the other node has heard who serves", PATIENCE, || {
-            (cluster.adm(keep, &resolve).code == Some(0)).then_some(())
+        wait_until("the other node has heard who serves", PATIENCE, || {
+            cluster.adm(keep, &resolve).code == Some(0)
         });
         cluster.wait_both_up_to_date(keep);
         let kept = if keep == B { *NEWEST } else { [0; 6] };

@@ -3,118 +3,21 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread::{self, JoinHandle};
 
-use nbd_frontend::ClientCommand;
-
-use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES};
-use crate::support::fault_disks::{Fault, Lab, NbdFile, SECTOR_LEN, can_run, mount};
-use crate::support::nbd::{Nbd, NbdFailure};
-use crate::support::programs::{have, run, wait_for};
 use test_common::ProofTime;
+use testkit::workload::Workload;
 
-const BLOCK_LEN: usize = 4096;
-const BLOCKS: usize = 256;
-/// Requests in flight; they are for different blocks.
-const DEPTH: usize = 16;
+use crate::support::cluster::{A, B, NAMES, RES};
+use crate::support::fault_disks::{Fault, Lab, NbdFile, SECTOR_LEN, can_run, mount};
+use crate::support::programs::{have, run};
 
-/// Numbers that a guest wrote to its blocks, each higher than all before it.
-struct Journal {
-    last: u64,
-    sent: [u64; BLOCKS],
-    acknowledged: [u64; BLOCKS],
-    /// What was acknowledged before the last FLUSH that succeeded.
-    flushed: [u64; BLOCKS],
-}
-
-impl Journal {
-    const EMPTY: Self = Self {
-        last: 0,
-        sent: [0; BLOCKS],
-        acknowledged: [0; BLOCKS],
-        flushed: [0; BLOCKS],
-    };
-
-    /// Writes until the connection ends, and flushes now and then.
-    fn write(&mut self, nbd: &mut Nbd, written: &AtomicU64) -> Result<(), NbdFailure> {
-        loop {
-            let mut in_flight = Vec::new();
-            for _ in 0..DEPTH {
-                self.last += 1;
-                let block = usize::try_from(self.last * 37).unwrap() % BLOCKS;
-                self.sent[block] = self.last;
-                let cookie = nbd.submit(ClientCommand::Write {
-                    offset: (block * BLOCK_LEN) as u64,
-                    data: &self.last.to_le_bytes().repeat(BLOCK_LEN / 8),
-                    fua: false,
-                })?;
-                in_flight.push((cookie, block));
-            }
-            for _ in 0..DEPTH {
-                let reply = nbd.answer()?;
-                reply.result.expect("no error reaches the guest");
-                let (_, block) = in_flight.iter().find(|it| it.0 == reply.cookie).unwrap();
-                self.acknowledged[*block] = self.sent[*block];
-            }
-            if self.last.is_multiple_of(5 * DEPTH as u64) {
-                nbd.flush()?;
-                self.flushed = self.acknowledged;
-            }
-            written.store(self.last, Ordering::Relaxed);
-        }
-    }
-
-    /// Panics unless each sector on `node` holds a number that was sent to its block, and none older than `least` says.
-    /// Returns all blocks.
-    #[track_caller]
-    fn check(&self, cluster: &Cluster, node: usize, least: &[u64; BLOCKS]) -> Vec<u8> {
-        let len = u32::try_from(BLOCKS * BLOCK_LEN).unwrap();
-        let found = cluster.attach(node).read(0, len).unwrap();
-        for (nr, sector) in found.chunks(SECTOR_LEN).enumerate() {
-            let block = nr * SECTOR_LEN / BLOCK_LEN;
-            let number = u64::from_le_bytes(sector[..8].try_into().unwrap());
-            let allowed = least[block]..=self.sent[block];
-            assert!(
-                allowed.contains(&number) && sector.chunks(8).all(|it| it == number.to_le_bytes()),
-                "sector {nr} has write {number}, and may have {allowed:?}\n{}",
-                cluster.logs()
-            );
-        }
-        found
-    }
-}
-
-/// A guest that writes until its host is gone.
-struct Guest {
-    written: Arc<AtomicU64>,
-    thread: JoinHandle<Journal>,
-}
-
-impl Guest {
-    fn start(cluster: &Cluster, node: usize, mut journal: Journal) -> Self {
-        let mut nbd = Nbd::attach(&cluster.nbd_socket(node), RES, 2 * LIMIT).unwrap();
-        let written = Arc::new(AtomicU64::new(journal.last));
-        let count = Arc::clone(&written);
-        let thread = thread::spawn(move || {
-            let end = journal.write(&mut nbd, &count);
-            let gone = matches!(&end, Err(NbdFailure::Closed(why)) if !why.contains("answered"));
-            assert!(gone, "{end:?}");
-            journal
-        });
-        Self { written, thread }
-    }
-
-    fn goes_on(&self) {
-        let before = self.written.load(Ordering::Relaxed);
-        wait_for("the guest writes", PATIENCE, || {
-            (self.written.load(Ordering::Relaxed) > before + 500).then_some(())
-        });
-    }
-
-    fn end(self) -> Journal {
-        self.thread.join().unwrap()
+/// A guest that writes, 16 blocks at a time, until its host is gone.
+fn guest_on(lab: &Lab, node: usize) -> Workload {
+    Workload {
+        depth: 16,
+        flush_every: Some(5),
+        reconnects: false,
+        ..lab.cluster.workload(&[node])
     }
 }
 
@@ -122,20 +25,23 @@ impl Guest {
 /// one that has them.
 #[test]
 fn one_host_after_the_other_loses_power_and_no_acknowledged_write_is_lost() {
-    if !can_run() {
-        return;
-    }
+    require!(can_run());
     let mut lab = Lab::serving();
-    let guest = Guest::start(&lab.cluster, A, Journal::EMPTY);
-    guest.goes_on();
+    let guest = guest_on(&lab, A).start();
+    guest.wait_for_writes(500);
     lab.cut_power(&[B], 0);
-    guest.goes_on();
+    guest.wait_for_writes(500);
     lab.power_on(B);
     lab.cluster.wait_both_up_to_date(A);
     lab.cut_power(&[A], 50);
-    let journal = guest.end();
+    let journal = guest.stop();
+    assert_eq!(journal.disconnects, 1);
     lab.cluster.wait_primary(B);
-    let found = journal.check(&lab.cluster, B, &journal.acknowledged);
+    let found = journal.assert_at_least(
+        &mut lab.cluster.attach(B),
+        &journal.acknowledged,
+        SECTOR_LEN,
+    );
     lab.power_on(A);
     let status = lab.cluster.wait_both_up_to_date(B);
     assert_eq!(status["lossy"], false, "{status:#}");
@@ -147,24 +53,34 @@ fn one_host_after_the_other_loses_power_and_no_acknowledged_write_is_lost() {
 /// sector is as the guest once wrote it.
 #[test]
 fn both_hosts_lose_power_at_once_and_no_flushed_write_is_lost() {
-    if !can_run() {
-        return;
-    }
+    require!(can_run());
     let mut lab = Lab::serving();
-    let (mut primary, mut journal) = (A, Journal::EMPTY);
+    let (mut primary, mut earlier) = (A, None);
     for (percent, first) in [(0, A), (50, B)] {
-        let guest = Guest::start(&lab.cluster, primary, journal);
-        guest.goes_on();
+        let guest = match earlier.take() {
+            Some(journal) => guest_on(&lab, primary).resume(journal),
+            None => guest_on(&lab, primary).start(),
+        };
+        guest.wait_for_writes(500);
         lab.cut_power(&[A, B], percent);
-        journal = guest.end();
+        let mut journal = guest.stop();
         lab.power_on(first);
         lab.power_on(1 - first);
         primary = lab.cluster.wait_any_primary();
-        let found = journal.check(&lab.cluster, primary, &journal.flushed);
+        let found = journal.assert_at_least(
+            &mut lab.cluster.attach(primary),
+            &journal.flushed,
+            SECTOR_LEN,
+        );
         lab.cluster.wait_both_up_to_date(primary);
-        let again = journal.check(&lab.cluster, primary, &journal.flushed);
+        let again = journal.assert_at_least(
+            &mut lab.cluster.attach(primary),
+            &journal.flushed,
+            SECTOR_LEN,
+        );
         assert!(found == again, "what guests have read stays");
         journal.acknowledged = journal.flushed;
+        earlier = Some(journal);
     }
     lab.cluster.kill_and_compare_disks();
 }
@@ -172,9 +88,7 @@ fn both_hosts_lose_power_at_once_and_no_flushed_write_is_lost() {
 /// Some sectors of the Primary's data, then all of the next Primary's metadata can be neither read nor written.
 #[test]
 fn sectors_that_fail_cost_the_guest_nothing_and_status_says_why() {
-    if !can_run() {
-        return;
-    }
+    require!(can_run());
     let mut lab = Lab::serving();
     for (node, disk, bad) in [
         (A, &lab.disks[A].data, 1 << 16..1 << 17),
@@ -339,9 +253,7 @@ fn every_synced_file_of_xfs_survives_power_cuts() {
 
 #[test]
 fn every_committed_row_of_sqlite_survives_power_cuts() {
-    if !have(&["sqlite3"]) {
-        return;
-    }
+    require!(have(&["sqlite3"]));
     survives_power_cuts(Tier {
         name: "sqlite",
         write: WRITE_ROWS,

@@ -4,9 +4,10 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::storage::volume_add::bytes;
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
-use crate::support::nbd::Nbd;
 
 const LIMIT: Duration = Duration::from_secs(10);
 const MIB: u64 = 1 << 20;
@@ -54,7 +55,7 @@ fn a_volume_grows_while_it_is_used_and_survives_a_failover() {
     let refused = cluster
         .adm(A, &["resize", RES, "--size", "160MiB"])
         .exits(4);
-    assert!(refused.contains("E0452"), "{refused}");
+    assert_contains!(refused, "E0452");
     let next = format!("truncate -s {} {}", 160 * MIB, cluster.disk(A).display());
     assert!(
         refused.replace("\n         ", " ").contains(&next),
@@ -64,10 +65,10 @@ fn a_volume_grows_while_it_is_used_and_survives_a_failover() {
     let refused = cluster
         .adm(A, &["resize", RES, "--size", "160MiB"])
         .exits(4);
-    assert!(refused.contains(&format!("on {}", NAMES[B])), "{refused}");
+    assert_contains!(refused, &format!("on {}", NAMES[B]));
     extend(&cluster, B, 160);
     let refused = cluster.adm(A, &["resize", RES, "--size", "32MiB"]).exits(4);
-    assert!(refused.contains("E0451"), "{refused}");
+    assert_contains!(refused, "E0451");
     cluster
         .adm(A, &["resize", RES, "--size", "100000001B"])
         .exits(1);
@@ -79,17 +80,17 @@ fn a_volume_grows_while_it_is_used_and_survives_a_failover() {
 
     // The files give a size, so `resize` needs `--size`. The Secondary passes the order on.
     let unsaid = cluster.adm(A, &["resize", RES]).exits(1);
-    assert!(unsaid.contains("--size"), "{unsaid}");
+    assert_contains!(unsaid, "--size");
     let told = cluster.adm(B, &["resize", RES, "--size", "160MiB"]);
     assert_eq!(told.code, Some(0), "{told:?}");
-    assert!(told.stderr.contains("160MiB now"), "{told:?}");
+    assert_contains!(told.stderr, "160MiB now");
     for node in [A, B] {
         cluster.wait_status(node, "it is larger", |status| {
             status["volumes"][0]["size_bytes"] == 160 * MIB
         });
     }
     let again = cluster.adm(A, &["resize", RES, "--size", "160MiB"]);
-    assert!(again.stderr.contains("already"), "{again:?}");
+    assert_contains!(again.stderr, "already");
     let mut new = attach(&cluster, A);
     for at in [64 * MIB, 100 * MIB, 159 * MIB] {
         assert_eq!(
@@ -106,28 +107,26 @@ fn a_volume_grows_while_it_is_used_and_survives_a_failover() {
     assert_eq!(pair["out_of_sync_bytes"], 0, "nothing is resynced for it");
 
     let check = cluster.adm(A, &["check"]);
-    assert!(check.stderr.contains("W0151"), "{check:?}");
+    assert_contains!(check.stderr, "W0151");
     configure_size(&cluster, "160MiB");
     let plan = cluster.adm(A, &["adjust", "--dry-run"]);
-    assert!(plan.stdout.contains("for create-md"), "{plan:?}");
+    assert_contains!(plan.stdout, "for create-md");
     cluster.adm(A, &["adjust"]).ok();
     let check = cluster.adm(A, &["check"]);
     assert!(!check.stderr.contains("W0151"), "{check:?}");
     // The disk of kvm-a is larger.
     let same = cluster.adm(A, &["resize", RES]);
-    assert!(same.stderr.contains("160MiB already"), "{same:?}");
-    assert!(same.stderr.contains("on kvm-b"), "{same:?}");
+    assert_contains!(same.stderr, "160MiB already");
+    assert_contains!(same.stderr, "on kvm-b");
 
     // The peer serves the new size, and so does a node whose files still have the old one when it starts.
     configure_size(&cluster, "64MiB");
     drop((old, new));
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     let mut after = attach(&cluster, B);
     assert_eq!(after.read(159 * MIB, 4096).unwrap(), PIECE);
     after.write(158 * MIB, &PIECE).unwrap();
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     after.flush().unwrap();
     drop(after);
     assert_disks_equal(&cluster, 160);

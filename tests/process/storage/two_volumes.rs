@@ -4,9 +4,10 @@ use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::storage::volume_add::{bytes, log_disk};
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, RES, Setup};
-use crate::support::nbd::Nbd;
 
 const LIMIT: Duration = Duration::from_secs(10);
 const MIB: u64 = 1 << 20;
@@ -49,18 +50,14 @@ fn both_volumes_are_on_the_other_node_after_a_kill_and_equal_after_the_return() 
     cluster.adm(A, &["create-md", &format!("{RES}/1")]).ok();
     cluster.adm(A, &["create-md", RES]).exits(4);
     cluster.adm(B, &["create-md", RES]).ok();
-    for node in [ARBITRATOR, A, B] {
-        cluster.start(node);
-    }
-    for node in [A, B] {
-        cluster.adm(node, &["up", RES]).ok();
-    }
+    cluster.start_all(&[ARBITRATOR, A, B]);
+    cluster.adm_on_both(&["up", RES]);
     cluster.adm(A, &["primary", RES]).ok();
     cluster.wait_both_up_to_date(A);
     let lines = cluster.adm(B, &["dstate", RES]).ok();
     assert_eq!(lines, "UpToDate/UpToDate\nUpToDate/UpToDate\n");
     let shown = cluster.adm(A, &["status", RES]).ok();
-    assert!(shown.contains("\n  volume:1 disk:UpToDate\n"), "{shown}");
+    assert_contains!(shown, "\n  volume:1 disk:UpToDate\n");
 
     let [mut data, mut log] = attach(&cluster, A);
     assert_eq!((data.size(), log.size()), (DATA_LEN, LOG_LEN));
@@ -69,8 +66,7 @@ fn both_volumes_are_on_the_other_node_after_a_kill_and_equal_after_the_return() 
         data.write(DATA_LEN - (nr + 1) * 65_536, &[2; 4096])
             .unwrap();
     }
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     let [mut data, mut log] = attach(&cluster, B);
     for nr in 0..20 {
         assert_eq!(log.read(nr * 65_536, 4096).unwrap(), [1; 4096]);
@@ -86,12 +82,11 @@ fn both_volumes_are_on_the_other_node_after_a_kill_and_equal_after_the_return() 
     });
     assert_eq!(marked["volumes"][1]["nbd_clients"], 1);
 
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     data.flush().unwrap();
     log.flush().unwrap();
     for (path, len) in [
-        (Cluster::disk as fn(&_, _) -> _, DATA_LEN),
+        ((|it, node| it.disk(node)) as fn(&Cluster, _) -> _, DATA_LEN),
         (log_disk, LOG_LEN),
     ] {
         let [a, b] = [A, B].map(|node| bytes(path(&cluster, node), len));
@@ -100,9 +95,9 @@ fn both_volumes_are_on_the_other_node_after_a_kill_and_equal_after_the_return() 
 
     // Only the last volume can grow, and `resize` must name it.
     let refused = cluster.adm(B, &["resize", RES]).exits(4);
-    assert!(refused.contains("E0455"), "{refused}");
+    assert_contains!(refused, "E0455");
     let refused = cluster.adm(B, &["resize", &format!("{RES}/0")]).exits(4);
-    assert!(refused.contains("E0455"), "{refused}");
+    assert_contains!(refused, "E0455");
     let beyond = cluster.adm(B, &["attach", &format!("{RES}/2")]).exits(7);
-    assert!(beyond.contains("E0703"), "{beyond}");
+    assert_contains!(beyond, "E0703");
 }

@@ -2,7 +2,6 @@
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
 
@@ -14,9 +13,7 @@ const MIB: u64 = 1 << 20;
 /// Changes bytes in four blocks of B's backing file while its daemon is down, so that no node knows of it.
 fn spoil(cluster: &mut Cluster) {
     cluster.kill(B);
-    cluster.wait_status(A, "it goes on alone", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     let file = OpenOptions::new()
         .write(true)
         .open(cluster.disk(B))
@@ -24,40 +21,20 @@ fn spoil(cluster: &mut Cluster) {
     for at in [3 * MIB - 1, 9 * MIB, 64 * MIB - 4096] {
         file.write_all_at(b"rot", at).unwrap();
     }
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
-}
-
-/// Ends the guest, even if the test panics.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+    cluster.rejoin(B);
 }
 
 /// Guests write while `during` runs: blocks 0 to 255, over and over.
 pub(crate) fn while_guests_write(cluster: &Cluster, during: impl FnOnce()) {
-    let stopped = AtomicBool::new(false);
-    let stopped = &stopped;
-    let mut nbd = cluster.attach(A);
-    std::thread::scope(|scope| {
-        let guest = scope.spawn(move || {
-            let mut count = 0u64;
-            while !stopped.load(Ordering::Relaxed) {
-                let byte = u8::try_from(count % 251).unwrap();
-                nbd.write(count * 37 % 256 * 4096, &[byte; 4096]).unwrap();
-                count += 1;
-            }
-            nbd.flush().unwrap();
-            count
-        });
-        let stop = Stop(stopped);
-        during();
-        drop(stop);
-        assert!(guest.join().unwrap() > 10, "guests were served meanwhile");
-    });
+    let mut workload = cluster.workload(&[A]);
+    workload.reconnects = false;
+    let guest = workload.start();
+    guest.wait_for_writes(0);
+    let before = guest.history().writes;
+    during();
+    let history = guest.stop();
+    assert_eq!(history.disconnects, 0);
+    assert!(history.writes > before + 10, "guests were served meanwhile");
 }
 
 #[test]
@@ -74,8 +51,8 @@ fn silent_corruption_is_found_told_and_mended_while_guests_write() {
     while_guests_write(&cluster, || {
         let found = cluster.adm(A, &["verify", RES, "--wait"]);
         assert_eq!(found.code, Some(1), "{found:?}");
-        assert!(found.stderr.contains("E1010"), "{found:?}");
-        assert!(found.stderr.contains("16.0 KiB of 64.0 MiB"), "{found:?}");
+        assert_contains!(found.stderr, "E1010");
+        assert_contains!(found.stderr, "16.0 KiB of 64.0 MiB");
     });
     let status = cluster.status(A).unwrap();
     let last = &pair(&status)["last_verify"];
@@ -89,7 +66,7 @@ fn silent_corruption_is_found_told_and_mended_while_guests_write() {
     while_guests_write(&cluster, || {
         let mended = cluster.adm(B, &["verify", RES, "--repair", "--wait"]);
         assert_eq!(mended.code, Some(0), "{mended:?}");
-        assert!(mended.stderr.contains("16.0 KiB differed"), "{mended:?}");
+        assert_contains!(mended.stderr, "16.0 KiB differed");
     });
     let status = cluster.status(A).unwrap();
     assert_eq!(pair(&status)["last_verify"]["repaired_bytes"], 4 * 4096);
@@ -119,16 +96,15 @@ fn what_was_found_is_remembered_and_no_repair_keeps_the_other_copy_unasked() {
     rate("unlimited");
     cluster.wait_status(A, "it is not hidden", differs);
     let moved = cluster.adm(A, &["move", RES, NAMES[B]]);
-    assert!(moved.stderr.contains("the two copies differ"), "{moved:?}");
+    assert_contains!(moved.stderr, "the two copies differ");
     cluster.wait_both_up_to_date(B);
     cluster.wait_status(B, "who serves now was told", differs);
     cluster.kill(A);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     cluster.wait_status(A, "it is said still", differs);
     let refused = cluster.adm(A, &["verify", RES, "--repair"]);
     assert_eq!(refused.code, Some(4), "{refused:?}");
-    assert!(refused.stderr.contains("--keep kvm-b"), "{refused:?}");
+    assert_contains!(refused.stderr, "--keep kvm-b");
     let other = ["verify", RES, "--repair", "--keep", NAMES[A]];
     assert_eq!(cluster.adm(A, &other).code, Some(4));
     cluster.adm(B, &["move", RES, NAMES[A]]).ok();
@@ -166,13 +142,10 @@ fn one_that_runs_is_shown_stopped_and_ended_by_a_lost_peer() {
     assert_eq!(verify["limit_bytes_per_second"], MIB);
     assert_eq!(status["problem"], Value::Null, "both are up to date");
     let text = cluster.adm(A, &["status", RES]).ok();
-    assert!(
-        text.contains("64.0 MiB") && text.contains("verify"),
-        "{text}"
-    );
+    assert_contains!(text, "64.0 MiB", "verify");
     let again = cluster.adm(A, &["verify", RES]);
     assert_eq!(again.code, Some(0), "{again:?}");
-    assert!(again.stderr.contains("already"), "{again:?}");
+    assert_contains!(again.stderr, "already");
     let other = cluster.adm(A, &["verify", RES, "--repair"]);
     assert_eq!(other.code, Some(4), "{other:?}");
     cluster.adm(B, &["verify", RES, "--stop"]).ok();
@@ -181,7 +154,7 @@ fn one_that_runs_is_shown_stopped_and_ended_by_a_lost_peer() {
     });
     assert_eq!(pair(&status)["last_verify"]["why"], "stopped by order");
     let again = cluster.adm(A, &["verify", RES, "--stop"]);
-    assert!(again.stderr.contains("no verify"), "{again:?}");
+    assert_contains!(again.stderr, "no verify");
     // The repair that runs keeps A's copy: whoever wants to keep B's must not be told that all is well.
     cluster.adm(A, &["verify", RES, "--repair"]).ok();
     for (good, code) in [(NAMES[A], 0), (NAMES[B], 4), ("nosuch", 7)] {
@@ -194,26 +167,21 @@ fn one_that_runs_is_shown_stopped_and_ended_by_a_lost_peer() {
     cluster.wait_status(A, "it ended", |status| {
         pair(status)["last_verify"]["why"] == "the connection ended"
     });
-    cluster.wait_status(A, "it goes on alone", |status| {
-        status["in_sync"].as_array().is_some_and(|it| it.len() == 1)
-    });
+    cluster.wait_in_sync(A, 1);
     let refused = cluster.adm(A, &["verify", RES]);
     assert_eq!(refused.code, Some(6), "{refused:?}");
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     cluster
         .adm(A, &["resync", RES, "--max-rate", "unlimited"])
         .ok();
     cluster.demote(A);
     let nobody = cluster.adm(B, &["verify", RES]);
     assert_eq!(nobody.code, Some(4), "{nobody:?}");
-    assert!(nobody.stderr.contains("E0423"), "{nobody:?}");
+    assert_contains!(nobody.stderr, "E0423");
     let up = ["primary", RES, "--node", NAMES[A]];
     cluster.adm(B, &up).ok();
     cluster.wait_both_up_to_date(A);
-    cluster.wait_status(B, "A serves", |status| {
-        status["peers"][0]["role"] == "Primary"
-    });
+    cluster.wait_field(B, "/peers/0/role", "Primary");
     cluster.adm(B, &["verify", RES, "--wait"]).ok();
     cluster.kill_and_compare_disks();
 }

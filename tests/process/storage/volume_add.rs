@@ -6,9 +6,10 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::storage::foreign_disks::Qemu;
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
-use crate::support::nbd::Nbd;
 
 const LIMIT: Duration = Duration::from_secs(10);
 const MIB: u64 = 1 << 20;
@@ -72,7 +73,7 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
     let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap();
     guest.write(DATA_LEN - 4096, &[1; 4096]).unwrap();
     let refused = cluster.adm(A, &["volume", "add", &log]).exits(7);
-    assert!(refused.contains("E0703"), "{refused}");
+    assert_contains!(refused, "E0703");
     cluster.adm(A, &["volume", "add", RES]).exits(2);
 
     // If the file gives the first volume less than its size, the second one would begin within it.
@@ -91,7 +92,7 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
     name_log(&cluster, "64MiB");
     let plan = cluster.adm(A, &["adjust", "--dry-run"]);
     assert_eq!(plan.code, Some(14), "{plan:?}");
-    assert!(plan.stdout.contains("+ vm-web.volume[1]  "), "{plan:?}");
+    assert_contains!(plan.stdout, "+ vm-web.volume[1]  ");
     // While only one node knows the volume, it waits: it is neither served nor reported as up to date.
     cluster.adm(A, &["adjust"]).ok();
     assert_eq!(cluster.adm(A, &["adjust", "--dry-run"]).ok(), "");
@@ -99,7 +100,7 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
     assert_eq!(lines, "UpToDate/UpToDate\nAttaching/Attaching\n");
     assert!(Nbd::attach(&cluster.nbd_socket(A), &log, LIMIT).is_err());
     let refused = cluster.adm(A, &["resize", &log]).exits(4);
-    assert!(refused.contains("E0459"), "{refused}");
+    assert_contains!(refused, "E0459");
     guest.write(0, &[2; 4096]).unwrap();
 
     // Data are on the peer's disk, and then on both disks: the refusal names each disk that would be
@@ -109,7 +110,7 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
         let foreign = OpenOptions::new().write(true).open(disk).unwrap();
         foreign.write_all_at(&[9; 4096], 5 * MIB).unwrap();
         let refused = cluster.adm(A, &["volume", "add", &log]).exits(4);
-        assert!(refused.contains("E0457"), "{refused}");
+        assert_contains!(refused, "E0457");
         for node in [A, B] {
             let disk = log_disk(&cluster, node).display().to_string();
             assert_eq!(
@@ -125,17 +126,14 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
     // Not even `--force` takes a disk that a guest has open.
     let guest_there = Qemu::with(&cluster, &log_disk(&cluster, B));
     let refused = cluster.adm(A, &["volume", "add", &log, "--force"]).exits(4);
-    assert!(
-        refused.contains("E0466") && refused.contains("qemu"),
-        "{refused}"
-    );
+    assert_contains!(refused, "E0466", "qemu");
     drop(guest_there);
     // The Secondary passes the order on.
     let told = cluster.adm(B, &["volume", "add", &log, "--force"]);
     assert_eq!(told.code, Some(0), "{told:?}");
-    assert!(told.stderr.contains("vm-web/1 was added"), "{told:?}");
+    assert_contains!(told.stderr, "vm-web/1 was added");
     let again = cluster.adm(A, &["volume", "add", &log]);
-    assert!(again.stderr.contains("already"), "{again:?}");
+    assert_contains!(again.stderr, "already");
 
     let mut second = Nbd::attach(&cluster.nbd_socket(A), &log, LIMIT).unwrap();
     assert_eq!(second.size(), LOG_LEN);
@@ -147,18 +145,16 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
     assert_eq!(pair["volumes"][1]["out_of_sync_bytes"], 0, "{pair}");
 
     drop((guest, second));
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     let mut second = Nbd::attach(&cluster.nbd_socket(B), &log, LIMIT).unwrap();
     let mut guest = Nbd::attach(&cluster.nbd_socket(B), RES, LIMIT).unwrap();
     assert_eq!(second.read(LOG_LEN - 4096, 4096).unwrap(), [3; 4096]);
     assert_eq!(guest.read(8192, 4096).unwrap(), [4; 4096]);
     second.write(MIB, &[5; 4096]).unwrap();
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     second.flush().unwrap();
     for (path, len) in [
-        (Cluster::disk as fn(&_, _) -> _, DATA_LEN),
+        ((|it, node| it.disk(node)) as fn(&Cluster, _) -> _, DATA_LEN),
         (log_disk, LOG_LEN),
     ] {
         let [a, b] = [A, B].map(|node| bytes(path(&cluster, node), len));
@@ -176,8 +172,7 @@ fn a_node_that_dies_while_a_volume_waits_comes_up_and_lets_it_join() {
     }
     name_log(&cluster, "64MiB");
     cluster.adm(A, &["adjust"]).ok();
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     cluster.start(A);
     // Both hold the first.
     cluster.wait_both_up_to_date(B);
@@ -219,15 +214,13 @@ fn a_volume_that_waits_is_taken_back_while_the_others_are_used() {
     };
     make_disks(&cluster);
     name_log(&cluster, "64MiB");
-    for node in [A, B] {
-        cluster.adm(node, &["adjust"]).ok();
-    }
+    cluster.adm_on_both(&["adjust"]);
     forget_log(&cluster);
     for node in [A, B] {
         let plan = cluster.adm(node, &["adjust", "--dry-run"]);
         assert_eq!(plan.code, Some(14), "{plan:?}");
         let expected = "- vm-web.volume[1]  removed, since it is not part of the resource";
-        assert!(plan.stdout.contains(expected), "{plan:?}");
+        assert_contains!(plan.stdout, expected);
         cluster.adm(node, &["adjust"]).ok();
         assert_eq!(cluster.adm(node, &["adjust", "--dry-run"]).ok(), "");
         let lines = cluster.adm(node, &["dstate", RES]).ok();
@@ -236,8 +229,7 @@ fn a_volume_that_waits_is_taken_back_while_the_others_are_used() {
     }
     guest.write(0, &[1; 4096]).unwrap();
     cluster.kill(B);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
+    cluster.rejoin(B);
     guest.write(4096, &[2; 4096]).unwrap();
     // Nothing is left of the old volume that would be in the way of a new one.
     make_disks(&cluster);

@@ -6,10 +6,11 @@ use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use testkit::nbd::Nbd;
+
 use crate::storage::verify::while_guests_write;
 use crate::storage::volume_add::{LOG_LEN, bytes, forget_log, log_disk, name_log};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
-use crate::support::nbd::Nbd;
 use crate::support::programs::{have, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(10);
@@ -60,23 +61,20 @@ fn a_volume_leaves_and_nothing_misses_it() {
     let (mut cluster, log) = with_log();
     cluster.demote(A);
     let said = cluster.adm(B, &["volume", "del", &log]).exits(4);
-    assert!(said.contains("E0422"), "{said}");
+    assert_contains!(said, "E0422");
     let plan = cluster.adm(B, &["volume", "del", &log, "--dry-run"]);
     assert_eq!(plan.code, Some(14), "{plan:?}");
 
     // Either node can carry it out. The files still define the volume.
     let said = del(&cluster, B, &log);
-    assert!(
-        said.contains("was removed") && said.contains("kvm-b"),
-        "{said}"
-    );
+    assert_contains!(said, "was removed", "kvm-b");
     assert!(del(&cluster, A, &log).contains("was removed"));
     log_is_kept(&cluster);
     forget_log(&cluster);
     assert!(del(&cluster, A, &log).contains("both nodes have released"));
     for node in [A, B] {
         let said = refused(&cluster, node, &log, 7);
-        assert!(said.contains("E0703"), "{said}");
+        assert_contains!(said, "E0703");
         assert_eq!(cluster.adm(node, &["adjust", "--dry-run"]).ok(), "");
     }
     log_is_kept(&cluster);
@@ -89,13 +87,10 @@ fn a_volume_leaves_and_nothing_misses_it() {
     assert!(Nbd::attach(&cluster.nbd_socket(A), &log, LIMIT).is_err());
     // The metadata still names the volume, which keeps no node away.
     cluster.kill(B);
-    cluster.start(B);
-    cluster.wait_both_up_to_date(A);
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.rejoin(B);
+    cluster.fail_over_to(B);
     cluster.adm(A, &["dump-md", RES]).ok();
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     let mut nbd = Nbd::attach(&cluster.nbd_socket(B), RES, LIMIT).unwrap();
     assert_eq!(nbd.read(4096, 4096).unwrap(), [1; 4096]);
 
@@ -112,11 +107,9 @@ fn a_volume_leaves_while_a_guest_writes_to_the_other() {
     let (mut cluster, log) = with_log();
     let client = Nbd::attach(&cluster.nbd_socket(A), &log, LIMIT).unwrap();
     let said = refused(&cluster, B, &log, 4);
-    assert!(said.contains("E0486") && said.contains("clients"), "{said}");
+    assert_contains!(said, "E0486", "clients");
     client.leave().unwrap();
-    cluster.wait_status(A, "it has no client", |it| {
-        it["volumes"][1]["nbd_clients"] == 0
-    });
+    cluster.wait_field(A, "/volumes/1/nbd_clients", 0);
     while_guests_write(&cluster, || {
         assert!(del(&cluster, B, &log).contains("was removed"));
         assert!(Nbd::attach(&cluster.nbd_socket(A), &log, LIMIT).is_err());
@@ -128,12 +121,10 @@ fn a_volume_leaves_while_a_guest_writes_to_the_other() {
         name_log(&cluster, "64MiB");
         cluster.adm(A, &["volume", "add", &log]).ok();
     });
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
     let mut second = Nbd::attach(&cluster.nbd_socket(B), &log, LIMIT).unwrap();
     assert_eq!(second.read(4096, 4096).unwrap(), [0; 4096]);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.rejoin(A);
     cluster.kill_and_compare_disks();
 }
 
@@ -143,12 +134,12 @@ fn what_cannot_leave_stays_and_so_does_what_it_held() {
     let (mut cluster, log) = with_log();
     cluster.demote(A);
     let said = refused(&cluster, A, &format!("{RES}/0"), 4);
-    assert!(said.contains("E0455"), "{said}");
+    assert_contains!(said, "E0455");
     let view = |cluster: &Cluster| cluster.status(A).unwrap()["view"].clone();
     let before = view(&cluster);
     cluster.kill(B);
     let said = refused(&cluster, A, &log, 6);
-    assert!(said.contains("E0602"), "{said}");
+    assert_contains!(said, "E0602");
     assert_eq!(view(&cluster), before);
     cluster.start(B);
     cluster.wait_connected(B);
@@ -178,18 +169,16 @@ fn what_cannot_leave_stays_and_so_does_what_it_held() {
         .adm(A, &["volume", "add", &third, "--force"])
         .exits(4);
     let disk = log_disk(&cluster, A).display().to_string();
-    assert!(said.contains("E0457") && said.contains(&disk), "{said}");
+    assert_contains!(said, "E0457", &disk);
     let first = format!("add it first: twinadm volume add {log} --force");
-    assert!(said.contains(&first), "{said}");
+    assert_contains!(said, &first);
     log_is_kept(&cluster);
 
     // The way to leave the log out, as the refusal describes it.
     let adjust = format!("on each node: twinadm adjust {RES}");
-    assert!(said.contains(&adjust), "{said}");
+    assert_contains!(said, &adjust);
     forget_log(&cluster);
-    for node in [A, B] {
-        cluster.adm(node, &["adjust", RES]).ok();
-    }
+    cluster.adm_on_both(&["adjust", RES]);
     name_third();
     let added = cluster.adm(A, &["volume", "add", &third, "--force"]);
     assert_eq!(added.code, Some(0), "{added:?}");
@@ -202,11 +191,10 @@ fn what_cannot_leave_stays_and_so_does_what_it_held() {
 fn a_node_without_its_replica_removes_no_volume() {
     let (mut cluster, log) = with_log();
     name_log(&cluster, "128MiB");
-    cluster.kill(B);
-    cluster.start(B);
+    cluster.restart(B);
     cluster.wait_status(B, "it answers", |_| true);
     let said = refused(&cluster, B, &log, 4);
-    assert!(said.contains("E0417"), "{said}");
+    assert_contains!(said, "E0417");
     let mut guest = Nbd::attach(&cluster.nbd_socket(A), &log, LIMIT).unwrap();
     assert_eq!(guest.read(4096, 4096).unwrap(), [7; 4096]);
 }
@@ -220,15 +208,13 @@ fn a_volume_leaves_the_files_last() {
     forget_log(&cluster);
     for node in [A, B] {
         let said = refused(&cluster, node, &log, 4);
-        assert!(said.contains("E0458"), "{said}");
+        assert_contains!(said, "E0458");
     }
     name_log(&cluster, "64MiB");
     for node in [A, B] {
         cluster.kill(node);
     }
-    for node in [A, B] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[A, B]);
     cluster.wait_connected(B);
     cluster.adm(A, &["primary", RES]).ok();
     cluster.wait_both_up_to_date(A);
@@ -286,15 +272,13 @@ fn a_guest_without_a_connection_keeps_its_volume() {
     let Some(guest) = IdleGuest::attach(&cluster, &log) else {
         return;
     };
-    cluster.kill(A);
-    cluster.wait_primary(B);
-    cluster.start(A);
-    cluster.wait_both_up_to_date(B);
+    cluster.fail_over_to(B);
+    cluster.rejoin(A);
     cluster.demote(B);
     for node in [A, B] {
         let said = refused(&cluster, node, &log, 4);
         let named = format!("kvm-a: {}", guest.name());
-        assert!(said.contains("E0486") && said.contains(&named), "{said}");
+        assert_contains!(said, "E0486", &named);
     }
     drop(guest);
     del(&cluster, B, &log);

@@ -72,7 +72,7 @@ impl Cgroups {
             own.iter().for_each(|own| fs::create_dir(own).unwrap());
             let paths = [&own.unwrap_or_default(), &seen].map(|it| it.display().to_string());
             let shell = ["unshare", "--mount", "sh", "-c", CONFINED].map(str::to_owned);
-            cluster.on_host[node].extend(shell.into_iter().chain(paths));
+            cluster.wrappers[node].extend(shell.into_iter().chain(paths));
         }
         Some(cgroups)
     }

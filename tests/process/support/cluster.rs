@@ -1,31 +1,23 @@
-//! A pair and an arbitrator on loopback, in a directory that is removed at the end of the test.
+//! The kit's cluster as tests use it: steps panic when they fail, and status is JSON.
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
+use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use replicator::meta::{PAGE_LEN, Superblock, layout::SUPERBLOCK_OFFSETS};
 use serde_json::{Value, json};
+use test_common::TestDir;
+pub(crate) use testkit::cluster::{A, ARBITRATOR, B, NAMES, Topology};
+use testkit::nbd::{Endpoint, Nbd};
+use testkit::workload::Workload;
 
 use crate::support::concurrency::Turn;
-use crate::support::nbd::Nbd;
-use crate::support::ports::Ports;
-use crate::support::programs::{Ran, command_behind, poll, program, run, twinadm, wait_for};
-use test_common::TestDir;
+use crate::support::programs::{Ran, poll, program, run, twinadm, wait_for};
 
-/// The data nodes, then the arbitrator.
-pub(crate) const A: usize = 0;
-pub(crate) const B: usize = 1;
-pub(crate) const ARBITRATOR: usize = 2;
-pub(crate) const NAMES: [&str; 3] = ["kvm-a", "kvm-b", "arb"];
 /// The resource.
 pub(crate) const RES: &str = "vm-web";
 /// How long a healthy pair may take for anything.
@@ -33,26 +25,62 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// How long a request to a volume that is served may take.
 pub(crate) const LIMIT: Duration = Duration::from_secs(5);
 
-/// What a cluster is made with.
-pub(crate) struct Setup {
-    pub(crate) disk_len: u64,
-    pub(crate) timing: &'static str,
-    /// Run in a network namespace of its own, where links can be cut (root only).
-    pub(crate) namespace: bool,
-    /// The data nodes have a second address: a LAN beside the backplane.
-    pub(crate) second_path: bool,
+/// Defines [`Setup`], with a method for each field that sets it.
+macro_rules! setup {
+    ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr,)*) => {
+        /// What a cluster is made with.
+        #[derive(Clone, Copy)]
+        pub(crate) struct Setup {
+            $($(#[$doc])* pub(crate) $field: $type,)*
+        }
+
+        impl Default for Setup {
+            fn default() -> Self {
+                Self { $($field: $default,)* }
+            }
+        }
+
+        impl Setup {
+            $(pub(crate) fn $field(self, $field: $type) -> Self {
+                Self { $field, ..self }
+            })*
+        }
+    };
+}
+
+setup! {
+    disk_len: u64 = 64 << 20,
+    timing: &'static str = "fast",
+    topology: Topology = Topology::Loopback,
     /// Lines of the resource's table.
-    pub(crate) resource: &'static str,
+    resource: &'static str = "",
     /// Lines of `[quorum]`.
-    pub(crate) quorum: &'static str,
+    quorum: &'static str = "",
     /// Lines of `[nbd]`.
-    pub(crate) nbd: &'static str,
+    nbd: &'static str = "",
     /// NBD by TCP.
-    pub(crate) tcp: Tcp,
+    tcp: Tcp = Tcp::Off,
     /// Number of event loops of a data node; 0: as many as the daemon chooses.
-    pub(crate) shards: u8,
-    /// `[net] tls`; with any but "off" the nodes get their keys by `init` and `join`.
-    pub(crate) tls: &'static str,
+    shards: u8 = 0,
+    /// `[net] tls`; with any but "off" the nodes get their keys by `init` and `join`. To run all of these tests with
+    /// TLS: `TWINBLK_TEST_TLS=required cargo test --test process`.
+    tls: &'static str = match std::env::var("TWINBLK_TEST_TLS").as_deref() {
+        Ok("required") => "required",
+        Ok("control-only") => "control-only",
+        _ => "off",
+    },
+}
+
+impl Setup {
+    /// In a network namespace of its own, where links can be cut (root only).
+    pub(crate) fn firewalled(self) -> Self {
+        self.topology(Topology::PrivateLoopback)
+    }
+
+    /// With a network namespace for each node (root only). Beyond loopback TLS is needed.
+    pub(crate) fn own_hosts(self) -> Self {
+        self.topology(Topology::Hosts).tls("required")
+    }
 }
 
 /// How NBD is served by TCP.
@@ -64,45 +92,31 @@ pub(crate) enum Tcp {
     Tls,
 }
 
-impl Default for Setup {
-    fn default() -> Self {
-        Self {
-            disk_len: 64 << 20,
-            timing: "fast",
-            namespace: false,
-            second_path: false,
-            resource: "",
-            quorum: "",
-            nbd: "",
-            tcp: Tcp::Off,
-            shards: 0,
-            // To run all of these tests with TLS: TWINBLK_TEST_TLS=required cargo test --test process
-            tls: match std::env::var("TWINBLK_TEST_TLS").as_deref() {
-                Ok("required") => "required",
-                Ok("control-only") => "control-only",
-                _ => "off",
-            },
-        }
-    }
-}
-
 /// The running cluster.
 pub(crate) struct Cluster {
-    pub(crate) dir: TestDir,
-    pub(crate) ports: [u16; 3],
-    nbd_ports: [u16; 2],
-    children: [Option<Child>; 3],
+    kit: testkit::cluster::Cluster,
     /// Whether each node that was started has answered since.
     have_answered: [AtomicBool; 3],
     /// The nodes have their keys, or need none. Keys are made before the first node starts.
     pub(crate) has_keys: bool,
-    /// For each node, a command that runs its arguments on that node's host; empty: on this machine as it is.
-    pub(crate) on_host: [Vec<String>; 3],
-    namespace: Option<String>,
-    shards: u8,
-    _ports: Ports,
+    pub(crate) topology: Topology,
+    _dir: TestDir,
     /// `None`: the test holds it.
     _turn: Option<Turn>,
+}
+
+impl Deref for Cluster {
+    type Target = testkit::cluster::Cluster;
+
+    fn deref(&self) -> &Self::Target {
+        &self.kit
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.kit
+    }
 }
 
 impl Cluster {
@@ -115,35 +129,36 @@ impl Cluster {
     pub(crate) fn within(turn: Option<Turn>, setup: &Setup) -> Self {
         // Direct I/O is what is tested: /var/tmp is a disk where /tmp may be memory.
         let dir = TestDir::under(Path::new("/var/tmp"), "test");
-        fs::create_dir_all(dir.join("etc/resources.d")).unwrap();
-        let namespace = setup.namespace.then(|| {
-            let name = dir.file_name().unwrap().to_str().unwrap().to_owned();
-            program("ip", &["netns", "add", &name]).ok();
-            program("ip", &["-n", &name, "link", "set", "lo", "up"]).ok();
-            name
+        let kit = testkit::cluster::Cluster::prepare(&testkit::cluster::Setup {
+            programs: twinadm().parent().unwrap().into(),
+            dir: Some(dir.to_path_buf()),
+            keep: true,
+            cluster_name: "lab",
+            resource_name: RES,
+            topology: setup.topology,
+            timing: setup.timing,
+            tls: setup.tls,
+            quorum: setup.quorum.to_owned(),
+            resource: setup.resource,
+            prefers_a: false,
+            volume: Some(String::new()),
+            disk_len: setup.disk_len,
+            ..Default::default()
         });
-        let ports = Ports::take();
-        let [a, b, arbitrator, nbd_a, nbd_b] = ports.all;
-        let cluster = Self {
-            dir,
-            ports: [a, b, arbitrator],
-            nbd_ports: [nbd_a, nbd_b],
-            children: Default::default(),
+        let mut cluster = Self {
+            kit: kit.unwrap(),
             have_answered: Default::default(),
             has_keys: setup.tls == "off",
-            on_host: Default::default(),
-            namespace,
-            shards: setup.shards,
-            _ports: ports,
+            topology: setup.topology,
+            _dir: dir,
             _turn: turn,
         };
-        for node in [A, B] {
-            File::create(cluster.disk(node))
-                .unwrap()
-                .set_len(setup.disk_len)
-                .unwrap();
+        if setup.shards > 0 {
+            let shards = ("TWINBLK_TEST_SHARDS", setup.shards.to_string());
+            cluster.environment.push(shards);
         }
-        cluster.configure(setup);
+        let nbd = format!("[nbd]\n{}{}", cluster.nbd_table(setup.tcp), setup.nbd);
+        edit(&cluster.config_file(), |text| text + &nbd);
         cluster
     }
 
@@ -165,16 +180,10 @@ impl Cluster {
 
     /// From disks without metadata to a pair of which `kvm-a` serves.
     pub(crate) fn bring_up(&mut self) {
-        for node in [A, B] {
-            self.adm(node, &["create-md", RES]).ok();
-        }
+        self.adm_on_both(&["create-md", RES]);
         // The arbitrator comes first: if it is not there yet, it is asked again only after a second.
-        for node in [ARBITRATOR, A, B] {
-            self.start(node);
-        }
-        for node in [A, B] {
-            self.adm(node, &["up", RES]).ok();
-        }
+        self.start_all(&[ARBITRATOR, A, B]);
+        self.adm_on_both(&["up", RES]);
         // View 1 records the voters that were met by then, and a test may take one of them away at once.
         crate::support::programs::wait_for("all voters are met", PATIENCE, || {
             (self.ask_status(A)?["cluster"]["voters_seen"] == 3).then_some(())
@@ -185,9 +194,7 @@ impl Cluster {
 
     /// Like [`Self::bring_up`], but `kvm-b` stays off until [`Self::bring_up_peer`].
     pub(crate) fn bring_up_alone(&mut self) {
-        for node in [A, B] {
-            self.adm(node, &["create-md", RES]).ok();
-        }
+        self.adm_on_both(&["create-md", RES]);
         self.start(A);
         self.start(ARBITRATOR);
         self.adm(A, &["up", RES]).ok();
@@ -201,59 +208,10 @@ impl Cluster {
         self.wait_both_up_to_date(A);
     }
 
-    /// `init` on `kvm-a` and, while its daemon runs, `join` on the others.
-    fn make_keys(&mut self) {
-        self.has_keys = true;
-        let tokens = self.with_state(A, &["init", "lab"]).ok();
-        self.start(A);
-        for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens.lines()) {
-            self.with_state(node, &["join", token]).ok();
-        }
-        self.kill(A);
-    }
-
     /// Runs twinadm for `node`, on its state directory.
     pub(crate) fn with_state(&self, node: usize, words: &[&str]) -> Ran {
         let state_dir = self.state_dir(node).display().to_string();
         self.adm(node, &[words, &["--state-dir", &state_dir]].concat())
-    }
-
-    pub(crate) fn state_dir(&self, node: usize) -> PathBuf {
-        self.dir.join(NAMES[node]).join("state")
-    }
-
-    fn configure(&self, setup: &Setup) {
-        let [a, b, arbitrator] = self.ports;
-        let dir = self.dir.display();
-        let (timing, resource, tls) = (setup.timing, setup.resource, setup.tls);
-        let quorum = setup.quorum;
-        let nbd = self.nbd_table(setup.tcp) + setup.nbd;
-        let addresses = |port: u16, node: u8| match setup.second_path {
-            true => format!("\"127.1.0.{node}:{port}\", \"127.2.0.{node}:{port}\""),
-            false => format!("\"127.0.0.1:{port}\""),
-        };
-        let (at_a, at_b) = (addresses(a, 1), addresses(b, 2));
-        fs::write(
-            self.dir.join("etc/twinblk.toml"),
-            format!(
-                "config-version = 1\n[cluster]\nname = \"lab\"\n\
-                 [node.kvm-a]\naddress = [{at_a}]\n\
-                 [node.kvm-b]\naddress = [{at_b}]\n\
-                 [node.arb]\nrole = \"arbitrator\"\naddress = [\"127.0.0.1:{arbitrator}\"]\n\
-                 [quorum]\ntiming = \"{timing}\"\nwatchdog = \"off\"\n{quorum}[net]\ntls = \"{tls}\"\n\
-                 [metrics]\nlisten = \"\"\n[nbd]\n{nbd}"
-            ),
-        )
-        .unwrap();
-        fs::write(
-            self.resource_file(),
-            format!(
-                "[resource.{RES}]\n{resource}[[resource.{RES}.volume]]\nid = 0\n\
-                 disk = {{ kvm-a = \"{dir}/kvm-a.img\", kvm-b = \"{dir}/kvm-b.img\" }}\n\
-                 meta = {{ kvm-a = \"{dir}/kvm-a.md\", kvm-b = \"{dir}/kvm-b.md\" }}\n"
-            ),
-        )
-        .unwrap();
     }
 
     fn nbd_table(&self, tcp: Tcp) -> String {
@@ -282,31 +240,28 @@ impl Cluster {
         self.dir.join(format!("etc/resources.d/{RES}.toml"))
     }
 
-    /// The configuration that `node` has; all have the same unless a test wrote others.
-    fn etc(&self, node: usize) -> PathBuf {
-        let own = self.dir.join(format!("etc-{}", NAMES[node]));
-        match own.exists() {
-            true => own,
-            false => self.dir.join("etc"),
-        }
+    /// The `twinblk.toml` that all nodes share.
+    pub(crate) fn config_file(&self) -> PathBuf {
+        self.dir.join("etc/twinblk.toml")
     }
 
-    pub(crate) fn disk(&self, node: usize) -> PathBuf {
-        self.dir.join(format!("{}.img", NAMES[node]))
-    }
-
-    pub(crate) fn run_dir(&self, node: usize) -> PathBuf {
-        self.dir.join(NAMES[node]).join("run")
-    }
-
-    pub(crate) fn nbd_socket(&self, node: usize) -> PathBuf {
-        self.run_dir(node).join(format!("nbd/{RES}.sock"))
+    /// A guest that writes to whichever of these nodes serves.
+    pub(crate) fn workload(&self, nodes: &[usize]) -> Workload {
+        let sockets = nodes.iter().map(|node| self.nbd_socket(*node));
+        Workload::new(RES, sockets.map(Endpoint::Unix).collect())
     }
 
     /// A guest's connection to the volume on `node`.
     #[track_caller]
     pub(crate) fn attach(&self, node: usize) -> Nbd {
         Nbd::attach(&self.nbd_socket(node), RES, LIMIT).unwrap()
+    }
+
+    /// Like [`Self::attach`], but waits until `node` serves; a request may take `limit`.
+    #[track_caller]
+    pub(crate) fn attach_once_served(&self, node: usize, limit: Duration) -> Nbd {
+        let attach = || Nbd::attach(&self.nbd_socket(node), RES, limit).ok();
+        wait_for("it serves", PATIENCE, attach)
     }
 
     /// For qemu and libnbd programs.
@@ -317,39 +272,33 @@ impl Cluster {
         )
     }
 
-    /// The command that starts `node`.
-    pub(crate) fn daemon(&self, node: usize) -> Command {
-        let daemon = if node == ARBITRATOR {
-            env!("CARGO_BIN_EXE_twinblk-arbitrator")
-        } else {
-            env!("CARGO_BIN_EXE_twinblkd")
-        };
-        let mut command = match &self.namespace {
-            Some(namespace) => {
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", namespace, daemon]);
-                command
-            }
-            None => command_behind(&self.on_host[node], daemon),
-        };
-        if self.shards > 0 {
-            command.env("TWINBLK_TEST_SHARDS", self.shards.to_string());
-        }
-        command
-            .arg("--config")
-            .arg(self.etc(node))
-            .args(["--node", NAMES[node], "--state-dir"])
-            .arg(self.state_dir(node))
-            .arg("--run-dir")
-            .arg(self.run_dir(node))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null());
-        command
-    }
-
     /// Starts `node`; its log is `NAME.log`.
     pub(crate) fn start(&mut self, node: usize) {
         self.start_with(node, |command| command);
+    }
+
+    pub(crate) fn start_all(&mut self, nodes: &[usize]) {
+        nodes.iter().for_each(|node| self.start(*node));
+    }
+
+    /// Kills `node`, and starts it again.
+    pub(crate) fn restart(&mut self, node: usize) {
+        self.kill(node);
+        self.start(node);
+    }
+
+    /// Starts a data node beside the one that serves, and waits until both replicas are UpToDate.
+    #[track_caller]
+    pub(crate) fn rejoin(&mut self, node: usize) {
+        self.start(node);
+        self.wait_both_up_to_date(1 - node);
+    }
+
+    /// Kills the other data node, and waits until `node` is Primary.
+    #[track_caller]
+    pub(crate) fn fail_over_to(&mut self, node: usize) {
+        self.kill(1 - node);
+        self.wait_primary(node);
     }
 
     /// Like [`Self::start`], with a command that `change` has modified.
@@ -359,37 +308,25 @@ impl Cluster {
         change: impl FnOnce(&mut Command) -> &mut Command,
     ) {
         if !self.has_keys {
-            self.make_keys();
+            self.has_keys = true;
+            self.make_keys().unwrap();
         }
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.dir.join(format!("{}.log", NAMES[node])))
-            .unwrap();
-        // In a process group of its own, so that Ctrl-C does not reach it: `Drop` ends it.
         let mut command = self.daemon(node);
-        let child = change(&mut command)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .process_group(0)
-            .spawn()
-            .unwrap();
-        self.children[node] = Some(child);
+        self.spawn(node, change(&mut command)).unwrap();
         self.have_answered[node].store(false, Ordering::Relaxed);
     }
 
     /// Waits until a node that was started answers for the first time, or has ended. On a busy machine a start takes
     /// longer than `twinadm` tries to connect.
     fn wait_started(&self, node: usize) {
-        let Some(child) = &self.children[node] else {
+        let Some(pid) = self.process_id(node) else {
             return;
         };
         if self.have_answered[node].load(Ordering::Relaxed) {
             return;
         }
         let has_ended = || {
-            let stat = fs::read_to_string(format!("/proc/{}/stat", child.id()));
+            let stat = fs::read_to_string(format!("/proc/{pid}/stat"));
             stat.is_ok_and(|stat| stat.contains(") Z "))
         };
         poll(PATIENCE, || {
@@ -399,45 +336,21 @@ impl Cluster {
     }
 
     pub(crate) fn pid(&self, node: usize) -> u32 {
-        self.children[node]
-            .as_ref()
-            .map(Child::id)
-            .expect("the node runs")
-    }
-
-    /// Whether the node was started, and not ended since by the test.
-    pub(crate) fn runs(&self, node: usize) -> bool {
-        self.children[node].is_some()
-    }
-
-    /// Kills the node by SIGKILL, and waits for its end.
-    pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.children[node].take() {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        self.process_id(node).expect("the node runs")
     }
 
     /// Sends SIGTERM, and waits at most `limit` for the node to end in order.
+    #[track_caller]
     pub(crate) fn terminate(&mut self, node: usize, limit: Duration) {
-        self.signal(node, Signal::SIGTERM);
-        let mut child = self.children[node].take().expect("the node runs");
-        let status = wait_for("the daemon ends on SIGTERM", limit, || {
-            child.try_wait().unwrap()
-        });
-        assert!(status.success(), "{status}");
-    }
-
-    pub(crate) fn signal(&self, node: usize, signal: Signal) {
-        let pid = i32::try_from(self.pid(node)).unwrap();
-        kill(Pid::from_raw(pid), signal).unwrap();
+        let status = self.stop(node, limit).unwrap();
+        assert!(status.success(), "{status}\n{}", self.logs());
     }
 
     /// Makes the metadata of `node` those of another boot, as after a restart of its host. Its daemon must
     /// not run. Returns whether the replica had been closed in order.
     pub(crate) fn reboot(&self, node: usize) -> bool {
-        assert!(self.children[node].is_none(), "{} runs", NAMES[node]);
-        let path = self.dir.join(format!("{}.md", NAMES[node]));
+        assert!(self.process_id(node).is_none(), "{} runs", NAMES[node]);
+        let path = self.meta(node);
         let mut bytes = fs::read(&path).unwrap();
         let mut newest: Option<Superblock> = None;
         for offset in SUPERBLOCK_OFFSETS {
@@ -461,9 +374,9 @@ impl Cluster {
     }
 
     /// Blocks everything that is sent to the data nodes' first addresses, or lets it pass again. Needs
-    /// [`Setup::namespace`] and [`Setup::second_path`].
+    /// [`Topology::TwoPaths`].
     pub(crate) fn cut_first_path(&self, cut: bool) {
-        let namespace = self.namespace.as_ref().expect("a namespace to cut in");
+        assert_eq!(self.topology, Topology::TwoPaths);
         let order = if cut { "add" } else { "del" };
         let route = [
             "route",
@@ -473,10 +386,10 @@ impl Cluster {
             "table",
             "local",
         ];
-        program("ip", &[&["-n", namespace][..], &route].concat()).ok();
+        program("ip", &route).ok();
     }
 
-    /// Drops every packet to and from `node`, or none. Needs [`Setup::namespace`].
+    /// Drops every packet to and from `node`, or none. Needs [`Setup::firewalled`].
     pub(crate) fn isolate(&self, node: usize, cut: bool) {
         if !cut {
             return self.nft("flush ruleset");
@@ -488,7 +401,7 @@ impl Cluster {
     }
 
     /// Blocks all traffic between the data nodes, and none to or from the arbitrator. Needs
-    /// [`Setup::namespace`]; [`Self::isolate`] heals it.
+    /// [`Setup::firewalled`]; [`Self::isolate`] heals it.
     pub(crate) fn cut_between_data_nodes(&self) {
         let (a, b) = (self.ports[A], self.ports[B]);
         self.drop_packets([(a, b), (b, a)].into_iter().flat_map(|(from, to)| {
@@ -511,10 +424,14 @@ impl Cluster {
         }
     }
 
-    /// Changes the packet filter of [`Setup::namespace`].
+    /// Changes the packet filter of [`Setup::firewalled`].
     pub(crate) fn nft(&self, rule: &str) {
-        let namespace = self.namespace.as_ref().expect("a namespace to cut in");
-        program("ip", &["netns", "exec", namespace, "nft", rule]).ok();
+        assert_ne!(
+            self.topology,
+            Topology::Loopback,
+            "that is the machine's filter"
+        );
+        program("nft", &[rule]).ok();
     }
 
     /// Runs twinadm for `node`.
@@ -522,18 +439,17 @@ impl Cluster {
         run(&mut self.adm_command(node, words))
     }
 
+    /// Runs twinadm for `kvm-a`, then for `kvm-b`; both must succeed.
+    #[track_caller]
+    pub(crate) fn adm_on_both(&self, words: &[&str]) {
+        self.adm(A, words).ok();
+        self.adm(B, words).ok();
+    }
+
     /// Like [`Self::adm`], but not started yet.
     pub(crate) fn adm_command(&self, node: usize, words: &[&str]) -> Command {
         self.wait_started(node);
-        let mut command = command_behind(&self.on_host[node], twinadm());
-        command
-            .arg("--config")
-            .arg(self.etc(node))
-            .arg("--run-dir")
-            .arg(self.run_dir(node))
-            .args(["--node", NAMES[node]])
-            .args(words);
-        command
+        self.twinadm(node, words)
     }
 
     /// Sends a request about `node` to the daemon of `asked`, which passes it on.
@@ -559,7 +475,7 @@ impl Cluster {
     }
 
     /// Like [`Self::status`], but asks the daemon directly, without a process for it: for frequent checks.
-    pub(crate) fn look(&self, node: usize) -> Option<Value> {
+    pub(crate) fn query(&self, node: usize) -> Option<Value> {
         let mut status = self.ask_status(node)?;
         Some(status.get_mut("resources")?.get_mut(0)?.take())
     }
@@ -567,23 +483,17 @@ impl Cluster {
     /// The daemon's answer, which has the members of `status --json` with this resource alone, or those of an error:
     /// an arbitrator knows no resource.
     pub(crate) fn ask_status(&self, node: usize) -> Option<Value> {
-        self.ask(node, "status", Some(RES))
+        self.ask_about(node, "status", Some(RES))
     }
 
     /// Like [`Self::ask_status`], with all resources of the node. An arbitrator answers, too.
     pub(crate) fn ask_status_of_all(&self, node: usize) -> Option<Value> {
-        self.ask(node, "status", None)
+        self.ask_about(node, "status", None)
     }
 
     /// What the daemon answers to a question about a resource, or about all.
-    fn ask(&self, node: usize, verb: &str, resource: Option<&str>) -> Option<Value> {
-        let mut socket = UnixStream::connect(self.run_dir(node).join("control.sock")).ok()?;
-        socket.set_read_timeout(Some(LIMIT)).ok()?;
-        let question = json!({ "verb": verb, "resource": resource });
-        socket.write_all(format!("{question}\n").as_bytes()).ok()?;
-        let mut answer = String::new();
-        BufReader::new(socket).read_line(&mut answer).ok()?;
-        serde_json::from_str(&answer).ok()
+    fn ask_about(&self, node: usize, verb: &str, resource: Option<&str>) -> Option<Value> {
+        self.ask_json(node, &json!({ "verb": verb, "resource": resource }))
     }
 
     /// Waits until `wanted` accepts the status from `node`, and returns that status.
@@ -596,7 +506,7 @@ impl Cluster {
     ) -> Value {
         let mut last = None;
         let found = poll(PATIENCE, || {
-            let status = self.look(node)?;
+            let status = self.query(node)?;
             if wanted(&status) {
                 return Some(status);
             }
@@ -612,6 +522,22 @@ impl Cluster {
         })
     }
 
+    /// Waits until the status from `node` has this value at this JSON pointer, and returns that status.
+    #[track_caller]
+    pub(crate) fn wait_field(&self, node: usize, pointer: &str, value: impl Into<Value>) -> Value {
+        let value = value.into();
+        let what = format!("{pointer} is {value}");
+        self.wait_status(node, &what, |it| it.pointer(pointer) == Some(&value))
+    }
+
+    /// Waits until the view of `node` has this many replicas in sync, and returns its status.
+    #[track_caller]
+    pub(crate) fn wait_in_sync(&self, node: usize, count: usize) -> Value {
+        self.wait_status(node, &format!("{count} are in sync"), |status| {
+            status["in_sync"].as_array().map(Vec::len) == Some(count)
+        })
+    }
+
     /// Waits until `node` is Primary, and returns its status.
     #[track_caller]
     pub(crate) fn wait_primary(&self, node: usize) -> Value {
@@ -621,7 +547,7 @@ impl Cluster {
     /// Waits until either data node is Primary, and returns which.
     pub(crate) fn wait_any_primary(&self) -> usize {
         let serves = |node: &usize| {
-            let status = self.look(*node);
+            let status = self.query(*node);
             status.is_some_and(|status| status["role"] == "Primary")
         };
         wait_for("one of them serves", PATIENCE, || {
@@ -633,7 +559,9 @@ impl Cluster {
     /// that runs: then either of them may die. Returns the status of `primary`.
     #[track_caller]
     pub(crate) fn wait_both_up_to_date(&self, primary: usize) -> Value {
-        let running = self.children.iter().flatten().count();
+        let running = (0..NAMES.len())
+            .filter_map(|node| self.process_id(node))
+            .count();
         let sees_all = |status: &Value| status["cluster"]["voters_seen"] == running;
         let mut last = None;
         let found = poll(PATIENCE, || {
@@ -664,7 +592,7 @@ impl Cluster {
 
     /// Whether this is the newest view, and the controller of `node` is not having another one decided.
     fn is_settled(&self, node: usize, view: &Value) -> bool {
-        let why = self.ask(node, "why", Some(RES)).unwrap_or_default();
+        let why = self.ask_about(node, "why", Some(RES)).unwrap_or_default();
         why["view"]["number"] == *view && why["proposal"].is_null()
     }
 
@@ -673,8 +601,8 @@ impl Cluster {
     pub(crate) fn demote(&self, node: usize) {
         self.adm(node, &["secondary", RES]).ok();
         wait_for("the other node knows it", PATIENCE, || {
-            let is_held = self.look(1 - node)?["held"] == true;
-            let is_told = self.ask(1 - node, "why", Some(RES))?["peer"]["active"] == false;
+            let is_held = self.query(1 - node)?["held"] == true;
+            let is_told = self.ask_about(1 - node, "why", Some(RES))?["peer"]["active"] == false;
             (is_held && is_told).then_some(())
         });
     }
@@ -705,31 +633,11 @@ impl Cluster {
         self.kill(A);
         self.compare_disks()
     }
-
-    /// The end of each node's log, for a failed test's message.
-    pub(crate) fn logs(&self) -> String {
-        let tail = |node: &str| {
-            let text = fs::read_to_string(self.dir.join(format!("{node}.log"))).unwrap_or_default();
-            let lines: Vec<&str> = text.lines().collect();
-            format!(
-                "-- {node}\n{}\n",
-                lines[lines.len().saturating_sub(25)..].join("\n")
-            )
-        };
-        NAMES.map(tail).concat()
-    }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            child.kill().ok();
-            child.wait().ok();
-        }
-        if let Some(namespace) = &self.namespace {
-            run(Command::new("ip").args(["netns", "del", namespace]));
-        }
-    }
+/// Rewrites a text file.
+pub(crate) fn edit(path: &Path, change: impl FnOnce(String) -> String) {
+    fs::write(path, change(fs::read_to_string(path).unwrap())).unwrap();
 }
 
 /// The peer's replica of the first volume, in what [`Cluster::status`] returned.

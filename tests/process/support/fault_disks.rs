@@ -5,19 +5,15 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use nix::sys::signal::Signal;
+use test_common::TestDir;
+use testkit::Random;
+use testkit::fault_disk::{self, BOOTED};
 
 use crate::admin::daemon_restart::wrap;
-use crate::nbd::model::Random;
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, Setup};
 use crate::support::programs::{skip, wait_for};
-use test_common::TestDir;
 
-#[path = "../../../tools/src/demo/fault_disk.rs"]
-#[allow(dead_code, reason = "chaos uses more of it")]
-mod fault_disk;
-
-use fault_disk::BOOTED;
-pub(crate) use fault_disk::{Fault, FaultDisk, NbdFile, SECTOR_LEN};
+pub(crate) use testkit::fault_disk::{Fault, FaultDisk, NbdFile, SECTOR_LEN};
 
 const DATA_LEN: usize = 16 << 20;
 const META_LEN: usize = 2 << 20;
@@ -50,15 +46,11 @@ impl Lab {
 
     /// Like [`Self::serving`], with a `timing` of the configuration.
     pub(crate) fn serving_with(timing: &'static str) -> Self {
-        let cluster = Cluster::new(&Setup {
-            disk_len: DATA_LEN as u64,
-            timing,
-            ..Setup::default()
-        });
+        let cluster = Cluster::new(&Setup::default().disk_len(DATA_LEN as u64).timing(timing));
         let dir = TestDir::new("disks");
         let disks = [A, B].map(|node| {
             let name = NAMES[node];
-            let (data, meta) = (cluster.disk(node), cluster.dir.join(format!("{name}.md")));
+            let (data, meta) = (cluster.disk(node), cluster.meta(node));
             fs::remove_file(&data).unwrap();
             Disks {
                 data: disk_under(&data, dir.join(format!("{name}.img")), DATA_LEN),
@@ -68,7 +60,7 @@ impl Lab {
         let mut lab = Self {
             cluster,
             disks,
-            random: Random(1),
+            random: Random::new(1),
             dir,
         };
         lab.cluster.bring_up();
@@ -86,7 +78,7 @@ impl Lab {
             self.cluster.kill(*node);
             let Disks { data, meta } = &self.disks[*node];
             for disk in [data, meta] {
-                disk.cut_power(SECTOR_LEN, || self.random.below(100) < percent);
+                disk.cut_power(SECTOR_LEN, || self.random.index(100) < percent);
             }
         }
     }
@@ -104,9 +96,7 @@ impl Lab {
 impl Drop for Lab {
     fn drop(&mut self) {
         for node in [A, B] {
-            if self.cluster.runs(node) {
-                self.cluster.signal(node, Signal::SIGKILL);
-            }
+            self.cluster.signal(node, Signal::SIGKILL);
         }
         // A killed daemon ends only when its disks have answered. After a failed test their servers may never do so,
         // but without nbdfuse the kernel answers.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::support::programs::{Ran, command_behind, run, wait_for};
+use crate::support::programs::{Ran, command_behind, run, wait_until};
 
 /// How long libvirt may take to start.
 const START_PATIENCE: Duration = Duration::from_secs(60);
@@ -90,8 +90,8 @@ impl Libvirt {
             dir: dir.to_owned(),
             daemon,
         };
-        wait_for("libvirt answers", START_PATIENCE, || {
-            (libvirt.virsh(&["version"]).code == Some(0)).then_some(())
+        wait_until("libvirt answers", START_PATIENCE, || {
+            libvirt.virsh(&["version"]).code == Some(0)
         });
         libvirt
     }

@@ -1,13 +1,12 @@
 //! A network in which nodes appear to run a newer program. There is no such program yet, so their messages
 //! are changed on the way into what a later version would send.
 
-use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::thread;
+use std::{fs, thread};
 
 use replicator::protocol::PREAMBLE_LEN;
 use twinblk::controller::DATAGRAM_LEN_MAX;

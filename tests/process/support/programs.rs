@@ -1,13 +1,13 @@
 //! Programs the tests drive, time, and skipping with a reason.
 
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 pub(crate) use test_common::skip;
+pub(crate) use testkit::clock::now;
+pub(crate) use testkit::cluster::command_behind;
 
 /// Shortest pause between two checks of a state that is waited for.
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -16,26 +16,20 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 /// must leave the processors to those that work.
 const REST_PER_LOOK: u32 = 4;
 
-#[allow(
-    clippy::disallowed_methods,
-    reason = "these tests measure real processes"
-)]
-pub(crate) fn now() -> Instant {
-    Instant::now()
-}
-
-#[allow(
-    clippy::disallowed_methods,
-    reason = "between two looks at another process's state"
-)]
 fn rest(looked_for: Duration) {
-    thread::sleep(POLL_EVERY.max(looked_for * REST_PER_LOOK));
+    testkit::clock::pause(POLL_EVERY.max(looked_for * REST_PER_LOOK));
 }
 
 /// Calls `look` until it finds something; panics after `limit`.
 #[track_caller]
 pub(crate) fn wait_for<T>(what: &str, limit: Duration, look: impl FnMut() -> Option<T>) -> T {
     poll(limit, look).unwrap_or_else(|| panic!("waited {limit:?} in vain until {what}"))
+}
+
+/// Like [`wait_for`], for a condition.
+#[track_caller]
+pub(crate) fn wait_until(what: &str, limit: Duration, mut holds: impl FnMut() -> bool) {
+    wait_for(what, limit, || holds().then_some(()));
 }
 
 /// Calls `look` until it finds something; `None` after `limit`.
@@ -73,6 +67,11 @@ pub(crate) fn have(programs: &[&str]) -> bool {
 /// Whether the test runs as root. If not, the calling test must return; see [`skip`].
 pub(crate) fn am_root() -> bool {
     nix::unistd::geteuid().is_root() || skip("needs root")
+}
+
+/// Whether each node can have a network namespace of its own. If not, the calling test must return; see [`skip`].
+pub(crate) fn have_own_hosts() -> bool {
+    testkit::network::obstacle().is_none_or(|reason| skip(&reason))
 }
 
 fn find(program: &str) -> Option<PathBuf> {
@@ -122,14 +121,11 @@ pub(crate) fn built(program: &str) -> PathBuf {
     profile_dir.join(program)
 }
 
-/// A command that runs `program` as an argument of the command `before`, or directly if that is empty.
-pub(crate) fn command_behind(before: &[String], program: impl AsRef<OsStr>) -> Command {
-    let Some((first, rest)) = before.split_first() else {
-        return Command::new(program);
-    };
-    let mut command = Command::new(first);
-    command.args(rest).arg(program);
-    command
+/// Binds a port of the test's own cluster. While another test starts a process, that has copies of all sockets until
+/// its program begins, and so keeps ports for a moment that were closed here.
+#[track_caller]
+pub(crate) fn occupy<S>(mut bind: impl FnMut() -> std::io::Result<S>) -> S {
+    wait_for("the port is free", Duration::from_secs(5), || bind().ok())
 }
 
 /// Runs the command to its end.

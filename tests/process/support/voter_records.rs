@@ -6,16 +6,9 @@ use replicator::types::{ResourceId, VoterId};
 use twinblk::controller::VoterRecord;
 use twinblk::voter_store::{StoreIdentity, VoterStore};
 
-use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES};
+use crate::support::cluster::{Cluster, NAMES, RES};
 
 impl Cluster {
-    /// Kills all daemons; the arbitrator first, so that nothing is decided in between.
-    pub(crate) fn kill_all(&mut self) {
-        for node in [ARBITRATOR, B, A] {
-            self.kill(node);
-        }
-    }
-
     /// Reads or changes the record of a node whose daemon does not run.
     pub(crate) fn with_record<T>(
         &self,

@@ -3,6 +3,8 @@
 //! A generator is made from `(seed, stream, ordinal)`. Taking one item out of a plan therefore
 //! leaves the draws of all others as they were, which is what makes shrinking work.
 
+use replicator::types::SplitMix64;
+
 /// What a generator is for; part of its key. The numbers only have to differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u64)]
@@ -33,30 +35,23 @@ pub enum Stream {
     Choices = 12,
 }
 
-/// `SplitMix64` (Steele, Lea, Flood 2014): one multiplication chain, passes BigCrush, any 64-bit
-/// state is a good one. Not for secrets.
+/// The generator of one key.
 #[derive(Clone, Debug)]
-pub struct Rng(u64);
-
-fn mix(mut z: u64) -> u64 {
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
-}
+pub struct Rng(SplitMix64);
 
 impl Rng {
     /// The generator for one key.
     #[must_use]
     pub fn keyed(seed: u64, stream: Stream, ordinal: u64) -> Self {
-        let state = mix(seed ^ 0x9e37_79b9_7f4a_7c15);
+        let mix = SplitMix64::mix;
+        let state = mix(seed ^ SplitMix64::STEP);
         let state = mix(state ^ (stream as u64).wrapping_mul(0xd6e8_feb8_6659_fd93));
-        Self(mix(state ^ ordinal))
+        Self(SplitMix64::new(mix(state ^ ordinal)))
     }
 
     /// The next 64 bits.
     pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mix(self.0)
+        self.0.next_u64()
     }
 
     /// 128 bits, never zero (zero means "none" in every identity).

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
+use campaigns::chaos::{self, ChaosArgs};
 use clap::Parser;
-use tools::demo::chaos::{self, ChaosArgs};
 
 fn main() -> ExitCode {
     ExitCode::from(chaos::run(&ChaosArgs::parse()))

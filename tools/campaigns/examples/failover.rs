@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
+use campaigns::trials::{self, TrialArgs};
 use clap::Parser;
-use tools::demo::trials::{self, TrialArgs};
 
 fn main() -> ExitCode {
     // The program is TARGET/PROFILE/examples/failover.

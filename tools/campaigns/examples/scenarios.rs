@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
+use campaigns::scenarios::{self, ScenarioArgs};
 use clap::Parser;
-use tools::demo::scenarios::{self, ScenarioArgs};
 
 fn main() -> ExitCode {
     ExitCode::from(scenarios::run(&ScenarioArgs::parse()))

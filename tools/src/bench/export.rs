@@ -1,14 +1,13 @@
 //! The load on a volume: requests to its NBD export, at the same places as on a disk. Its contents never
 //! change: each write repeats the bytes that were read from the same place.
 
-use std::io::{self, Read, Write};
-use std::os::unix::net::UnixStream;
+use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use nbd_frontend::proto::reply::ReplyStyle;
-use nbd_frontend::{Client, ClientCommand};
+use nbd_frontend::ClientCommand;
 use replicator::types::Histogram;
+use testkit::nbd::Nbd;
 
 use super::load::{Job, Kind, Measured};
 use crate::clock::now;
@@ -24,9 +23,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The only NBD client of a volume, with a copy of the region at its beginning.
 pub(crate) struct Export {
-    stream: UnixStream,
-    client: Client,
-    buffer: Vec<u8>,
+    nbd: Nbd,
     region: Vec<u8>,
 }
 
@@ -43,47 +40,24 @@ struct Slot {
 impl Export {
     /// Attaches, and reads the region that will be written.
     pub(crate) fn open(socket: &Path, name: &str) -> io::Result<Self> {
-        let stream = UnixStream::connect(socket)?;
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
-        let mut export = Self {
-            stream,
-            client: Client::new(name, ReplyStyle::Simple),
-            buffer: vec![0; 256 * 1024],
-            region: Vec::new(),
-        };
-        let size = loop {
-            match export.client.export() {
-                Some(info) => break info.size,
-                None => export.exchange()?,
-            }
-        };
-        let len = size.min(REGION_LEN);
-        let mut offset = 0;
-        while offset < len {
+        let mut nbd = Nbd::attach(socket, name, SILENCE_MAX)?;
+        let (len, mut region) = (nbd.size().min(REGION_LEN), Vec::new());
+        for offset in (0..len).step_by(CHUNK_LEN) {
             let chunk = (len - offset).min(CHUNK_LEN as u64);
-            let command = ClientCommand::Read {
-                offset,
-                len: u32::try_from(chunk).unwrap_or(u32::MAX),
-            };
-            export.submit(command)?;
-            let data = export.next()?.1;
-            export.region.extend_from_slice(&data);
-            offset += chunk;
+            region.extend(nbd.read(offset, u32::try_from(chunk).unwrap_or(u32::MAX))?);
         }
-        Ok(export)
+        Ok(Self { nbd, region })
     }
 
     /// Whether the whole volume is zeroes; stops reading at the first chunk that is not.
     pub(crate) fn is_blank(&mut self) -> io::Result<bool> {
-        let size = self.client.export().map_or(0, |info| info.size);
+        let size = self.nbd.size();
         let mut offset = self.region.len() as u64;
         let mut blank = self.region.iter().all(|byte| *byte == 0);
         while blank && offset < size {
             let len = (size - offset).min(CHUNK_LEN as u64);
             let len = u32::try_from(len).map_err(io::Error::other)?;
-            self.submit(ClientCommand::Read { offset, len })?;
-            blank = self.next()?.1.iter().all(|byte| *byte == 0);
+            blank = self.nbd.read(offset, len)?.iter().all(|byte| *byte == 0);
             offset += u64::from(len);
         }
         Ok(blank)
@@ -107,14 +81,14 @@ impl Export {
             slots.push(slot);
         }
         while !slots.is_empty() {
-            let (cookie, _) = self.next()?;
+            let (cookie, _) = self.nbd.success()?;
             let Some(at) = slots.iter().position(|slot| slot.cookie == cookie) else {
                 return Err(io::Error::other("an answer without a request"));
             };
             let slot = &mut slots[at];
             if job.kind() == Kind::WriteFlush && !slot.flushing {
                 slot.flushing = true;
-                slot.cookie = self.submit(ClientCommand::Flush)?;
+                slot.cookie = self.nbd.submit(ClientCommand::Flush)?;
                 continue;
             }
             let now = now();
@@ -148,43 +122,7 @@ impl Export {
                 fua: false,
             },
         };
-        let cookie = self.client.submit(command).map_err(io::Error::other)?;
-        slot.cookie = cookie;
+        slot.cookie = self.nbd.submit(command)?;
         Ok(())
-    }
-
-    fn submit(&mut self, command: ClientCommand<'_>) -> io::Result<u64> {
-        self.client.submit(command).map_err(io::Error::other)
-    }
-
-    /// The next answer: the cookie of its request, and the data of a read.
-    fn next(&mut self) -> io::Result<(u64, Vec<u8>)> {
-        loop {
-            if let Some(reply) = self.client.next_reply() {
-                let data = reply
-                    .result
-                    .map_err(|error| io::Error::other(error.to_string()))?;
-                return Ok((reply.cookie, data));
-            }
-            self.exchange()?;
-        }
-    }
-
-    /// Sends all submitted requests, then receives what has arrived.
-    fn exchange(&mut self) -> io::Result<()> {
-        self.stream.write_all(&self.client.take_output())?;
-        match self.stream.read(&mut self.buffer)? {
-            0 => Err(io::Error::other(
-                "the daemon closed the connection: perhaps it no longer serves the volume",
-            )),
-            count => {
-                let understood = self.client.handle_bytes(&self.buffer[..count]);
-                if understood.is_err() {
-                    // Says goodbye. It may fail: a server that refused may have closed the connection.
-                    self.stream.write_all(&self.client.take_output()).ok();
-                }
-                understood.map_err(io::Error::other)
-            }
-        }
     }
 }

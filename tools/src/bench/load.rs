@@ -10,7 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use nix::fcntl::OFlag;
-use replicator::types::Histogram;
+use replicator::types::{Histogram, SplitMix64};
 
 use crate::clock::now;
 
@@ -66,7 +66,7 @@ impl Job {
         let block = if self.is_sequential() {
             turn
         } else {
-            scrambled(nr << 40 | turn)
+            SplitMix64::first(nr << 40 | turn)
         };
         block % blocks * self.block_len as u64
     }
@@ -241,15 +241,7 @@ impl Buffer {
     /// Fills the buffer with bytes that a disk can neither compress nor take for zeroes.
     fn scramble(&mut self, seed: u64) {
         for (nr, word) in (0_u64..).zip(self.bytes_mut().chunks_exact_mut(8)) {
-            word.copy_from_slice(&scrambled(seed << 32 | nr).to_le_bytes());
+            word.copy_from_slice(&SplitMix64::first(seed << 32 | nr).to_le_bytes());
         }
     }
-}
-
-/// splitmix64: the same numbers in every run.
-fn scrambled(number: u64) -> u64 {
-    let mut word = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    word ^ (word >> 31)
 }

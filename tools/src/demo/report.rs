@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use replicator::admin::{ErrorId, ErrorReport};
 use serde::Serialize;
+use testkit::cluster::DISK_LEN;
+use testkit::error::TestError;
+use testkit::verdict::Verdict;
 
-use super::cluster::DISK_LEN;
-use super::error::DemoError;
 use super::options::Fault;
-use super::verdict::Verdict;
 use crate::clock::now;
 use crate::show::message::{error_json, error_text};
 
@@ -112,10 +112,10 @@ impl Reporter {
     }
 
     /// Reports that there is no verdict; returns the exit code.
-    pub(super) fn failed(&mut self, error: &DemoError) -> u8 {
+    pub(super) fn failed(&mut self, error: &TestError) -> u8 {
         let what = "the demo ended before its verdict";
         let mut report = ErrorReport::new(ErrorId::DemoUnfinished, what, error.to_string());
-        if matches!(error, DemoError::NoProgram { .. }) {
+        if matches!(error, TestError::NoProgram { .. }) {
             // Nothing has run, so there are no logs to point to.
             let install = "install twinblk, which has the daemons, in the same way as twinblk-tools: by apt or by cargo";
             report = report.next(install);

@@ -6,20 +6,19 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use replicator::admin::{LastResync, ResourceStatus, Status};
-use replicator::types::{DiskState, Role};
-
-use super::cluster::{
-    A, ARBITRATOR, B, Cluster, DISK_LEN, NAMES, RESOURCE, Setup, TRUE_CLOCKS, own_dir,
+use replicator::types::Role;
+use testkit::clock::{fresh_seed, now};
+use testkit::cluster::{
+    A, ARBITRATOR, B, Cluster, DISK_LEN, NAMES, RESOURCE, Setup, both_up_to_date, own_dir,
 };
-use super::error::DemoError;
-use super::interrupt::Interrupt;
+use testkit::error::TestError;
+use testkit::interrupt::Interrupt;
+use testkit::pattern::BLOCK_LEN;
+use testkit::writer::{Plan, Progress, Writer};
+use testkit::{Random, verdict};
+
 use super::options::{DemoArgs, Fault};
-use super::pattern::BLOCK_LEN;
-use super::random::Random;
 use super::report::{Outcome, Reporter, grouped, mebibytes};
-use super::verdict;
-use super::writer::{Plan, Progress, Writer};
-use crate::clock::{now, unix_millis};
 
 /// Longest time that the fast profile promises from a failure until the volume is served again. It is the sum
 /// of the grant (650 ms) from the last beacon received, a round of the register with two fsyncs, and the
@@ -37,22 +36,15 @@ pub(super) fn tell(
     args: &DemoArgs,
     interrupt: &Interrupt,
     reporter: &mut Reporter,
-) -> Result<Outcome, DemoError> {
+) -> Result<Outcome, TestError> {
     let seed = args.seed.unwrap_or_else(fresh_seed);
     let relayed = args.fault == Fault::Partition;
     let cluster = Cluster::prepare(&Setup {
         seed,
         relayed,
         keep: args.keep,
-        timing: "fast",
-        resync_rate: None,
-        resource: "",
-        tls: "off",
-        clocks: TRUE_CLOCKS,
-        volatile: false,
-        own_hosts: false,
         programs: own_dir()?,
-        unusual: Default::default(),
+        ..Setup::default()
     })?;
     reporter
         .say("on this machine: two hosts, kvm-a and kvm-b, with a disk each, and an arbitrator");
@@ -70,7 +62,7 @@ pub(super) fn tell(
     if let Ok(outcome) = &outcome {
         story.reporter.verdict(outcome);
     }
-    if outcome.is_err() && !matches!(outcome, Err(DemoError::Interrupted)) {
+    if outcome.is_err() && !matches!(outcome, Err(TestError::Interrupted)) {
         // The logs show what went wrong.
         story.cluster.keep();
         let dir = story.cluster.dir().display().to_string();
@@ -98,7 +90,7 @@ struct Outage {
 }
 
 impl Story<'_> {
-    fn set_up(&mut self) -> Result<(), DemoError> {
+    fn set_up(&mut self) -> Result<(), TestError> {
         for node in [A, B] {
             self.verb(node, &["create-md", RESOURCE])?;
         }
@@ -113,11 +105,11 @@ impl Story<'_> {
         Ok(())
     }
 
-    fn start_writer(&mut self, seed: u64) -> Result<Writer, DemoError> {
+    fn start_writer(&mut self, seed: u64) -> Result<Writer, TestError> {
         let writer = Writer::start(Plan {
             run: self.run,
             seed,
-            sockets: [A, B].map(|node| self.cluster.socket(node)).to_vec(),
+            sockets: [A, B].map(|node| self.cluster.nbd_socket(node)).to_vec(),
             export: RESOURCE.to_owned(),
             blocks: DISK_LEN / BLOCK_LEN as u64,
             journal: self.cluster.journal(),
@@ -137,7 +129,7 @@ impl Story<'_> {
         args: &DemoArgs,
         seed: u64,
         mut writer: Writer,
-    ) -> Result<Outcome, DemoError> {
+    ) -> Result<Outcome, TestError> {
         self.write_for(&mut writer, WRITE_BEFORE)?;
         writer.reset_stall();
         let outage = match args.fault {
@@ -159,7 +151,7 @@ impl Story<'_> {
         }
         let disks = [A, B].map(|node| self.cluster.disk(node));
         let verdict = verdict::judge(self.run, &self.cluster.journal(), &[&disks[A], &disks[B]])
-            .map_err(|error| DemoError::io("reading journal and disks", error))?;
+            .map_err(|error| TestError::io("reading journal and disks", error))?;
         // A loss that `--corrupt` did not cause must be investigated.
         let found = !verdict.passed() && !args.corrupt;
         if found {
@@ -179,7 +171,7 @@ impl Story<'_> {
         })
     }
 
-    fn kill(&mut self, writer: &mut Writer) -> Result<Outage, DemoError> {
+    fn kill(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
         let at = self.strike(writer, "kill -9 kvm-a");
         self.cluster.kill(A);
         let takeover = self.wait_for_takeover(writer, B, at)?;
@@ -189,7 +181,7 @@ impl Story<'_> {
         self.finish_outage(writer, Some(takeover))
     }
 
-    fn pause(&mut self, writer: &mut Writer) -> Result<Outage, DemoError> {
+    fn pause(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
         let at = self.strike(writer, "kvm-a is halted (SIGSTOP)");
         self.cluster.pause(A, true);
         let takeover = self.wait_for_takeover(writer, B, at)?;
@@ -201,17 +193,17 @@ impl Story<'_> {
         self.finish_outage(writer, Some(takeover))
     }
 
-    fn partition(&mut self, writer: &mut Writer) -> Result<Outage, DemoError> {
+    fn partition(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
         let at = self.strike(writer, "kvm-a is cut off from kvm-b and the arbitrator");
-        self.cluster.isolate(A, true);
+        self.cluster.isolate_by_relay(A, true);
         let takeover = self.wait_for_takeover(writer, B, at)?;
         self.write_for(writer, WRITE_DURING)?;
-        self.cluster.isolate(A, false);
+        self.cluster.isolate_by_relay(A, false);
         self.reporter.say("the network works again");
         self.finish_outage(writer, Some(takeover))
     }
 
-    fn lose_arbitrator(&mut self, writer: &mut Writer) -> Result<Outage, DemoError> {
+    fn lose_arbitrator(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
         self.strike(writer, "kill -9 the arbitrator");
         self.cluster.kill(ARBITRATOR);
         self.write_for(writer, WRITE_DURING * 2)?;
@@ -222,7 +214,7 @@ impl Story<'_> {
         ));
         self.cluster.start(ARBITRATOR)?;
         self.wait("the arbitrator is back", |story| {
-            let status = story.cluster.status(A, story.interrupt)?;
+            let status = story.cluster.adm_status(A, story.interrupt)?;
             Ok(status
                 .filter(|status| status.cluster.voters_seen == 3)
                 .map(drop))
@@ -236,7 +228,7 @@ impl Story<'_> {
         })
     }
 
-    fn lose_power(&mut self, writer: &mut Writer) -> Result<Outage, DemoError> {
+    fn lose_power(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
         self.strike(writer, "kill -9 kvm-a and kvm-b at once");
         self.cluster.kill_all(&[A, B]);
         let order = if self.random.below(2) == 0 {
@@ -291,7 +283,7 @@ impl Story<'_> {
         writer: &mut Writer,
         node: usize,
         since: Instant,
-    ) -> Result<Duration, DemoError> {
+    ) -> Result<Duration, TestError> {
         let first = |progress: &Progress| {
             let serves = |stretch: &&(Instant, usize)| stretch.0 > since && stretch.1 == node;
             progress
@@ -320,11 +312,11 @@ impl Story<'_> {
         &mut self,
         writer: &mut Writer,
         takeover: Option<Duration>,
-    ) -> Result<Outage, DemoError> {
+    ) -> Result<Outage, TestError> {
         let serving = self.serving_of(writer)?;
         let status = self.wait("both replicas are UpToDate again", |story| {
             story.look_after(writer)?;
-            let status = story.cluster.status(serving, story.interrupt)?;
+            let status = story.cluster.adm_status(serving, story.interrupt)?;
             Ok(status.filter(both_up_to_date))
         })?;
         let resync = last_resync(&status);
@@ -342,30 +334,30 @@ impl Story<'_> {
         })
     }
 
-    fn wait_until_both_up_to_date(&mut self, node: usize) -> Result<Status, DemoError> {
+    fn wait_until_both_up_to_date(&mut self, node: usize) -> Result<Status, TestError> {
         self.wait("both replicas are UpToDate", |story| {
-            let status = story.cluster.status(node, story.interrupt)?;
+            let status = story.cluster.adm_status(node, story.interrupt)?;
             Ok(status.filter(both_up_to_date))
         })
     }
 
     /// The node that acknowledged the last write.
-    fn serving_of(&mut self, writer: &Writer) -> Result<usize, DemoError> {
+    fn serving_of(&mut self, writer: &Writer) -> Result<usize, TestError> {
         match writer.progress().last {
             Some((_, node)) => Ok(node),
             None => self.serving(),
         }
     }
 
-    fn serving(&mut self) -> Result<usize, DemoError> {
+    fn serving(&mut self) -> Result<usize, TestError> {
         self.wait("one node is Primary", Self::primary)
     }
 
     /// The Primary of the newest view: one with an older view may not have heard of its successor yet.
-    fn primary(&mut self) -> Result<Option<usize>, DemoError> {
+    fn primary(&mut self) -> Result<Option<usize>, TestError> {
         let mut newest = None;
         for node in [A, B] {
-            let status = self.cluster.status(node, self.interrupt)?;
+            let status = self.cluster.adm_status(node, self.interrupt)?;
             let Some(resource) = status.as_ref().and_then(resource) else {
                 continue;
             };
@@ -376,7 +368,7 @@ impl Story<'_> {
         Ok(newest.map(|(_, node)| node))
     }
 
-    fn write_for(&mut self, writer: &mut Writer, time: Duration) -> Result<(), DemoError> {
+    fn write_for(&mut self, writer: &mut Writer, time: Duration) -> Result<(), TestError> {
         let end = now() + time;
         while now() < end {
             self.look_after(writer)?;
@@ -386,7 +378,7 @@ impl Story<'_> {
     }
 
     /// Fails if a process or the writer ended by itself.
-    fn look_after(&mut self, writer: &mut Writer) -> Result<(), DemoError> {
+    fn look_after(&mut self, writer: &mut Writer) -> Result<(), TestError> {
         self.cluster.check()?;
         writer.check()
     }
@@ -394,8 +386,8 @@ impl Story<'_> {
     fn wait<T>(
         &mut self,
         what: &str,
-        mut look: impl FnMut(&mut Self) -> Result<Option<T>, DemoError>,
-    ) -> Result<T, DemoError> {
+        mut look: impl FnMut(&mut Self) -> Result<Option<T>, TestError>,
+    ) -> Result<T, TestError> {
         let interrupt = self.interrupt;
         interrupt.wait_for(what, PATIENCE, || {
             self.cluster.check()?;
@@ -403,7 +395,7 @@ impl Story<'_> {
         })
     }
 
-    fn verb(&mut self, node: usize, words: &[&str]) -> Result<(), DemoError> {
+    fn verb(&mut self, node: usize, words: &[&str]) -> Result<(), TestError> {
         let result = self.cluster.verb(node, words, self.interrupt).map(drop);
         // If a daemon died, that explains the error better.
         self.cluster.check()?;
@@ -411,8 +403,8 @@ impl Story<'_> {
     }
 
     /// Flips one bit of an acknowledged block on one disk.
-    fn corrupt(&mut self) -> Result<(), DemoError> {
-        let failed = |error: io::Error| DemoError::io("corrupting a disk", error);
+    fn corrupt(&mut self) -> Result<(), TestError> {
+        let failed = |error: io::Error| TestError::io("corrupting a disk", error);
         let blocks = verdict::acknowledged_blocks(&self.cluster.journal()).map_err(failed)?;
         let count = u64::try_from(blocks.len()).unwrap_or(u64::MAX).max(1);
         let index = usize::try_from(self.random.below(count)).unwrap_or(0);
@@ -444,22 +436,6 @@ fn resource(status: &Status) -> Option<&ResourceStatus> {
         .find(|resource| resource.name == RESOURCE)
 }
 
-/// Whether the serving node reports both replicas as UpToDate, and both are in the agreed view.
-pub(super) fn both_up_to_date(status: &Status) -> bool {
-    let Some(resource) = resource(status) else {
-        return false;
-    };
-    let peer = resource
-        .peers
-        .first()
-        .and_then(|peer| peer.volumes.first())
-        .map(|volume| volume.disk);
-    resource.role == Some(Role::Primary)
-        && resource.disk(0) == Some(DiskState::UpToDate)
-        && peer == Some(DiskState::UpToDate)
-        && resource.in_sync.len() == 2
-}
-
 fn last_resync(status: &Status) -> Option<&LastResync> {
     let volume = resource(status)?.peers.first()?.volumes.first()?;
     Some(&volume.last_resync)
@@ -471,9 +447,4 @@ fn failures(errors: u64) -> String {
         0 => "none failed".to_owned(),
         count => format!("{} failed", grouped(count)),
     }
-}
-
-/// A new seed for each run, which `--seed` repeats. Short, so that it can be typed.
-pub(super) fn fresh_seed() -> u64 {
-    Random::new(unix_millis() ^ u64::from(std::process::id()) << 48).below(1_000_000)
 }

@@ -1,11 +1,11 @@
-//! Why a demo ended without a verdict.
+//! Why a run ended without a verdict.
 
 use std::io;
 use std::time::Duration;
 
-/// An error that ends the demo before its verdict.
+/// An error that ends a run before its verdict.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum DemoError {
+pub enum TestError {
     /// Ctrl-C.
     #[error("interrupted")]
     Interrupted,
@@ -73,13 +73,13 @@ pub(super) enum DemoError {
     /// Something is not as a story of `cargo xtask scenarios` expects it.
     #[error("{0}")]
     Unexpected(String),
-    /// A thread of the demo ended early.
+    /// The thread of the writer ended early.
     #[error("the writer stopped: {0}")]
     Writer(String),
 }
 
-impl DemoError {
-    pub(super) fn io(what: impl Into<String>, source: io::Error) -> Self {
+impl TestError {
+    pub fn io(what: impl Into<String>, source: io::Error) -> Self {
         Self::Io {
             what: what.into(),
             source,

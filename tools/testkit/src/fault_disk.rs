@@ -1,7 +1,5 @@
 //! Disks with a volatile cache, which can also fail in parts, be slow, freeze or lose writes. Each is an NBD server in
 //! this process, and `nbdfuse` mounts it as the file that a daemon works on.
-//!
-//! Used by `cargo xtask chaos`, and by the tests of whole clusters: `tests/process/fault_disks.rs` includes this file.
 //! So it names nothing else of its crate, and reads no clock.
 
 use std::collections::VecDeque;
@@ -23,7 +21,7 @@ use nbd_frontend::proto::request::{HeaderFormat, RequestHeader};
 
 /// Bytes that most disks write as a whole: a power cut leaves them as they were or as they were written, and so it may
 /// tear a block.
-pub(crate) const SECTOR_LEN: usize = 512;
+pub const SECTOR_LEN: usize = 512;
 /// Bytes of writes in a cache. A full one makes its oldest writes durable.
 const CACHE_LEN: usize = 16 << 20;
 /// Second half of the greeting in the protocol's first handshake, which has no negotiation.
@@ -31,7 +29,7 @@ const OLD_STYLE_MAGIC: u64 = 0x0000_4202_8186_1253;
 
 /// Before the name of a file and a command: runs the command, which sees the boot id in the file. If the file does not
 /// exist, it gets a new one.
-pub(crate) const BOOTED: [&str; 5] = [
+pub const BOOTED: [&str; 5] = [
     "unshare",
     "--mount",
     "sh",
@@ -41,7 +39,7 @@ pub(crate) const BOOTED: [&str; 5] = [
 ];
 
 /// Why hosts cannot lose power on this machine; `None` if they can.
-pub(crate) fn obstacle() -> Option<String> {
+pub fn obstacle() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("needs root".to_owned());
     }
@@ -61,7 +59,7 @@ pub(crate) fn obstacle() -> Option<String> {
 
 /// What a disk does wrong with some of its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// Reads and writes fail.
     Fail,
     /// Every request takes at least this long.
@@ -75,19 +73,19 @@ pub(crate) enum Fault {
 }
 
 /// A disk with a volatile cache.
-pub(crate) struct FaultDisk {
+pub struct FaultDisk {
     shared: Arc<Shared>,
     file: NbdFile,
 }
 
 impl FaultDisk {
     /// A disk full of zeroes, which becomes the file `path`: see [`Self::is_mounted`].
-    pub(crate) fn start(path: PathBuf, len: usize) -> io::Result<Self> {
+    pub fn start(path: PathBuf, len: usize) -> io::Result<Self> {
         Self::start_by(Command::new("nbdfuse"), path, len)
     }
 
     /// Like [`Self::start`], with the command that runs `nbdfuse`.
-    pub(crate) fn start_by(nbdfuse: Command, path: PathBuf, len: usize) -> io::Result<Self> {
+    pub fn start_by(nbdfuse: Command, path: PathBuf, len: usize) -> io::Result<Self> {
         let socket = format!("{}.sock", path.display());
         let listener = UnixListener::bind(&socket)?;
         let shared = Arc::new(Shared {
@@ -107,46 +105,46 @@ impl FaultDisk {
     }
 
     /// Whether it can be used.
-    pub(crate) fn is_mounted(&self) -> bool {
+    pub fn is_mounted(&self) -> bool {
         self.file.is_mounted()
     }
 
     /// From now on, requests that touch these bytes meet this fault, and no others.
-    pub(crate) fn break_bytes(&self, fault: Fault, bad: Range<usize>) {
+    pub fn break_bytes(&self, fault: Fault, bad: Range<usize>) {
         self.shared.lock().bad = Some((fault, bad));
         self.shared.changed.notify_all();
     }
 
-    pub(crate) fn heal(&self) {
+    pub fn heal(&self) {
         self.shared.lock().bad = None;
         self.shared.changed.notify_all();
     }
 
     /// The bytes that writes did not reach, and those that they reached instead.
-    pub(crate) fn spoilt(&self) -> Vec<Range<usize>> {
+    pub fn spoilt(&self) -> Vec<Range<usize>> {
         self.shared.lock().spoilt.clone()
     }
 
     /// What reads return at present.
-    pub(crate) fn bytes(&self) -> Vec<u8> {
+    pub fn bytes(&self) -> Vec<u8> {
         self.shared.lock().now.clone()
     }
 
     /// The power fails. `survives` is asked for each `unit` bytes of each write since the last flush whether they
     /// reached the disk.
-    pub(crate) fn cut_power(&self, unit: usize, survives: impl FnMut() -> bool) {
+    pub fn cut_power(&self, unit: usize, survives: impl FnMut() -> bool) {
         self.shared.lock().lose_cache(unit, survives);
     }
 
     /// Ends the program that mounts it. Then the kernel answers all requests with an error, even while the disk is
     /// frozen.
-    pub(crate) fn unplug(&mut self) {
+    pub fn unplug(&mut self) {
         self.heal();
         self.file.nbdfuse.kill().ok();
     }
 
     /// Leaves an ordinary file with the same content. Nobody may have it open.
-    pub(crate) fn into_file(self) -> io::Result<()> {
+    pub fn into_file(self) -> io::Result<()> {
         let path = self.file.path.clone();
         // It is mounted over the file that is written now.
         drop(self.file);
@@ -333,14 +331,14 @@ fn serve(mut stream: UnixStream, disk: &Shared) -> io::Result<()> {
 }
 
 /// An NBD export as a file, until this is dropped. Then every operation on the file fails.
-pub(crate) struct NbdFile {
-    pub(crate) path: PathBuf,
+pub struct NbdFile {
+    pub path: PathBuf,
     nbdfuse: Child,
 }
 
 impl NbdFile {
     /// Begins to mount the export over `path`, where a file is created.
-    pub(crate) fn start(path: PathBuf, uri: &str) -> io::Result<Self> {
+    pub fn start(path: PathBuf, uri: &str) -> io::Result<Self> {
         Self::start_by(Command::new("nbdfuse"), path, uri)
     }
 
@@ -354,7 +352,7 @@ impl NbdFile {
     }
 
     /// Whether the file is the export already.
-    pub(crate) fn is_mounted(&self) -> bool {
+    pub fn is_mounted(&self) -> bool {
         fs::metadata(&self.path).is_ok_and(|found| found.len() > 0)
     }
 }

@@ -6,28 +6,28 @@ use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 
-use super::error::DemoError;
 use crate::clock::now;
+use crate::error::TestError;
 
 /// How often a state is checked while waiting for it.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 
 /// Set once SIGINT or SIGTERM arrived.
 #[derive(Clone)]
-pub(super) struct Interrupt {
+pub struct Interrupt {
     shared: Arc<(Mutex<bool>, Condvar)>,
 }
 
 impl Interrupt {
     /// Catches SIGINT and SIGTERM for the whole process. Must be called before any thread starts: threads
     /// inherit the signal mask, which leaves these signals to the thread that waits for them.
-    pub(super) fn on_signals() -> Result<Self, DemoError> {
+    pub fn on_signals() -> Result<Self, TestError> {
         let mut signals = SigSet::empty();
         signals.add(Signal::SIGINT);
         signals.add(Signal::SIGTERM);
         signals
             .thread_block()
-            .map_err(|error| DemoError::io("blocking signals", error.into()))?;
+            .map_err(|error| TestError::io("blocking signals", error.into()))?;
         let interrupt = Self::never();
         let shared = Arc::clone(&interrupt.shared);
         thread::spawn(move || {
@@ -41,39 +41,39 @@ impl Interrupt {
     }
 
     /// An instance that no signal sets.
-    pub(super) fn never() -> Self {
+    pub fn never() -> Self {
         Self {
             shared: Arc::new((Mutex::new(false), Condvar::new())),
         }
     }
 
     /// Waits for `time`; fails as soon as the demo is interrupted.
-    pub(super) fn wait(&self, time: Duration) -> Result<(), DemoError> {
+    pub fn wait(&self, time: Duration) -> Result<(), TestError> {
         let (flag, changed) = &*self.shared;
         let (set, _) = changed
             .wait_timeout_while(lock(flag), time, |set| !*set)
             .unwrap_or_else(PoisonError::into_inner);
         if *set {
-            Err(DemoError::Interrupted)
+            Err(TestError::Interrupted)
         } else {
             Ok(())
         }
     }
 
     /// Calls `look` repeatedly until it finds something, for at most `limit`.
-    pub(super) fn wait_for<T>(
+    pub fn wait_for<T>(
         &self,
         what: &str,
         limit: Duration,
-        mut look: impl FnMut() -> Result<Option<T>, DemoError>,
-    ) -> Result<T, DemoError> {
+        mut look: impl FnMut() -> Result<Option<T>, TestError>,
+    ) -> Result<T, TestError> {
         let deadline = now() + limit;
         loop {
             if let Some(found) = look()? {
                 return Ok(found);
             }
             if now() >= deadline {
-                return Err(DemoError::Waited {
+                return Err(TestError::Waited {
                     what: what.to_owned(),
                     limit,
                 });
@@ -101,7 +101,7 @@ mod tests {
         });
         assert!(matches!(found, Ok(3)));
         let never = interrupt.wait_for("nothing", Duration::ZERO, || Ok(None::<()>));
-        assert!(matches!(never, Err(DemoError::Waited { .. })));
+        assert!(matches!(never, Err(TestError::Waited { .. })));
     }
 
     #[test]
@@ -110,7 +110,7 @@ mod tests {
         *lock(&interrupt.shared.0) = true;
         assert!(matches!(
             interrupt.wait(Duration::from_secs(600)),
-            Err(DemoError::Interrupted)
+            Err(TestError::Interrupted)
         ));
     }
 }

@@ -36,7 +36,7 @@ use std::path::Path;
 
 /// One line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Entry {
+pub enum Entry {
     /// A write was sent.
     Sent {
         sequence: u64,
@@ -116,7 +116,7 @@ fn word_of(seen: Option<u64>) -> String {
 
 impl Entry {
     /// The node whose answer this is; `None` if it says nothing of which node serves.
-    pub(super) fn answered_by(&self) -> Option<usize> {
+    pub fn answered_by(&self) -> Option<usize> {
         match self {
             Self::Acknowledged { node, .. }
             | Self::Read { node, .. }
@@ -195,30 +195,30 @@ impl Entry {
 
 /// A journal that is being written. Its entries are only certain to be in the file after [`Journal::close`]:
 /// the writer outlives every fault of the demo, so nothing needs to be durable earlier.
-pub(super) struct Journal {
+pub struct Journal {
     file: BufWriter<File>,
 }
 
 impl Journal {
     /// Opens a new journal, or continues an existing one.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().create(true).append(true).open(path)?;
         Ok(Self {
             file: BufWriter::new(file),
         })
     }
 
-    pub(super) fn note(&mut self, entry: &Entry) -> io::Result<()> {
+    pub fn note(&mut self, entry: &Entry) -> io::Result<()> {
         writeln!(self.file, "{entry}")
     }
 
-    pub(super) fn close(mut self) -> io::Result<()> {
+    pub fn close(mut self) -> io::Result<()> {
         self.file.flush()
     }
 }
 
 /// Reads all entries of a journal. An invalid line is an error, since it could hide a loss.
-pub(super) fn read(path: &Path) -> io::Result<Vec<Entry>> {
+pub fn read(path: &Path) -> io::Result<Vec<Entry>> {
     BufReader::new(File::open(path)?)
         .lines()
         .map(|line| {

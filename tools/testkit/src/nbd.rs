@@ -2,90 +2,134 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nbd_frontend::proto::reply::ReplyStyle;
 use nbd_frontend::{Client, ClientCommand, ClientReply};
+use nix::errno::Errno;
+
+const BUFFER_LEN_MAX: usize = 256 << 10;
 
 /// One attached connection.
-pub(crate) struct Nbd {
-    stream: Box<dyn Stream>,
+pub struct Nbd {
+    /// May be a TCP socket: only calls that all stream sockets have are made.
+    stream: UnixStream,
     client: Client,
+    buffer: Vec<u8>,
 }
 
-trait Stream: Read + Write + Send {}
-
-impl<S: Read + Write + Send> Stream for S {}
+/// Where a server listens.
+#[derive(Clone, Debug)]
+pub enum Endpoint {
+    Unix(PathBuf),
+    /// In clear text.
+    Tcp(SocketAddr),
+}
 
 /// Why an attempt to attach, or a request, failed.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NbdFailure {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NbdError {
     /// The server closed, refused, or is not there.
-    Closed(String),
-    /// No answer within the limit.
+    #[error(transparent)]
+    Closed(Cause),
+    /// The request was answered with this error.
+    #[error("{0}")]
+    Failed(String),
+    #[error("the daemon did not answer in time")]
     Silent,
 }
 
+/// Why there is no connection.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Cause {
+    #[error("{}", io::Error::from_raw_os_error(*.0))]
+    Os(i32),
+    #[error("the daemon closed the connection: perhaps it no longer serves the volume")]
+    EndOfStream,
+    /// A refusal in the handshake, or anything else that ends the client.
+    #[error("{0}")]
+    Protocol(String),
+}
+
+impl From<io::Error> for NbdError {
+    fn from(error: io::Error) -> Self {
+        match (error.kind(), error.raw_os_error()) {
+            (io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut, _) => Self::Silent,
+            (_, Some(number)) => Self::Closed(Cause::Os(number)),
+            (_, None) => protocol_error(error),
+        }
+    }
+}
+
+impl From<NbdError> for io::Error {
+    fn from(error: NbdError) -> Self {
+        match error {
+            NbdError::Closed(Cause::Os(number)) => Self::from_raw_os_error(number),
+            NbdError::Silent => Errno::EAGAIN.into(),
+            other => Self::other(other),
+        }
+    }
+}
+
 impl Nbd {
-    /// Attaches; every wait on the connection ends after `limit`.
-    pub(crate) fn attach(socket: &Path, export: &str, limit: Duration) -> Result<Self, NbdFailure> {
-        Self::attach_in(socket, export, limit, ReplyStyle::Simple)
+    /// Attaches by a Unix socket; every wait on the connection ends after `limit`.
+    pub fn attach(socket: &Path, export: &str, limit: Duration) -> Result<Self, NbdError> {
+        Self::connect(
+            &Endpoint::Unix(socket.into()),
+            export,
+            limit,
+            ReplyStyle::Simple,
+        )
     }
 
-    /// Like [`Self::attach`], with a reply style.
-    pub(crate) fn attach_in(
-        socket: &Path,
-        export: &str,
-        limit: Duration,
-        style: ReplyStyle,
-    ) -> Result<Self, NbdFailure> {
-        let stream = UnixStream::connect(socket).map_err(|error| failure(&error))?;
-        stream
-            .set_read_timeout(Some(limit))
-            .map_err(|error| failure(&error))?;
-        stream
-            .set_write_timeout(Some(limit))
-            .map_err(|error| failure(&error))?;
-        Self::attach_by(Box::new(stream), export, style)
-    }
-
-    /// Like [`Self::attach`], by TCP in clear text.
-    pub(crate) fn attach_tcp(
+    /// Like [`Self::attach`], by TCP.
+    pub fn attach_tcp(
         address: SocketAddr,
         export: &str,
         limit: Duration,
-    ) -> Result<Self, NbdFailure> {
-        let stream = TcpStream::connect(address).map_err(|error| failure(&error))?;
-        stream
-            .set_read_timeout(Some(limit))
-            .map_err(|error| failure(&error))?;
-        Self::attach_by(Box::new(stream), export, ReplyStyle::Simple)
+    ) -> Result<Self, NbdError> {
+        Self::connect(&Endpoint::Tcp(address), export, limit, ReplyStyle::Simple)
     }
 
-    fn attach_by(
-        stream: Box<dyn Stream>,
+    /// Like [`Self::attach`], with any endpoint and reply style.
+    pub fn connect(
+        endpoint: &Endpoint,
         export: &str,
+        limit: Duration,
         style: ReplyStyle,
-    ) -> Result<Self, NbdFailure> {
+    ) -> Result<Self, NbdError> {
+        let stream = match endpoint {
+            Endpoint::Unix(path) => UnixStream::connect(path)?,
+            Endpoint::Tcp(address) => OwnedFd::from(TcpStream::connect(address)?).into(),
+        };
+        stream.set_read_timeout(Some(limit))?;
+        stream.set_write_timeout(Some(limit))?;
         let mut nbd = Self {
             stream,
             client: Client::new(export, style),
+            buffer: vec![0; 4096],
         };
         while nbd.client.export().is_none() {
-            nbd.turn()?;
+            nbd.exchange()?;
         }
         Ok(nbd)
     }
 
+    /// Another handle of the socket: to shut it down, or to speak NBD without this client.
+    pub fn socket(&self) -> io::Result<UnixStream> {
+        self.stream.try_clone()
+    }
+
     /// Size of the export in bytes, from the handshake.
-    pub(crate) fn size(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         self.client.export().map_or(0, |export| export.size)
     }
 
-    pub(crate) fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), NbdFailure> {
-        self.order(ClientCommand::Write {
+    pub fn write(&mut self, offset: u64, data: &[u8]) -> Result<(), NbdError> {
+        self.request(ClientCommand::Write {
             offset,
             data,
             fua: false,
@@ -93,8 +137,8 @@ impl Nbd {
         .map(drop)
     }
 
-    pub(crate) fn trim(&mut self, offset: u64, len: u32) -> Result<(), NbdFailure> {
-        self.order(ClientCommand::Trim {
+    pub fn trim(&mut self, offset: u64, len: u32) -> Result<(), NbdError> {
+        self.request(ClientCommand::Trim {
             offset,
             len,
             fua: false,
@@ -102,78 +146,79 @@ impl Nbd {
         .map(drop)
     }
 
-    pub(crate) fn flush(&mut self) -> Result<(), NbdFailure> {
-        self.order(ClientCommand::Flush).map(drop)
+    pub fn flush(&mut self) -> Result<(), NbdError> {
+        self.request(ClientCommand::Flush).map(drop)
     }
 
-    pub(crate) fn read(&mut self, offset: u64, len: u32) -> Result<Vec<u8>, NbdFailure> {
-        self.order(ClientCommand::Read { offset, len })
+    pub fn read(&mut self, offset: u64, len: u32) -> Result<Vec<u8>, NbdError> {
+        self.request(ClientCommand::Read { offset, len })
     }
 
     /// Queues a request, and returns its cookie.
-    pub(crate) fn submit(&mut self, command: ClientCommand<'_>) -> Result<u64, NbdFailure> {
-        self.client
-            .submit(command)
-            .map_err(|error| NbdFailure::Closed(error.to_string()))
+    pub fn submit(&mut self, command: ClientCommand<'_>) -> Result<u64, NbdError> {
+        self.client.submit(command).map_err(protocol_error)
     }
 
     /// Sends what is queued.
-    pub(crate) fn send(&mut self) -> Result<(), NbdFailure> {
+    pub fn send(&mut self) -> Result<(), NbdError> {
         let output = self.client.take_output();
-        self.stream
-            .write_all(&output)
-            .map_err(|error| failure(&error))
+        Ok(self.stream.write_all(&output)?)
     }
 
     /// Sends what is queued and a DISC, and closes without waiting for an answer.
-    pub(crate) fn leave(mut self) -> Result<(), NbdFailure> {
+    pub fn leave(mut self) -> Result<(), NbdError> {
         self.client.disconnect();
         self.send()
     }
 
     /// Sends the first `len` bytes of what is queued and forgets the rest.
-    pub(crate) fn send_part(&mut self, len: usize) -> Result<(), NbdFailure> {
+    pub fn send_part(&mut self, len: usize) -> Result<(), NbdError> {
         let output = self.client.take_output();
-        self.stream
-            .write_all(&output[..len])
-            .map_err(|error| failure(&error))
+        Ok(self.stream.write_all(&output[..len])?)
     }
 
-    fn order(&mut self, command: ClientCommand<'_>) -> Result<Vec<u8>, NbdFailure> {
+    fn request(&mut self, command: ClientCommand<'_>) -> Result<Vec<u8>, NbdError> {
         self.submit(command)?;
-        let reply = self.answer()?;
-        reply
-            .result
-            .map_err(|error| NbdFailure::Closed(format!("answered {error}")))
+        Ok(self.success()?.1)
+    }
+
+    /// The cookie of the next answer and the data of a read, unless that answer is an error.
+    pub fn success(&mut self) -> Result<(u64, Vec<u8>), NbdError> {
+        let ClientReply { cookie, result } = self.answer()?;
+        let data = result.map_err(|error| NbdError::Failed(error.to_string()))?;
+        Ok((cookie, data))
     }
 
     /// The next answer, to any request.
-    pub(crate) fn answer(&mut self) -> Result<ClientReply, NbdFailure> {
+    pub fn answer(&mut self) -> Result<ClientReply, NbdError> {
         loop {
             if let Some(reply) = self.client.next_reply() {
                 return Ok(reply);
             }
-            self.turn()?;
+            self.exchange()?;
         }
     }
 
-    fn turn(&mut self) -> Result<(), NbdFailure> {
+    /// Sends what is queued, then receives what has arrived.
+    fn exchange(&mut self) -> Result<(), NbdError> {
         self.send()?;
-        let mut buffer = [0; 64 * 1024];
-        match self.stream.read(&mut buffer) {
-            Ok(0) => Err(NbdFailure::Closed("end of stream".to_owned())),
-            Ok(len) => self
-                .client
-                .handle_bytes(&buffer[..len])
-                .map_err(|error| NbdFailure::Closed(error.to_string())),
-            Err(error) => Err(failure(&error)),
+        let len = self.stream.read(&mut self.buffer)?;
+        if len == 0 {
+            return Err(NbdError::Closed(Cause::EndOfStream));
         }
+        let understood = self.client.handle_bytes(&self.buffer[..len]);
+        if understood.is_err() {
+            // Says goodbye. It may fail: a server that refused may have closed the connection.
+            self.send().ok();
+        }
+        // Only connections that read much get a large buffer: a test may have thousands.
+        if len == self.buffer.len() && len < BUFFER_LEN_MAX {
+            self.buffer.resize(2 * len, 0);
+        }
+        understood.map_err(protocol_error)
     }
 }
 
-fn failure(error: &io::Error) -> NbdFailure {
-    match error.kind() {
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => NbdFailure::Silent,
-        _ => NbdFailure::Closed(error.to_string()),
-    }
+fn protocol_error(error: impl std::fmt::Display) -> NbdError {
+    NbdError::Closed(Cause::Protocol(error.to_string()))
 }

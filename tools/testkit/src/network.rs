@@ -20,8 +20,7 @@ use std::thread;
 
 use nix::sched::{CloneFlags, unshare};
 
-use super::cluster::NODES;
-pub(super) use chosen::Packets;
+use crate::cluster::NODES;
 
 /// Before the id of this process and a command: runs the command, which is killed when the thread ends that started it.
 /// The shell notices if that was before the kernel had been told.
@@ -47,7 +46,7 @@ const RULES: &str = "table bridge chaos {
 
 /// One of the two networks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Net {
+pub enum Net {
     /// Between the data nodes, which prefer it.
     Backplane,
     /// Between all nodes.
@@ -56,10 +55,10 @@ pub(super) enum Net {
 
 impl Net {
     /// In the order of a node's addresses.
-    pub(super) const ALL: [Self; 2] = [Self::Backplane, Self::Lan];
+    pub const ALL: [Self; 2] = [Self::Backplane, Self::Lan];
 
     /// The nodes on it are those below this number.
-    pub(super) fn node_count(self) -> usize {
+    pub fn node_count(self) -> usize {
         match self {
             Self::Backplane => 2,
             Self::Lan => NODES,
@@ -67,12 +66,12 @@ impl Net {
     }
 
     /// The address of a node's host.
-    pub(super) fn host(self, node: usize) -> IpAddr {
+    pub fn host(self, node: usize) -> IpAddr {
         self.address(1 + node)
     }
 
     /// The address under which the relay stands in for a node.
-    pub(super) fn stand_in(self, node: usize) -> IpAddr {
+    pub fn stand_in(self, node: usize) -> IpAddr {
         self.address(101 + node)
     }
 
@@ -96,7 +95,7 @@ impl Net {
     }
 
     /// Of its bridge, and of each host's interface.
-    pub(super) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Backplane => "backplane",
             Self::Lan => "lan",
@@ -107,22 +106,22 @@ impl Net {
 /// Which of the packets from one node to another are dropped. Nobody is told: TCP sends them again, and a connection
 /// stays open at one end when the other one has given it up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Loss {
+pub struct Loss {
     /// `None`: on both networks.
-    pub(super) only_on: Option<Net>,
-    pub(super) percent: u64,
+    pub only_on: Option<Net>,
+    pub percent: u64,
 }
 
 impl Loss {
     /// Nothing arrives.
-    pub(super) const CUT: Self = Self {
+    pub const CUT: Self = Self {
         only_on: None,
         percent: 100,
     };
 }
 
 /// The namespaces of three hosts, and what is dropped between them.
-pub(super) struct Network {
+pub struct Network {
     hosts: Vec<File>,
     /// Each with its sender and its receiver.
     losses: Vec<(Loss, usize, usize)>,
@@ -133,7 +132,7 @@ pub(super) struct Network {
 impl Network {
     /// Makes the namespaces. The calling thread is in the client's for the rest of its life, and so are the threads and
     /// processes that it starts. What they mount is seen by nobody else.
-    pub(super) fn enter() -> io::Result<Self> {
+    pub fn enter() -> io::Result<Self> {
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)?;
         run(tethered("mount").args(["--make-rslave", "/"]), "")?;
         let hosts = (0..NODES).map(|_| new_namespace());
@@ -153,7 +152,7 @@ impl Network {
 
     /// Gives a node a new host with the same addresses. Its kernel knows no earlier connection, and sends nothing that
     /// the old one had left in its buffers.
-    pub(super) fn renew_host(&mut self, node: usize) -> io::Result<()> {
+    pub fn renew_host(&mut self, node: usize) -> io::Result<()> {
         let pulled = Net::of(node).map(|net| format!("link delete {}{node}\n", net.name()));
         ip(&pulled.collect::<String>())?;
         self.slow.retain(|(_, to)| *to != node);
@@ -163,19 +162,14 @@ impl Network {
     }
 
     /// A command that runs its arguments on a node's host.
-    pub(super) fn on_host(&self, node: usize) -> Command {
+    pub fn on_host(&self, node: usize) -> Command {
         let mut command = tethered("nsenter");
         command.arg(format!("--net={}", self.path(node)));
         command
     }
 
     /// Begins or ends a loss on these links. If it began twice, it must also end twice.
-    pub(super) fn set(
-        &mut self,
-        loss: Loss,
-        links: &[(usize, usize)],
-        begins: bool,
-    ) -> io::Result<()> {
+    pub fn set(&mut self, loss: Loss, links: &[(usize, usize)], begins: bool) -> io::Result<()> {
         for (from, to) in links {
             let one = (loss, *from, *to);
             if begins {
@@ -193,7 +187,7 @@ impl Network {
     }
 
     /// How many packets were dropped so far.
-    pub(super) fn dropped(&self) -> io::Result<u64> {
+    pub fn dropped(&self) -> io::Result<u64> {
         let listed = nft("list counter bridge chaos dropped\n")?;
         let mut words = listed.split_whitespace().skip_while(|it| *it != "packets");
         let count = words.nth(1).and_then(|it| it.parse().ok());
@@ -223,8 +217,14 @@ impl Network {
     }
 }
 
+/// Moves the calling thread, and whatever it starts from now on, into a new namespace that has only loopback.
+pub(crate) fn enter_private_loopback() -> io::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNET)?;
+    ip("link set lo up\n")
+}
+
 /// Why hosts cannot have networks of their own on this machine; `None` if they can.
-pub(super) fn obstacle() -> Option<String> {
+pub fn obstacle() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("needs root".to_owned());
     }
@@ -234,7 +234,7 @@ pub(super) fn obstacle() -> Option<String> {
 }
 
 /// A command for a program that does not outlive the thread which starts it.
-pub(super) fn tethered(program: &str) -> Command {
+pub fn tethered(program: &str) -> Command {
     let mut command = Command::new("setpriv");
     command.args(TETHERED);
     command.arg(std::process::id().to_string()).arg(program);
@@ -242,7 +242,7 @@ pub(super) fn tethered(program: &str) -> Command {
 }
 
 /// Does `work` in a new thread, which may leave the namespaces of this one.
-pub(super) fn in_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+pub fn in_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     let ended = thread::scope(|scope| scope.spawn(work).join());
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -5,10 +5,10 @@
 //! 0..8 magic | 8..16 run | 16..24 block | 24..32 sequence | 32..4064 filler | 4064..4096 digest
 //! ```
 
-use super::random::Random;
+use crate::Random;
 
 /// Bytes of a block.
-pub(super) const BLOCK_LEN: usize = 4096;
+pub const BLOCK_LEN: usize = 4096;
 
 const MAGIC: u64 = u64::from_le_bytes(*b"twbdemo1");
 const DIGEST_LEN: usize = 32;
@@ -16,18 +16,18 @@ const DIGEST_AT: usize = BLOCK_LEN - DIGEST_LEN;
 
 /// Which write made a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stamp {
+pub struct Stamp {
     /// Id of the run of the demo.
-    pub(super) run: u64,
+    pub run: u64,
     /// Where the block belongs, in blocks from the start of the volume.
-    pub(super) block: u64,
+    pub block: u64,
     /// Number of the write, in the order of sending; never 0.
-    pub(super) sequence: u64,
+    pub sequence: u64,
 }
 
 /// What was found in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Content {
+pub enum Content {
     /// Zeroes: never written.
     Blank,
     /// One whole write.
@@ -38,7 +38,7 @@ pub(super) enum Content {
 
 impl Content {
     /// Number of the write of this run that put this into `block`: 0 if nothing is there, `None` if no write did.
-    pub(super) fn sequence(self, run: u64, block: u64) -> Option<u64> {
+    pub fn sequence(self, run: u64, block: u64) -> Option<u64> {
         match self {
             Self::Blank => Some(0),
             Self::Written(stamp) if stamp.run == run && stamp.block == block => {
@@ -50,14 +50,14 @@ impl Content {
 }
 
 /// The bytes of a write.
-pub(super) fn encode(stamp: Stamp) -> Vec<u8> {
+pub fn encode(stamp: Stamp) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(BLOCK_LEN);
     for word in [MAGIC, stamp.run, stamp.block, stamp.sequence] {
         bytes.extend(word.to_le_bytes());
     }
     let mut filler = Random::new(stamp.run ^ stamp.block.rotate_left(32) ^ stamp.sequence);
     while bytes.len() < DIGEST_AT {
-        bytes.extend(filler.next().to_le_bytes());
+        bytes.extend(filler.next_u64().to_le_bytes());
     }
     let digest = blake3::hash(&bytes);
     bytes.extend(digest.as_bytes());
@@ -65,7 +65,7 @@ pub(super) fn encode(stamp: Stamp) -> Vec<u8> {
 }
 
 /// Determines what a block holds.
-pub(super) fn decode(bytes: &[u8]) -> Content {
+pub fn decode(bytes: &[u8]) -> Content {
     if bytes == [0; BLOCK_LEN] {
         return Content::Blank;
     }

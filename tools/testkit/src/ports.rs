@@ -1,39 +1,61 @@
-//! Finds free ports.
+//! Ports that no other program takes while a cluster needs them.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixListener};
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::random::Random;
+/// Linux gives the ports from 32,768 on to outgoing connections.
+const FIRST: u16 = 10_240;
+/// Number of ports in a group.
+const EACH: u16 = 5;
+const GROUPS: u16 = (32_768 - FIRST) / EACH;
 
-/// The lowest port that is tried. The range lies above the well-known ports and below those that Linux gives to
-/// outgoing connections, so that a chosen port is still free when its daemon binds it. The tests of whole clusters use
-/// the ports between (`tests/process/ports.rs`).
-const FIRST: u64 = 10_240;
-const COUNT: u64 = 20_480 - FIRST;
+/// A group of loopback ports that belongs to one cluster, also while its daemons do not run.
+pub struct Ports {
+    pub all: [u16; 5],
+    /// Has the group's name, which no other process can bind meanwhile.
+    _claim: UnixListener,
+}
 
-/// Attempts before giving up: more ports in a row than other programs use.
-const TRIES_MAX: usize = 4096;
+impl Ports {
+    pub fn take() -> io::Result<Self> {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        // Several processes seldom ask for the same group.
+        let first = std::process::id().wrapping_mul(331);
+        first_success(|| {
+            let nr = first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
+            Self::claim(u16::try_from(nr % u32::from(GROUPS)).unwrap_or(0))
+        })
+    }
 
-/// How many ports this process has tried. None is tried again before all others were: the port of a daemon that is
-/// dead for a while is free, but still belongs to it.
-static TRIED: AtomicU64 = AtomicU64::new(0);
+    /// Fails if another cluster has this group, or any program one of its ports.
+    fn claim(group: u16) -> io::Result<Self> {
+        let name = net::SocketAddr::from_abstract_name(format!("twinblk-test-ports-{group}"))?;
+        let claim = UnixListener::bind_addr(&name)?;
+        let all = [0, 1, 2, 3, 4].map(|nr| FIRST + group * EACH + nr);
+        for port in all {
+            bind_both((Ipv4Addr::LOCALHOST, port).into())?;
+        }
+        Ok(Self { all, _claim: claim })
+    }
+}
 
 /// A TCP listener and a UDP socket on one free port of this address.
-pub(super) fn bind_pair(ip: IpAddr) -> io::Result<(SocketAddr, TcpListener, UdpSocket)> {
-    // From the process id, not from the demo's seed: two demos with the same seed may run at once.
-    let first = Random::new(u64::from(std::process::id())).next() % COUNT;
-    let mut last = io::Error::from(io::ErrorKind::AddrInUse);
-    for _ in 0..TRIES_MAX {
-        let tried = TRIED.fetch_add(1, Ordering::Relaxed);
-        let port = u16::try_from(FIRST + (first + tried) % COUNT).unwrap_or(u16::MAX);
-        let address = SocketAddr::new(ip, port);
-        match TcpListener::bind(address).and_then(|tcp| Ok((tcp, UdpSocket::bind(address)?))) {
-            Ok((tcp, udp)) => return Ok((address, tcp, udp)),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
+pub fn bind_pair(ip: IpAddr) -> io::Result<(SocketAddr, TcpListener, UdpSocket)> {
+    first_success(|| bind_both((ip, 0).into()))
+}
+
+fn bind_both(address: SocketAddr) -> io::Result<(SocketAddr, TcpListener, UdpSocket)> {
+    let tcp = TcpListener::bind(address)?;
+    let address = tcp.local_addr()?;
+    Ok((address, tcp, UdpSocket::bind(address)?))
+}
+
+fn first_success<T>(mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let found = (1..GROUPS).find_map(|_| attempt().ok());
+    found.map_or_else(attempt, Ok)
 }
 
 #[cfg(test)]
@@ -42,13 +64,12 @@ mod tests {
 
     #[test]
     fn a_port_is_not_given_again_once_it_is_free() {
-        let loopback = IpAddr::from([127, 0, 0, 1]);
-        let first = bind_pair(loopback).unwrap();
-        assert_eq!(first.1.local_addr().unwrap(), first.2.local_addr().unwrap());
-        let address = first.0;
-        drop(first);
+        let (_, tcp, udp) = bind_pair(Ipv4Addr::LOCALHOST.into()).unwrap();
+        assert_eq!(tcp.local_addr().unwrap(), udp.local_addr().unwrap());
+        let first = Ports::take().unwrap();
+        assert!(Ports::claim((first.all[0] - FIRST) / EACH).is_err());
         for _ in 0..20 {
-            assert_ne!(bind_pair(loopback).unwrap().0, address);
+            assert_ne!(Ports::take().unwrap().all, first.all);
         }
     }
 }

@@ -22,9 +22,9 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
 
-use super::cluster::NODES;
-use super::ports;
 use crate::clock::now;
+use crate::cluster::NODES;
+use crate::ports;
 use jitter::Jitter;
 
 /// How often a thread of the relay checks whether it should stop.
@@ -47,7 +47,7 @@ const CHUNK_LEN: usize = 64 * 1024;
 
 /// What a link does with the bytes that it should carry in one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LinkFault {
+pub enum LinkFault {
     /// Loses them.
     Cut,
     /// Keeps them until the fault is over; then all of them arrive.
@@ -156,7 +156,7 @@ impl Link {
 }
 
 /// The running relay; its threads end when it is dropped.
-pub(super) struct Relay {
+pub struct Relay {
     doors: [[Option<SocketAddr>; NODES]; NODES],
     switches: Arc<Switches>,
     threads: Vec<JoinHandle<()>>,
@@ -165,10 +165,7 @@ pub(super) struct Relay {
 impl Relay {
     /// Opens all doors between nodes with these real addresses. For the others, everything of a node is at the
     /// address that `stand_in` gives: its doors, and the connections that are made for it.
-    pub(super) fn start(
-        real: &[SocketAddr],
-        stand_in: impl Fn(usize) -> IpAddr,
-    ) -> io::Result<Self> {
+    pub fn start(real: &[SocketAddr], stand_in: impl Fn(usize) -> IpAddr) -> io::Result<Self> {
         let switches = Arc::new(Switches {
             faults: Mutex::default(),
             stop: AtomicBool::new(false),
@@ -201,12 +198,12 @@ impl Relay {
     }
 
     /// The address under which `from` reaches `to`; `None` if they are the same node, or one is not on this network.
-    pub(super) fn door(&self, from: usize, to: usize) -> Option<SocketAddr> {
+    pub fn door(&self, from: usize, to: usize) -> Option<SocketAddr> {
         self.doors[from][to]
     }
 
     /// Cuts `node` off from all others, or heals that.
-    pub(super) fn isolate(&self, node: usize, cut: bool) {
+    pub fn isolate(&self, node: usize, cut: bool) {
         for other in (0..NODES).filter(|other| *other != node) {
             self.set(node, other, LinkFault::Cut, cut);
             self.set(other, node, LinkFault::Cut, cut);
@@ -214,7 +211,7 @@ impl Relay {
     }
 
     /// Begins or ends a fault in one direction between two nodes. If it began twice, it must also end twice.
-    pub(super) fn set(&self, from: usize, to: usize, fault: LinkFault, begins: bool) {
+    pub fn set(&self, from: usize, to: usize, fault: LinkFault, begins: bool) {
         let mut all = self.switches.faults();
         let faults = &mut all[from][to];
         if begins {

@@ -12,43 +12,43 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use super::journal::{self, Entry};
-use super::pattern::{self, BLOCK_LEN, Content};
+use crate::journal::{self, Entry};
+use crate::pattern::{self, BLOCK_LEN, Content};
 
 /// What the journal and the disks show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub struct Verdict {
     /// Writes sent.
-    pub(super) sent: u64,
+    pub sent: u64,
     /// Writes acknowledged.
-    pub(super) acknowledged: u64,
+    pub acknowledged: u64,
     /// Requests answered with an error, which a guest would have seen.
-    pub(super) errors: u64,
+    pub errors: u64,
     /// Acknowledged writes that at least one replica does not hold.
-    pub(super) lost: u64,
+    pub lost: u64,
     /// Acknowledged writes that are missing, too, but were given up by a takeover or lost in a power cut, which a view
     /// said.
-    pub(super) given_up: u64,
+    pub given_up: u64,
     /// Of these, those that were lost with the caches of all replicas in sync.
-    pub(super) only_cached: u64,
+    pub only_cached: u64,
     /// Blocks that hold, on at least one replica, something that was never written there.
-    pub(super) damaged: u64,
+    pub damaged: u64,
     /// Reads that returned damaged data, or older data than what was acknowledged when they were sent.
-    pub(super) stale_reads: u64,
+    pub stale_reads: u64,
     /// Reads checked.
-    pub(super) reads: u64,
+    pub reads: u64,
     /// Digest of each replica.
-    pub(super) digests: Vec<String>,
+    pub digests: Vec<String>,
 }
 
 impl Verdict {
-    pub(super) fn identical(&self) -> bool {
+    pub fn identical(&self) -> bool {
         self.digests.windows(2).all(|pair| pair[0] == pair[1])
     }
 
     /// Whether writes were acknowledged and none of them was lost, no request failed, no read returned old
     /// data, and the replicas are identical.
-    pub(super) fn passed(&self) -> bool {
+    pub fn passed(&self) -> bool {
         self.acknowledged > 0
             && self.lost == 0
             && self.damaged == 0
@@ -59,13 +59,13 @@ impl Verdict {
 }
 
 /// Judges a finished run.
-pub(super) fn judge(run: u64, journal: &Path, disks: &[&Path]) -> io::Result<Verdict> {
+pub fn judge(run: u64, journal: &Path, disks: &[&Path]) -> io::Result<Verdict> {
     judge_lossy(run, journal, disks, None)
 }
 
 /// Like [`judge`]. `loss_max` is given if views said that acknowledged writes may be missing. Flushed ones never may.
 /// Takeovers may have lost up to `loss_max` in all, and power cuts what was only in caches.
-pub(super) fn judge_lossy(
+pub fn judge_lossy(
     run: u64,
     journal: &Path,
     disks: &[&Path],
@@ -108,7 +108,7 @@ pub(super) fn judge_lossy(
 }
 
 /// The acknowledged blocks of a journal, for `--corrupt` to choose from.
-pub(super) fn acknowledged_blocks(journal: &Path) -> io::Result<Vec<u64>> {
+pub fn acknowledged_blocks(journal: &Path) -> io::Result<Vec<u64>> {
     let history = History::of(&journal::read(journal)?, None);
     Ok(history
         .blocks

@@ -1,11 +1,11 @@
-//! The guest of the demo: a client that writes stamped blocks over NBD, journals what happens to them, and
+//! The guest of the demo and the campaigns: a client that writes stamped blocks over NBD, journals what happens to them, and
 //! goes on wherever the volume is served.
 //!
 //! A block is not touched while a write to it is unanswered: the next request may go over another connection,
 //! and nothing orders two connections. A connection that fell silent is still read, because an
 //! acknowledgement that comes late is a promise, too.
 
-pub(super) mod connection;
+pub mod connection;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,16 +15,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::error::DemoError;
-use super::journal::{Entry, Journal};
-use super::pattern::{self, Stamp};
-use super::random::Random;
+use crate::Random;
 use crate::clock::now;
+use crate::error::TestError;
+use crate::journal::{Entry, Journal};
+use crate::pattern::{self, Stamp};
 use connection::{Answer, Connection, Ended, Order};
 use watch::Watch;
 
 /// Most requests in flight.
-pub(super) const DEPTH: usize = 16;
+pub const DEPTH: usize = 16;
 /// After this time without an answer the writer tries the other server. A few fsyncs of a slow disk are
 /// shorter, a takeover is longer.
 const SILENCE_MAX: Duration = Duration::from_millis(300);
@@ -47,7 +47,7 @@ const HOT_BLOCKS: u64 = 64;
 
 /// How busy a writer is.
 #[derive(Clone, Copy)]
-pub(super) struct Load {
+pub struct Load {
     /// Mean time between two requests; the seed makes it between half and one and a half of this.
     pace: Duration,
     /// One request in this many is a flush, if the plan wants them: a few a second.
@@ -63,7 +63,7 @@ impl Load {
         depth: DEPTH,
     };
     /// For many clusters on one machine.
-    pub(super) const LIGHT: Self = Self {
+    pub const LIGHT: Self = Self {
         pace: Duration::from_millis(20),
         flush_every: 24,
         depth: 4,
@@ -71,54 +71,54 @@ impl Load {
 }
 
 /// The configuration of a writer.
-pub(super) struct Plan {
+pub struct Plan {
     /// Id of this run, which is part of every stamp.
-    pub(super) run: u64,
+    pub run: u64,
     /// Decides blocks, order and pace.
-    pub(super) seed: u64,
+    pub seed: u64,
     /// NBD sockets of the nodes that may serve the volume, in the order of trying.
-    pub(super) sockets: Vec<PathBuf>,
+    pub sockets: Vec<PathBuf>,
     /// Export name.
-    pub(super) export: String,
+    pub export: String,
     /// Blocks of the volume.
-    pub(super) blocks: u64,
+    pub blocks: u64,
     /// Path of the journal; an existing one is continued.
-    pub(super) journal: PathBuf,
+    pub journal: PathBuf,
     /// The first write gets a higher number than this, which no earlier writer of the run has exceeded.
-    pub(super) after: u64,
+    pub after: u64,
     /// Flushes now and then, and not only at the end.
-    pub(super) flushes: bool,
+    pub flushes: bool,
     /// Asks a node that it has left once more, when the other one has answered.
-    pub(super) probes: bool,
+    pub probes: bool,
     /// Reads back what was not flushed before it writes to another node.
-    pub(super) surveys: bool,
+    pub surveys: bool,
 }
 
 /// What the writer saw so far.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Progress {
+pub struct Progress {
     /// Writes acknowledged.
-    pub(super) acknowledged: u64,
+    pub acknowledged: u64,
     /// Writes that the last answered flush has covered.
-    pub(super) flushed: u64,
+    pub flushed: u64,
     /// Requests answered with an error.
-    pub(super) errors: u64,
+    pub errors: u64,
     /// When the last write was acknowledged, and by which node.
-    pub(super) last: Option<(Instant, usize)>,
+    pub last: Option<(Instant, usize)>,
     /// The first acknowledgement of each period in which one node served.
-    pub(super) stretches: Vec<(Instant, usize)>,
+    pub stretches: Vec<(Instant, usize)>,
     /// Longest time between two acknowledgements since [`Writer::reset_stall`].
-    pub(super) stall: Duration,
+    pub stall: Duration,
     /// Whether [`Writer::note_caches_lost`] has yet to be carried out.
-    pub(super) are_caches_lost: bool,
+    pub are_caches_lost: bool,
     /// When the oldest request was sent that is not answered, on any connection that is still open.
-    pub(super) owed_since: Option<Instant>,
+    pub owed_since: Option<Instant>,
     /// Longest time that a request has waited since [`Writer::note_healed`], for its answer or the end of its connection.
-    pub(super) longest_wait: Duration,
+    pub longest_wait: Duration,
     /// Probes sent.
-    pub(super) probes: u64,
+    pub probes: u64,
     /// How often it has read back something from a node that must hold a prefix.
-    pub(super) surveys: u64,
+    pub surveys: u64,
     /// The nodes that need not hold one.
     disordered: BTreeSet<usize>,
     healed: Option<Instant>,
@@ -127,20 +127,20 @@ pub(super) struct Progress {
 }
 
 /// The running writer.
-pub(super) struct Writer {
+pub struct Writer {
     progress: Arc<Mutex<Progress>>,
-    thread: Option<JoinHandle<Result<(), DemoError>>>,
+    thread: Option<JoinHandle<Result<(), TestError>>>,
 }
 
 impl Writer {
-    pub(super) fn start(plan: Plan) -> Result<Self, DemoError> {
+    pub fn start(plan: Plan) -> Result<Self, TestError> {
         Self::start_with(plan, Load::FULL)
     }
 
     /// Like [`Self::start`], with another load.
-    pub(super) fn start_with(plan: Plan, load: Load) -> Result<Self, DemoError> {
+    pub fn start_with(plan: Plan, load: Load) -> Result<Self, TestError> {
         let journal = Journal::open(&plan.journal)
-            .map_err(|error| DemoError::io("making the journal", error))?;
+            .map_err(|error| TestError::io("making the journal", error))?;
         let progress = Arc::new(Mutex::new(Progress::default()));
         let shared = Arc::clone(&progress);
         let thread = thread::spawn(move || Work::new(plan, load, journal, shared).run());
@@ -150,56 +150,56 @@ impl Writer {
         })
     }
 
-    pub(super) fn progress(&self) -> Progress {
+    pub fn progress(&self) -> Progress {
         lock(&self.progress).clone()
     }
 
     /// Forgets the longest stall so far.
-    pub(super) fn reset_stall(&self) {
+    pub fn reset_stall(&self) {
         lock(&self.progress).stall = Duration::ZERO;
     }
 
     /// All faults are over: from now on [`Progress::longest_wait`] counts, also for requests that were sent before.
-    pub(super) fn note_healed(&self) {
+    pub fn note_healed(&self) {
         lock(&self.progress).healed = Some(now());
     }
 
     /// Has the journal say that no replica kept its cache. The nodes that have lost it are dead, and none of them is
     /// started before [`Progress::are_caches_lost`] is over: then what they had answered is in the journal before it.
-    pub(super) fn note_caches_lost(&self) {
+    pub fn note_caches_lost(&self) {
         lock(&self.progress).are_caches_lost = true;
     }
 
     /// This node may come to have a write without an earlier one. No prefix is demanded of it from now on.
-    pub(super) fn note_disorder(&self, node: usize) {
+    pub fn note_disorder(&self, node: usize) {
         lock(&self.progress).disordered.insert(node);
     }
 
     /// Has the writer close its connections once nothing is unanswered on them, or connect again.
-    pub(super) fn set_away(&self, is_away: bool) {
+    pub fn set_away(&self, is_away: bool) {
         lock(&self.progress).is_away = is_away;
     }
 
     /// Fails if the writer ended by itself.
-    pub(super) fn check(&mut self) -> Result<(), DemoError> {
+    pub fn check(&mut self) -> Result<(), TestError> {
         if self.thread.as_ref().is_some_and(JoinHandle::is_finished) {
             self.join()?;
-            return Err(DemoError::Writer("without a reason".to_owned()));
+            return Err(TestError::Writer("without a reason".to_owned()));
         }
         Ok(())
     }
 
     /// Stops sending, waits for the answers, flushes, and closes the journal.
-    pub(super) fn finish(mut self) -> Result<Progress, DemoError> {
+    pub fn finish(mut self) -> Result<Progress, TestError> {
         lock(&self.progress).finish = true;
         self.join()?;
         Ok(self.progress())
     }
 
-    fn join(&mut self) -> Result<(), DemoError> {
+    fn join(&mut self) -> Result<(), TestError> {
         match self.thread.take().map(JoinHandle::join) {
             Some(Ok(result)) => result,
-            Some(Err(_)) => Err(DemoError::Writer("it panicked".to_owned())),
+            Some(Err(_)) => Err(TestError::Writer("it panicked".to_owned())),
             None => Ok(()),
         }
     }
@@ -263,19 +263,19 @@ impl Work {
         }
     }
 
-    fn run(mut self) -> Result<(), DemoError> {
+    fn run(mut self) -> Result<(), TestError> {
         while !lock(&self.progress).finish {
             self.turn(true)?;
         }
         self.finish()?;
         self.journal
             .close()
-            .map_err(|error| DemoError::io("writing the journal", error))
+            .map_err(|error| TestError::io("writing the journal", error))
     }
 
     /// Waits for the outstanding answers, then flushes. Gives up after [`FINISH_LIMIT`]: what is not answered
     /// is simply not acknowledged.
-    fn finish(&mut self) -> Result<(), DemoError> {
+    fn finish(&mut self) -> Result<(), TestError> {
         let deadline = now() + FINISH_LIMIT;
         self.flushed = None;
         while now() < deadline {
@@ -297,7 +297,7 @@ impl Work {
     }
 
     /// Connects if needed, sends what is due, handles what arrived.
-    fn turn(&mut self, may_send: bool) -> Result<(), DemoError> {
+    fn turn(&mut self, may_send: bool) -> Result<(), TestError> {
         let at = now();
         let is_away = lock(&self.progress).is_away;
         let may_send = may_send && !is_away;
@@ -316,7 +316,7 @@ impl Work {
             .saturating_duration_since(at)
             .clamp(wait_min, TURN_MAX.max(self.load.pace));
         let everyone = self.current.iter_mut().chain(&mut self.silent);
-        connection::wait(everyone, wait).map_err(|error| DemoError::io("polling NBD", error))?;
+        connection::wait(everyone, wait).map_err(|error| TestError::io("polling NBD", error))?;
         self.note_waits(now());
         let are_caches_lost = lock(&self.progress).are_caches_lost;
         // Everything that a dead node has sent is there to be received.
@@ -357,7 +357,7 @@ impl Work {
         self.next_node = (node + 1) % self.plan.sockets.len();
     }
 
-    fn send_due(&mut self, at: Instant) -> Result<(), DemoError> {
+    fn send_due(&mut self, at: Instant) -> Result<(), TestError> {
         while at >= self.next_request {
             let Some(connection) = &self.current else {
                 break;
@@ -375,8 +375,8 @@ impl Work {
         Ok(())
     }
 
-    fn send_one(&mut self, at: Instant) -> Result<(), DemoError> {
-        let draw = self.random.next();
+    fn send_one(&mut self, at: Instant) -> Result<(), TestError> {
+        let draw = self.random.next_u64();
         let block = self.choose_block(draw);
         let Some(connection) = &mut self.current else {
             return Ok(());
@@ -418,7 +418,7 @@ impl Work {
     }
 
     /// Reads a block, unless a request for it is unanswered.
-    fn send_read(&mut self, block: u64, at: Instant) -> Result<(), DemoError> {
+    fn send_read(&mut self, block: u64, at: Instant) -> Result<(), TestError> {
         if let Some(connection) = &mut self.current
             && self.busy.insert(block)
         {
@@ -441,7 +441,7 @@ impl Work {
         (start + within).min(self.plan.blocks - 1)
     }
 
-    fn receive(&mut self) -> Result<(), DemoError> {
+    fn receive(&mut self) -> Result<(), TestError> {
         if let Some(mut connection) = self.current.take() {
             let ended = self.receive_from(&mut connection)?;
             if ended {
@@ -459,7 +459,7 @@ impl Work {
     }
 
     /// Handles all answers that have arrived; returns true if the connection has ended.
-    fn receive_from(&mut self, connection: &mut Connection) -> Result<bool, DemoError> {
+    fn receive_from(&mut self, connection: &mut Connection) -> Result<bool, TestError> {
         let mut answers = Vec::new();
         let ended = matches!(connection.receive(now(), &mut answers), Err(Ended));
         for answer in answers {
@@ -469,7 +469,7 @@ impl Work {
         Ok(ended)
     }
 
-    fn on_answer(&mut self, node: usize, answer: Answer) -> Result<(), DemoError> {
+    fn on_answer(&mut self, node: usize, answer: Answer) -> Result<(), TestError> {
         let entry = match (answer.order, answer.result) {
             (Order::Write { stamp }, Ok(_)) => {
                 self.busy.remove(&stamp.block);
@@ -557,15 +557,15 @@ impl Work {
 
 /// The first block of a region in a volume of so many `blocks`. A region keeps its place for the whole run; two of them
 /// may share one.
-pub(super) fn region_start(seed: u64, blocks: u64, region: u64) -> u64 {
+pub fn region_start(seed: u64, blocks: u64, region: u64) -> u64 {
     let places = (blocks / REGION_BLOCKS).max(1);
     Random::new(seed ^ region).below(places) * REGION_BLOCKS
 }
 
-fn note(journal: &mut Journal, entry: &Entry) -> Result<(), DemoError> {
+fn note(journal: &mut Journal, entry: &Entry) -> Result<(), TestError> {
     journal
         .note(entry)
-        .map_err(|error: io::Error| DemoError::io("writing the journal", error))
+        .map_err(|error: io::Error| TestError::io("writing the journal", error))
 }
 
 fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {

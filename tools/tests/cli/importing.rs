@@ -182,7 +182,7 @@ fn the_volume_is_as_large_as_the_device_of_drbd_and_never_reaches_into_its_metad
     let path = "etc/resources.d/vm-web.toml";
     let written = fs::read_to_string(scratch.path(path)).unwrap();
     let size = format!("size = \"{}KiB\"", DEVICE / 1024);
-    assert!(written.contains(&size), "{written}");
+    assert_contains!(written, &size);
 
     let create = ["--node", "kvm-a", "create-md", "vm-web"];
     scratch.write(path, written.replace(&size, "# size"));

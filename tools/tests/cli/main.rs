@@ -1,5 +1,8 @@
 //! The real `twinadm`, where no daemon answers and against one that answers from a script.
 
+#[macro_use]
+extern crate test_common;
+
 mod importing;
 mod metadata;
 mod no_daemon;

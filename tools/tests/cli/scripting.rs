@@ -82,7 +82,7 @@ fn events_and_statistics_have_the_keys_and_units_of_drbd() {
         }
     }
     let json = run(&scratch, "events2 --now --statistics --json").out;
-    assert!(json.contains("\"size\":42949672960"), "{json}");
+    assert_contains!(json, "\"size\":42949672960");
 
     let plain = run(&scratch, "status vm-web --verbose").out;
     let more = run(&scratch, "status vm-web --verbose --statistics").out;

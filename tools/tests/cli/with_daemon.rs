@@ -284,7 +284,7 @@ fn what_a_long_verb_found_is_told_in_json_too() {
     assert_eq!(ran.code, 0, "{ran:?}");
     let told: serde_json::Value = serde_json::from_str(&ran.err).unwrap();
     let told = told["message"].as_str().unwrap();
-    assert!(told.contains("nothing differs"), "{told}");
+    assert_contains!(told, "nothing differs");
 }
 
 /// A script that says `--yes` everywhere does not throw away what only one replica has.

@@ -50,7 +50,7 @@ const TEST_THREADS: &str = "6";
 pub(crate) fn demo(arguments: &[String]) -> Outcome {
     println!("building the programs without optimisation, then: twinadm demo");
     if !run::passes(&mut run::cargo(
-        "build --profile demo --locked -p twinblk -p twinblk-tools --bins",
+        "build --profile demo --locked -p twinblk -p twinblk-tools --bins --no-default-features --features twinblk/daemon",
     ))? {
         return Ok(false);
     }
@@ -127,7 +127,7 @@ fn checked_trials(name: &str, arguments: &[String]) -> Outcome {
 /// Runs trials, which start the programs in the directory above their own.
 fn trials(name: &str, profile: &str, features: &str, arguments: &[String]) -> Outcome {
     if !run::passes(&mut run::cargo(&format!(
-        "build --profile {profile} --locked -p twinblk -p twinblk-tools --bins --example {name} {features}",
+        "build --profile {profile} --locked -p twinblk -p twinblk-tools -p campaigns --bins --example {name} {features}",
     )))? {
         return Ok(false);
     }

@@ -5,6 +5,7 @@
 //! and nothing that disappears later, and nothing is answered twice. Checked at the end: everything is answered,
 //! the replicas are equal, and flushed data survives the power loss of both.
 
+use crate::types::SplitMix64;
 mod breaking;
 mod exchanging;
 
@@ -21,16 +22,12 @@ const SHAPE: Shape = Shape {
     ..Shape::SMALL
 };
 
-/// splitmix64.
 pub(super) struct Random(pub(super) u64);
 
 impl Random {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0 = self.0.wrapping_add(SplitMix64::STEP);
+        SplitMix64::mix(self.0)
     }
 
     pub(super) fn below(&mut self, count: usize) -> usize {

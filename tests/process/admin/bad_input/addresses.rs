@@ -57,14 +57,11 @@ impl Drop for Link {
 }
 
 fn with_tls() -> Cluster {
-    Cluster::new(&Setup {
-        tls: "required",
-        ..Setup::default()
-    })
+    Cluster::new(&Setup::default().tls("required"))
 }
 
 fn edit(cluster: &Cluster, from: &str, to: &str) {
-    let path = cluster.dir.join("etc/twinblk.toml");
+    let path = cluster.config_file();
     let text = fs::read_to_string(&path).unwrap();
     assert!(text.contains(from), "{from} is not in {text}");
     fs::write(path, text.replace(from, to)).unwrap();
@@ -95,15 +92,13 @@ fn assert_same_files(cluster: &Cluster, asked: usize) {
 
 #[test]
 fn nodes_join_and_replicate_over_link_local_addresses() {
-    if !am_root() || !have(&["ip", "ss"]) {
-        return;
-    }
+    require!(am_root() && have(&["ip", "ss"]));
     let mut cluster = with_tls();
     let link = Link::new(&cluster, ["fe80::a/64", "fe80::b/64"]);
-    cluster.on_host = [0, 1, 1].map(|side| link.prefix(side));
+    cluster.wrappers = [0, 1, 1].map(|side| link.prefix(side));
     set_address(&cluster, A, "\"[fe80::a%unplugged]:7001\"");
     let refused = super::refused_start(&cluster, A).exits(1);
-    assert!(refused.contains("no interface of that name"), "{refused}");
+    assert_contains!(refused, "no interface of that name");
     edit(&cluster, "%unplugged", "%left");
     set_address(&cluster, B, "\"[fe80::b%right]:7002\"");
     set_address(&cluster, ARBITRATOR, "\"[fe80::b%right]:7003\"");
@@ -125,9 +120,7 @@ fn nodes_join_and_replicate_over_link_local_addresses() {
 
 #[test]
 fn an_arbitrator_behind_nat_votes_with_the_same_file_as_the_hosts() {
-    if !am_root() || !have(&["ip", "nft"]) {
-        return;
-    }
+    require!(am_root() && have(&["ip", "nft"]));
     let mut cluster = with_tls();
     let link = Link::new(&cluster, ["10.77.0.1/24", "10.77.0.3/24"]);
     link.run(0, "ip route add 10.77.1.99 via 10.77.0.3");
@@ -148,7 +141,7 @@ fn an_arbitrator_behind_nat_votes_with_the_same_file_as_the_hosts() {
         1,
         "nft add rule ip nat after oifname right snat to 10.77.1.99",
     );
-    cluster.on_host = [0, 0, 1].map(|side| link.prefix(side));
+    cluster.wrappers = [0, 0, 1].map(|side| link.prefix(side));
     set_address(&cluster, A, "\"10.77.0.1:7001\"");
     set_address(&cluster, B, "\"10.77.0.1:7002\"");
     set_address(&cluster, ARBITRATOR, "\"10.77.1.99:7003\"");
@@ -156,8 +149,7 @@ fn an_arbitrator_behind_nat_votes_with_the_same_file_as_the_hosts() {
     assert_same_files(&cluster, A);
     assert_same_files(&cluster, ARBITRATOR);
     cluster.adm(ARBITRATOR, &["reexec"]).ok();
-    cluster.kill(A);
-    cluster.wait_primary(B);
+    cluster.fail_over_to(B);
 }
 
 #[test]
@@ -165,7 +157,7 @@ fn a_host_name_with_a_domain_or_capitals_gets_a_hint_that_works() {
     let cluster = Cluster::new(&Setup::default());
     for name in ["KVM-A", "kvm-a.example.org"] {
         let told = run(cluster.daemon(A).args(["--node", name])).exits(3);
-        assert!(told.contains("--node kvm-a;"), "{told}");
+        assert_contains!(told, "--node kvm-a;");
     }
     let resource = fs::read_to_string(cluster.resource_file()).unwrap();
     let rename = |to: &str| {

@@ -45,8 +45,7 @@ fn the_life_of_a_cluster_is_told_without_debug_output() {
         let primary = cluster.wait_any_primary();
         cluster.wait_both_up_to_date(primary);
     }
-    cluster.kill(B);
-    cluster.wait_primary(A);
+    cluster.fail_over_to(A);
     for words in [
         &["status", "--verbose"][..],
         &["doctor"],
@@ -58,7 +57,7 @@ fn the_life_of_a_cluster_is_told_without_debug_output() {
     for node in NAMES {
         told += &fs::read_to_string(cluster.dir.join(format!("{node}.log"))).unwrap();
     }
-    assert!(told.contains("creating the disks and metadata"), "{told}");
+    assert_contains!(told, "creating the disks and metadata");
     let found: Vec<_> = told.lines().filter(|line| has_debug_output(line)).collect();
     assert_eq!(found, [""; 0]);
 }

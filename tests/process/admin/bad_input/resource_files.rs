@@ -59,9 +59,7 @@ fn both_hosts_start_and_serve_beside_wrong_files() {
     fs::write(file(&cluster, "vm-db.res"), "").unwrap();
     fs::write(file(&cluster, "vm-db.toml~"), "").unwrap();
     fs::write(cluster.resource_file(), good).unwrap();
-    for node in [A, B] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[A, B]);
     let primary = cluster.wait_any_primary();
     assert_eq!(cluster.attach(primary).read(0, 4096).unwrap(), [5; 4096]);
     let named = [
@@ -76,24 +74,18 @@ fn both_hosts_start_and_serve_beside_wrong_files() {
     );
 
     let checked = cluster.adm(A, &["check"]).exits(3);
-    assert!(
-        checked.contains("nul.toml") && checked.contains("vm-db.res is ignored"),
-        "{checked}"
-    );
+    assert_contains!(checked, "nul.toml", "vm-db.res is ignored");
     let why = cluster.adm(A, &["role", "vm-db"]).exits(7);
-    assert!(why.contains("rename it to vm-db.toml"), "{why}");
+    assert_contains!(why, "rename it to vm-db.toml");
     let why = cluster.adm(A, &["create-md", "cut"]).exits(3);
-    assert!(why.contains("has no `volume`"), "{why}");
+    assert_contains!(why, "has no `volume`");
 
     write_resource(&cluster, OTHER);
     let made = cluster.adm(A, &["create-md", OTHER]);
-    assert!(made.stderr.contains("cut.toml is left out"), "{made:?}");
+    assert_contains!(made.stderr, "cut.toml is left out");
     made.ok();
     let told = cluster.adm(A, &["adjust"]).exits(3);
-    assert!(
-        told.contains("a-copy.toml") && told.contains("+ resource vm-mail"),
-        "{told}"
-    );
+    assert_contains!(told, "a-copy.toml", "+ resource vm-mail");
     cluster.adm(A, &["up", OTHER]).ok();
 
     for (name, _) in named {
@@ -120,7 +112,7 @@ fn a_running_resource_outlives_its_file_until_the_host_reboots() {
 
     let mut guest = cluster.attach(A);
     let told = cluster.adm(A, &["adjust"]).exits(3);
-    assert!(told.contains("stays in use"), "{told}");
+    assert_contains!(told, "stays in use");
     guest.write(0, &[6; 4096]).unwrap();
     guest.flush().unwrap();
     guest.leave().unwrap();
@@ -147,7 +139,7 @@ fn a_running_resource_outlives_its_file_until_the_host_reboots() {
 #[test]
 fn a_cluster_file_that_invalidates_a_running_resource_is_not_applied() {
     let cluster = Cluster::serving(&Setup::default());
-    let path = cluster.dir.join("etc/twinblk.toml");
+    let path = cluster.config_file();
     let text = fs::read_to_string(&path).unwrap();
     fs::write(&path, text.replace("[net]\n", "[net]\nprotocol = \"A\"\n")).unwrap();
     cluster.adm(A, &["adjust"]).exits(3);

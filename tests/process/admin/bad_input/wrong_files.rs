@@ -76,7 +76,7 @@ fn keys_that_are_a_fifo_block_no_verb() {
         state.to_str().unwrap(),
     ];
     let ran = limited(&cluster, &words);
-    assert!(ran.stderr.contains("a FIFO"), "{ran:?}");
+    assert_contains!(ran.stderr, "a FIFO");
 }
 
 #[test]
@@ -135,5 +135,5 @@ fn a_file_means_the_same_however_it_was_saved() {
     // As UTF-8 this would be the path of another file.
     fs::write(&path, latin1(&text.replace("kvm-a.img", "büro.img"))).unwrap();
     let told = cluster.adm(A, &["check"]).exits(3);
-    assert!(told.contains("line 5 is not UTF-8"), "{told}");
+    assert_contains!(told, "line 5 is not UTF-8");
 }

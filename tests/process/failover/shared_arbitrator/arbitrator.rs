@@ -8,6 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use replicator::types::{NodeId, ResourceId};
+use test_common::TestDir;
+use testkit::ports::Ports;
 use twinblk::config::FurtherCluster;
 use twinblk::identity::authority::{Authority, NodeKey};
 use twinblk::identity::files::NodeKeys;
@@ -15,9 +17,7 @@ use twinblk::identity::sealing::DatagramKeys;
 
 use crate::support::cluster::NAMES;
 use crate::support::concurrency::Turn;
-use crate::support::ports::Ports;
 use crate::support::programs::poll;
-use test_common::TestDir;
 
 /// Names another program to test, such as a release build.
 pub(super) const OTHER_PROGRAM: &str = "TWINBLK_TEST_ARBITRATOR";
@@ -65,7 +65,7 @@ impl Arbitrator {
         let authority = |nr| Authority::new(&name(nr), id(nr)).unwrap();
         let arbitrator = Self {
             dir: TestDir::under(Path::new("/var/tmp"), "test"),
-            ports: Ports::take(),
+            ports: Ports::take().unwrap(),
             authorities: (0..clusters).map(authority).collect(),
             child: None,
             _turn: turn,

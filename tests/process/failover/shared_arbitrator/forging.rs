@@ -17,7 +17,7 @@ use twinblk::identity::stream::SecureStream;
 
 use super::arbitrator::{Arbitrator, PATIENCE, key, seals};
 use crate::support::cluster::NAMES;
-use crate::support::ports::occupy;
+use crate::support::programs::occupy;
 
 const X: usize = 0;
 const Y: usize = 1;

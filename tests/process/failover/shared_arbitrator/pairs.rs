@@ -18,8 +18,7 @@ use twinblk::controller::{
 use twinblk::identity::sealing::{DatagramKeys, named_cluster};
 
 use super::arbitrator::{Arbitrator, PATIENCE, key, seals};
-use crate::support::ports::occupy;
-use crate::support::programs::now;
+use crate::support::programs::{now, occupy};
 
 /// The resource of each pair.
 const RESOURCE: ResourceId = ResourceId(0x77);

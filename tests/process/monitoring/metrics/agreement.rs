@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::admin::adjust::write_resource;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup};
-use crate::support::programs::{am_root, have, poll, program, run, twinadm, wait_for};
+use crate::support::programs::{am_root, have, poll, run, twinadm, wait_for};
 
 /// Findings need several probes, and the machine may be busy.
 const DEADLINE: Duration = Duration::from_secs(40);
@@ -22,7 +22,6 @@ const CRITICAL: i32 = 2;
 /// A cluster that serves, with metrics on both data nodes.
 struct Watched {
     cluster: Cluster,
-    is_in_namespace: bool,
 }
 
 impl Watched {
@@ -32,24 +31,18 @@ impl Watched {
             ..*setup
         });
         // All nodes share the file, so each lets the kernel choose its port.
-        let path = cluster.dir.join("etc/twinblk.toml");
+        let path = cluster.config_file();
         let listen = "[metrics]\nlisten = \"127.0.0.1:0\"\n";
         let text = fs::read_to_string(&path).unwrap();
         fs::write(&path, text.replace("[metrics]\nlisten = \"\"\n", listen)).unwrap();
         cluster.bring_up();
-        Self {
-            cluster,
-            is_in_namespace: setup.namespace,
-        }
+        Self { cluster }
     }
 
     /// Like [`Self::serving`], behind a firewall. `None` if this machine cannot do that.
     fn behind_firewall() -> Option<Self> {
-        let setup = Setup {
-            namespace: true,
-            ..Setup::default()
-        };
-        (am_root() && have(&["ip", "nft", "bash"])).then(|| Self::serving(&setup))
+        let setup = Setup::default().firewalled();
+        (am_root() && have(&["ip", "nft"])).then(|| Self::serving(&setup))
     }
 
     /// Drops the packets that match, and no others.
@@ -76,15 +69,7 @@ impl Watched {
     }
 
     fn metrics(&self, node: usize) -> String {
-        let port = self.metrics_port(node);
-        if !self.is_in_namespace {
-            return super::page(port, "/metrics");
-        }
-        let namespace = self.cluster.dir.file_name().unwrap().to_str().unwrap();
-        let get = format!(
-            "exec 3<>/dev/tcp/127.0.0.1/{port}; printf 'GET /metrics HTTP/1.1\\r\\n\\r\\n' >&3; cat <&3"
-        );
-        program("ip", &["netns", "exec", namespace, "bash", "-c", &get]).ok()
+        super::page(self.metrics_port(node), "/metrics")
     }
 
     /// The first way in which an output of `node` does not report `id` at this `level`, with `cause` in its text.
@@ -229,10 +214,8 @@ fn a_resource_whose_file_was_emptied_is_reported_before_and_after_the_restart() 
     let text = fs::read(&file).unwrap();
     let restart_without_file = |watched: &mut Watched| {
         fs::write(&file, "").unwrap();
-        watched.cluster.kill_all();
-        for node in [ARBITRATOR, A, B] {
-            watched.cluster.start(node);
-        }
+        watched.cluster.kill_all(&[ARBITRATOR, B, A]);
+        watched.cluster.start_all(&[ARBITRATOR, A, B]);
         watched.expect(B, "E0504", CRITICAL, "r1 was up on kvm-b");
         watched.expect(A, "E0504", CRITICAL, "r1 was up on kvm-a")
     };
@@ -253,10 +236,7 @@ fn a_resource_whose_file_was_emptied_is_reported_before_and_after_the_restart() 
 
 #[test]
 fn what_a_restart_would_miss_is_reported_while_everything_still_works() {
-    let watched = Watched::serving(&Setup {
-        tls: "required",
-        ..Setup::default()
-    });
+    let watched = Watched::serving(&Setup::default().tls("required"));
     let cluster = &watched.cluster;
     let state = cluster.state_dir(B);
     let away = cluster.dir.join("away");
@@ -412,14 +392,12 @@ fn the_lossy_mark_after_a_power_cut_of_all_hosts_is_explained_and_ends() {
     let cluster = &mut watched.cluster;
     let mut guest = cluster.attach(A);
     guest.write(0, &[7; 4096]).unwrap();
-    cluster.kill_all();
+    cluster.kill_all(&[ARBITRATOR, B, A]);
     drop(guest);
     for node in [A, B] {
         cluster.reboot(node);
     }
-    for node in [ARBITRATOR, A, B] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[ARBITRATOR, A, B]);
     let primary = cluster.wait_any_primary();
     assert_eq!(cluster.wait_both_up_to_date(primary)["lossy"], true);
     let advice = watched.expect(
@@ -441,15 +419,10 @@ fn the_lossy_mark_after_a_power_cut_of_all_hosts_is_explained_and_ends() {
 fn doctor_asks_every_node_although_there_is_no_resource() {
     let mut cluster = Cluster::new(&Setup::default());
     fs::remove_file(cluster.resource_file()).unwrap();
-    for node in [ARBITRATOR, A] {
-        cluster.start(node);
-    }
+    cluster.start_all(&[ARBITRATOR, A]);
     for node in [ARBITRATOR, A] {
         let said = cluster.adm(node, &["doctor"]);
-        assert!(
-            said.stdout.contains("kvm-b does not report its state"),
-            "{said:?}"
-        );
+        assert_contains!(said.stdout, "kvm-b does not report its state");
         assert_eq!(said.code, Some(12));
     }
 }

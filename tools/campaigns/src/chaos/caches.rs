@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use super::super::cluster::{A, B};
+use testkit::cluster::{A, B};
 
 /// Since when each replica may lack something; `None` if it has everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,7 +51,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::clock::now;
+    use testkit::clock::now;
 
     const BOTH: [bool; 2] = [true, true];
 

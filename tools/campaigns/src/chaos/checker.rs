@@ -11,14 +11,14 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::super::journal::{self, Entry, Journal};
-use super::super::pattern::{self, BLOCK_LEN};
+use testkit::journal::{self, Entry, Journal};
+use testkit::pattern::{self, BLOCK_LEN};
 
 /// Writes the history for the checker into a file beside the journal, and returns its path: the journal, and what each
-/// disk holds in the blocks that were written. `loss_max` is that of [`super::super::verdict::judge_lossy`].
+/// disk holds in the blocks that were written. `loss_max` is that of [`testkit::verdict::judge_lossy`].
 ///
 /// The checker excuses what was not flushed wherever caches were lost. So it hears of that only if a view has said it.
-pub(in crate::demo) fn history(
+pub(crate) fn history(
     run: u64,
     journal: &Path,
     disks: &[&Path],
@@ -57,7 +57,7 @@ pub(in crate::demo) fn history(
 }
 
 /// Runs `program --journal HISTORY`; returns what it said if it did not succeed.
-pub(in crate::demo) fn judge(program: &Path, history: &Path) -> io::Result<Option<String>> {
+pub(crate) fn judge(program: &Path, history: &Path) -> io::Result<Option<String>> {
     let output = Command::new(program)
         .arg("--journal")
         .arg(history)
@@ -75,8 +75,8 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::demo::pattern::{Stamp, encode};
     use test_common::TestDir;
+    use testkit::pattern::{Stamp, encode};
 
     #[test]
     fn the_history_ends_with_what_both_disks_hold() {

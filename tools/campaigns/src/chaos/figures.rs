@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use replicator::types::ReplicationProtocol;
+use testkit::cluster::{AtMark, Mark, TRUE_CLOCKS};
+use testkit::fault_disk::Fault as DiskFault;
+use testkit::relay::LinkFault;
 
-use super::super::cluster::{AtMark, Mark, TRUE_CLOCKS};
-use super::super::fault_disk::Fault as DiskFault;
-use super::super::relay::LinkFault;
 use super::plan::{Plan, What, Who};
 use super::trial::Outcome;
 

@@ -34,15 +34,15 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use replicator::admin::exit;
 
-use super::cluster::own_dir;
-use super::error::DemoError;
-use super::fault_disk;
-use super::interrupt::Interrupt;
-use super::network;
-use super::story::fresh_seed;
-use crate::clock::now;
 use figures::Figures;
 use plan::Plan;
+use testkit::clock::fresh_seed;
+use testkit::clock::now;
+use testkit::cluster::own_dir;
+use testkit::error::TestError;
+use testkit::fault_disk;
+use testkit::interrupt::Interrupt;
+use testkit::network;
 use trial::{Bench, Outcome};
 
 /// How long to wait for a resync that a fault should hit: there may be nothing to resync.
@@ -84,7 +84,7 @@ pub fn run(args: &ChaosArgs) -> u8 {
     match try_run(args) {
         Ok(true) => exit::OK,
         Ok(false) => exit::FAILED,
-        Err(DemoError::Interrupted) => exit::INTERRUPTED,
+        Err(TestError::Interrupted) => exit::INTERRUPTED,
         Err(error) => {
             say(&format!("chaos: {error}"));
             exit::FAILED
@@ -92,7 +92,7 @@ pub fn run(args: &ChaosArgs) -> u8 {
     }
 }
 
-fn try_run(args: &ChaosArgs) -> Result<bool, DemoError> {
+fn try_run(args: &ChaosArgs) -> Result<bool, TestError> {
     let interrupt = Interrupt::on_signals()?;
     let programs = programs_dir()?;
     let first = args.seed.unwrap_or_else(fresh_seed);
@@ -128,7 +128,7 @@ fn try_run(args: &ChaosArgs) -> Result<bool, DemoError> {
             .collect();
         let ended = jobs.into_iter().map(|job| {
             job.join()
-                .unwrap_or_else(|_| Err(DemoError::Writer("a trial panicked".to_owned())))
+                .unwrap_or_else(|_| Err(TestError::Writer("a trial panicked".to_owned())))
         });
         ended.collect::<Vec<_>>()
     });
@@ -155,7 +155,7 @@ fn try_run(args: &ChaosArgs) -> Result<bool, DemoError> {
 }
 
 /// The directory of the programs, for a command that may be in `examples` below it.
-pub(super) fn programs_dir() -> Result<PathBuf, DemoError> {
+pub(super) fn programs_dir() -> Result<PathBuf, TestError> {
     let own = own_dir()?;
     Ok(match own.parent() {
         Some(above) if own.ends_with("examples") => above.to_owned(),
@@ -179,7 +179,7 @@ struct Campaign<'a> {
 
 impl Campaign<'_> {
     /// Runs one trial after the other until all are done or the time is over.
-    fn work(&self) -> Result<(), DemoError> {
+    fn work(&self) -> Result<(), TestError> {
         while self.end.is_none_or(|end| now() < end) {
             let seed = self.next.fetch_add(1, Ordering::Relaxed);
             if seed > self.last {
@@ -190,7 +190,7 @@ impl Campaign<'_> {
         Ok(())
     }
 
-    fn one(&self, seed: u64) -> Result<(), DemoError> {
+    fn one(&self, seed: u64) -> Result<(), TestError> {
         let plan = plan::draw(seed);
         if let Some(why) = self.obstacle(&plan) {
             let mut figures = self.figures.lock().unwrap_or_else(PoisonError::into_inner);
@@ -202,9 +202,9 @@ impl Campaign<'_> {
         }
         let result = trial::run(seed, &plan, self.bench);
         if let Err(failure) = &result
-            && matches!(failure.error, DemoError::Interrupted)
+            && matches!(failure.error, TestError::Interrupted)
         {
-            return Err(DemoError::Interrupted);
+            return Err(TestError::Interrupted);
         }
         let mut figures = self.figures.lock().unwrap_or_else(PoisonError::into_inner);
         say(&format!("seed {seed}: {plan}"));
@@ -238,10 +238,10 @@ impl Campaign<'_> {
         }
     }
 
-    fn report(&self, figures: &Figures) -> Result<(), DemoError> {
+    fn report(&self, figures: &Figures) -> Result<(), TestError> {
         match &self.args.report {
             Some(path) => fs::write(path, figures.line())
-                .map_err(|error| DemoError::io("writing the report", error)),
+                .map_err(|error| TestError::io("writing the report", error)),
             None => Ok(()),
         }
     }

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use replicator::types::ReplicationProtocol;
 
-use super::super::cluster::{AtMark, Mark, NODES, TRUE_CLOCKS};
-use super::super::fault_disk::Fault as DiskFault;
-use super::super::network::{Loss, Net};
-use super::super::pattern::BLOCK_LEN;
-use super::super::random::Random;
-use super::super::relay::LinkFault;
+use testkit::Random;
+use testkit::cluster::{AtMark, Mark, NODES, TRUE_CLOCKS};
+use testkit::fault_disk::Fault as DiskFault;
+use testkit::network::{Loss, Net};
+use testkit::pattern::BLOCK_LEN;
+use testkit::relay::LinkFault;
 
 /// The first fault begins within this many milliseconds of load: some writes are under way then.
 const OPENING_WITHIN: u64 = 400;

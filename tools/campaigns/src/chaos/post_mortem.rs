@@ -9,9 +9,9 @@ use std::io;
 use replicator::meta::{Loader, Recovered, ReplicaState, Superblock};
 use replicator::types::{BlockIndex, ByteLen};
 
-use super::super::cluster::{A, B, Cluster, Image, NAMES};
-use super::super::error::DemoError;
-use super::super::pattern::BLOCK_LEN;
+use testkit::cluster::{A, B, Cluster, Image, NAMES};
+use testkit::error::TestError;
+use testkit::pattern::BLOCK_LEN;
 
 /// What Rust says of each panic, also of an assertion that failed.
 const PANIC_WORDS: &str = "panicked at";
@@ -21,49 +21,49 @@ const PIECE_LEN: u64 = 1 << 20;
 
 /// Judges a cluster whose data nodes are dead at any moment of their work. Returns how many blocks differ; `None` if
 /// marks say nothing about that.
-pub(super) fn of_crash(cluster: &Cluster) -> Result<Option<u64>, DemoError> {
+pub(super) fn of_crash(cluster: &Cluster) -> Result<Option<u64>, TestError> {
     let data = |node| cluster.data_image(node).map_err(unread);
     check_marks(&[data(A)?, data(B)?], &open_both(cluster)?)
 }
 
 /// Judges a cluster at the end of its trial. That the disks are equal then, as status has said, is up to the verdict.
-pub(in crate::demo) fn of_end(cluster: &Cluster) -> Result<(), DemoError> {
-    for (node, log) in cluster.logs().map_err(unread)? {
+pub(crate) fn of_end(cluster: &Cluster) -> Result<(), TestError> {
+    for (node, log) in cluster.full_logs().map_err(unread)? {
         check_log(node, &log)?;
     }
     open_both(cluster).map(drop)
 }
 
 /// A panic ends its process, which is noticed. But a kill may come first, and some threads catch theirs.
-fn check_log(node: &str, log: &str) -> Result<(), DemoError> {
+fn check_log(node: &str, log: &str) -> Result<(), TestError> {
     let mut lines = log.lines().skip_while(|line| !line.contains(PANIC_WORDS));
     match lines.next() {
         None => Ok(()),
-        Some(place) => Err(DemoError::PostMortem(format!(
+        Some(place) => Err(TestError::PostMortem(format!(
             "the log of {node} says: {place} {}",
             lines.next().unwrap_or_default()
         ))),
     }
 }
 
-fn open_both(cluster: &Cluster) -> Result<[Recovered; 2], DemoError> {
+fn open_both(cluster: &Cluster) -> Result<[Recovered; 2], TestError> {
     let of = |node| open(NAMES[node], &cluster.meta_image(node).map_err(unread)?);
     Ok([of(A)?, of(B)?])
 }
 
 /// The metadata as an attach would find them: the extents of the activity log are marked in the bitmap.
-fn open(node: &str, meta: &Image) -> Result<Recovered, DemoError> {
+fn open(node: &str, meta: &Image) -> Result<Recovered, TestError> {
     let mut loader = Loader::new(ByteLen(meta.size().map_err(unread)?));
     let mut buffer = Vec::new();
     while let Some(range) = loader.next_read() {
         let bytes = meta.read(range.offset().0, range.len().0, &mut buffer);
         loader.feed(bytes.map_err(unread)?);
     }
-    let refused = |why| DemoError::PostMortem(format!("the metadata of {node} do not open: {why}"));
+    let refused = |why| TestError::PostMortem(format!("the metadata of {node} do not open: {why}"));
     loader.finish().map_err(refused)
 }
 
-fn check_marks(data: &[Image; 2], meta: &[Recovered; 2]) -> Result<Option<u64>, DemoError> {
+fn check_marks(data: &[Image; 2], meta: &[Recovered; 2]) -> Result<Option<u64>, TestError> {
     let [a, b] = meta.each_ref().map(|it| it.superblock.current());
     if !do_marks_count(a, b) {
         return Ok(None);
@@ -72,7 +72,7 @@ fn check_marks(data: &[Image; 2], meta: &[Recovered; 2]) -> Result<Option<u64>, 
     let is_marked = |block: &&u64| meta.iter().any(|it| it.bitmap.is_set(BlockIndex(**block)));
     match differing.iter().find(|block| !is_marked(block)) {
         None => Ok(Some(differing.len() as u64)),
-        Some(block) => Err(DemoError::PostMortem(format!(
+        Some(block) => Err(TestError::PostMortem(format!(
             "with both nodes dead, block {block} differs, and no bitmap or activity log has it"
         ))),
     }
@@ -109,8 +109,8 @@ fn differing([a, b]: &[Image; 2], len: u64) -> io::Result<Vec<u64>> {
     Ok(blocks)
 }
 
-fn unread(error: io::Error) -> DemoError {
-    DemoError::io("reading what the nodes have left", error)
+fn unread(error: io::Error) -> TestError {
+    TestError::io("reading what the nodes have left", error)
 }
 
 #[cfg(test)]

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use replicator::types::ReplicationProtocol;
+use testkit::cluster::{AtMark, Mark, TRUE_CLOCKS};
+use testkit::fault_disk::Fault as DiskFault;
+use testkit::interrupt::Interrupt;
+use testkit::network::{Loss, Net};
+use testkit::relay::LinkFault;
 
-use super::super::cluster::{AtMark, Mark, TRUE_CLOCKS};
-use super::super::fault_disk::Fault as DiskFault;
-use super::super::interrupt::Interrupt;
-use super::super::network::{Loss, Net};
-use super::super::relay::LinkFault;
 use super::super::testing;
 use super::plan::Who::{Arbitrator, Peer, Serving};
 use super::plan::{BadDisk, Fault, NAMED_MARKS, Plan, What, When, Who};

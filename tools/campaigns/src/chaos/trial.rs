@@ -7,22 +7,23 @@ use std::time::{Duration, Instant};
 
 use replicator::admin::Status;
 use replicator::types::{ReplicationProtocol, ReplicationState};
+use testkit::clock::now;
+use testkit::cluster::{
+    A, ARBITRATOR, AtMark, B, Cluster, DISK_LEN, NODES, RESOURCE, Setup, Topology,
+    VOLATILE_DISK_LEN, both_up_to_date,
+};
+use testkit::error::TestError;
+use testkit::fault_disk::Fault as DiskFault;
+use testkit::interrupt::Interrupt;
+use testkit::pattern::BLOCK_LEN;
+use testkit::verdict::{self, Verdict};
+use testkit::writer::{self, DEPTH, Writer};
+use testkit::{Random, network};
 
-use super::super::cluster::{A, ARBITRATOR, AtMark, B, Cluster, NODES, RESOURCE, Setup};
-use super::super::error::DemoError;
-use super::super::fault_disk::Fault as DiskFault;
-use super::super::interrupt::Interrupt;
-use super::super::network;
-use super::super::pattern::BLOCK_LEN;
-use super::super::random::Random;
-use super::super::story::both_up_to_date;
-use super::super::verdict::{self, Verdict};
-use super::super::writer::{self, DEPTH, Writer};
 use super::caches::Lacking;
 use super::checker;
 use super::plan::{Fault, Plan, What, When, Who};
 use super::post_mortem;
-use crate::clock::now;
 
 /// How long a pair without faults may take for any step: many times what it needs on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -97,7 +98,7 @@ impl Outcome {
 
 /// Why a trial did not finish, and the directory with everything that it left.
 pub(super) struct Failure {
-    pub(super) error: DemoError,
+    pub(super) error: TestError,
     pub(super) dir: String,
 }
 
@@ -118,9 +119,14 @@ fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String
         tls: if plan.tls { "required" } else { "off" },
         clocks: plan.clocks,
         volatile: plan.volatile,
-        own_hosts: bench.own_hosts,
+        disk_len: if plan.volatile {
+            VOLATILE_DISK_LEN
+        } else {
+            DISK_LEN
+        },
+        topology: Topology::hosts_if(bench.own_hosts),
         programs: bench.programs.to_owned(),
-        unusual: Default::default(),
+        ..Setup::default()
     };
     let cluster = Cluster::prepare(&setup).map_err(|error| Failure {
         error,
@@ -131,7 +137,7 @@ fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String
         checker: bench.checker,
         interrupt: bench.interrupt,
         resync_within: bench.resync_within,
-        blocks: setup.disk_len() / BLOCK_LEN as u64,
+        blocks: setup.disk_len / BLOCK_LEN as u64,
         // Not the numbers that the plan was drawn from.
         random: Random::new(!seed),
         protocol: plan.protocol,
@@ -152,7 +158,7 @@ fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String
             Ok((outcome, dir))
         }
         Err(error) => {
-            if !matches!(error, DemoError::Interrupted) {
+            if !matches!(error, TestError::Interrupted) {
                 trial.cluster.keep();
             }
             Err(Failure { error, dir })
@@ -182,7 +188,7 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    fn all(&mut self, seed: u64, plan: &Plan) -> Result<Outcome, DemoError> {
+    fn all(&mut self, seed: u64, plan: &Plan) -> Result<Outcome, TestError> {
         self.wait("the disks are mounted", |trial| {
             Ok(trial.cluster.has_disks().then_some(()))
         })?;
@@ -190,7 +196,7 @@ impl Trial<'_> {
             self.verb(node, &["create-md", RESOURCE])?;
         }
         if plan.tls {
-            self.cluster.make_keys(self.interrupt)?;
+            self.cluster.make_keys()?;
         }
         for node in [ARBITRATOR, A, B] {
             self.cluster.start(node)?;
@@ -203,7 +209,7 @@ impl Trial<'_> {
         let mut writer = Writer::start(writer::Plan {
             run: seed,
             seed,
-            sockets: [A, B].map(|node| self.cluster.socket(node)).to_vec(),
+            sockets: [A, B].map(|node| self.cluster.nbd_socket(node)).to_vec(),
             export: RESOURCE.to_owned(),
             blocks: self.blocks,
             journal: self.cluster.journal(),
@@ -241,12 +247,12 @@ impl Trial<'_> {
         let loss_max = (reported > 0).then(|| terms(plan.protocol).1 * reported);
         let disks: [&Path; 2] = [&disks[A], &disks[B]];
         let journal = self.cluster.journal();
-        let unread = |error| DemoError::io("reading journal and disks", error);
+        let unread = |error| TestError::io("reading journal and disks", error);
         let verdict = verdict::judge_lossy(seed, &journal, &disks, loss_max).map_err(unread)?;
         let history = checker::history(seed, &journal, &disks, loss_max).map_err(unread)?;
         let history = match self.checker {
             Some(program) => checker::judge(program, &history)
-                .map_err(|error| DemoError::io("starting the checker", error))?,
+                .map_err(|error| TestError::io("starting the checker", error))?,
             None => None,
         };
         Ok(Outcome {
@@ -270,7 +276,7 @@ impl Trial<'_> {
         &mut self,
         since: Instant,
         writer: &mut Writer,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         self.wait("writes are acknowledged again", |trial| {
             trial.look_after(writer)?;
             let last = writer.progress().last;
@@ -279,7 +285,7 @@ impl Trial<'_> {
     }
 
     /// Waits until no request that was sent so far is open, not even at a node that serves no more.
-    fn wait_for_answers(&mut self, writer: &mut Writer) -> Result<(), DemoError> {
+    fn wait_for_answers(&mut self, writer: &mut Writer) -> Result<(), TestError> {
         let asked = now();
         self.wait(
             "each request is answered, or its connection closed",
@@ -292,7 +298,7 @@ impl Trial<'_> {
     }
 
     /// Begins and ends each fault at its time.
-    fn strike(&mut self, faults: &[Fault], writer: &mut Writer) -> Result<(), DemoError> {
+    fn strike(&mut self, faults: &[Fault], writer: &mut Writer) -> Result<(), TestError> {
         let mut events = Vec::new();
         for (index, fault) in faults.iter().enumerate() {
             let When::After(begin) = fault.when else {
@@ -314,7 +320,7 @@ impl Trial<'_> {
     }
 
     /// Begins a fault in the middle of a resync, if there is one to hit.
-    fn strike_in_resync(&mut self, fault: &Fault, writer: &mut Writer) -> Result<(), DemoError> {
+    fn strike_in_resync(&mut self, fault: &Fault, writer: &mut Writer) -> Result<(), TestError> {
         let When::Resynced(percent) = fault.when else {
             return Ok(());
         };
@@ -322,7 +328,9 @@ impl Trial<'_> {
         while now() < deadline {
             self.look_after(writer)?;
             let serving = serving(writer);
-            if resynced(self.cluster.look(serving).as_ref()).is_some_and(|done| done >= percent) {
+            if resynced(self.cluster.query_status(serving).as_ref())
+                .is_some_and(|done| done >= percent)
+            {
                 self.in_resyncs.push(fault.what.clone());
                 let what = resolved(&fault.what, writer);
                 self.apply(&what, true, writer)?;
@@ -340,7 +348,7 @@ impl Trial<'_> {
         what: &What<usize>,
         begins: bool,
         writer: &mut Writer,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         if begins {
             self.see_what_is_there(writer);
         }
@@ -380,7 +388,7 @@ impl Trial<'_> {
         nodes: &[usize],
         begins: bool,
         writer: &mut Writer,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         for node in nodes {
             count(&mut self.down[*node], begins);
         }
@@ -422,20 +430,20 @@ impl Trial<'_> {
 
     /// The disks of these nodes, which are dead, lose their caches. If no replica that counts has kept everything, the
     /// journal says so.
-    fn lose_caches(&mut self, nodes: &[usize], writer: &mut Writer) -> Result<(), DemoError> {
+    fn lose_caches(&mut self, nodes: &[usize], writer: &mut Writer) -> Result<(), TestError> {
         self.cluster.lose_caches(nodes, &mut self.random);
         for node in nodes {
             writer.note_disorder(*node);
             self.lacking.note_loss(*node, now());
         }
-        if self.lacking.is_all_kept(self.cluster.in_sync()) {
+        if self.lacking.is_all_kept(crate::in_sync(&self.cluster)) {
             return Ok(());
         }
         self.note_all_lost(writer)
     }
 
     /// Has the journal say that no replica has kept everything.
-    fn note_all_lost(&mut self, writer: &mut Writer) -> Result<(), DemoError> {
+    fn note_all_lost(&mut self, writer: &mut Writer) -> Result<(), TestError> {
         // Either replica may become a copy of one with holes.
         writer.note_disorder(A);
         writer.note_disorder(B);
@@ -454,7 +462,7 @@ impl Trial<'_> {
             self.lacking.note_answer(node, at);
         }
         if self.lacking.is_any() {
-            let looks = [A, B].map(|node| self.cluster.look(node));
+            let looks = [A, B].map(|node| self.cluster.query_status(node));
             let is_whole = looks.iter().flatten().any(both_up_to_date);
             if is_whole && looks.iter().all(|look| is_mirrored(look.as_ref())) {
                 self.lacking = Lacking::default();
@@ -464,17 +472,17 @@ impl Trial<'_> {
 
     /// Waits until a data node reports both replicas as UpToDate, and both nodes answer: if one has just stopped
     /// itself, the other one does not know it yet.
-    fn wait_until_equal(&mut self) -> Result<(), DemoError> {
+    fn wait_until_equal(&mut self) -> Result<(), TestError> {
         self.wait("both replicas are UpToDate", |trial| {
             trial.cluster.check()?;
-            let looks = [A, B].map(|node| trial.cluster.look(node));
+            let looks = [A, B].map(|node| trial.cluster.query_status(node));
             let equal = looks.iter().flatten().any(both_up_to_date);
             Ok((equal && looks.iter().all(Option::is_some)).then_some(()))
         })
     }
 
     /// Fails if a daemon or the writer ended by itself.
-    fn look_after(&mut self, writer: &mut Writer) -> Result<(), DemoError> {
+    fn look_after(&mut self, writer: &mut Writer) -> Result<(), TestError> {
         let deaths = self.cluster.deaths_at_marks;
         self.cluster.check()?;
         if self.cluster.deaths_at_marks > deaths {
@@ -487,13 +495,13 @@ impl Trial<'_> {
     fn wait(
         &mut self,
         what: &str,
-        mut look: impl FnMut(&mut Self) -> Result<Option<()>, DemoError>,
-    ) -> Result<(), DemoError> {
+        mut look: impl FnMut(&mut Self) -> Result<Option<()>, TestError>,
+    ) -> Result<(), TestError> {
         let interrupt = self.interrupt;
         interrupt.wait_for(what, PATIENCE, || look(self))
     }
 
-    fn verb(&mut self, node: usize, words: &[&str]) -> Result<(), DemoError> {
+    fn verb(&mut self, node: usize, words: &[&str]) -> Result<(), TestError> {
         self.cluster.verb(node, words, self.interrupt).map(drop)
     }
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use replicator::admin::{ResourceStatus, Response, Verb, WhyReport};
 use replicator::types::{DiskState, Role, ViewCause};
+use testkit::clock::now;
+use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE, both_up_to_date};
+use testkit::error::TestError;
 use twinblk::controller::Timing;
 
-use super::super::cluster::{A, B, Cluster, NAMES, RESOURCE};
-use super::super::error::DemoError;
-use super::super::story::both_up_to_date;
 use super::stage::Stage;
 use super::story::Fact;
-use crate::clock::now;
 
 /// Longer than a takeover takes.
 const QUIET: Duration = Timing::DEFAULT.grant.saturating_add(Duration::from_secs(1));
@@ -20,7 +19,7 @@ const QUIET: Duration = Timing::DEFAULT.grant.saturating_add(Duration::from_secs
 const READ_WITHIN: Duration = Duration::from_secs(1);
 
 impl Stage<'_> {
-    pub(super) fn serves(&mut self, node: usize, in_sync: &[usize]) -> Result<(), DemoError> {
+    pub(super) fn serves(&mut self, node: usize, in_sync: &[usize]) -> Result<(), TestError> {
         let what = format!("{} serves, {}", NAMES[node], in_sync_words(in_sync));
         let mut view = None;
         self.wait_for_a_write(&what, Some(node))?;
@@ -39,7 +38,7 @@ impl Stage<'_> {
         self.wait_for_a_write(&what, Some(node))
     }
 
-    pub(super) fn serves_all(&mut self, node: usize, in_sync: &[usize]) -> Result<(), DemoError> {
+    pub(super) fn serves_all(&mut self, node: usize, in_sync: &[usize]) -> Result<(), TestError> {
         self.serves(node, in_sync)?;
         let what = format!("{} serves all, {}", NAMES[node], in_sync_words(in_sync));
         self.wait(&what, |stage| {
@@ -48,14 +47,14 @@ impl Stage<'_> {
         })
     }
 
-    pub(super) fn whole(&mut self) -> Result<(), DemoError> {
+    pub(super) fn whole(&mut self) -> Result<(), TestError> {
         self.wait_for_a_write("writes are acknowledged again", None)?;
         self.wait("both replicas are UpToDate", |stage| {
             is_whole(stage.cluster)
         })
     }
 
-    pub(super) fn undisturbed(&mut self) -> Result<(), DemoError> {
+    pub(super) fn undisturbed(&mut self) -> Result<(), TestError> {
         let node = self.writer.progress().last.map_or(A, |(_, node)| node);
         self.hold(now() + QUIET, |_| Ok(()))?;
         self.wait_for_a_write("writes go on", Some(node))?;
@@ -63,7 +62,7 @@ impl Stage<'_> {
         expect(was == is, || format!("the view was {was:?}, and is {is:?}"))
     }
 
-    pub(super) fn refuses(&mut self, node: usize, precondition: &str) -> Result<(), DemoError> {
+    pub(super) fn refuses(&mut self, node: usize, precondition: &str) -> Result<(), TestError> {
         let what = format!("`why` on {} says no to {precondition}", NAMES[node]);
         self.wait(&what, |stage| {
             let checks = why(stage.cluster, node).map(|it| it.preconditions);
@@ -72,28 +71,31 @@ impl Stage<'_> {
         })
     }
 
-    pub(super) fn nobody_serves(&mut self) -> Result<(), DemoError> {
+    pub(super) fn nobody_serves(&mut self) -> Result<(), TestError> {
         let from = now();
         self.hold(from + QUIET, |stage| {
             let last = stage.writer.progress().last;
             let late = last.filter(|(at, _)| *at > stage.struck + READ_WITHIN);
             late.map_or(Ok(()), |(_, node)| {
                 let words = format!("{} has acknowledged a write", NAMES[node]);
-                Err(DemoError::Unexpected(words))
+                Err(TestError::Unexpected(words))
             })
         })?;
         self.silences.push((from, now()));
         Ok(())
     }
 
-    pub(super) fn says(&mut self, node: usize, fact: Fact) -> Result<(), DemoError> {
+    pub(super) fn says(&mut self, node: usize, fact: Fact) -> Result<(), TestError> {
         let what = format!("the status of {} says {fact:?}", NAMES[node]);
         self.wait(&what, |stage| {
-            stage.cluster.look(node).is_some_and(|it| fact.is_in(&it))
+            stage
+                .cluster
+                .query_status(node)
+                .is_some_and(|it| fact.is_in(&it))
         })
     }
 
-    pub(super) fn undecided(&mut self, node: usize, cause: ViewCause) -> Result<(), DemoError> {
+    pub(super) fn undecided(&mut self, node: usize, cause: ViewCause) -> Result<(), TestError> {
         let cause = format!("{cause:?}");
         let what = format!("{} has an undecided view ({cause})", NAMES[node]);
         self.wait(&what, |stage| {
@@ -106,12 +108,12 @@ impl Stage<'_> {
         })
     }
 
-    pub(super) fn note_disk(&mut self, node: usize) -> Result<(), DemoError> {
+    pub(super) fn note_disk(&mut self, node: usize) -> Result<(), TestError> {
         self.noted_disk = self.disk(node)?;
         Ok(())
     }
 
-    pub(super) fn disk_unchanged(&mut self, node: usize) -> Result<(), DemoError> {
+    pub(super) fn disk_unchanged(&mut self, node: usize) -> Result<(), TestError> {
         self.hold(now() + QUIET / 2, |_| Ok(()))?;
         expect(self.disk(node)? == self.noted_disk, || {
             format!("the disk of {} was written to", NAMES[node])
@@ -124,7 +126,7 @@ impl Stage<'_> {
         self.bound("stall", stall, least, most);
     }
 
-    pub(super) fn all_taken_over(&mut self, node: usize, most: Duration) -> Result<(), DemoError> {
+    pub(super) fn all_taken_over(&mut self, node: usize, most: Duration) -> Result<(), TestError> {
         let all = self.all_resources(node);
         let takeovers = all.iter().flat_map(|it| &it.failovers);
         let once = takeovers.filter(|it| it.took.count == 1);
@@ -152,7 +154,7 @@ impl Stage<'_> {
     }
 
     /// Waits until one more write is acknowledged, by this node if one is named.
-    fn wait_for_a_write(&mut self, what: &str, by: Option<usize>) -> Result<(), DemoError> {
+    fn wait_for_a_write(&mut self, what: &str, by: Option<usize>) -> Result<(), TestError> {
         let since = now();
         self.wait(what, |stage| {
             let last = stage.writer.progress().last;
@@ -161,7 +163,7 @@ impl Stage<'_> {
     }
 
     fn resource(&self, node: usize) -> Option<ResourceStatus> {
-        self.cluster.look(node)?.resources.pop()
+        self.cluster.query_status(node)?.resources.pop()
     }
 
     fn all_resources(&self, node: usize) -> Vec<ResourceStatus> {
@@ -171,14 +173,16 @@ impl Stage<'_> {
         }
     }
 
-    fn disk(&self, node: usize) -> Result<Vec<u8>, DemoError> {
-        fs::read(self.cluster.disk(node)).map_err(|error| DemoError::io("reading a disk", error))
+    fn disk(&self, node: usize) -> Result<Vec<u8>, TestError> {
+        fs::read(self.cluster.disk(node)).map_err(|error| TestError::io("reading a disk", error))
     }
 }
 
 /// Whether a node reports both replicas as UpToDate.
 pub(super) fn is_whole(cluster: &Cluster) -> bool {
-    let mut looks = [A, B].into_iter().filter_map(|node| cluster.look(node));
+    let mut looks = [A, B]
+        .into_iter()
+        .filter_map(|node| cluster.query_status(node));
     looks.any(|status| both_up_to_date(&status))
 }
 
@@ -201,9 +205,9 @@ fn in_sync_words(nodes: &[usize]) -> String {
     format!("with {} in sync", names.join(" and "))
 }
 
-fn expect(is_so: bool, otherwise: impl FnOnce() -> String) -> Result<(), DemoError> {
+fn expect(is_so: bool, otherwise: impl FnOnce() -> String) -> Result<(), TestError> {
     match is_so {
         true => Ok(()),
-        false => Err(DemoError::Unexpected(otherwise())),
+        false => Err(TestError::Unexpected(otherwise())),
     }
 }

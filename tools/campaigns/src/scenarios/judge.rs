@@ -5,12 +5,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE};
+use testkit::error::TestError;
+use testkit::journal::{self, Entry, Journal};
+use testkit::verdict;
+
 use super::super::chaos::{checker, post_mortem};
-use super::super::cluster::{A, B, Cluster, NAMES, RESOURCE};
-use super::super::error::DemoError;
-use super::super::journal::{self, Entry, Journal};
 use super::super::trials::witness::Served;
-use super::super::verdict;
 use super::play::Outcome;
 
 /// What was seen from outside while the story ran.
@@ -34,12 +35,12 @@ pub(super) fn all(
     checker: Option<&Path>,
     seen: &Seen,
     outcome: &mut Outcome,
-) -> Result<(), DemoError> {
-    let unread = |error| DemoError::io("reading journal, disks and logs", error);
+) -> Result<(), TestError> {
+    let unread = |error| TestError::io("reading journal, disks and logs", error);
     post_mortem::of_end(cluster)?;
     cluster.release_disks()?;
     of_writes(cluster, run, loss_max, checker, seen.given_up, outcome).map_err(unread)?;
-    let logs = cluster.logs().map_err(unread)?;
+    let logs = cluster.full_logs().map_err(unread)?;
     let lines = logs.iter().flat_map(|(_, log)| log.lines());
     match views(lines.filter(|line| line.contains(RESOURCE))) {
         Ok(views) => of_service(&views, seen, outcome),
@@ -164,7 +165,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::clock::now;
+    use testkit::clock::now;
 
     const FOUNDED: &str = "INFO view 1 (Founded), Primary kvm-a: first Primary";
     const TAKEN: &str = "WARN view 2 (TookOver), Primary kvm-b: kvm-b serves (alone)";

@@ -10,6 +10,7 @@
 
 mod expecting;
 mod judge;
+mod packets;
 mod play;
 mod rows;
 mod setup;
@@ -24,11 +25,11 @@ use std::thread;
 
 use clap::Parser;
 use replicator::admin::exit;
+use testkit::error::TestError;
+use testkit::interrupt::Interrupt;
+use testkit::{fault_disk, network};
 
 use super::chaos::{programs_dir, say};
-use super::error::DemoError;
-use super::interrupt::Interrupt;
-use super::{fault_disk, network};
 use play::{Outcome, play};
 use stage::Bench;
 use story::Row;
@@ -66,7 +67,7 @@ pub fn run(args: &ScenarioArgs) -> u8 {
     match try_run(args) {
         Ok(true) => exit::OK,
         Ok(false) => exit::FAILED,
-        Err(DemoError::Interrupted) => exit::INTERRUPTED,
+        Err(TestError::Interrupted) => exit::INTERRUPTED,
         Err(error) => {
             say(&format!("scenarios: {error}"));
             exit::FAILED
@@ -74,15 +75,15 @@ pub fn run(args: &ScenarioArgs) -> u8 {
     }
 }
 
-fn try_run(args: &ScenarioArgs) -> Result<bool, DemoError> {
+fn try_run(args: &ScenarioArgs) -> Result<bool, TestError> {
     let interrupt = Interrupt::on_signals()?;
-    let rows = chosen(&args.rows).map_err(DemoError::Unexpected)?;
+    let rows = chosen(&args.rows).map_err(TestError::Unexpected)?;
     if args.next.is_none() && rows.iter().any(Row::upgrades) {
         let words = "row 55 needs the programs of the next version: name them by --next";
-        return Err(DemoError::Unexpected(words.to_owned()));
+        return Err(TestError::Unexpected(words.to_owned()));
     }
     if let Some(why) = network::obstacle().or_else(fault_disk::obstacle) {
-        return Err(DemoError::Unexpected(format!("a host for each node {why}")));
+        return Err(TestError::Unexpected(format!("a host for each node {why}")));
     }
     let bench = Bench {
         programs: &programs_dir()?,
@@ -124,8 +125,8 @@ fn chosen(nrs: &[u32]) -> Result<Vec<Row>, String> {
 fn each<T: Send>(
     rows: &[Row],
     jobs: u8,
-    work: impl Fn(&Row, u64) -> Result<T, DemoError> + Sync,
-) -> Result<Vec<T>, DemoError> {
+    work: impl Fn(&Row, u64) -> Result<T, TestError> + Sync,
+) -> Result<Vec<T>, TestError> {
     let next = AtomicUsize::new(0);
     let job = || {
         let mut results = Vec::new();
@@ -133,7 +134,7 @@ fn each<T: Send>(
             let at = next.fetch_add(1, Ordering::Relaxed);
             match rows.get(at) {
                 Some(row) => results.push(work(row, FIRST_SEED + at as u64)?),
-                None => return Ok::<_, DemoError>(results),
+                None => return Ok::<_, TestError>(results),
             }
         }
     };

@@ -4,16 +4,16 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::super::cluster::{A, ARBITRATOR, B, Cluster, NAMES};
-use super::super::error::DemoError;
-use super::super::network;
+use testkit::clock::now;
+use testkit::cluster::{A, ARBITRATOR, B, Cluster, NAMES};
+use testkit::error::TestError;
+use testkit::network;
+
 use super::expecting::{is_whole, why};
 use super::judge::{self, Seen};
 use super::setup;
 use super::stage::{Bench, Stage};
 use super::story::{Row, Step};
-use crate::clock::now;
-use crate::show::why::why_text;
 
 /// The result of a row.
 #[derive(Default)]
@@ -39,11 +39,11 @@ impl Outcome {
     }
 
     /// Sorts the error that has ended a part of the row. Only Ctrl-C is passed on.
-    fn note(&mut self, part: &str, error: DemoError) -> Result<(), DemoError> {
+    fn note(&mut self, part: &str, error: TestError) -> Result<(), TestError> {
         let words = format!("{part}: {error}");
         match error {
-            DemoError::Interrupted => return Err(error),
-            DemoError::Waited { .. } | DemoError::Unexpected(_) | DemoError::Verb { .. } => {
+            TestError::Interrupted => return Err(error),
+            TestError::Waited { .. } | TestError::Unexpected(_) | TestError::Verb { .. } => {
                 self.missed.get_or_insert(words);
             }
             _ => self.violations.push(words),
@@ -53,7 +53,7 @@ impl Outcome {
 }
 
 /// Plays a row on new hosts. Rows that run at the same time need different seeds.
-pub(super) fn play(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Outcome, DemoError> {
+pub(super) fn play(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Outcome, TestError> {
     // The namespaces of the client end with this thread.
     network::in_thread(|| {
         let (begun, mut outcome) = (now(), Outcome::default());
@@ -72,7 +72,7 @@ pub(super) fn play(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Outcome, De
 }
 
 /// A story that went another way is healed and judged all the same.
-fn tell_and_judge(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Result<(), DemoError> {
+fn tell_and_judge(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Result<(), TestError> {
     if let Err((part, error)) = tell(&mut stage) {
         keep_explanations(stage.cluster);
         outcome.note(&part, error)?;
@@ -81,7 +81,7 @@ fn tell_and_judge(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Resu
     outcome.figures = std::mem::take(&mut stage.figures);
     if let Err(error) = end(stage, run, outcome) {
         // If the story went as it should, no slow machine explains a pair that does not become whole.
-        match outcome.missed.is_none() && !matches!(error, DemoError::Interrupted) {
+        match outcome.missed.is_none() && !matches!(error, TestError::Interrupted) {
             true => outcome.violations.push(format!("the end: {error}")),
             false => outcome.note("the end", error)?,
         }
@@ -90,7 +90,7 @@ fn tell_and_judge(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Resu
 }
 
 /// Takes the steps of the row. An error comes with the name of its step.
-fn tell(stage: &mut Stage<'_>) -> Result<(), (String, DemoError)> {
+fn tell(stage: &mut Stage<'_>) -> Result<(), (String, TestError)> {
     let start = |error| ("the start".to_owned(), error);
     stage.take(Step::ServesAll(A, &[A, B])).map_err(start)?;
     // Else a power cut would be allowed to take everything.
@@ -109,7 +109,7 @@ fn tell(stage: &mut Stage<'_>) -> Result<(), (String, DemoError)> {
     Ok(())
 }
 
-fn end(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Result<(), DemoError> {
+fn end(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Result<(), TestError> {
     stage.take(Step::Heal)?;
     stage.take(Step::Whole)?;
     stage.end_witness()?;
@@ -137,8 +137,8 @@ fn end(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Result<(), Demo
 /// Writes what each data node says about itself into the directory, for whoever looks into the failure.
 fn keep_explanations(cluster: &Cluster) {
     for node in [A, B] {
-        let why = why(cluster, node).map(|it| why_text(&it, true));
-        let status = serde_json::to_string_pretty(&cluster.look(node));
+        let why = serde_json::to_string_pretty(&why(cluster, node));
+        let status = serde_json::to_string_pretty(&cluster.query_status(node));
         let text = why.unwrap_or_default() + &status.unwrap_or_default();
         // The failure is reported without it, too.
         fs::write(cluster.dir().join(format!("{}.why", NAMES[node])), text).ok();

@@ -1,10 +1,10 @@
 //! A new cluster for a row, up to its first Primary.
 
 use replicator::admin::Status;
+use testkit::cluster::{A, ARBITRATOR, B, Cluster, RESOURCE, Setup, Topology};
+use testkit::error::TestError;
+use testkit::network::Net;
 
-use super::super::cluster::{A, ARBITRATOR, B, Cluster, RESOURCE, Setup, TRUE_CLOCKS, Unusual};
-use super::super::error::DemoError;
-use super::super::network::Net;
 use super::stage::{Bench, wait};
 use super::story::Row;
 
@@ -12,7 +12,7 @@ use super::story::Row;
 const RESOURCES_AT_ONCE: usize = 20;
 
 /// Makes the hosts and files for a row. The calling thread becomes their client for good.
-pub(super) fn prepare(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Cluster, DemoError> {
+pub(super) fn prepare(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Cluster, TestError> {
     let quorum = match row.pings {
         true => format!("ping = [\"{}\"]\n", Net::Lan.stand_in(ARBITRATOR)),
         false => String::new(),
@@ -23,18 +23,14 @@ pub(super) fn prepare(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Cluster,
         keep: bench.keep,
         // With a faster one a busy machine would add faults of its own.
         timing: "default",
-        resync_rate: None,
         resource: row.resource,
-        tls: "off",
-        clocks: TRUE_CLOCKS,
         volatile: row.volatile,
-        own_hosts: true,
+        topology: Topology::Hosts,
         programs: bench.programs.to_owned(),
-        unusual: Unusual {
-            disk_len: Some(row.size << 20),
-            quorum,
-            no_preference: !row.prefers_a,
-        },
+        disk_len: row.size << 20,
+        quorum,
+        prefers_a: row.prefers_a,
+        ..Setup::default()
     })
 }
 
@@ -43,12 +39,12 @@ pub(super) fn bring_up(
     row: &Row,
     cluster: &mut Cluster,
     bench: Bench<'_>,
-) -> Result<(), DemoError> {
+) -> Result<(), TestError> {
     let interrupt = bench.interrupt;
     let mut names: Vec<_> = (0..row.others).map(|nr| format!("other-{nr}")).collect();
     cluster
         .add_resources(&names, row.size << 20)
-        .map_err(|error| DemoError::io("adding resources", error))?;
+        .map_err(|error| TestError::io("adding resources", error))?;
     names.push(RESOURCE.to_owned());
     let for_all = |cluster: &Cluster, nodes: &[usize], verb: &str| {
         for some in names.chunks(RESOURCES_AT_ONCE) {
@@ -58,7 +54,7 @@ pub(super) fn bring_up(
                 cluster.verb(*node, &words, interrupt)?;
             }
         }
-        Ok::<_, DemoError>(())
+        Ok::<_, TestError>(())
     };
     wait(interrupt, "the disks are mounted", row.patience, || {
         Ok(cluster.has_disks())
@@ -72,7 +68,7 @@ pub(super) fn bring_up(
     wait(interrupt, "all voters are seen", row.patience, || {
         cluster.check()?;
         let sees_all = |status: Status| status.cluster.voters_seen == 3;
-        let looks = [A, B].map(|node| cluster.look(node));
+        let looks = [A, B].map(|node| cluster.query_status(node));
         Ok(looks.into_iter().all(|look| look.is_some_and(sees_all)))
     })?;
     for_all(cluster, &[A, B], "up")?;
@@ -80,7 +76,7 @@ pub(super) fn bring_up(
     let mut last = Ok(());
     let waited = wait(interrupt, "A is Primary", row.patience, || {
         last = for_all(cluster, &[A], "primary");
-        Ok(!matches!(last, Err(DemoError::Verb { .. })))
+        Ok(!matches!(last, Err(TestError::Verb { .. })))
     });
     last.and(waited)
 }

@@ -3,18 +3,20 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use super::super::cluster::{A, ARBITRATOR, B, Cluster, NAMES, NODES, RESOURCE};
-use super::super::error::DemoError;
-use super::super::interrupt::Interrupt;
-use super::super::network::{Net, Packets};
-use super::super::pattern::BLOCK_LEN;
-use super::super::random::Random;
-use super::super::relay::LinkFault;
+use testkit::Random;
+use testkit::clock::now;
+use testkit::cluster::{A, ARBITRATOR, B, Cluster, NAMES, NODES, RESOURCE};
+use testkit::error::TestError;
+use testkit::interrupt::Interrupt;
+use testkit::network::Net;
+use testkit::pattern::BLOCK_LEN;
+use testkit::relay::LinkFault;
+use testkit::writer::{self, Load, Writer};
+
 use super::super::trials::witness::{Served, Witness};
-use super::super::writer::{self, Load, Writer};
 use super::setup::bring_up;
 use super::story::{Row, Step};
-use crate::clock::now;
+use crate::scenarios::packets::Packets;
 
 /// Time between two questions to a daemon. Many clusters run at once, and a status is long.
 const LOOK_EVERY: Duration = Duration::from_millis(80);
@@ -84,9 +86,9 @@ impl<'a> Stage<'a> {
         cluster: &'a mut Cluster,
         seed: u64,
         bench: Bench<'a>,
-    ) -> Result<Self, DemoError> {
+    ) -> Result<Self, TestError> {
         bring_up(row, cluster, bench)?;
-        let sockets = [A, B].map(|node| cluster.socket(node));
+        let sockets = [A, B].map(|node| cluster.nbd_socket(node));
         let plan = writer::Plan {
             run: seed,
             seed,
@@ -121,7 +123,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Carries out a step, or waits until what it expects is seen.
-    pub(super) fn take(&mut self, step: Step) -> Result<(), DemoError> {
+    pub(super) fn take(&mut self, step: Step) -> Result<(), TestError> {
         match step {
             Step::PowerOff(nodes) => self.power_off(nodes)?,
             Step::PowerOn(nodes) => return self.bring_back(nodes),
@@ -198,7 +200,7 @@ impl<'a> Stage<'a> {
         &mut self,
         what: &str,
         mut is_so: impl FnMut(&Self) -> bool,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         let interrupt = self.bench.interrupt;
         wait(interrupt, what, self.row.patience, || {
             self.cluster.check()?;
@@ -211,8 +213,8 @@ impl<'a> Stage<'a> {
     pub(super) fn hold(
         &mut self,
         end: Instant,
-        mut check: impl FnMut(&Self) -> Result<(), DemoError>,
-    ) -> Result<(), DemoError> {
+        mut check: impl FnMut(&Self) -> Result<(), TestError>,
+    ) -> Result<(), TestError> {
         while now() < end {
             self.bench.interrupt.wait(4 * LOOK_EVERY)?;
             self.cluster.check()?;
@@ -223,27 +225,27 @@ impl<'a> Stage<'a> {
     }
 
     /// Adds what the witness has seen to [`Self::served`].
-    pub(super) fn end_witness(&mut self) -> Result<(), DemoError> {
+    pub(super) fn end_witness(&mut self) -> Result<(), TestError> {
         let seen = self.witness.take().map(Witness::finish).transpose()?;
         self.served.extend(seen.into_iter().flatten());
         Ok(())
     }
 
     fn let_clients_return(&mut self) {
-        let sockets = [A, B].map(|node| self.cluster.socket(node));
+        let sockets = [A, B].map(|node| self.cluster.nbd_socket(node));
         let start = || Witness::start_resting(sockets, WITNESS_REST);
         self.witness.get_or_insert_with(start);
         self.writer.set_away(false);
     }
 
-    fn power_off(&mut self, nodes: &[usize]) -> Result<(), DemoError> {
+    fn power_off(&mut self, nodes: &[usize]) -> Result<(), TestError> {
         for node in nodes {
             self.down[*node] = Some(Down::Off);
             self.off_after[*node] = self.writer.progress().acknowledged;
             self.writer.note_disorder(*node);
         }
         self.cluster.power_off(nodes, &mut self.random)?;
-        let in_sync = self.cluster.in_sync();
+        let in_sync = crate::in_sync(&self.cluster);
         let has_kept = |node: usize| in_sync[node] && self.down[node] != Some(Down::Off);
         if !self.row.volatile || has_kept(A) || has_kept(B) {
             return Ok(());
@@ -255,7 +257,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Lets these nodes run again, if they do not.
-    fn bring_back(&mut self, nodes: &[usize]) -> Result<(), DemoError> {
+    fn bring_back(&mut self, nodes: &[usize]) -> Result<(), TestError> {
         let mut off = Vec::new();
         for node in nodes {
             match self.down[*node].take() {
@@ -276,35 +278,35 @@ impl<'a> Stage<'a> {
         packets: Packets,
         nets: &[Net],
         links: &[(usize, usize)],
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         let cluster = &mut self.cluster;
-        cluster.change_network(|network| network.lose(packets, nets, links))
+        cluster.change_network(|network| network.lose(&packets.matches(), nets, links))
     }
 
-    fn mend(&mut self) -> Result<(), DemoError> {
+    fn mend(&mut self) -> Result<(), TestError> {
         if let Some(fault) = self.jitter.take() {
             self.cluster.set_links(fault, &all_links(), false)?;
         }
         self.cluster.change_network(|network| network.mend())
     }
 
-    fn adm(&self, node: usize, words: &str) -> Result<(), DemoError> {
+    fn adm(&self, node: usize, words: &str) -> Result<(), TestError> {
         let words: Vec<&str> = words.split(' ').collect();
         let interrupt = self.bench.interrupt;
         self.cluster.verb(node, &words, interrupt).map(drop)
     }
 
-    fn force(&mut self, node: usize) -> Result<(), DemoError> {
+    fn force(&mut self, node: usize) -> Result<(), TestError> {
         let order = format!("primary {RESOURCE} --force");
         let refusal = match self.adm(node, &order) {
-            Err(DemoError::Verb { words, .. }) => words,
+            Err(TestError::Verb { words, .. }) => words,
             other => other.map(|()| String::new())?,
         };
         let mut words = refusal.split_whitespace();
         let Some(yes) = words.rfind(|word| word.starts_with("--yes-lose=")) else {
             let name = NAMES[node];
             let words = format!("force on {name} asked for no confirmation: {refusal}");
-            return Err(DemoError::Unexpected(words));
+            return Err(TestError::Unexpected(words));
         };
         self.given_up = Some((self.off_after[node], self.writer.progress().acknowledged));
         self.adm(node, &format!("{order} {yes}"))
@@ -316,8 +318,8 @@ pub(super) fn wait(
     interrupt: &Interrupt,
     what: &str,
     limit: Duration,
-    mut is_so: impl FnMut() -> Result<bool, DemoError>,
-) -> Result<(), DemoError> {
+    mut is_so: impl FnMut() -> Result<bool, TestError>,
+) -> Result<(), TestError> {
     interrupt.wait_for(what, limit, || match is_so()? {
         true => Ok(Some(())),
         false => interrupt.wait(LOOK_EVERY).map(|()| None),

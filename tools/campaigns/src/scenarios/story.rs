@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use replicator::admin::Status;
 use replicator::types::{DiskState, ViewCause};
+use testkit::fault_disk::Fault;
+use testkit::network::Net;
 
-use super::super::fault_disk::Fault;
-use super::super::network::{Net, Packets};
+use crate::scenarios::packets::Packets;
 
 /// One story. It begins with a pair under a writer: A is Primary, both replicas are in sync, and all voters are seen.
 /// After its last step everything is healed; then both replicas must become equal, and hold what was acknowledged.

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use super::super::interrupt::Interrupt;
+use testkit::interrupt::Interrupt;
+
 use super::super::testing;
 use super::*;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
-use super::super::error::DemoError;
+use testkit::error::TestError;
 
 /// Threads that compute, for each core: so that any other thread has to wait for its turn.
 const THREADS_PER_CORE: usize = 2;
@@ -57,9 +57,9 @@ impl Hogs {
     }
 
     /// Ends them; returns how many bytes they wrote and flushed.
-    pub(super) fn finish(mut self) -> Result<u64, DemoError> {
+    pub(super) fn finish(mut self) -> Result<u64, TestError> {
         self.join()
-            .map_err(|error| DemoError::io("keeping the disk busy", error))?;
+            .map_err(|error| TestError::io("keeping the disk busy", error))?;
         Ok(self.shared.flushed_bytes.load(Ordering::Relaxed))
     }
 

@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use super::super::error::DemoError;
-use super::super::interrupt::Interrupt;
+use testkit::error::TestError;
+use testkit::interrupt::Interrupt;
 
 /// How long the machine is watched before a run.
 const WATCHED: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ impl Ticks {
 }
 
 /// Describes the machine, and how busy it is with other things.
-pub(super) fn describe(own_hosts: bool, interrupt: &Interrupt) -> Result<String, DemoError> {
+pub(super) fn describe(own_hosts: bool, interrupt: &Interrupt) -> Result<String, TestError> {
     let cpu = read("/proc/cpuinfo");
     let models = || {
         cpu.lines()

@@ -26,12 +26,12 @@ use std::path::Path;
 use clap::{Parser, ValueEnum};
 use replicator::admin::exit;
 
-use super::error::DemoError;
-use super::interrupt::Interrupt;
-use super::network;
-use super::story::fresh_seed;
 use figures::{About, Record, Run, Soak};
 use pair::Pair;
+use testkit::clock::fresh_seed;
+use testkit::error::TestError;
+use testkit::interrupt::Interrupt;
+use testkit::network;
 
 /// Flags of `cargo xtask failover`.
 #[derive(Parser, Clone, Debug)]
@@ -78,7 +78,7 @@ pub fn run(args: &TrialArgs, reports: &Path) -> u8 {
     match try_run(args, reports) {
         Ok(true) => exit::OK,
         Ok(false) => exit::FAILED,
-        Err(DemoError::Interrupted) => exit::INTERRUPTED,
+        Err(TestError::Interrupted) => exit::INTERRUPTED,
         Err(error) => {
             say(&format!("failover trials: {error}"));
             exit::FAILED
@@ -86,12 +86,12 @@ pub fn run(args: &TrialArgs, reports: &Path) -> u8 {
     }
 }
 
-fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool, DemoError> {
+fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool, TestError> {
     let interrupt = Interrupt::on_signals()?;
     let seed = args.seed.unwrap_or_else(fresh_seed);
     if !args.no_docs {
         // An hour's figures must not be lost to a file that cannot be read.
-        recorded(reports).map_err(|error| DemoError::io("reading failover.jsonl", error))?;
+        recorded(reports).map_err(|error| TestError::io("reading failover.jsonl", error))?;
     }
     let no_hosts = network::obstacle();
     if let Some(why) = &no_hosts {
@@ -120,7 +120,7 @@ fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool, DemoError> {
     let passed = !matches!(&record, Record::Soak(soak) if soak.takeovers > 0);
     if !args.no_docs {
         write_report(reports, record)
-            .map_err(|error| DemoError::io("writing the report", error))?;
+            .map_err(|error| TestError::io("writing the report", error))?;
         say(&format!(
             "written: {}",
             reports.join("failover.md").display()
@@ -133,7 +133,7 @@ fn measure(
     pair: &mut Pair<'_>,
     args: &TrialArgs,
     about: About,
-) -> Result<Option<Record>, DemoError> {
+) -> Result<Option<Record>, TestError> {
     let Some(minutes) = args.soak else {
         let run = Run {
             about,

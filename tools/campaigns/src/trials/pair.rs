@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use super::super::cluster::{
-    A, ARBITRATOR, B, Cluster, DISK_LEN, RESOURCE, Setup, TRUE_CLOCKS, own_dir,
+use testkit::Random;
+use testkit::cluster::{
+    A, ARBITRATOR, B, Cluster, DISK_LEN, RESOURCE, Setup, Topology, both_up_to_date, own_dir,
 };
-use super::super::error::DemoError;
-use super::super::interrupt::Interrupt;
-use super::super::pattern::BLOCK_LEN;
-use super::super::random::Random;
-use super::super::story::both_up_to_date;
-use super::super::verdict::{self, Verdict};
-use super::super::writer::{Plan, Writer};
+use testkit::error::TestError;
+use testkit::interrupt::Interrupt;
+use testkit::pattern::BLOCK_LEN;
+use testkit::verdict::{self, Verdict};
+use testkit::writer::{Plan, Writer};
+
 use super::{TrialArgs, say};
 
 /// How long the pair may take for any step, as a multiple of the goal for a takeover.
@@ -37,7 +37,7 @@ impl<'a> Pair<'a> {
         seed: u64,
         own_hosts: bool,
         interrupt: &'a Interrupt,
-    ) -> Result<Self, DemoError> {
+    ) -> Result<Self, TestError> {
         let own = own_dir()?;
         let programs = match own.parent() {
             Some(above) if own.ends_with("examples") => above.to_owned(),
@@ -45,17 +45,12 @@ impl<'a> Pair<'a> {
         };
         let cluster = Cluster::prepare(&Setup {
             seed,
-            relayed: false,
             keep: args.keep,
             timing: args.profile.name(),
-            resync_rate: None,
-            resource: "",
             tls: "required",
-            clocks: TRUE_CLOCKS,
-            volatile: false,
-            own_hosts,
+            topology: Topology::hosts_if(own_hosts),
             programs,
-            unusual: Default::default(),
+            ..Setup::default()
         })?;
         let (profile, dir) = (args.profile.name(), cluster.dir().display());
         say(&format!("{profile} · seed {seed} · {dir}"));
@@ -73,10 +68,10 @@ impl<'a> Pair<'a> {
     /// that case, and after an error, the directory is kept.
     pub(super) fn run<T>(
         mut self,
-        work: impl FnOnce(&mut Self) -> Result<Option<T>, DemoError>,
-    ) -> Result<Option<T>, DemoError> {
+        work: impl FnOnce(&mut Self) -> Result<Option<T>, TestError>,
+    ) -> Result<Option<T>, TestError> {
         let ended = self.start().and_then(|()| work(&mut self));
-        if !matches!(ended, Ok(Some(_)) | Err(DemoError::Interrupted)) {
+        if !matches!(ended, Ok(Some(_)) | Err(TestError::Interrupted)) {
             self.cluster.keep();
             let dir = self.cluster.dir().display();
             say(&format!("logs, disks and journal are kept in {dir}"));
@@ -84,8 +79,8 @@ impl<'a> Pair<'a> {
         ended
     }
 
-    fn start(&mut self) -> Result<(), DemoError> {
-        self.cluster.make_keys(self.interrupt)?;
+    fn start(&mut self) -> Result<(), TestError> {
+        self.cluster.make_keys()?;
         for node in [A, B] {
             self.verb(node, &["create-md", RESOURCE])?;
         }
@@ -100,13 +95,13 @@ impl<'a> Pair<'a> {
     }
 
     /// Starts a writer, and waits for its first acknowledgement.
-    pub(super) fn start_writer(&mut self) -> Result<Writer, DemoError> {
+    pub(super) fn start_writer(&mut self) -> Result<Writer, TestError> {
         let after = self.writers * WRITES_MAX;
         self.writers += 1;
         let mut writer = Writer::start(Plan {
             run: self.seed,
-            seed: self.random.next(),
-            sockets: [A, B].map(|node| self.cluster.socket(node)).to_vec(),
+            seed: self.random.next_u64(),
+            sockets: [A, B].map(|node| self.cluster.nbd_socket(node)).to_vec(),
             export: RESOURCE.to_owned(),
             blocks: DISK_LEN / BLOCK_LEN as u64,
             journal: self.cluster.journal(),
@@ -123,44 +118,48 @@ impl<'a> Pair<'a> {
     }
 
     /// Compares the disks of `nodes` with everything that was ever acknowledged. No writer runs meanwhile.
-    pub(super) fn judge(&self, nodes: &[usize]) -> Result<Verdict, DemoError> {
+    pub(super) fn judge(&self, nodes: &[usize]) -> Result<Verdict, TestError> {
         let disks: Vec<_> = nodes.iter().map(|node| self.cluster.disk(*node)).collect();
         let disks: Vec<_> = disks.iter().map(AsRef::as_ref).collect();
         verdict::judge(self.seed, &self.cluster.journal(), &disks)
-            .map_err(|error| DemoError::io("reading journal and disks", error))
+            .map_err(|error| TestError::io("reading journal and disks", error))
     }
 
     pub(super) fn write_for(
         &mut self,
         writer: &mut Writer,
         time: Duration,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         self.interrupt.wait(time)?;
         self.look_after(writer)
     }
 
     /// Fails if a node or the writer has ended by itself.
-    pub(super) fn look_after(&mut self, writer: &mut Writer) -> Result<(), DemoError> {
+    pub(super) fn look_after(&mut self, writer: &mut Writer) -> Result<(), TestError> {
         self.cluster.check()?;
         writer.check()
     }
 
-    pub(super) fn wait_until_both_up_to_date(&mut self, primary: usize) -> Result<(), DemoError> {
+    pub(super) fn wait_until_both_up_to_date(&mut self, primary: usize) -> Result<(), TestError> {
         self.wait("both replicas are UpToDate", |pair| {
-            Ok(pair.cluster.look(primary).filter(both_up_to_date).map(drop))
+            Ok(pair
+                .cluster
+                .query_status(primary)
+                .filter(both_up_to_date)
+                .map(drop))
         })
     }
 
     pub(super) fn wait<T>(
         &mut self,
         what: &str,
-        mut look: impl FnMut(&mut Self) -> Result<Option<T>, DemoError>,
-    ) -> Result<T, DemoError> {
+        mut look: impl FnMut(&mut Self) -> Result<Option<T>, TestError>,
+    ) -> Result<T, TestError> {
         let (interrupt, patience) = (self.interrupt, self.patience);
         interrupt.wait_for(what, patience, || look(self))
     }
 
-    pub(super) fn verb(&mut self, node: usize, words: &[&str]) -> Result<(), DemoError> {
+    pub(super) fn verb(&mut self, node: usize, words: &[&str]) -> Result<(), TestError> {
         self.cluster.verb(node, words, self.interrupt).map(drop)
     }
 }

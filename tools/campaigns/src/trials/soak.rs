@@ -4,9 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use replicator::admin::Status;
+use testkit::cluster::{A, B, NAMES};
+use testkit::error::TestError;
 
-use super::super::cluster::{A, B, NAMES};
-use super::super::error::DemoError;
 use super::figures::{Soak, millis};
 use super::hogs::Hogs;
 use super::machine::Ticks;
@@ -21,7 +21,7 @@ const LAPSE_WORDS: &str = "the lease is over";
 const TAKEOVER_WORDS: &str = "(TookOver)";
 
 /// Writes for `result.minutes` beside the hogs, and fills in `result`; `None` if data are wrong, which it has printed.
-pub(super) fn run(pair: &mut Pair<'_>, mut result: Soak) -> Result<Option<Soak>, DemoError> {
+pub(super) fn run(pair: &mut Pair<'_>, mut result: Soak) -> Result<Option<Soak>, TestError> {
     let first_view = view(&status(pair)?);
     let mut writer = pair.start_writer()?;
     let before = Ticks::now();
@@ -59,7 +59,7 @@ pub(super) fn run(pair: &mut Pair<'_>, mut result: Soak) -> Result<Option<Soak>,
     result.takeovers = logged(pair, B, TAKEOVER_WORDS)?.max(has_moved.into());
     pair.wait("both replicas are in sync", |pair| {
         let in_sync = |it: &Status| it.resources.iter().all(|it| it.in_sync.len() == 2);
-        Ok(pair.cluster.look(A).filter(in_sync).map(drop))
+        Ok(pair.cluster.query_status(A).filter(in_sync).map(drop))
     })?;
     let verdict = pair.judge(&[A, B])?;
     if !verdict.passed() {
@@ -70,8 +70,8 @@ pub(super) fn run(pair: &mut Pair<'_>, mut result: Soak) -> Result<Option<Soak>,
     Ok(Some(result))
 }
 
-fn status(pair: &mut Pair<'_>) -> Result<Status, DemoError> {
-    pair.wait("a status is given", |pair| Ok(pair.cluster.look(A)))
+fn status(pair: &mut Pair<'_>) -> Result<Status, TestError> {
+    pair.wait("a status is given", |pair| Ok(pair.cluster.query_status(A)))
 }
 
 fn view(status: &Status) -> u64 {
@@ -79,8 +79,8 @@ fn view(status: &Status) -> u64 {
 }
 
 /// How many lines of a node's log have these words.
-fn logged(pair: &Pair<'_>, node: usize, words: &str) -> Result<u64, DemoError> {
+fn logged(pair: &Pair<'_>, node: usize, words: &str) -> Result<u64, TestError> {
     let path = pair.cluster.dir().join(format!("{}.log", NAMES[node]));
-    let log = fs::read_to_string(path).map_err(|error| DemoError::io("reading a log", error))?;
+    let log = fs::read_to_string(path).map_err(|error| TestError::io("reading a log", error))?;
     Ok(log.lines().filter(|line| line.contains(words)).count() as u64)
 }

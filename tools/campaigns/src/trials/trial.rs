@@ -5,14 +5,15 @@
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::super::cluster::{A, B, NAMES, RESOURCE};
-use super::super::error::DemoError;
-use super::super::writer::Writer;
+use testkit::clock::now;
+use testkit::cluster::{A, B, NAMES, RESOURCE};
+use testkit::error::TestError;
+use testkit::writer::Writer;
+
 use super::figures::{Run, millis};
 use super::pair::Pair;
 use super::witness::{Witness, two_served};
 use super::{TrialArgs, say};
-use crate::clock::now;
 
 /// Load before each kill: at least this long, at most twice as long.
 const LOAD: Duration = Duration::from_millis(500);
@@ -24,7 +25,7 @@ pub(super) fn run(
     pair: &mut Pair<'_>,
     args: &TrialArgs,
     result: Run,
-) -> Result<Option<Run>, DemoError> {
+) -> Result<Option<Run>, TestError> {
     let mut trials = Trials { pair, args, result };
     let mut primary = A;
     for number in 1..=args.trials {
@@ -45,9 +46,9 @@ struct Trials<'a, 'b> {
 impl Trials<'_, '_> {
     /// Kills `primary`, which comes back as Secondary, is killed again and comes back again. Returns whether
     /// the trial passed.
-    fn one(&mut self, number: u32, primary: usize) -> Result<bool, DemoError> {
+    fn one(&mut self, number: u32, primary: usize) -> Result<bool, TestError> {
         let survivor = other(primary);
-        let witness = Witness::start([A, B].map(|node| self.pair.cluster.socket(node)));
+        let witness = Witness::start([A, B].map(|node| self.pair.cluster.nbd_socket(node)));
         let takeover = self.kill_primary(primary)?;
         let after_kill = self.pair.judge(&[survivor])?;
         let mut writer = self.pair.start_writer()?;
@@ -102,7 +103,7 @@ impl Trials<'_, '_> {
     }
 
     /// Kills the Primary; returns the time until the other node acknowledged a write.
-    fn kill_primary(&mut self, primary: usize) -> Result<Duration, DemoError> {
+    fn kill_primary(&mut self, primary: usize) -> Result<Duration, TestError> {
         let mut writer = self.pair.start_writer()?;
         self.write_for_a_while(&mut writer)?;
         let at = now();
@@ -118,7 +119,7 @@ impl Trials<'_, '_> {
         &mut self,
         writer: &mut Writer,
         secondary: usize,
-    ) -> Result<Duration, DemoError> {
+    ) -> Result<Duration, TestError> {
         self.write_for_a_while(writer)?;
         writer.reset_stall();
         let at = now();
@@ -135,7 +136,7 @@ impl Trials<'_, '_> {
     }
 
     /// Moves the volume; returns the longest time without an acknowledgement until `node` has given one.
-    fn move_to(&mut self, writer: &mut Writer, node: usize) -> Result<Duration, DemoError> {
+    fn move_to(&mut self, writer: &mut Writer, node: usize) -> Result<Duration, TestError> {
         self.pair.write_for(writer, LOAD_AFTER)?;
         writer.reset_stall();
         let at = now();
@@ -153,7 +154,7 @@ impl Trials<'_, '_> {
         writer: &mut Writer,
         node: usize,
         since: Instant,
-    ) -> Result<Instant, DemoError> {
+    ) -> Result<Instant, TestError> {
         let what = format!("{} acknowledges a write", NAMES[node]);
         self.pair.wait(&what, |pair| {
             pair.look_after(writer)?;
@@ -163,7 +164,7 @@ impl Trials<'_, '_> {
         })
     }
 
-    fn write_for_a_while(&mut self, writer: &mut Writer) -> Result<(), DemoError> {
+    fn write_for_a_while(&mut self, writer: &mut Writer) -> Result<(), TestError> {
         let more = LOAD.mul_f64(self.pair.random.below(1000) as f64 / 1000.0);
         self.pair.write_for(writer, LOAD + more)
     }

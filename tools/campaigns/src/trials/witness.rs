@@ -9,24 +9,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::super::cluster::RESOURCE;
-use super::super::error::DemoError;
-use super::super::writer::connection::{self, Connection, Order};
-use crate::clock::{now, pause};
+use testkit::clock::{now, pause};
+use testkit::cluster::RESOURCE;
+use testkit::error::TestError;
+use testkit::writer::connection::{self, Connection, Order};
 
 /// Time between two reads from one node, and between two attempts to connect.
 const EVERY: Duration = Duration::from_millis(10);
 
 /// One answered read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::demo) struct Served {
-    pub(in crate::demo) node: usize,
-    pub(in crate::demo) asked: Instant,
-    pub(in crate::demo) answered: Instant,
+pub(crate) struct Served {
+    pub(crate) node: usize,
+    pub(crate) asked: Instant,
+    pub(crate) answered: Instant,
 }
 
 /// The running witness.
-pub(in crate::demo) struct Witness {
+pub(crate) struct Witness {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<Vec<Served>>>,
 }
@@ -37,7 +37,7 @@ impl Witness {
     }
 
     /// Like [`Self::start`], but rests this long after each round of reads.
-    pub(in crate::demo) fn start_resting(sockets: [PathBuf; 2], rest: Duration) -> Self {
+    pub(crate) fn start_resting(sockets: [PathBuf; 2], rest: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || watch(&sockets, rest, &stopped));
@@ -48,12 +48,12 @@ impl Witness {
     }
 
     /// Stops the witness, and returns all that it saw.
-    pub(in crate::demo) fn finish(mut self) -> Result<Vec<Served>, DemoError> {
+    pub(crate) fn finish(mut self) -> Result<Vec<Served>, TestError> {
         self.stop.store(true, Ordering::SeqCst);
         let ended = self.thread.take().map(JoinHandle::join);
         ended
             .and_then(Result::ok)
-            .ok_or_else(|| DemoError::Writer("the witness panicked".to_owned()))
+            .ok_or_else(|| TestError::Writer("the witness panicked".to_owned()))
     }
 }
 

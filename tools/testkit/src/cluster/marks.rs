@@ -11,7 +11,7 @@ const VARIABLES: &str = "TWINBLK_TEST_";
 
 /// What a node does to itself at a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::demo) enum AtMark {
+pub enum AtMark {
     /// It kills itself. [`Cluster::check`] starts it again.
     Die(Mark),
     /// It stops itself. [`Cluster::check`] lets it go on a while later.
@@ -20,7 +20,7 @@ pub(in crate::demo) enum AtMark {
 
 /// Which of the marks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::demo) enum Mark {
+pub enum Mark {
     /// The one with which the process has taken this many different ones.
     Nr(u64),
     Named(&'static str),
@@ -52,7 +52,7 @@ impl fmt::Display for Mark {
 
 impl Cluster {
     /// The fail-points that nodes have hit, by their logs: `SIGKILL where NAME`, or the same with `SIGSTOP`.
-    pub(in crate::demo) fn marks_hit(&self) -> Vec<String> {
+    pub fn marks_hit(&self) -> Vec<String> {
         let logs = [A, B].map(|node| fs::read(self.log(node)).unwrap_or_default());
         let logs = logs.concat();
         let logs = String::from_utf8_lossy(&logs);

@@ -8,33 +8,29 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;
 
-use replicator::types::{NodeId, ResourceId};
-use twinblk::voter_store::VoterStore;
-
-use super::super::error::DemoError;
-use super::super::fault_disk::{BOOTED, Fault, FaultDisk, SECTOR_LEN};
-use super::super::network::tethered;
-use super::super::pattern::BLOCK_LEN;
-use super::super::random::Random;
-use super::{A, B, CLUSTER, Cluster, NAMES, NODES, RESOURCE};
+use super::{A, B, Cluster};
+use crate::Random;
+use crate::error::TestError;
+use crate::fault_disk::{BOOTED, Fault, FaultDisk, SECTOR_LEN};
+use crate::network::tethered;
+use crate::pattern::BLOCK_LEN;
 
 /// Bytes of each replica's metadata.
 const META_LEN: usize = 2 << 20;
 
 impl Cluster {
     /// Begins to mount the disks of data nodes whose hosts can lose power.
-    pub(super) fn make_volatile_disks(&mut self, len: u64) -> Result<(), DemoError> {
+    pub(super) fn make_volatile_disks(&mut self, len: u64) -> Result<(), TestError> {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         for node in [A, B] {
-            let data = self.disk(node);
-            let meta = PathBuf::from(format!("{}.md", data.display()));
+            let (data, meta) = (self.disk(node), self.meta(node));
             let start = |path, len| {
                 let nbdfuse = match self.network {
                     Some(_) => tethered("nbdfuse"),
                     None => Command::new("nbdfuse"),
                 };
                 FaultDisk::start_by(nbdfuse, path, len)
-                    .map_err(|error| DemoError::io("making a disk with a cache", error))
+                    .map_err(|error| TestError::io("making a disk with a cache", error))
             };
             let both = [start(data, len)?, start(meta, META_LEN)?];
             self.disks.push(both);
@@ -43,13 +39,13 @@ impl Cluster {
     }
 
     /// Whether the disks can be used already.
-    pub(in crate::demo) fn has_disks(&self) -> bool {
+    pub fn has_disks(&self) -> bool {
         self.disks.iter().flatten().all(FaultDisk::is_mounted)
     }
 
     /// The power of these hosts has failed; their daemons were killed before. Of what was written since the last flush,
     /// their disks have nothing, some or most.
-    pub(in crate::demo) fn lose_caches(&mut self, nodes: &[usize], random: &mut Random) {
+    pub fn lose_caches(&mut self, nodes: &[usize], random: &mut Random) {
         let percent = 45 * random.below(3);
         for node in nodes {
             self.rebooted[*node] = true;
@@ -66,7 +62,7 @@ impl Cluster {
     }
 
     /// Begins a fault of a data node's disk, on which its metadata are, too, or ends it.
-    pub(in crate::demo) fn set_disk(&self, node: usize, fault: Option<Fault>) {
+    pub fn set_disk(&self, node: usize, fault: Option<Fault>) {
         for disk in self.disks.get(node).into_iter().flatten() {
             match fault {
                 Some(fault) => disk.break_bytes(fault, 0..usize::MAX),
@@ -76,19 +72,19 @@ impl Cluster {
     }
 
     /// Begins a fault of these bytes of a node's data; [`Self::set_disk`] ends it.
-    pub(in crate::demo) fn break_data(&self, node: usize, fault: Fault, bytes: Range<usize>) {
+    pub fn break_data(&self, node: usize, fault: Fault, bytes: Range<usize>) {
         if let Some([data, _]) = self.disks.get(node) {
             data.break_bytes(fault, bytes);
         }
     }
 
     /// How many places the data disks have spoilt, each counted as often as it was written.
-    pub(in crate::demo) fn spoilt_count(&self) -> usize {
+    pub fn spoilt_count(&self) -> usize {
         self.disks.iter().map(|[data, _]| data.spoilt().len()).sum()
     }
 
     /// The blocks that a data disk has spoilt, by swallowing or misdirecting writes.
-    pub(in crate::demo) fn spoilt_blocks(&self) -> BTreeSet<usize> {
+    pub fn spoilt_blocks(&self) -> BTreeSet<usize> {
         let spoilt = self.disks.iter().flat_map(|[data, _]| data.spoilt());
         spoilt
             .flat_map(|bytes| bytes.start / BLOCK_LEN..bytes.end.div_ceil(BLOCK_LEN))
@@ -96,7 +92,7 @@ impl Cluster {
     }
 
     /// The blocks in which the data on the two disks differ.
-    pub(in crate::demo) fn differing_blocks(&self) -> BTreeSet<usize> {
+    pub fn differing_blocks(&self) -> BTreeSet<usize> {
         let [[a, _], [b, _]] = self.disks.as_slice() else {
             return BTreeSet::new();
         };
@@ -107,26 +103,13 @@ impl Cluster {
     }
 
     /// Makes the disks ordinary files with the same content. No daemon may run.
-    pub(in crate::demo) fn release_disks(&mut self) -> Result<(), DemoError> {
+    pub fn release_disks(&mut self) -> Result<(), TestError> {
         let disks = std::mem::take(&mut self.disks);
         disks
             .into_iter()
             .flatten()
             .try_for_each(FaultDisk::into_file)
-            .map_err(|error| DemoError::io("writing a disk into its file", error))
-    }
-
-    /// Which data nodes have every acknowledged write, according to the newest view that any voter has recorded. A
-    /// Primary acknowledges nothing alone before that is recorded, so this is true also right after its death.
-    pub(in crate::demo) fn in_sync(&self) -> [bool; 2] {
-        let newest = (0..NODES)
-            .filter_map(|node| {
-                let (dir, whose) = (self.state_dir(node), (CLUSTER, NAMES[node]));
-                let record = VoterStore::look(&dir, whose, ResourceId::of_name(RESOURCE));
-                record.ok()??.newest().copied()
-            })
-            .max_by_key(|view| view.number);
-        [NodeId::A, NodeId::B].map(|node| newest.is_none_or(|view| view.in_sync.contains(node)))
+            .map_err(|error| TestError::io("writing a disk into its file", error))
     }
 
     /// The command that starts a node's program as its host would: after a power cut, in another boot.

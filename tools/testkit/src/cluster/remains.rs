@@ -7,11 +7,11 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 
-use super::super::pattern::BLOCK_LEN;
 use super::{Cluster, NAMES, NODES};
+use crate::pattern::BLOCK_LEN;
 
 /// The bytes of a disk.
-pub(in crate::demo) enum Image {
+pub enum Image {
     Memory(Vec<u8>),
     /// Opened for direct I/O, as the daemons do: so nothing of it stays in the page cache.
     Direct(File),
@@ -24,7 +24,7 @@ impl Image {
         options.open(path).map(Self::Direct)
     }
 
-    pub(in crate::demo) fn size(&self) -> io::Result<u64> {
+    pub fn size(&self) -> io::Result<u64> {
         match self {
             Self::Memory(bytes) => Ok(bytes.len() as u64),
             Self::Direct(file) => Ok(file.metadata()?.len()),
@@ -32,7 +32,7 @@ impl Image {
     }
 
     /// Reads whole blocks, into `buffer` if they are not in memory.
-    pub(in crate::demo) fn read<'a>(
+    pub fn read<'a>(
         &'a self,
         offset: u64,
         len: u64,
@@ -60,7 +60,7 @@ impl Image {
 
 impl Cluster {
     /// The data of a data node.
-    pub(in crate::demo) fn data_image(&self, node: usize) -> io::Result<Image> {
+    pub fn data_image(&self, node: usize) -> io::Result<Image> {
         match self.disks.get(node) {
             Some([data, _]) => Ok(Image::Memory(data.bytes())),
             None => Image::open(&self.disk(node)),
@@ -68,19 +68,30 @@ impl Cluster {
     }
 
     /// Its metadata.
-    pub(in crate::demo) fn meta_image(&self, node: usize) -> io::Result<Image> {
+    pub fn meta_image(&self, node: usize) -> io::Result<Image> {
         match self.disks.get(node) {
             Some([_, meta]) => Ok(Image::Memory(meta.bytes())),
-            None => Image::open(&self.disk(node).with_extension("img.md")),
+            None => Image::open(&self.meta(node)),
         }
     }
 
     /// The name of each node, and what all its processes have logged.
-    pub(in crate::demo) fn logs(&self) -> io::Result<Vec<(&'static str, String)>> {
+    pub fn full_logs(&self) -> io::Result<Vec<(&'static str, String)>> {
         let log = |node: usize| {
             let bytes = fs::read(self.log(node))?;
             Ok((NAMES[node], String::from_utf8_lossy(&bytes).into_owned()))
         };
         (0..NODES).map(log).collect()
+    }
+
+    /// The end of each node's log, for the message of a failure.
+    pub fn logs(&self) -> String {
+        let tail = |node: usize| {
+            let text = fs::read_to_string(self.log(node)).unwrap_or_default();
+            let lines: Vec<&str> = text.lines().collect();
+            let last = lines[lines.len().saturating_sub(25)..].join("\n");
+            format!("-- {}\n{last}\n", NAMES[node])
+        };
+        (0..NODES).map(tail).collect()
     }
 }

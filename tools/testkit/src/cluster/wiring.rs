@@ -5,18 +5,17 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
 
-use super::super::error::DemoError;
-use super::super::network::{Loss, Net, Network};
-use super::super::ports;
-use super::super::relay::{LinkFault, Relay};
-use super::{Cluster, NODES, Setup, write_config};
+use super::{Cluster, NODES, Setup, Topology};
+use crate::error::TestError;
+use crate::network::{Loss, Net, Network};
+use crate::relay::{LinkFault, Relay};
 
 /// The port of every node that has a host of its own.
-const PORT: u16 = 7790;
+pub(super) const PORT: u16 = 7790;
 
 impl Cluster {
     /// Cuts a node off from both others, or heals that.
-    pub(in crate::demo) fn isolate(&self, node: usize, cut: bool) {
+    pub fn isolate_by_relay(&self, node: usize, cut: bool) {
         for relay in &self.relays {
             relay.isolate(node, cut);
         }
@@ -24,12 +23,12 @@ impl Cluster {
 
     /// Begins or ends a fault of these links, each from one node to another. Between hosts of their own a cut is made
     /// by the kernel.
-    pub(in crate::demo) fn set_links(
+    pub fn set_links(
         &mut self,
         fault: LinkFault,
         links: &[(usize, usize)],
         begins: bool,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         if fault == LinkFault::Cut && self.network.is_some() {
             return self.set_loss(Loss::CUT, links, begins);
         }
@@ -42,50 +41,55 @@ impl Cluster {
     }
 
     /// Begins or ends a loss of packets between hosts of their own.
-    pub(in crate::demo) fn set_loss(
+    pub fn set_loss(
         &mut self,
         loss: Loss,
         links: &[(usize, usize)],
         begins: bool,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         self.change_network(|network| network.set(loss, links, begins))
     }
 
     /// Changes the network between hosts of their own.
-    pub(in crate::demo) fn change_network(
+    pub fn change_network(
         &mut self,
         change: impl FnOnce(&mut Network) -> io::Result<()>,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         let network = self.network.as_mut().ok_or(io::ErrorKind::Unsupported);
         network
             .map_err(io::Error::from)
             .and_then(change)
-            .map_err(|error| DemoError::io("changing the network", error))
+            .map_err(|error| TestError::io("changing the network", error))
     }
 
     /// How many packets the kernel has dropped by these losses.
-    pub(in crate::demo) fn dropped_packets(&self) -> Result<u64, DemoError> {
+    pub fn dropped_packets(&self) -> Result<u64, TestError> {
         let dropped = self.network.as_ref().map_or(Ok(0), |it| it.dropped());
-        dropped.map_err(|error| DemoError::io("reading the counter of nft", error))
+        dropped.map_err(|error| TestError::io("reading the counter of nft", error))
     }
 
     /// The command that runs a program on a node's host.
     pub(super) fn on_host(&self, node: usize, program: impl AsRef<OsStr>) -> Command {
-        let Some(network) = &self.network else {
-            return Command::new(program);
-        };
-        let mut command = network.on_host(node);
-        command.arg(program);
-        command
+        command_behind(&self.host_prefix(node), program)
+    }
+
+    /// The words before a program that is to run on a node's host.
+    pub fn host_prefix(&self, node: usize) -> Vec<String> {
+        let mut words = Vec::new();
+        if let Some(command) = self.network.as_ref().map(|it| it.on_host(node)) {
+            let all = std::iter::once(command.get_program()).chain(command.get_args());
+            words.extend(all.map(|it| it.to_string_lossy().into_owned()));
+        }
+        [words, self.wrappers[node].clone()].concat()
     }
 
     /// Gives the nodes their addresses, starts the relays, and writes each node's configuration.
-    pub(super) fn configure(&mut self, setup: &Setup) -> Result<(), DemoError> {
+    pub(super) fn configure(&mut self, setup: &Setup) -> Result<(), TestError> {
         let real = match self.network {
             Some(_) => self.wire_hosts(setup.relayed),
-            None => self.wire_loopback(setup.relayed),
+            None => self.wire_loopback(setup),
         };
-        let real = real.map_err(|error| DemoError::io("finding free ports", error))?;
+        let real = real.map_err(|error| TestError::io("finding free ports", error))?;
         let disks = [super::A, super::B].map(|node| self.disk(node));
         for node in 0..NODES {
             let addresses = std::array::from_fn(|other| {
@@ -96,8 +100,9 @@ impl Cluster {
                 on_each.collect()
             });
             let dir = self.config_dir(node);
-            write_config(&dir, addresses, &disks, setup)
-                .map_err(|error| DemoError::io(format!("writing {}", dir.display()), error))?;
+            setup
+                .write(&dir, addresses, &disks)
+                .map_err(|error| TestError::io(format!("writing {}", dir.display()), error))?;
         }
         Ok(())
     }
@@ -119,15 +124,30 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Like [`Self::wire_hosts`], with one network.
-    fn wire_loopback(&mut self, relayed: bool) -> io::Result<Vec<Vec<SocketAddr>>> {
+    /// Like [`Self::wire_hosts`], on loopback.
+    fn wire_loopback(&mut self, setup: &Setup) -> io::Result<Vec<Vec<SocketAddr>>> {
         let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
-        let held = (0..NODES).map(|_| ports::bind_pair(loopback));
-        let held = held.collect::<io::Result<Vec<_>>>()?;
-        let real: Vec<_> = held.iter().map(|pair| pair.0).collect();
-        if relayed {
+        let real = self.ports.map(|port| SocketAddr::new(loopback, port));
+        if setup.relayed {
             self.relays.push(Relay::start(&real, |_| loopback)?);
         }
-        Ok(vec![real])
+        if setup.topology != Topology::TwoPaths {
+            return Ok(vec![real.to_vec()]);
+        }
+        let [a, b, arbitrator] = real;
+        let on = |net: u8| {
+            [(1, a), (2, b)].map(|(last, it)| SocketAddr::from(([127, net, 0, last], it.port())))
+        };
+        Ok(vec![on(1).to_vec(), [&on(2)[..], &[arbitrator]].concat()])
     }
+}
+
+/// A command that runs `program` as an argument of the command `before`, or directly if that is empty.
+pub fn command_behind(before: &[String], program: impl AsRef<OsStr>) -> Command {
+    let Some((first, rest)) = before.split_first() else {
+        return Command::new(program);
+    };
+    let mut command = Command::new(first);
+    command.args(rest).arg(program);
+    command
 }

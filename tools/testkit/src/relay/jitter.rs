@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::super::random::Random;
+use crate::Random;
 
 /// The delays of one direction, and the datagrams that are on their way in it.
 pub(super) struct Jitter {

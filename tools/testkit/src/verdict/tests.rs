@@ -3,8 +3,8 @@
 use std::fs;
 
 use super::*;
-use crate::demo::journal::Journal;
-use crate::demo::pattern::{Stamp, encode};
+use crate::journal::Journal;
+use crate::pattern::{Stamp, encode};
 use test_common::TestDir;
 
 const RUN: u64 = 99;

@@ -11,14 +11,14 @@ use nbd_frontend::proto::reply::ReplyStyle;
 use nbd_frontend::{Client, ClientCommand};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::super::pattern::{self, BLOCK_LEN, Stamp};
+use crate::pattern::{self, BLOCK_LEN, Stamp};
 
 /// Bytes read from a socket at a time.
 const CHUNK_LEN: usize = 64 * 1024;
 
 /// A request to the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::demo) enum Order {
+pub enum Order {
     Write {
         stamp: Stamp,
     },
@@ -38,16 +38,16 @@ pub(in crate::demo) enum Order {
 }
 
 /// The result of a request: the data of a read, or the server's error.
-pub(in crate::demo) struct Answer {
-    pub(in crate::demo) order: Order,
-    pub(in crate::demo) result: Result<Vec<u8>, String>,
+pub struct Answer {
+    pub order: Order,
+    pub result: Result<Vec<u8>, String>,
 }
 
 /// The connection is of no further use: closed, refused, or not NBD.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::demo) struct Ended;
+pub struct Ended;
 
-pub(in crate::demo) struct Connection {
+pub struct Connection {
     /// Its name in the journal.
     pub(super) nr: u64,
     node: usize,
@@ -61,12 +61,7 @@ pub(in crate::demo) struct Connection {
 }
 
 impl Connection {
-    pub(in crate::demo) fn open(
-        node: usize,
-        socket: &Path,
-        export: &str,
-        at: Instant,
-    ) -> io::Result<Self> {
+    pub fn open(node: usize, socket: &Path, export: &str, at: Instant) -> io::Result<Self> {
         let stream = UnixStream::connect(socket)?;
         stream.set_nonblocking(true)?;
         let client = Client::new(export, ReplyStyle::Simple);
@@ -81,25 +76,25 @@ impl Connection {
         })
     }
 
-    pub(in crate::demo) fn node(&self) -> usize {
+    pub fn node(&self) -> usize {
         self.node
     }
 
-    pub(in crate::demo) fn is_attached(&self) -> bool {
+    pub fn is_attached(&self) -> bool {
         self.client.export().is_some()
     }
 
-    pub(in crate::demo) fn outstanding(&self) -> usize {
+    pub fn outstanding(&self) -> usize {
         self.orders.len()
     }
 
     /// When the oldest request was sent that is not answered.
-    pub(in crate::demo) fn owed_since(&self) -> Option<Instant> {
+    pub fn owed_since(&self) -> Option<Instant> {
         self.orders.values().map(|(_, sent)| *sent).min()
     }
 
     /// How long the server has been silent although it owes an answer; zero while it owes none.
-    pub(in crate::demo) fn silent_for(&self, at: Instant) -> Duration {
+    pub fn silent_for(&self, at: Instant) -> Duration {
         if self.is_attached() && self.orders.is_empty() {
             return Duration::ZERO;
         }
@@ -107,7 +102,7 @@ impl Connection {
     }
 
     /// Sends a request, or as much of it as the socket takes now.
-    pub(in crate::demo) fn send(&mut self, order: Order, at: Instant) -> Result<(), Ended> {
+    pub fn send(&mut self, order: Order, at: Instant) -> Result<(), Ended> {
         if self.orders.is_empty() {
             self.heard = at;
         }
@@ -136,11 +131,7 @@ impl Connection {
     }
 
     /// Reads what has arrived. `answers` gets every answer, even if the connection turns out to have ended.
-    pub(in crate::demo) fn receive(
-        &mut self,
-        at: Instant,
-        answers: &mut Vec<Answer>,
-    ) -> Result<(), Ended> {
+    pub fn receive(&mut self, at: Instant, answers: &mut Vec<Answer>) -> Result<(), Ended> {
         let mut buffer = [0; CHUNK_LEN];
         let ended = loop {
             match self.stream.read(&mut buffer) {
@@ -186,7 +177,7 @@ impl Connection {
 }
 
 /// Waits until a connection can be read or written, for at most `limit`.
-pub(in crate::demo) fn wait<'a>(
+pub fn wait<'a>(
     connections: impl Iterator<Item = &'a mut Connection>,
     limit: Duration,
 ) -> io::Result<()> {

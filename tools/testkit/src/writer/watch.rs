@@ -10,10 +10,10 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use super::super::error::DemoError;
-use super::super::journal::Entry;
 use super::connection::{Answer, Connection, Order};
 use super::{DEPTH, Work, lock, note};
+use crate::error::TestError;
+use crate::journal::Entry;
 
 #[derive(Default)]
 pub(super) struct Watch {
@@ -49,7 +49,7 @@ impl Work {
         &mut self,
         on: &Connection,
         answer: &Answer,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         let watch = &mut self.watch;
         if answer.result.is_err() {
             return Ok(());
@@ -73,7 +73,7 @@ impl Work {
     }
 
     /// Sends one probe on each connection that is older than one on which the other node has answered.
-    pub(super) fn probe(&mut self, at: Instant) -> Result<(), DemoError> {
+    pub(super) fn probe(&mut self, at: Instant) -> Result<(), TestError> {
         let Some((newer, node)) = self.watch.serving.filter(|_| self.plan.probes) else {
             return Ok(());
         };
@@ -90,7 +90,7 @@ impl Work {
     }
 
     /// Begins a survey if one is due, or goes on with it. Returns whether other requests have to wait.
-    pub(super) fn survey(&mut self, at: Instant) -> Result<bool, DemoError> {
+    pub(super) fn survey(&mut self, at: Instant) -> Result<bool, TestError> {
         let current = self.current.as_ref().filter(|it| it.is_attached());
         let other = current
             .map(Connection::node)

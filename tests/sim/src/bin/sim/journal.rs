@@ -1,6 +1,6 @@
 //! `sim --journal FILE`: what a client of real nodes saw, judged by the checker that judges simulated clients.
 //!
-//! The journal is that of the demo's writer; `tools/src/demo/journal.rs` says what its lines mean. One thread wrote it:
+//! The journal is that of the demo's writer; `tools/testkit/src/journal.rs` says what its lines mean. One thread wrote it:
 //! each request before it was sent, each answer after it had arrived. So the number of a line serves as its time.
 //!
 //! The checker knows none of the writer's own rules, by which the demo counts losses. But it is more lenient after a

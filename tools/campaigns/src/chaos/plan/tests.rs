@@ -99,7 +99,7 @@ fn in_every_trial_whoever_serves_is_gone_for_longer_than_a_takeover() {
 /// A name that no branch has any more would be drawn, and never hit.
 #[test]
 fn each_named_mark_is_in_the_programs() {
-    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for name in NAMED_MARKS {
         let mut grep = std::process::Command::new("grep");
         grep.args(["-rqF", &format!("\"{name}\""), "replicator/src", "src"]);

@@ -5,15 +5,15 @@
 
 use replicator::admin::Status;
 use replicator::types::DiskState;
+use testkit::clock::now;
+use testkit::cluster::{A, B, RESOURCE};
+use testkit::error::TestError;
+use testkit::fault_disk::Fault;
+use testkit::pattern::BLOCK_LEN;
+use testkit::writer::{self, Writer};
 
-use super::super::super::cluster::{A, B, RESOURCE};
-use super::super::super::error::DemoError;
-use super::super::super::fault_disk::Fault;
-use super::super::super::pattern::BLOCK_LEN;
-use super::super::super::writer::{self, Writer};
 use super::super::plan::{BadDisk, Who};
 use super::{Trial, serving};
-use crate::clock::now;
 
 /// How often a disk spoils a place at least. Not how many: the writer avoids blocks whose last write was not answered.
 const SPOILT_MIN: usize = 16;
@@ -26,7 +26,7 @@ impl Trial<'_> {
         seed: u64,
         bad: BadDisk,
         writer: &mut Writer,
-    ) -> Result<(), DemoError> {
+    ) -> Result<(), TestError> {
         self.wait_until_equal()?;
         let equal = now();
         self.wait_for_a_write_after(equal, writer)?;
@@ -46,7 +46,7 @@ impl Trial<'_> {
         }
         self.wait("the replica has failed and left the view", |trial| {
             trial.look_after(writer)?;
-            Ok(trial.cluster.look(node).filter(is_out).map(drop))
+            Ok(trial.cluster.query_status(node).filter(is_out).map(drop))
         })?;
         self.wait_for_a_write_after(now(), writer)?;
         self.cluster.set_disk(node, None);
@@ -55,20 +55,24 @@ impl Trial<'_> {
 
     /// Heals the disks, and has `verify --repair` mend what differs; nobody writes any more. Returns how many blocks
     /// these were, and fails unless it has found exactly so many.
-    pub(super) fn repair(&mut self, primary: usize) -> Result<u64, DemoError> {
+    pub(super) fn repair(&mut self, primary: usize) -> Result<u64, TestError> {
         for node in [A, B] {
             self.cluster.set_disk(node, None);
         }
         let differing = self.cluster.differing_blocks();
         // The repair would hide what an earlier fault has left.
         if let Some(block) = differing.difference(&self.cluster.spoilt_blocks()).next() {
-            return Err(DemoError::Differs { block: *block });
+            return Err(TestError::Differs { block: *block });
         }
         let differing = differing.len() as u64;
         self.verb(primary, &["verify", RESOURCE, "--repair", "--wait"])?;
-        let found_bytes = self.cluster.look(primary).as_ref().and_then(found_bytes);
+        let found_bytes = self
+            .cluster
+            .query_status(primary)
+            .as_ref()
+            .and_then(found_bytes);
         if found_bytes != Some(differing * BLOCK_LEN as u64) {
-            return Err(DemoError::Verify {
+            return Err(TestError::Verify {
                 differing,
                 found_bytes,
             });

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use testkit::network::Net;
 use twinblk::controller::Versions;
 
-use super::super::super::network::{Net, Packets};
 use super::super::story::Step::*;
 use super::super::story::{Fact, ROW, Row};
 use super::{A, A_ALONE, B, BOTH, FOR_A_REMOVE, FOR_A_TAKEOVER, T, at_most, seconds};
+use crate::scenarios::packets::Packets;
 
 /// For a peer that has left the view several times, and may have to stay out for a while.
 const LONG: Duration = seconds(30 * 60);

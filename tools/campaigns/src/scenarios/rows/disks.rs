@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use replicator::types::DiskState;
+use testkit::fault_disk::Fault;
 
-use super::super::super::fault_disk::Fault;
 use super::super::story::Step::*;
 use super::super::story::{Fact, ROW, Row};
 use super::{A, B, BOTH, at_most, seconds};

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use replicator::types::DiskState;
+use testkit::network::Net;
 
-use super::super::super::network::{Net, Packets};
 use super::super::story::Step::*;
 use super::super::story::{Fact, ROW, Row};
 use super::{A, B, BOTH, FOR_A_REMOVE, FOR_A_TAKEOVER, ON_BACKPLANE, T, TIMING, at_most, seconds};
+use crate::scenarios::packets::Packets;
 
 pub(super) const ROWS: &[Row] = &[
     Row {

@@ -10,9 +10,9 @@ mod rounds;
 
 use std::time::Duration;
 
+use testkit::cluster::{A, ARBITRATOR, B};
 use twinblk::controller::Timing;
 
-use super::super::cluster::{A, ARBITRATOR, B};
 use super::story::Step::{PowerOff, Says, Serves, Stalled};
 use super::story::{Fact, Row, Step};
 

@@ -3,10 +3,10 @@
 
 use replicator::types::{DiskState, ViewCause};
 
-use super::super::super::network::Packets;
 use super::super::story::Step::*;
 use super::super::story::{Fact, ROW, Row};
 use super::{A, A_ALONE, B, T};
+use crate::scenarios::packets::Packets;
 
 pub(super) const ROWS: &[Row] = &[
     Row {

@@ -1,0 +1,159 @@
+//! What a cluster is made with, and the configuration files that follow from it.
+
+use std::fs;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use super::{DISK_LEN, NODES, RESOURCE, TRUE_CLOCKS};
+
+/// What a cluster is made with. The default is that of the demo.
+pub struct Setup {
+    /// Directory of the programs.
+    pub programs: PathBuf,
+    /// An existing directory for all files; `None`: a new one among the temporary files, named after `seed`.
+    pub dir: Option<PathBuf>,
+    pub seed: u64,
+    /// The directory is not removed at the end.
+    pub keep: bool,
+    pub cluster_name: &'static str,
+    pub resource_name: &'static str,
+    pub topology: Topology,
+    /// The nodes reach each other only through a relay that can be cut.
+    pub relayed: bool,
+    /// `[quorum] timing`.
+    pub timing: &'static str,
+    /// `[net] tls`; with any but "off" the nodes need [`super::Cluster::make_keys`].
+    pub tls: &'static str,
+    /// `[resync] max-rate` in MiB/s; `None`: the default.
+    pub resync_rate: Option<u64>,
+    /// More lines of `[quorum]`.
+    pub quorum: String,
+    /// Lines of the resource's table.
+    pub resource: &'static str,
+    /// The resource prefers `kvm-a`, without failback.
+    pub prefers_a: bool,
+    /// Lines of the volume's table; `None`: its `size` is that of the disks.
+    pub volume: Option<String>,
+    /// Bytes of each disk; 0: no disks and no resource.
+    pub disk_len: u64,
+    /// Hosts can lose power, and their disks what was not flushed. The disks are in memory then, and the nodes need
+    /// [`super::Cluster::has_disks`].
+    pub volatile: bool,
+    /// How fast each node's clock runs: see [`TRUE_CLOCKS`].
+    pub clocks: [u64; NODES],
+}
+
+/// Where the nodes are. With namespaces (root only), the thread that prepares the cluster enters one for good.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Topology {
+    Loopback,
+    /// On the loopback of a new namespace, which has a packet filter of its own.
+    PrivateLoopback,
+    /// The same, with the data nodes on both 127.1.0.0/16 and 127.2.0.0/16.
+    TwoPaths,
+    /// Each node on a host of its own: see [`crate::network::Network`].
+    Hosts,
+}
+
+impl Topology {
+    pub fn hosts_if(own_hosts: bool) -> Self {
+        if own_hosts {
+            Self::Hosts
+        } else {
+            Self::Loopback
+        }
+    }
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self {
+            programs: PathBuf::new(),
+            dir: None,
+            seed: 0,
+            keep: false,
+            cluster_name: "demo",
+            resource_name: RESOURCE,
+            topology: Topology::Loopback,
+            relayed: false,
+            timing: "fast",
+            tls: "off",
+            resync_rate: None,
+            quorum: String::new(),
+            resource: "",
+            prefers_a: true,
+            volume: None,
+            disk_len: DISK_LEN,
+            volatile: false,
+            clocks: TRUE_CLOCKS,
+        }
+    }
+}
+
+impl Setup {
+    /// Writes `twinblk.toml`, and the file of the resource.
+    pub(super) fn write(
+        &self,
+        dir: &Path,
+        addresses: [Vec<SocketAddr>; NODES],
+        disks: &[PathBuf; 2],
+    ) -> io::Result<()> {
+        let [a, b, arbitrator] = addresses.map(|of_node| {
+            let quoted: Vec<_> = of_node.iter().map(|it| format!("\"{it}\"")).collect();
+            quoted.join(", ")
+        });
+        let (name, timing, tls, quorum) = (self.cluster_name, self.timing, self.tls, &self.quorum);
+        let resync = self.resync_rate.map_or_else(String::new, |rate| {
+            format!("[resync]\nmax-rate = \"{rate}MiB/s\"\n")
+        });
+        let insecure = match self.topology == Topology::Hosts && tls == "off" {
+            true => "insecure = true\n",
+            false => "",
+        };
+        fs::create_dir_all(dir.join("resources.d"))?;
+        fs::write(
+            dir.join("twinblk.toml"),
+            format!(
+                "config-version = 1\n[cluster]\nname = \"{name}\"\n\
+                 [node.kvm-a]\naddress = [{a}]\n[node.kvm-b]\naddress = [{b}]\n\
+                 [node.arb]\nrole = \"arbitrator\"\naddress = [{arbitrator}]\n\
+                 [quorum]\ntiming = \"{timing}\"\nwatchdog = \"off\"\n{quorum}[net]\ntls = \"{tls}\"\n\
+                 {insecure}[metrics]\nlisten = \"\"\n{resync}"
+            ),
+        )?;
+        if self.disk_len == 0 {
+            return Ok(());
+        }
+        let prefer = match self.prefers_a {
+            true => "prefer = \"kvm-a\"\nfailback = \"never\"\n",
+            false => "",
+        };
+        let (name, lines) = (self.resource_name, format!("{prefer}{}", self.resource));
+        let size = format!("size = \"{}MiB\"\n", self.disk_len >> 20);
+        let volume = self.volume.as_ref().unwrap_or(&size);
+        let metas = disks.each_ref().map(|disk| disk.with_extension("md"));
+        let text = resource_table(name, &lines, volume, disks, &metas);
+        fs::write(dir.join(format!("resources.d/{name}.toml")), text)
+    }
+}
+
+/// The definition of a resource with one volume; `lines` and `volume` are further lines of their tables.
+pub fn resource_table(
+    name: &str,
+    lines: &str,
+    volume: &str,
+    disks: &[PathBuf; 2],
+    metas: &[PathBuf; 2],
+) -> String {
+    let [disks, metas] = [disks, metas].map(|[a, b]| {
+        format!(
+            "{{ kvm-a = \"{}\", kvm-b = \"{}\" }}",
+            a.display(),
+            b.display()
+        )
+    });
+    format!(
+        "[resource.{name}]\n{lines}[[resource.{name}.volume]]\nid = 0\n{volume}disk = {disks}\nmeta = {metas}\n"
+    )
+}

@@ -1,0 +1,151 @@
+//! Commands and questions to the nodes: by `twinadm`, or on their control sockets.
+
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use replicator::admin::{Request, Response, Status, Verb};
+use replicator::types::{DiskState, Role};
+use serde_json::Value;
+
+use super::{A, ARBITRATOR, B, Cluster, NAMES, RESOURCE, end, is_stopped};
+use crate::error::TestError;
+use crate::interrupt::Interrupt;
+
+/// How long a verb may take: twice what its own timeout allows it.
+const VERB_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a daemon may take for a question that needs no waiting.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Cluster {
+    /// The command that runs `twinadm` for `node`, on its host.
+    pub fn twinadm(&self, node: usize, words: &[&str]) -> Command {
+        let mut command = self.on_host(node, &self.twinadm);
+        command.args(self.node_flags(node)).args(words);
+        command
+    }
+
+    /// Runs `twinadm` for `node` to its end, and returns what it printed.
+    pub fn run(&self, node: usize, words: &[&str]) -> Result<String, TestError> {
+        let output = self.twinadm(node, words).stdin(Stdio::null()).output();
+        let output = output.map_err(|error| TestError::io("starting twinadm", error))?;
+        printed(node, words, &output)
+    }
+
+    /// Like [`Self::run`], but ends at a timeout or an interrupt.
+    pub fn verb(
+        &self,
+        node: usize,
+        words: &[&str],
+        interrupt: &Interrupt,
+    ) -> Result<String, TestError> {
+        let mut child = self
+            .twinadm(node, &[&["--timeout", "10s"], words].concat())
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .process_group(0)
+            .spawn()
+            .map_err(|error| TestError::io("starting twinadm", error))?;
+        // Its few lines fit into a pipe, so it never waits for us to read.
+        let what = format!("`twinadm {}` ends", words.join(" "));
+        let ended = interrupt.wait_for(&what, VERB_TIMEOUT, || {
+            let ended = child.try_wait();
+            ended.map_err(|error| TestError::io("waiting for twinadm", error))
+        });
+        ended.inspect_err(|_| end(&mut child))?;
+        let output = child.wait_with_output();
+        let output = output.map_err(|error| TestError::io("reading twinadm", error))?;
+        printed(node, words, &output)
+    }
+
+    /// Gives each node its keys, as an operator does. None of them may run yet.
+    pub fn make_keys(&mut self) -> Result<(), TestError> {
+        let dirs = [A, B, ARBITRATOR].map(|it| self.state_dir(it).display().to_string());
+        let tokens = self.run(A, &["init", self.name, "--state-dir", &dirs[A]])?;
+        self.start(A)?;
+        for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens.lines()) {
+            self.run(node, &["join", token, "--state-dir", &dirs[node]])?;
+        }
+        self.kill(A);
+        Ok(())
+    }
+
+    /// What `twinadm status` says of the resource; `None` while `node` does not answer.
+    pub fn adm_status(
+        &self,
+        node: usize,
+        interrupt: &Interrupt,
+    ) -> Result<Option<Status>, TestError> {
+        match self.verb(node, &["status", self.resource, "--json"], interrupt) {
+            Ok(text) => Ok(serde_json::from_str(&text).ok()),
+            Err(TestError::Verb { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Like [`Self::adm_status`], but without a process for it: for frequent checks.
+    pub fn query_status(&self, node: usize) -> Option<Status> {
+        let resource = Some(self.resource.to_owned());
+        match self.ask(node, Verb::Status { resource })? {
+            Response::Status(status) => Some(*status),
+            _ => None,
+        }
+    }
+
+    /// The answer of a node's daemon to a question that needs no waiting; `None` if it gives none.
+    pub fn ask(&self, node: usize, verb: Verb) -> Option<Response> {
+        let request = serde_json::to_value(Request::from(verb)).ok()?;
+        serde_json::from_value(self.ask_json(node, &request)?).ok()
+    }
+
+    /// Like [`Self::ask`], untyped.
+    pub fn ask_json(&self, node: usize, request: &Value) -> Option<Value> {
+        // Else its answer would be waited for, and nothing could let it go on meanwhile.
+        if self.children[node].as_ref().is_some_and(is_stopped) {
+            return None;
+        }
+        ask_socket(&self.control_socket(node), request)
+    }
+}
+
+/// Whether the serving node reports both replicas as UpToDate, and both are in the agreed view.
+pub fn both_up_to_date(status: &Status) -> bool {
+    let Some(resource) = status.resources.iter().find(|it| it.name == RESOURCE) else {
+        return false;
+    };
+    let peer = resource
+        .peers
+        .first()
+        .and_then(|peer| peer.volumes.first())
+        .map(|volume| volume.disk);
+    resource.role == Some(Role::Primary)
+        && resource.disk(0) == Some(DiskState::UpToDate)
+        && peer == Some(DiskState::UpToDate)
+        && resource.in_sync.len() == 2
+}
+
+/// Sends one request to a control socket, and returns the first line of the answer.
+pub fn ask_socket(path: &Path, request: &Value) -> Option<Value> {
+    let mut socket = UnixStream::connect(path).ok()?;
+    socket.set_read_timeout(Some(REPLY_TIMEOUT)).ok()?;
+    socket.write_all(format!("{request}\n").as_bytes()).ok()?;
+    let mut answer = String::new();
+    BufReader::new(socket).read_line(&mut answer).ok()?;
+    serde_json::from_str(&answer).ok()
+}
+
+/// The stdout of a verb that succeeded.
+fn printed(node: usize, words: &[&str], output: &Output) -> Result<String, TestError> {
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    }
+    Err(TestError::Verb {
+        verb: words.join(" "),
+        node: NAMES[node].to_owned(),
+        words: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+    })
+}

@@ -1,0 +1,34 @@
+//! Runs real twinblk clusters on one machine, breaks them, and checks their data. `twinadm demo`, the process tests, the
+//! campaigns and the benchmarks are built on it.
+//!
+//! Knows nothing of how replication works: it uses the programs' flags, the control socket and NBD.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`cluster`] | directory, configuration and processes of two data nodes and an arbitrator |
+//! | [`network`], [`relay`] | namespaces in which the kernel drops packets; a proxy that cuts, delays and reorders |
+//! | [`fault_disk`] | a disk with a volatile cache, which can fail, stall or lose writes |
+//! | [`nbd`] | a blocking NBD connection |
+//! | [`writer`], [`journal`], [`verdict`] | a paced client that journals to a file, and the check of both disks against it |
+//! | [`workload`] | an unpaced client for tests, which panics at an error or a hang |
+
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
+#![allow(missing_docs, reason = "only this workspace uses it")]
+
+pub mod clock;
+pub mod cluster;
+pub mod error;
+pub mod fault_disk;
+pub mod interrupt;
+pub mod journal;
+pub mod nbd;
+pub mod network;
+pub mod pattern;
+pub mod ports;
+pub mod relay;
+pub mod verdict;
+pub mod workload;
+pub mod writer;
+
+pub use replicator::types::SplitMix64 as Random;
