@@ -15,6 +15,7 @@
 pub mod allocations;
 pub mod authority;
 pub mod engine_pair;
+pub mod files;
 mod proof_time;
 mod stand_in;
 mod test_dir;

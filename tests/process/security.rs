@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::Value;
+use test_common::files::edit;
 use twinblk::identity::files::NodeKeys;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
@@ -330,8 +331,7 @@ fn a_node_whose_tls_is_set_otherwise_is_told_of_and_not_heard() {
         (status["voters_seen"] == 2).then_some(())
     });
     let config = cluster.config_file();
-    let text = fs::read_to_string(&config).unwrap();
-    fs::write(&config, text.replace("\"required\"", "\"off\"")).unwrap();
+    edit(&config, |text| text.replace("\"required\"", "\"off\""));
     cluster.start(B);
     cluster.adm_on_both(&["up", RES]);
     for (node, word) in [

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
+use test_common::files::{edit, sparse_file};
 use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
@@ -20,8 +21,7 @@ fn file_of(cluster: &Cluster, resource: &str) -> PathBuf {
 pub(crate) fn write_resource(cluster: &Cluster, name: &str) {
     let dir = cluster.dir.display();
     for node in NAMES.iter().take(2) {
-        let disk = fs::File::create(cluster.dir.join(format!("{node}-{name}.img"))).unwrap();
-        disk.set_len(16 << 20).unwrap();
+        sparse_file(cluster.dir.join(format!("{node}-{name}.img")), 16 << 20);
     }
     let text = format!(
         "[resource.{name}]\n[[resource.{name}.volume]]\nid = 0\n\
@@ -104,8 +104,7 @@ fn up_takes_a_new_resource_from_its_file_and_nothing_else() {
     cluster.adm(A, &["wait-sync", NEW]).ok();
     // A file with a mistake is named, and a resource without a file is still unknown.
     let path = file_of(&cluster, OTHER);
-    let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replace("id = 0", "id = 0\nsausage = 1")).unwrap();
+    edit(&path, |text| text.replace("id = 0", "id = 0\nsausage = 1"));
     let refused = cluster.adm(A, &["up", OTHER]).exits(3);
     assert_contains!(refused, "sausage");
     fs::remove_file(path).unwrap();
@@ -125,12 +124,9 @@ fn keys_change_live_or_wait_until_the_resource_is_down() {
     );
     fs::write(&path, new).unwrap();
     let cluster_file = cluster.config_file();
-    let text = fs::read_to_string(&cluster_file).unwrap();
-    fs::write(
-        &cluster_file,
-        text.replace("[net]\n", "[net]\ntimeout = \"4s\"\n") + "[resync]\nmax-rate = \"7MiB/s\"\n",
-    )
-    .unwrap();
+    edit(&cluster_file, |text| {
+        text.replace("[net]\n", "[net]\ntimeout = \"4s\"\n") + "[resync]\nmax-rate = \"7MiB/s\"\n"
+    });
     let told = cluster.adm(A, &["adjust"]).ok();
     let wanted = [
         "! net.timeout  \"3s\" → \"4s\"  applied at the next start of the daemon; twinadm reexec does that while guests run",
@@ -160,8 +156,7 @@ fn files_with_a_mistake_change_nothing() {
     let cluster = Cluster::serving(&Setup::default());
     write_resource(&cluster, NEW);
     let path = file_of(&cluster, NEW);
-    let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replace("id = 0", "id = 0\nsausage = 1")).unwrap();
+    edit(&path, |text| text.replace("id = 0", "id = 0\nsausage = 1"));
     let refused = cluster.adm(A, &["adjust"]).exits(3);
     assert_contains!(refused, "sausage", "twinadm check");
     cluster.adm(A, &["role", NEW]).exits(7);

@@ -14,6 +14,8 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use test_common::files::edit;
+
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, PATIENCE, RES, Setup};
 use crate::support::programs::{Ran, am_root, hold_for, occupy, twinadm, wait_for};
 
@@ -50,12 +52,9 @@ fn a_taken_port_is_named_before_anything_starts() {
 fn a_wrong_configuration_is_shown_with_its_line_and_a_hint() {
     let cluster = Cluster::new(&Setup::default());
     let file = cluster.resource_file();
-    let text = fs::read_to_string(&file).unwrap();
-    fs::write(
-        &file,
-        text.replace("[[resource", "prefered = \"kvm-a\"\n[[resource"),
-    )
-    .unwrap();
+    edit(&file, |text| {
+        text.replace("[[resource", "prefered = \"kvm-a\"\n[[resource")
+    });
     for words in [
         refused_start(&cluster, A).exits(3),
         cluster.adm(A, &["create-md", RES]).exits(3),

@@ -1,13 +1,14 @@
 //! Each command in each state of a pair: it ends in time, with an exit code that is documented. If it refuses, it says
 //! what, why and what next, and the pair can always go on.
 
-use std::fs::{self, File};
+use std::fs;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 use serde_json::{Deserializer, Value, json};
 use test_common::TestDir;
+use test_common::files::{open_for_writing, sparse_file};
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
 use crate::support::programs::{Ran, now, poll, run, twinadm};
@@ -206,7 +207,7 @@ fn serving() -> Cluster {
     let cluster = Cluster::serving(&Setup::default().disk_len(DISK_LEN));
     fs::create_dir(cluster.dir.join("man")).unwrap();
     let spare = cluster.dir.join("spare.img");
-    File::create(&spare).unwrap().set_len(4 << 20).unwrap();
+    sparse_file(&spare, 4 << 20);
     let (spare, result) = (spare.display(), cluster.dir.join("bench.json"));
     let bench = format!(
         "bench disk {spare} --time 10ms --export-json {}",
@@ -226,7 +227,7 @@ fn goes_on(cluster: &Cluster) {
 }
 
 fn set_disk_len(cluster: &Cluster, len: u64) {
-    let disk = File::options().write(true).open(cluster.disk(A)).unwrap();
+    let disk = open_for_writing(cluster.disk(A));
     disk.set_len(len).unwrap();
 }
 

@@ -13,6 +13,7 @@ use std::{env, fs, process, thread};
 
 use nix::sys::signal::Signal;
 use serde_json::json;
+use test_common::files::open_for_writing;
 use testkit::Random;
 use testkit::workload::{BLOCKS, Workload};
 
@@ -217,10 +218,7 @@ fn rounds(resource: &'static str, orders: &[&str]) {
     let guest = workload.start();
     for seed in seeds() {
         for node in [A, B] {
-            let disk = fs::File::options()
-                .write(true)
-                .open(cluster.disk(node))
-                .unwrap();
+            let disk = open_for_writing(cluster.disk(node));
             disk.set_len(disk.metadata().unwrap().len() + GROWTH)
                 .unwrap();
         }

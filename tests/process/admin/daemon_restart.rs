@@ -17,9 +17,11 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use replicator::io::inherited;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+use test_common::files::sparse_file;
 use testkit::nbd::{Nbd, NbdError};
 use testkit::workload::Running;
 
+use crate::alone::nbd_abuse::descriptors;
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Tcp};
 use crate::support::programs::{have, now, program, wait_for, wait_until};
 
@@ -157,11 +159,6 @@ const FIO: &[&str] = &[
     "--verify_state_save=0",
 ];
 
-fn descriptors(cluster: &Cluster) -> usize {
-    let dir = format!("/proc/{}/fd", cluster.pid(A));
-    fs::read_dir(dir).unwrap().count()
-}
-
 /// Story: `twinblkd` is upgraded while a guest writes. The daemon restarts in its place twice; then it is stopped and
 /// started, and killed and started. The guest and QEMU reconnect and never see an error, and the resync copies only
 /// what changed.
@@ -255,7 +252,7 @@ fn a_start_that_would_change_a_guests_disk_is_refused() {
     let old = fs::read_to_string(&file).unwrap();
     let (disk, other) = (cluster.disk(A), cluster.dir.join("other.img"));
     let len = fs::metadata(&disk).unwrap().len();
-    fs::File::create(&other).unwrap().set_len(len).unwrap();
+    sparse_file(&other, len);
     let [disk, other] = [disk, other].map(|it| it.display().to_string());
     fs::write(&file, old.replace(&disk, &other)).unwrap();
     let kept = cluster.adm(A, &["adjust"]).ok();

@@ -8,8 +8,9 @@ use std::process::{Command, Stdio};
 
 use replicator::admin::{Response, Status, Verb};
 use serde_json::json;
+use test_common::files::edit;
 
-use crate::support::cluster::{A, ARBITRATOR, Cluster, PATIENCE, Setup, edit};
+use crate::support::cluster::{A, ARBITRATOR, Cluster, PATIENCE, Setup};
 use crate::support::programs::{occupy, run, wait_for};
 
 /// Three nodes with metrics, and without a resource.
@@ -87,7 +88,11 @@ fn a_node_that_is_not_configured_or_has_the_other_role_is_exit_3() {
 fn a_cluster_that_must_be_encrypted_but_has_no_keys_does_not_start() {
     let lab = empty_cluster();
     let text = fs::read_to_string(lab.dir.join("etc/twinblk.toml")).unwrap();
-    fs::write(lab.config_file(), text.replace("\"off\"", "\"required\"")).unwrap();
+    fs::write(
+        lab.config_file(),
+        text.replace("tls = \"off\"", "tls = \"required\""),
+    )
+    .unwrap();
     assert_refused(&lab, A, "kvm-a", 3, &["TLS", "next"]);
 }
 

@@ -1,8 +1,9 @@
 //! Hooks: programs that are called when something happened.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+
+use test_common::files::write_with_mode;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::wait_for;
@@ -32,8 +33,7 @@ fn put_hooks(cluster: &Cluster, directory: &Path, hooks: &[&str], script: &str) 
     fs::create_dir(&made).unwrap();
     for hook in hooks {
         let path = made.join(hook);
-        fs::write(&path, script).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        write_with_mode(&path, script, 0o755);
     }
     fs::rename(&made, directory).unwrap();
 }

@@ -2,11 +2,11 @@
 //! which node may be promoted.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sys::signal::Signal;
+use test_common::files::write_with_mode;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{Ran, have, run, twinadm, wait_for};
@@ -30,8 +30,7 @@ fn agent(cluster: &Cluster, node: usize, resource: &str, action: &str) -> Ran {
         fs::create_dir(&programs).unwrap();
         let notes = "#!/bin/sh\necho \"$*\" > \"$SCORE_FILE\"\n";
         let program = programs.join("crm_attribute");
-        fs::write(&program, notes).unwrap();
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+        write_with_mode(&program, notes, 0o755);
     }
     let path = std::env::var("PATH").unwrap();
     let built = twinadm().parent().unwrap().display();

@@ -1,9 +1,10 @@
 //! New resources in one order, and disks that hold data already.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use test_common::files::{open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, Setup};
@@ -58,7 +59,7 @@ fn one_order_makes_a_replicated_volume_of_files() {
     assert_eq!(fs::read_dir(&pools[A]).unwrap().count(), 0);
     assert!(!resource_file(&cluster).exists());
     // A blank file is not taken either, since the order does not name it.
-    File::create(&theirs).unwrap().set_len(32 * MIB).unwrap();
+    sparse_file(&theirs, 32 * MIB);
     cluster.adm(A, &create).exits(4);
     fs::remove_file(&theirs).unwrap();
 
@@ -211,7 +212,7 @@ fn logical_volumes_are_made_and_an_order_goes_on_where_it_was() {
     cluster.adm(A, &["down", NEW]).ok();
     let disk = lvm[A].volumes.join(NEW);
     let write = |bytes: &[u8]| {
-        let file = OpenOptions::new().write(true).open(&disk).unwrap();
+        let file = open_for_writing(&disk);
         file.write_all_at(bytes, 1024).unwrap();
     };
     write(b"a filesystem");
@@ -251,7 +252,7 @@ fn a_disk_with_data_is_served_in_place_and_copied() {
     let planned = cluster.adm(A, &[&adopt[..], &["-n"]].concat()).exits(14);
     assert_eq!(planned, "", "{planned}");
     // Open for writing without a lock, as a guest's QEMU may have it.
-    let guest = OpenOptions::new().write(true).open(&old).unwrap();
+    let guest = open_for_writing(&old);
     let used = cluster.adm(A, &adopt).exits(4);
     let pid = format!("({})", std::process::id());
     assert_contains!(used, "E0404", &pid);
@@ -262,7 +263,7 @@ fn a_disk_with_data_is_served_in_place_and_copied() {
     drop(guest);
     // The disk for the copy belongs to somebody, and is not empty.
     fs::write(&copy, vec![0; 16 << 20]).unwrap();
-    let theirs = OpenOptions::new().write(true).open(&copy).unwrap();
+    let theirs = open_for_writing(&copy);
     theirs.write_all_at(b"!", 9 * MIB).unwrap();
     drop(theirs);
     let taken = cluster.adm(A, &adopt).exits(4);
@@ -284,7 +285,7 @@ fn a_disk_with_data_is_served_in_place_and_copied() {
     assert_eq!(nbd.read(5 * MIB, 8192).unwrap(), data[5 << 20..][..8192]);
     drop(nbd);
     // A guest uses its old disk again: the repeated order must not report success.
-    let guest = OpenOptions::new().write(true).open(&old).unwrap();
+    let guest = open_for_writing(&old);
     cluster.adm(A, &adopt).exits(4);
     drop(guest);
     // The same order again changes nothing, and the copy cannot be the source.
@@ -321,7 +322,7 @@ fn what_a_guest_wrote_to_an_adopted_disk_reaches_the_other_node() {
     let adopt = ["adopt", NEW, "--source", &source, "--peer-disk", &peer_disk];
     cluster.adm(A, &adopt).ok();
     cluster.adm(A, &["wait-sync", NEW, "--timeout", "20s"]).ok();
-    let guest = OpenOptions::new().write(true).open(&old).unwrap();
+    let guest = open_for_writing(&old);
     guest.write_all_at(b"newest", 5 * MIB).unwrap();
     let refused = cluster.adm(A, &adopt).exits(4);
     let step = ["invalidate-remote", NEW, "--peer", NAMES[B]];
@@ -406,7 +407,7 @@ fn an_order_for_other_disks_is_no_success_on_the_old_ones() {
     fs::write(&begun, text.replace(NEW, "vm-2")).unwrap();
     for node in [A, B] {
         let disk = pools[node].join("vm-2.img");
-        File::create(disk).unwrap().set_len(8 * MIB).unwrap();
+        sparse_file(disk, 8 * MIB);
         cluster.adm(node, &["adjust"]).ok();
         cluster.adm(node, &["create-md", "vm-2"]).ok();
     }

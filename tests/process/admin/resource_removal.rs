@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, PATIENCE, RES, Setup};
@@ -36,7 +37,7 @@ fn renew_disk(cluster: &Cluster, node: usize) {
     for lost in [&disk, &disk.with_extension("md")] {
         fs::remove_file(lost).unwrap();
     }
-    File::create(disk).unwrap().set_len(64 * MIB).unwrap();
+    sparse_file(disk, 64 * MIB);
 }
 
 /// Makes another resource by this name on these nodes, without `--force`.

@@ -6,6 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use test_common::files::edit;
+
 use crate::admin::adjust::write_resource;
 use crate::guests::plain::Plain;
 use crate::guests::{DOMAIN, Hosts, LIMIT, is_running, write_boot_sector};
@@ -74,8 +76,9 @@ fn write_preferring(hosts: &Hosts, guest: &str, home: usize) {
     let file = hosts.cluster.dir.join("etc/resources.d");
     let file = file.join(format!("{guest}.toml"));
     let head = format!("[resource.{guest}]\n");
-    let text = fs::read_to_string(&file).unwrap();
-    fs::write(&file, text.replace(&head, &(head.clone() + PREFERS[home]))).unwrap();
+    edit(&file, |text| {
+        text.replace(&head, &(head.clone() + PREFERS[home]))
+    });
 }
 
 /// The replica on `node` of the volume that belongs to this guest.

@@ -2,11 +2,11 @@
 //! that only takes notes.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
+use test_common::files::write_with_mode;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{Ran, have, run, wait_for};
@@ -39,11 +39,11 @@ impl Fencing {
         let dir = cluster.dir.join("fencing");
         fs::create_dir_all(dir.join("fence")).unwrap();
         for node in [A, B] {
-            put(&dir.join("fence").join(NAMES[node]), SETTINGS, 0o600);
+            write_with_mode(&dir.join("fence").join(NAMES[node]), SETTINGS, 0o600);
         }
-        put(&dir.join("fence_test"), AGENT, 0o755);
+        write_with_mode(&dir.join("fence_test"), AGENT, 0o755);
         let twinadm = format!("#!/bin/sh\ncat '{}'/$3.json\n", dir.display());
-        put(&dir.join("twinadm"), &twinadm, 0o755);
+        write_with_mode(&dir.join("twinadm"), &twinadm, 0o755);
         // The same program with other times.
         let packaging = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/packaging");
         let mut program = fs::read_to_string(packaging.join("fence/twinblk-fence")).unwrap();
@@ -61,7 +61,7 @@ impl Fencing {
             assert!(program.contains(long), "{long}");
             program = program.replace(long, short);
         }
-        put(&dir.join("twinblk-fence"), &program, 0o755);
+        write_with_mode(&dir.join("twinblk-fence"), &program, 0o755);
         Self { dir }
     }
 
@@ -80,10 +80,10 @@ impl Fencing {
         history: &str,
         [power, result]: [&str; 2],
     ) -> (Ran, String) {
-        put(&self.dir.join("status.json"), &status.to_string(), 0o644);
-        put(&self.dir.join("history.json"), history, 0o644);
+        write_with_mode(&self.dir.join("status.json"), &status.to_string(), 0o644);
+        write_with_mode(&self.dir.join("history.json"), history, 0o644);
         let notes = self.dir.join("notes");
-        put(&notes, "", 0o644);
+        write_with_mode(&notes, "", 0o644);
         let path = std::env::var("PATH").unwrap();
         let ran = run(Command::new("python3")
             .arg(self.dir.join("twinblk-fence"))
@@ -98,11 +98,6 @@ impl Fencing {
         assert!(!ran.stderr.contains("rosebud"), "{ran:?}");
         (ran, fs::read_to_string(notes).unwrap())
     }
-}
-
-fn put(path: &Path, text: &str, mode: u32) {
-    fs::write(path, text).unwrap();
-    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
 
 /// Status and history as `twinadm` prints them on `node`, once it serves alone and nobody has heard the other node for
@@ -155,7 +150,7 @@ fn only_a_host_that_fell_silent_and_serves_nothing_is_restarted() {
     // It comes back while the agent is slow to say whether it is on.
     let mut back = status.clone();
     *back.pointer_mut(seen).unwrap() = json!(0.5);
-    put(&fencing.dir.join("notes.then"), &back.to_string(), 0o644);
+    write_with_mode(&fencing.dir.join("notes.then"), &back.to_string(), 0o644);
     let (said, asked) = fencing.call(&status, &history, "0", "0");
     assert_contains!(said, "not restarted now: it was heard");
     assert_eq!(asked, ASKED_STATUS);
@@ -189,7 +184,7 @@ fn an_agent_that_fails_or_hangs_is_tried_twice_and_a_host_that_is_off_stays_off(
     let pid = fs::read_to_string(fencing.dir.join("notes.pid")).unwrap();
     assert!(!Path::new("/proc").join(pid.trim()).exists(), "{pid}");
 
-    put(&fencing.dir.join("fence/kvm-a"), SETTINGS, 0o640);
+    write_with_mode(&fencing.dir.join("fence/kvm-a"), SETTINGS, 0o640);
     let (said, asked) = fencing.call(&status, &history, "0", "0");
     assert!(said.contains("chmod 600") && asked.is_empty(), "{said}");
 }

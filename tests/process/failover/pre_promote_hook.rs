@@ -1,11 +1,11 @@
 //! The hook `pre-promote`, which may keep a node from becoming Primary, and an operator who wrongly calls a node dead.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
+use test_common::files::write_with_mode;
 use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
@@ -20,8 +20,7 @@ pub(crate) fn put_hook(etc: &Path, name: &str, script: &str) {
 pub(crate) fn put_file(etc: &Path, name: &str, content: &str, mode: u32) {
     let path = etc.join("hooks").join(name);
     fs::create_dir_all(etc.join("hooks")).unwrap();
-    fs::write(&path, content).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+    write_with_mode(&path, content, mode);
 }
 
 /// A pair in which kvm-a serves. The hook notes what it reads, and then runs the file `answer`, if there is one.

@@ -1,6 +1,6 @@
 //! Protocols A and B and manual failover with real processes: what is promised, and who may take over.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use replicator::types::AheadTerms;
 use test_common::TestDir;
+use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
 
 use crate::costs::idle::resident;
@@ -244,7 +245,7 @@ fn under_a_a_peer_that_hangs_costs_no_more_memory_than_guests_may_be_ahead() {
     });
     for node in [A, B] {
         let disk = disks.join(NAMES[node]);
-        File::create(&disk).unwrap().set_len(DISK_LEN).unwrap();
+        sparse_file(&disk, DISK_LEN);
         fs::remove_file(cluster.disk(node)).unwrap();
         symlink(disk, cluster.disk(node)).unwrap();
     }

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use test_common::files::{edit, open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
 
 use crate::support::cluster::{
@@ -79,10 +80,7 @@ fn a_host_and_then_the_other_ones_disk_are_replaced_under_a_writer() {
         fs::remove_file(lost).unwrap();
     }
     // Closed at once, since `create-md` refuses a disk that a process has open for writing.
-    File::create(cluster.disk(B))
-        .unwrap()
-        .set_len(64 * MIB)
-        .unwrap();
+    sparse_file(cluster.disk(B), 64 * MIB);
     cluster.start(B);
     cluster.adm(B, &["create-md", RES]).ok();
     cluster.adm(B, &["up", RES]).ok();
@@ -147,7 +145,7 @@ fn make_disk_anew(cluster: &Cluster, node: usize) {
     let disk = cluster.disk(node);
     let len = fs::metadata(&disk).map_or(64 * MIB, |old| old.len());
     fs::remove_file(&disk).ok();
-    File::create(&disk).unwrap().set_len(len).unwrap();
+    sparse_file(&disk, len);
 }
 
 fn assert_both_hold(cluster: &mut Cluster, written: &[(u64, u8)]) {
@@ -181,7 +179,7 @@ fn a_disk_made_anew_under_its_old_name_gets_everything() {
 /// Makes the disk beneath a guest fail, which has written sevens at 5 MiB. The guest then lives on the other disk.
 fn fail_disk_beneath(cluster: &Cluster, nbd: &mut Nbd) {
     // A disk that ends before the volume does counts as failed.
-    let dying = File::options().write(true).open(cluster.disk(A)).unwrap();
+    let dying = open_for_writing(cluster.disk(A));
     dying.set_len(MIB).unwrap();
     assert_eq!(nbd.read(5 * MIB, 4096).unwrap(), [7; 4096]);
     cluster.wait_status(A, "the other disk serves for it", |status| {
@@ -296,10 +294,9 @@ fn replace_disk_takes_another_path_and_leaves_the_guest_where_it_is() {
     nbd.flush().unwrap();
     fail_disk_beneath(&cluster, &mut nbd);
     let new = cluster.dir.join("new.img");
-    File::create(&new).unwrap().set_len(64 * MIB).unwrap();
+    sparse_file(&new, 64 * MIB);
     let file = cluster.resource_file();
-    let text = fs::read_to_string(&file).unwrap();
-    fs::write(&file, text.replace("kvm-a.img", "new.img")).unwrap();
+    edit(&file, |text| text.replace("kvm-a.img", "new.img"));
     let target = format!("{}:{}", NAMES[A], new.display());
     cluster.adm(A, &["replace-disk", RES, &target]).ok();
     nbd.write(9 * MIB, &vec![9; 1 << 20]).unwrap();
@@ -479,7 +476,7 @@ fn a_disk_that_cannot_be_used_is_refused_before_anything_is_taken_down() {
     let file = cluster.resource_file();
     let text = fs::read_to_string(&file).unwrap();
     let short = cluster.dir.join("short.img");
-    File::create(&short).unwrap().set_len(16 * MIB).unwrap();
+    sparse_file(&short, 16 * MIB);
     let named = text
         .replace("id = 0\n", "id = 0\nsize = \"64MiB\"\n")
         .replace("kvm-a.img", "short.img");

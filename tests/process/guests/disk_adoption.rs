@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
+use test_common::files::{open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
 
 use crate::guests::BOOT;
@@ -29,10 +30,6 @@ fn wait_for_ticks(disk: &Path) {
     wait_until("the guest goes on", LIMIT, || ticks(disk) > before + 3);
 }
 
-fn blank(path: &Path, len: u64) {
-    File::create(path).unwrap().set_len(len).unwrap();
-}
-
 #[test]
 fn a_running_guest_moves_into_a_resource_and_out_again() {
     let programs = ["libvirtd", "virsh", "qemu-system-x86_64", "unshare"];
@@ -47,11 +44,11 @@ fn a_running_guest_moves_into_a_resource_and_out_again() {
     cluster.bring_up();
 
     let old = cluster.dir.join("old.img");
-    blank(&old, LEN);
+    sparse_file(&old, LEN);
     let mut sector = BOOT.to_vec();
     sector.resize(510, 0);
     sector.extend([0x55, 0xaa]);
-    let disk = File::options().write(true).open(&old).unwrap();
+    let disk = open_for_writing(&old);
     disk.write_all_at(&sector, 0).unwrap();
     let element = format!(
         "<disk type='file' device='disk'><driver name='qemu' type='raw'/>\

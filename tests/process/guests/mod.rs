@@ -9,6 +9,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
+use test_common::files::open_for_writing;
 use testkit::nbd::Nbd;
 use twinblk::guests::STARTS_MAX;
 
@@ -334,7 +335,7 @@ pub(crate) fn write_boot_sector(disk: &Path, code: &[u8]) {
     let mut sector = code.to_vec();
     sector.resize(510, 0);
     sector.extend([0x55, 0xaa]);
-    let disk = fs::File::options().write(true).open(disk).unwrap();
+    let disk = open_for_writing(disk);
     disk.write_all_at(&sector, 0).unwrap();
 }
 

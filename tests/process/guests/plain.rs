@@ -1,13 +1,13 @@
 //! A guest without libvirt: a script starts its QEMU.
 
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
+use test_common::files::write_with_mode;
 
 use super::{BOOT, DOMAIN, Hosts, LIMIT, processes_with, write_boot_sector};
 use crate::support::cgroups::{Cgroups, Hierarchy};
@@ -60,8 +60,7 @@ impl Plain<'_> {
                -device virtio-blk-pci,drive=disk,werror=stop,rerror=stop\n"
         );
         let program = file_of(cluster, node, domain, "sh");
-        fs::write(&program, script).unwrap();
-        fs::set_permissions(&program, Permissions::from_mode(0o755)).unwrap();
+        write_with_mode(&program, script, 0o755);
         program
     }
 }

@@ -15,6 +15,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use test_common::authority::{Authority, Use};
+use test_common::files::edit;
 use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Tcp};
@@ -363,8 +364,7 @@ fn nbd_allow_opens_a_resource_to_whom_it_names() {
 
     // The list may change while guests are served.
     let file = site.cluster.dir.join("etc/resources.d/vm-web.toml");
-    let text = fs::read_to_string(&file).unwrap();
-    fs::write(&file, text.replace("CN=kvm-a", "CN=kvm-b")).unwrap();
+    edit(&file, |text| text.replace("CN=kvm-a", "CN=kvm-b"));
     let told = site.cluster.adm(A, &["adjust"]).ok();
     assert_contains!(told, "nbd-allow", "live");
     assert!(site.serves(&other) && !site.serves(&named));

@@ -1,6 +1,6 @@
 //! What a replica lies on: block devices of either sector size, and a filesystem that is full.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::json;
 use test_common::TestDir;
+use test_common::files::{open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
 
 use crate::nbd::clients::map;
@@ -117,7 +118,7 @@ fn what_others_wrote_to_the_disk_of_a_resource_that_was_down_is_noticed() {
     cluster.rejoin(B);
 
     cluster.adm(B, &["down", RES]).ok();
-    let mut disk = File::options().write(true).open(&device).unwrap();
+    let mut disk = open_for_writing(&device);
     disk.write_all(b"repaired").unwrap();
     disk.sync_all().unwrap();
     drop(disk);
@@ -176,7 +177,7 @@ impl Drop for Small {
 fn on_small_disk(cluster: &Cluster, node: usize) -> Small {
     let small = Small::mount();
     let image = small.0.join("image");
-    File::create(&image).unwrap().set_len(32 << 20).unwrap();
+    sparse_file(&image, 32 << 20);
     fs::remove_file(cluster.disk(node)).unwrap();
     symlink(image, cluster.disk(node)).unwrap();
     small
@@ -215,7 +216,7 @@ fn the_only_replica_whose_metadata_failed_is_attached_again_in_place() {
     // A device over a file in a full filesystem: where the file has a hole it cannot be written.
     let small = Small::mount();
     let backing = small.0.join("meta");
-    File::create(&backing).unwrap().set_len(2 << 20).unwrap();
+    sparse_file(&backing, 2 << 20);
     let meta = cluster.dir.join("kvm-a.md");
     symlink(loops.attach(&backing, "512"), meta).unwrap();
     cluster.bring_up_alone();
@@ -411,7 +412,7 @@ impl Hanging {
         // Direct I/O, as in the cluster's directory.
         let dir = TestDir::under(Path::new("/var/tmp"), "hanging");
         let (image, at) = (dir.join("disk.img"), dir.join("mounted"));
-        File::create(&image).unwrap().set_len(64 << 20).unwrap();
+        sparse_file(&image, 64 << 20);
         fs::create_dir(&at).unwrap();
         let (image, at_text) = (image.to_str().unwrap(), at.to_str().unwrap());
         program("mkfs.ext4", &["-q", image]).ok();

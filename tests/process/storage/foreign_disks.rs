@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
+use test_common::files::{open_for_writing, sparse_file};
 
 use crate::nbd::shards::bring_up;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
@@ -91,12 +92,12 @@ fn two_names_that_a_restart_exchanged_cost_neither_resource_its_data() {
 /// Replaces the disk by one with the partition table of some guest.
 fn make_disk_of_others(path: &Path) {
     fs::remove_file(path).unwrap();
-    File::create(path).unwrap().set_len(64 * MIB).unwrap();
+    sparse_file(path, 64 * MIB);
     write_table(path);
 }
 
 fn write_table(disk: &Path) {
-    let disk = File::options().write(true).open(disk).unwrap();
+    let disk = open_for_writing(disk);
     disk.write_all_at(b"\x55\xaa", 510).unwrap();
 }
 
@@ -201,7 +202,7 @@ fn one_force_is_enough_to_have_old_data_of_the_other_host_overwritten() {
 fn data_are_not_cut_to_the_smaller_disk_of_the_other_host() {
     let mut cluster = Cluster::new(&Setup::default());
     write_table(&cluster.disk(A));
-    let end = File::options().write(true).open(cluster.disk(A)).unwrap();
+    let end = open_for_writing(cluster.disk(A));
     end.write_all_at(b"the end", 60 * MIB).unwrap();
     drop(end);
     let small = cluster.disk(B);

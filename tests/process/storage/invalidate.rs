@@ -1,7 +1,8 @@
 //! `invalidate` and `invalidate-remote` with real processes.
 
-use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
+
+use test_common::files::open_for_writing;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
 use crate::support::programs::wait_for;
@@ -11,10 +12,7 @@ const MIB: u64 = 1 << 20;
 /// Changes bytes of B's backing file without the daemon's knowledge.
 fn spoil(cluster: &Cluster) {
     cluster.wait_in_sync(A, 1);
-    let file = OpenOptions::new()
-        .write(true)
-        .open(cluster.disk(B))
-        .unwrap();
+    let file = open_for_writing(cluster.disk(B));
     for at in [0, 5 * MIB + 4096, 63 * MIB] {
         file.write_all_at(b"not what the Primary wrote", at)
             .unwrap();

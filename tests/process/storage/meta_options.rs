@@ -1,9 +1,10 @@
 //! `integrity`, `bitmap-granularity`, `al-extents = 0` and `meta = "internal"` with real processes.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::os::unix::fs::FileExt;
 
 use serde_json::Value;
+use test_common::files::open_for_writing;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
 use crate::support::programs::{program, wait_until};
@@ -33,10 +34,7 @@ fn with_internal() -> Cluster {
 }
 
 fn spoil(cluster: &Cluster, node: usize, at: u64, bytes: &[u8]) {
-    let disk = OpenOptions::new()
-        .write(true)
-        .open(cluster.disk(node))
-        .unwrap();
+    let disk = open_for_writing(cluster.disk(node));
     disk.write_all_at(bytes, at).unwrap();
     disk.sync_all().unwrap();
 }

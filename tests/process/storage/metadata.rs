@@ -1,5 +1,7 @@
 //! What an administrator does with metadata while daemons run, and after they died.
 
+use test_common::files::open_for_writing;
+
 use crate::storage::foreign_disks::Qemu;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{wait_for, wait_until};
@@ -79,13 +81,10 @@ fn metadata_that_a_removed_volume_left_do_not_speak_for_the_new_disk() {
     nbd.write(0, &[7; 4096]).unwrap();
     nbd.flush().unwrap();
     cluster.adm(B, &["down", RES]).ok();
-    let disk = OpenOptions::new()
-        .write(true)
-        .open(cluster.disk(B))
-        .unwrap();
+    let disk = open_for_writing(cluster.disk(B));
     disk.write_all_at(&[0; 4096], 0).unwrap();
     let meta = cluster.disk(B).with_extension("md");
-    let meta = OpenOptions::new().write(true).open(meta).unwrap();
+    let meta = open_for_writing(meta);
     meta.write_all_at(&[0; 4096], 0).unwrap();
     drop((disk, meta));
 
@@ -191,7 +190,7 @@ fn what_a_guest_wrote_to_its_old_disk_is_kept_until_somebody_decides() {
         for part in ["E0404", "qemu-system-x86 (", "shut down the guest"] {
             assert!(refused.contains(part), "{part:?} not in\n{refused}");
         }
-        let file = OpenOptions::new().write(true).open(&disk).unwrap();
+        let file = open_for_writing(&disk);
         file.write_all_at(NEWEST, 5 << 20).unwrap();
         drop((file, guest));
         cluster.adm(B, &["attach", RES]).ok();

@@ -1,9 +1,9 @@
 //! `resize` with real processes and files.
 
-use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
+use test_common::files::open_for_writing;
 use testkit::nbd::Nbd;
 
 use crate::storage::volume_add::bytes;
@@ -15,10 +15,7 @@ const PIECE: [u8; 4096] = [9; 4096];
 
 /// Extends the disk of `node` to this size, with data in the new part that are not zeroes.
 fn extend(cluster: &Cluster, node: usize, mib: u64) {
-    let file = OpenOptions::new()
-        .write(true)
-        .open(cluster.disk(node))
-        .unwrap();
+    let file = open_for_writing(cluster.disk(node));
     file.set_len(mib * MIB).unwrap();
     for at in [64 * MIB, 100 * MIB, (mib - 1) * MIB] {
         file.write_all_at(&[0xa0 + u8::try_from(node).unwrap(); 8192], at)

@@ -1,9 +1,10 @@
 //! A resource with two volumes, as a database has them: data and log.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io::Write as _;
 use std::time::Duration;
 
+use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
 
 use crate::storage::volume_add::{bytes, log_disk};
@@ -18,8 +19,7 @@ const LOG_LEN: u64 = 8 * MIB;
 /// Gives the resource its second volume, before anything runs.
 fn add_log(cluster: &Cluster) {
     for node in [A, B] {
-        let file = File::create(log_disk(cluster, node)).unwrap();
-        file.set_len(LOG_LEN).unwrap();
+        sparse_file(log_disk(cluster, node), LOG_LEN);
     }
     let path = cluster.resource_file();
     let text = std::fs::read_to_string(&path).unwrap();

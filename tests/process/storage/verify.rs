@@ -1,9 +1,9 @@
 //! `verify` with real processes: bytes of a backing file change, and it finds and repairs them.
 
-use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 
 use serde_json::Value;
+use test_common::files::open_for_writing;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
 use crate::support::programs::wait_for;
@@ -14,10 +14,7 @@ const MIB: u64 = 1 << 20;
 fn spoil(cluster: &mut Cluster) {
     cluster.kill(B);
     cluster.wait_in_sync(A, 1);
-    let file = OpenOptions::new()
-        .write(true)
-        .open(cluster.disk(B))
-        .unwrap();
+    let file = open_for_writing(cluster.disk(B));
     for at in [3 * MIB - 1, 9 * MIB, 64 * MIB - 4096] {
         file.write_all_at(b"rot", at).unwrap();
     }

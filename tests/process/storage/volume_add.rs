@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use test_common::files::{open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
 
 use crate::storage::foreign_disks::Qemu;
@@ -78,8 +79,7 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
 
     // If the file gives the first volume less than its size, the second one would begin within it.
     for node in [A, B] {
-        let file = File::create(log_disk(&cluster, node)).unwrap();
-        file.set_len(LOG_LEN).unwrap();
+        sparse_file(log_disk(&cluster, node), LOG_LEN);
     }
     // If it gives the first volume more, the end of that disk would be zeroed for the second one.
     for (size, said) in [("32MiB", "says less"), ("65MiB", "says more")] {
@@ -107,7 +107,7 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
     // overwritten.
     for occupied in [&[B][..], &[A, B]] {
         let disk = log_disk(&cluster, occupied[0]);
-        let foreign = OpenOptions::new().write(true).open(disk).unwrap();
+        let foreign = open_for_writing(disk);
         foreign.write_all_at(&[9; 4096], 5 * MIB).unwrap();
         let refused = cluster.adm(A, &["volume", "add", &log]).exits(4);
         assert_contains!(refused, "E0457");
@@ -167,8 +167,7 @@ fn a_node_that_dies_while_a_volume_waits_comes_up_and_lets_it_join() {
     let log = format!("{RES}/1");
     let mut cluster = Cluster::serving(&Setup::default());
     for node in [A, B] {
-        let file = File::create(log_disk(&cluster, node)).unwrap();
-        file.set_len(LOG_LEN).unwrap();
+        sparse_file(log_disk(&cluster, node), LOG_LEN);
     }
     name_log(&cluster, "64MiB");
     cluster.adm(A, &["adjust"]).ok();
@@ -208,8 +207,7 @@ fn a_volume_that_waits_is_taken_back_while_the_others_are_used() {
     let mut guest = Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap();
     let make_disks = |cluster: &Cluster| {
         for node in [A, B] {
-            let file = File::create(log_disk(cluster, node)).unwrap();
-            file.set_len(LOG_LEN).unwrap();
+            sparse_file(log_disk(cluster, node), LOG_LEN);
         }
     };
     make_disks(&cluster);

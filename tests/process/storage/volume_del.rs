@@ -1,11 +1,12 @@
 //! `volume del`: a database gets its log back onto its first disk, and the second disk is needed elsewhere.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
 
 use crate::storage::verify::while_guests_write;
@@ -17,8 +18,7 @@ const LIMIT: Duration = Duration::from_secs(10);
 
 fn make_disks(cluster: &Cluster) {
     for node in [A, B] {
-        let file = File::create(log_disk(cluster, node)).unwrap();
-        file.set_len(LOG_LEN).unwrap();
+        sparse_file(log_disk(cluster, node), LOG_LEN);
     }
 }
 
@@ -149,7 +149,7 @@ fn what_cannot_leave_stays_and_so_does_what_it_held() {
     cluster.wait_both_up_to_date(A);
     let disks = [A, B].map(|node| cluster.dir.join(format!("{}.third.img", NAMES[node])));
     for disk in &disks {
-        File::create(disk).unwrap().set_len(LOG_LEN).unwrap();
+        sparse_file(disk, LOG_LEN);
     }
     let name_third = || {
         let path = cluster.resource_file();

@@ -11,6 +11,7 @@ use std::time::Duration;
 use replicator::meta::{PAGE_LEN, Superblock, layout::SUPERBLOCK_OFFSETS};
 use serde_json::{Value, json};
 use test_common::TestDir;
+use test_common::files::edit;
 pub(crate) use testkit::cluster::{A, ARBITRATOR, B, NAMES, Topology};
 use testkit::nbd::{Endpoint, Nbd};
 use testkit::workload::Workload;
@@ -633,11 +634,6 @@ impl Cluster {
         self.kill(A);
         self.compare_disks()
     }
-}
-
-/// Rewrites a text file.
-pub(crate) fn edit(path: &Path, change: impl FnOnce(String) -> String) {
-    fs::write(path, change(fs::read_to_string(path).unwrap())).unwrap();
 }
 
 /// The peer's replica of the first volume, in what [`Cluster::status`] returned.

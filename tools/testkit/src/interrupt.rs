@@ -47,7 +47,7 @@ impl Interrupt {
         }
     }
 
-    /// Waits for `time`; fails as soon as the demo is interrupted.
+    /// Waits for `time`; fails at an interrupt.
     pub fn wait(&self, time: Duration) -> Result<(), TestError> {
         let (flag, changed) = &*self.shared;
         let (set, _) = changed

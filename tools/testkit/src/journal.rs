@@ -194,7 +194,7 @@ impl Entry {
 }
 
 /// A journal that is being written. Its entries are only certain to be in the file after [`Journal::close`]:
-/// the writer outlives every fault of the demo, so nothing needs to be durable earlier.
+/// the writer outlives every fault, so nothing needs to be durable earlier.
 pub struct Journal {
     file: BufWriter<File>,
 }

@@ -17,7 +17,7 @@ const DIGEST_AT: usize = BLOCK_LEN - DIGEST_LEN;
 /// Which write made a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
-    /// Id of the run of the demo.
+    /// Id of the run.
     pub run: u64,
     /// Where the block belongs, in blocks from the start of the volume.
     pub block: u64,

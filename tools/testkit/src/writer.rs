@@ -1,4 +1,4 @@
-//! The guest of the demo and the campaigns: a client that writes stamped blocks over NBD, journals what happens to them, and
+//! The guest of demo and campaigns: writes stamped blocks over NBD, journals what happens to them, and
 //! goes on wherever the volume is served.
 //!
 //! A block is not touched while a write to it is unanswered: the next request may go over another connection,

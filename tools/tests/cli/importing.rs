@@ -10,6 +10,8 @@ mod like_drbdadm;
 mod reporting;
 mod wrong_files;
 
+use test_common::files::open_for_writing;
+
 use super::support::{Ran, Scratch};
 
 const MIB: u64 = 1 << 20;
@@ -56,10 +58,7 @@ fn a_program_reads_what_was_written_and_what_does_not_map() {
 /// Writes the superblock that DRBD 9 leaves of a disk that was taken down in order.
 fn drbd_disk(scratch: &Scratch, name: &str, generation: u64) {
     scratch.sparse(name, 100 * MIB);
-    let disk = fs::OpenOptions::new()
-        .write(true)
-        .open(scratch.path(name))
-        .unwrap();
+    let disk = open_for_writing(scratch.path(name));
     let mut page = [0_u8; 4096];
     page[..8].copy_from_slice(&(DEVICE / 512).to_be_bytes());
     page[8..16].copy_from_slice(&generation.to_be_bytes());
@@ -120,7 +119,7 @@ fn a_configuration_with_includes_becomes_one_that_is_valid() {
         let ran = scratch.twinadm(&[&words[..], force].concat());
         let written = ran.err.matches(": written").count();
         assert_eq!((ran.code, written), (code, 1), "{ran:?}");
-        assert!(ran.err.contains("not changed: "), "{ran:?}");
+        assert_contains!(ran.err, "not changed: ");
         let cluster = fs::read_to_string(scratch.path("new/twinblk.toml")).unwrap();
         assert_eq!(cluster, by_hand);
     }
@@ -193,10 +192,7 @@ fn the_volume_is_as_large_as_the_device_of_drbd_and_never_reaches_into_its_metad
     );
     scratch.write(path, written);
     // As a guest's QEMU has it, which locks nobody out.
-    let guest = fs::OpenOptions::new()
-        .write(true)
-        .open(scratch.path("a.img"))
-        .unwrap();
+    let guest = open_for_writing(scratch.path("a.img"));
     let used = scratch.twinadm(&create);
     assert!(
         used.code == 4 && used.err.contains("open for writing"),
@@ -223,7 +219,7 @@ fn equal_copies_are_taken_as_they_are_unless_drbd_says_otherwise() {
     let out = scratch.path("etc").display().to_string();
     let imported = import(&scratch, &["--out", &out]);
     let says = "nothing has to be copied: create-md --assume-clean";
-    assert!(imported.err.contains(says), "{imported:?}");
+    assert_contains!(imported.err, says);
     let create = |node, words: &[&str]| {
         let all = ["--node", node, "create-md", "vm-web", "--assume-clean"];
         scratch.twinadm(&[&all, words].concat())
@@ -259,7 +255,7 @@ fn equal_copies_are_taken_as_they_are_unless_drbd_says_otherwise() {
     drop(disk);
     let refused = create("kvm-a", &["--force"]);
     assert_eq!((refused.code, refused.id()), (4, "E0447"), "{refused:?}");
-    assert!(refused.err.contains("another node lacks"), "{refused:?}");
+    assert_contains!(refused.err, "another node lacks");
 }
 
 /// A Primary of DRBD 8 begins a new generation when its Secondary is taken down first, even if nothing is written.
@@ -301,10 +297,7 @@ fn a_new_generation_of_drbd_8_without_writes_holds_the_same_data() {
     patch("a.img", DEVICE + last / 8, &[1 << (last % 8)]);
     let refused = create("kvm-a");
     assert_eq!(refused.id(), "E0447", "{refused:?}");
-    assert!(
-        refused.err.contains("twinadm create-md vm-web --force"),
-        "{refused:?}"
-    );
+    assert_contains!(refused.err, "twinadm create-md vm-web --force");
 }
 
 #[test]
@@ -322,11 +315,7 @@ fn what_a_pair_cannot_be_is_refused_and_the_rest_is_printed() {
         "{}",
         ran.out
     );
-    assert!(
-        ran.err.contains("refused  allow-two-primaries") && ran.err.contains("r.res:10"),
-        "{}",
-        ran.err
-    );
+    assert_contains!(ran.err, "refused  allow-two-primaries", "r.res:10");
     scratch.write("etc/twinblk.toml", &ran.out);
     assert_eq!(scratch.twinadm(&["check"]).code, 0);
 
@@ -354,7 +343,7 @@ fn what_happens_to_a_peer_that_cannot_keep_up_comes_over_with_protocol_a() {
     let ran = import(&scratch, &[]);
     assert_eq!(ran.code, 0, "{ran:?}");
     let table = "[resource.vm-web.congestion]\npolicy = \"pull-ahead\"\n";
-    assert!(ran.out.contains(table), "{}", ran.out);
+    assert_contains!(ran.out, table);
     scratch.write("etc/twinblk.toml", &ran.out);
     assert_eq!(scratch.twinadm(&["check"]).code, 0);
 }
@@ -364,11 +353,7 @@ fn a_mistake_is_marked_where_it_stands() {
     let scratch = scratch("resource r {\n\tdisk /dev/x\n\tmeta-disk internal;\n}\n");
     let ran = import(&scratch, &[]);
     assert_eq!((ran.code, ran.id()), (3, "E0160"), "{ran:?}");
-    assert!(
-        ran.err.contains("r.res:3:2") && ran.err.contains("^^^^^^^^^ is there a `;` missing"),
-        "{}",
-        ran.err
-    );
+    assert_contains!(ran.err, "r.res:3:2", "^^^^^^^^^ is there a `;` missing");
     scratch.write("r.res", "include \"none.conf\";");
     assert!(
         import(&scratch, &[])
@@ -377,5 +362,5 @@ fn a_mistake_is_marked_where_it_stands() {
     );
     let missing = scratch.twinadm(&["import-drbd", "/none.res"]);
     assert_eq!((missing.code, missing.id()), (3, "E0101"), "{missing:?}");
-    assert!(missing.err.contains("name a file of DRBD"), "{missing:?}");
+    assert_contains!(missing.err, "name a file of DRBD");
 }

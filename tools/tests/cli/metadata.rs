@@ -90,7 +90,7 @@ fn data_behind_the_end_of_a_volume_are_not_left_out_unasked() {
     let again = [&CREATE[..], &["--force"]].concat();
     let refused = scratch.twinadm(&again);
     assert_eq!((refused.code, refused.id()), (4, "E0457"), "{refused:?}");
-    assert!(refused.err.contains("size = \"5MiB\""), "{refused:?}");
+    assert_contains!(refused.err, "size = \"5MiB\"");
     let word = format!("--yes-overwrite={}", scratch.path("a.img").display());
     let is_protected = || {
         let bytes = fs::read(scratch.path("a.md")).unwrap();
@@ -181,8 +181,8 @@ fn dump_md_of_what_is_in_use_says_that_it_may_be_changing() {
     let lock = Flock::lock(file, FlockArg::LockExclusiveNonblock).unwrap();
     let ran = dump(&scratch);
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.out.contains("in-use:yes"), "{}", ran.out);
-    assert!(ran.err.contains("may be changing"), "{}", ran.err);
+    assert_contains!(ran.out, "in-use:yes");
+    assert_contains!(ran.err, "may be changing");
     drop(lock);
     assert!(dump(&scratch).out.contains("in-use:no"));
 }
@@ -193,13 +193,11 @@ fn dump_md_of_one_lost_copy_shows_the_other() {
     damage(&scratch, 300);
     let ran = dump(&scratch);
     assert_eq!((ran.code, ran.id()), (1, "E1009"), "{ran:?}");
-    assert!(
-        ran.out
-            .contains("copy:1 offset:0 content:damaged counts:no\n")
-            && ran.out.contains(" counts:yes because:only-whole\n")
-            && ran.out.contains("state Blank"),
-        "{}",
-        ran.out
+    assert_contains!(
+        ran.out,
+        "copy:1 offset:0 content:damaged counts:no\n",
+        " counts:yes because:only-whole\n",
+        "state Blank"
     );
     damage(&scratch, 520_192 + 300);
     let ran = dump(&scratch);
@@ -260,7 +258,7 @@ fn dump_md_names_a_newer_format() {
     let ran = dump(&scratch);
     assert_eq!((ran.code, ran.id()), (4, "E0421"), "{ran:?}");
     assert!(ran.out.contains("content:too-new format:2 counts:no"));
-    assert!(ran.err.contains("format 2"), "{}", ran.err);
+    assert_contains!(ran.err, "format 2");
 }
 
 #[test]
@@ -269,7 +267,7 @@ fn dump_md_of_what_is_no_metadata_says_what_it_is() {
     let expect = |code: i32, id: &str| {
         let ran = dump(&scratch);
         assert_eq!((ran.code, ran.id()), (code, id), "{ran:?}");
-        assert!(ran.err.contains("next"), "{}", ran.err);
+        assert_contains!(ran.err, "next");
     };
     scratch.write("a.md", vec![0x53; 1 << 20]);
     expect(4, "E0402");
@@ -298,8 +296,8 @@ fn dump_md_tells_swapped_metadata() {
     fs::copy(scratch.path("a.md"), scratch.path("b.md")).unwrap();
     let ran = scratch.twinadm(&["--node", "kvm-b", "dump-md", "vm-web"]);
     assert_eq!((ran.code, ran.id()), (4, "E0407"), "{ran:?}");
-    assert!(ran.out.contains("node-index:0 ours:no"), "{}", ran.out);
-    assert!(ran.err.contains("another node"), "{}", ran.err);
+    assert_contains!(ran.out, "node-index:0 ours:no");
+    assert_contains!(ran.err, "another node");
 }
 
 // --- show-gi --------------------------------------------------------------------------------
@@ -332,11 +330,7 @@ fn show_gi_shows_damaged_metadata_and_refuses_what_is_none() {
     damage(&scratch, 524_288 + 100);
     let ran = run(&scratch, &["show-gi", "vm-web"]);
     assert_eq!((ran.code, ran.id()), (1, "E1009"), "{ran:?}");
-    assert!(
-        ran.out.contains("dirty-blocks:1024 ") && ran.out.contains("coarse:yes"),
-        "{}",
-        ran.out
-    );
+    assert_contains!(ran.out, "dirty-blocks:1024 ", "coarse:yes");
     make_newer(&scratch);
     let ran = run(&scratch, &["show-gi", "vm-web"]);
     assert_eq!((ran.code, ran.out.as_str(), ran.id()), (4, "", "E0421"));
@@ -385,10 +379,10 @@ fn wipe_md_asks_then_erases_everything_and_is_idempotent() {
     let before = metadata(&scratch);
     let asked = run(&scratch, &["wipe-md", "vm-web"]);
     assert_eq!((asked.code, asked.id()), (4, "E0422"), "{asked:?}");
-    assert!(asked.err.contains("this would be lost"), "{}", asked.err);
+    assert_contains!(asked.err, "this would be lost");
     let dry = run(&scratch, &["wipe-md", "vm-web", "-n"]);
     assert_eq!(dry.code, 14, "{dry:?}");
-    assert!(dry.out.contains("this replica is Blank"), "{}", dry.out);
+    assert_contains!(dry.out, "this replica is Blank");
     assert_eq!(metadata(&scratch), before, "nothing was touched");
 
     let ran = run(&scratch, &WIPE);
@@ -399,7 +393,7 @@ fn wipe_md_asks_then_erases_everything_and_is_idempotent() {
 
     let again = run(&scratch, &WIPE);
     assert_eq!(again.code, 0, "{again:?}");
-    assert!(again.err.contains("no metadata"), "{}", again.err);
+    assert_contains!(again.err, "no metadata");
     assert_eq!(run(&scratch, &["wipe-md", "vm-web", "-n"]).code, 0);
     assert_eq!(dump(&scratch).id(), "E0406");
     assert_eq!(scratch.twinadm(&CREATE).code, 0, "there is room for new");
@@ -531,7 +525,7 @@ fn wipe_md_where_nothing_is_needs_nothing() {
     let scratch = Scratch::with_resource(4 * MIB);
     let ran = run(&scratch, &["wipe-md", "vm-web"]);
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.err.contains("no metadata"), "{}", ran.err);
+    assert_contains!(ran.err, "no metadata");
     assert!(!scratch.path("a.md").exists());
     scratch.write("a.md", [7; 100]);
     assert_eq!(run(&scratch, &WIPE).code, 0);
@@ -612,7 +606,7 @@ fn what_an_old_volume_left_behind_a_zeroed_begin_is_not_kept_unless_somebody_say
     assert!(refused.err.contains("repair-md vm-web --yes"));
     let shown = dump(&scratch);
     assert_eq!((shown.code, shown.id()), (1, "E1009"), "{shown:?}");
-    assert!(shown.out.contains("state Outdated"), "{}", shown.out);
+    assert_contains!(shown.out, "state Outdated");
     assert_eq!(run(&scratch, &REPAIR).id(), "E0422");
     assert_eq!(metadata(&scratch), before, "nothing was touched");
 

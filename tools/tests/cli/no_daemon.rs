@@ -4,8 +4,10 @@ mod definitions;
 
 use std::fs;
 use std::io::Write;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixListener;
+
+use test_common::files::{edit, open_for_writing, write_with_mode};
 
 use super::support::{Ran, Scratch};
 use replicator::meta::{PAGE_LEN, ReplicaState, layout::SUPERBLOCK_OFFSETS, probe};
@@ -31,11 +33,7 @@ fn unknown_verbs_and_flags_are_usage_errors() {
     }
     let help = scratch.twinadm(&["--help"]);
     assert_eq!(help.code, 0);
-    assert!(
-        help.out.contains("create-md") && help.out.contains("Exit codes"),
-        "{}",
-        help.out
-    );
+    assert_contains!(help.out, "create-md", "Exit codes");
 }
 
 /// What would draw into a pipe says what does not.
@@ -43,10 +41,7 @@ fn unknown_verbs_and_flags_are_usage_errors() {
 fn top_needs_a_terminal() {
     let ran = Scratch::new().twinadm(&["top"]);
     assert_eq!((ran.code, ran.out.as_str()), (2, ""), "{ran:?}");
-    assert!(
-        ran.err.contains("E0462") && ran.err.contains("status --watch"),
-        "{ran:?}"
-    );
+    assert_contains!(ran.err, "E0462", "status --watch");
 }
 
 /// Keys are made once, shown to nobody else, and taken away only by a yes where they cannot be had again.
@@ -166,8 +161,9 @@ fn keys_are_replaced_where_they_are_used() {
     assert!(unused.code == 3 && unused.err.contains("off"), "{unused:?}");
 
     let config = scratch.path("etc/twinblk.toml");
-    let text = fs::read_to_string(&config).unwrap();
-    fs::write(&config, text.replace("tls = \"off\"", "tls = \"required\"")).unwrap();
+    edit(&config, |text| {
+        text.replace("tls = \"off\"", "tls = \"required\"")
+    });
     assert_eq!(ran(&["identity", "finish", "--yes"]).code, 0);
     assert_eq!(ran(&["identity", "rotate", "-n"]).code, 14);
     let begun = ran(&["identity", "rotate"]);
@@ -197,8 +193,9 @@ fn keys_are_replaced_where_they_are_used() {
 fn a_node_joins_again_only_for_newer_keys_of_its_own() {
     let scratch = Scratch::with_resource(4 * MIB);
     let config = scratch.path("etc/twinblk.toml");
-    let text = fs::read_to_string(&config).unwrap();
-    fs::write(&config, text.replace("tls = \"off\"", "tls = \"required\"")).unwrap();
+    edit(&config, |text| {
+        text.replace("tls = \"off\"", "tls = \"required\"")
+    });
     let [new, old] = ["new", "old"].map(|name| scratch.path(name).display().to_string());
     let ran = |state_dir: &str, node: &str, words: &[&str]| {
         let place = ["--node", node, "--state-dir", state_dir];
@@ -270,8 +267,7 @@ fn a_program_on_the_path_becomes_a_verb() {
     let scratch = Scratch::new();
     let program = scratch.path("twinadm-greet");
     let script = "#!/bin/sh\necho hello $* from $TWINBLK_CONFIG\nexit 42\n";
-    fs::write(&program, script).unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    write_with_mode(&program, script, 0o755);
     let path = format!("{}:/usr/bin:/bin", scratch.path("").display());
     let ran = |words: &[&str]| {
         let output = std::process::Command::new(env!("CARGO_BIN_EXE_twinadm"))
@@ -306,8 +302,7 @@ fn guest(scratch: &Scratch, cases: &str, words: &[&str]) -> Ran {
          case \"$*\" in\n{cases}\n*dumpxml*web) xml web;;\n*dumpxml*mail) xml mail;;\nesac\n"
     );
     let program = scratch.path("virsh");
-    fs::write(&program, script).unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    write_with_mode(&program, script, 0o755);
     let output = scratch
         .command(&[&["--node", "kvm-a", "guest"], words].concat())
         .env("PATH", format!("{at}:/usr/bin:/bin"))
@@ -329,8 +324,8 @@ fn a_copy_of_a_guest_that_broke_off_is_called_incomplete() {
     );
     assert_eq!((ran.code, ran.id()), (1, "E1014"), "{ran:?}");
     let again = format!("--yes-overwrite={new}");
-    assert!(ran.err.contains("incomplete"), "{ran:?}");
-    assert!(ran.err.contains(&again), "{ran:?}");
+    assert_contains!(ran.err, "incomplete");
+    assert_contains!(ran.err, &again);
 }
 
 /// Story: web gets its old disk back, and the disk of mail is typed, which is switched off.
@@ -394,7 +389,7 @@ fn without_a_daemon_status_is_exit_6_with_nothing_on_stdout() {
                 assert_eq!(seen, (6, "", "E0601"), "{line:?}: {ran:?}");
                 let json = line.contains(&"--json");
                 assert_eq!(ran.err.starts_with('{'), json, "{}", ran.err);
-                assert!(ran.err.contains("next"), "{}", ran.err);
+                assert_contains!(ran.err, "next");
             });
         }
     });
@@ -465,7 +460,7 @@ fn check_accepts_the_documented_example() {
     let ran = Scratch::new().twinadm(&["check", example]);
     assert_eq!((ran.code, ran.out.as_str()), (0, ""), "{ran:?}");
     assert!(!ran.err.contains("has no effect yet"), "{}", ran.err);
-    assert!(ran.err.contains("ok, 3 nodes, 2 resources"), "{}", ran.err);
+    assert_contains!(ran.err, "ok, 3 nodes, 2 resources");
 }
 
 #[test]
@@ -478,14 +473,11 @@ fn check_shows_every_mistake_with_its_place() {
     scratch.write("etc/resources.d/vm-web.toml", text);
     let ran = scratch.twinadm(&["check"]);
     assert_eq!(ran.code, 3);
-    assert!(
-        ran.err.contains(
-            "vm-web.toml:2:1\n2 │ prefered = \"kvm-a\"\n  │ ^^^^^^^^ did you mean `prefer`?"
-        ),
-        "{}",
-        ran.err
+    assert_contains!(
+        ran.err,
+        "vm-web.toml:2:1\n2 │ prefered = \"kvm-a\"\n  │ ^^^^^^^^ did you mean `prefer`?"
     );
-    assert!(ran.err.contains("did you mean `failback`?"), "{}", ran.err);
+    assert_contains!(ran.err, "did you mean `failback`?");
     // Verbs that need the configuration say the same.
     let create = scratch.twinadm(&["--node", "kvm-a", "create-md", "vm-web"]);
     assert_eq!((create.code, create.id()), (3, "E0103"));
@@ -531,11 +523,7 @@ fn create_md_makes_a_missing_file_and_proves_a_sparse_disk() {
     let scratch = Scratch::with_resource(4 * MIB);
     let ran = scratch.twinadm(&CREATE);
     assert_eq!((ran.code, ran.out.as_str()), (0, ""), "{ran:?}");
-    assert!(
-        ran.err.contains("vm-web/0 on kvm-a: metadata created"),
-        "{}",
-        ran.err
-    );
+    assert_contains!(ran.err, "vm-web/0 on kvm-a: metadata created");
     let bytes = fs::read(scratch.path("a.md")).unwrap();
     let page = |index: usize| -> [u8; PAGE_LEN] {
         let at = usize::try_from(SUPERBLOCK_OFFSETS[index].0).unwrap();
@@ -567,10 +555,7 @@ fn a_disk_that_is_one_hole_is_said_to_be_equal_like_any_other() {
 #[test]
 fn create_md_does_not_take_a_written_disk_for_zeroes() {
     let scratch = Scratch::with_resource(4 * MIB);
-    let mut disk = fs::OpenOptions::new()
-        .write(true)
-        .open(scratch.path("a.img"))
-        .unwrap();
+    let mut disk = open_for_writing(scratch.path("a.img"));
     disk.write_all(b"data").unwrap();
     drop(disk);
     let ran = scratch.twinadm(&[&["-o", "json"][..], &CREATE].concat());
@@ -647,7 +632,7 @@ fn create_md_wants_the_disk_there_and_large_enough() {
     let scratch = Scratch::with_resource(4 * MIB - 1);
     let small = scratch.twinadm(&CREATE);
     assert_eq!((small.code, small.id()), (3, "E0117"), "{small:?}");
-    assert!(small.err.contains("but `size` is 4MiB"), "{}", small.err);
+    assert_contains!(small.err, "but `size` is 4MiB");
     fs::remove_file(scratch.path("a.img")).unwrap();
     let missing = scratch.twinadm(&CREATE);
     assert_eq!((missing.code, missing.id()), (1, "E0410"), "{missing:?}");

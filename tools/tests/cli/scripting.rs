@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 
 use replicator::admin::{Response, Status};
+use test_common::files::open_for_writing;
 
 use super::support::{Ran, Scratch};
 use super::with_daemon::{answer, sample};
@@ -129,7 +130,7 @@ fn only_metadata_behind_an_attached_volume_is_erased() {
         let scratch = Scratch::new();
         let path = scratch.path("a.img");
         scratch.write("a.img", vec![7; 1 << 20]);
-        let disk = fs::OpenOptions::new().write(true).open(&path).unwrap();
+        let disk = open_for_writing(&path);
         disk.write_all_at(&[0x83, 0x74, 0x02, 0x6c], LEN - 4096 + 60)
             .unwrap();
         let mut expected = fs::read(&path).unwrap();

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use replicator::admin::{Request, Response};
+use test_common::files::sparse_file;
 
 use test_common::TestDir;
 
@@ -70,10 +71,7 @@ impl Scratch {
     }
 
     pub(crate) fn sparse(&self, name: &str, len: u64) {
-        fs::File::create(self.path(name))
-            .unwrap()
-            .set_len(len)
-            .unwrap();
+        sparse_file(self.path(name), len);
     }
 
     /// Runs `twinadm` with this configuration and run directory.

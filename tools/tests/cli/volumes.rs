@@ -33,10 +33,10 @@ fn create_md_makes_one_area_for_all_volumes_whichever_is_named_first() {
         let scratch = two_volumes("size = \"2MiB\"");
         let made = run(&scratch, &["create-md", order[0]]);
         assert_eq!(made.code, 0, "{made:?}");
-        assert!(made.err.contains("for 2 volumes of 6.0 MiB"), "{made:?}");
+        assert_contains!(made.err, "for 2 volumes of 6.0 MiB");
         let again = run(&scratch, &["create-md", order[1]]);
         assert_eq!(again.code, 0, "{again:?}");
-        assert!(again.err.contains("exists already"), "{again:?}");
+        assert_contains!(again.err, "exists already");
         assert!(!scratch.path("a.log.md").exists(), "it is not needed");
         let whole = run(&scratch, &["create-md", "vm-web"]);
         assert_eq!((whole.code, whole.id()), (4, "E0401"), "{whole:?}");
@@ -110,7 +110,7 @@ fn check_says_what_has_no_effect_and_what_is_missing() {
     };
     let checked = check(&two_volumes("size = \"2MiB\""));
     assert_eq!(checked.code, 0, "{checked:?}");
-    assert!(checked.err.contains("W0134"), "{checked:?}");
+    assert_contains!(checked.err, "W0134");
     let scratch = two_volumes("");
     assert_eq!(check(&scratch).code, 0, "the last needs no size");
     let first_without = scratch.resource("");
@@ -125,5 +125,5 @@ fn check_says_what_has_no_effect_and_what_is_missing() {
     );
     let checked = check(&scratch);
     assert_eq!(checked.code, 3, "{checked:?}");
-    assert!(checked.err.contains("E0105"), "{checked:?}");
+    assert_contains!(checked.err, "E0105");
 }

@@ -1,6 +1,8 @@
 //! What users read has no debug output, and the commands in it can be pasted.
 
-use std::fs::{self, File};
+use std::fs;
+
+use test_common::files::sparse_file;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::program;
@@ -66,10 +68,7 @@ fn the_life_of_a_cluster_is_told_without_debug_output() {
 fn a_printed_command_works_for_a_path_with_blanks_and_quotes() {
     let cluster = Cluster::new(&Setup::default());
     let disk = "Bob's disk $1.img";
-    File::create(cluster.dir.join(disk))
-        .unwrap()
-        .set_len(1 << 20)
-        .unwrap();
+    sparse_file(cluster.dir.join(disk), 1 << 20);
     let text = fs::read_to_string(cluster.resource_file()).unwrap();
     let text = text
         .replace("kvm-a.img", disk)

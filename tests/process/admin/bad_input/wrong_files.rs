@@ -1,9 +1,10 @@
 //! Whatever is at the path of a file is refused in little time and memory, and text is read however it was saved.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
 
 use nix::sys::stat::Mode;
+use test_common::files::sparse_file;
 
 use crate::support::cluster::{A, Cluster, Setup};
 use crate::support::programs::{Ran, command_behind, run, twinadm};
@@ -34,7 +35,7 @@ fn with_each_non_text(path: &Path, judge: impl Fn(&str)) {
     std::os::unix::fs::symlink("/dev/zero", path).unwrap();
     judge("a device");
     fs::remove_file(path).unwrap();
-    File::create(path).unwrap().set_len(1 << 36).unwrap();
+    sparse_file(path, 1 << 36);
     judge("too large");
     fs::write(path, b"\x7fELF\x02\x01\x01\0\0\0").unwrap();
     judge("binary data");

@@ -73,10 +73,9 @@ fn bind_keeps_the_tuning_and_the_format_or_refuses() {
     };
     let ran = guest(&scratch, &BIND);
     assert_eq!(ran.code, 4, "{ran:?}");
-    assert!(
-        ran.err
-            .contains("its format is qcow2, but the data in vm-web is raw"),
-        "{ran:?}"
+    assert_contains!(
+        ran.err,
+        "its format is qcow2, but the data in vm-web is raw"
     );
     assert!(!scratch.path("defined.xml").exists());
 
