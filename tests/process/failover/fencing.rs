@@ -80,7 +80,7 @@ impl Fencing {
         history: &str,
         [power, result]: [&str; 2],
     ) -> (Ran, String) {
-        write_with_mode(&self.dir.join("status.json"), &status.to_string(), 0o644);
+        write_with_mode(&self.dir.join("status.json"), status.to_string(), 0o644);
         write_with_mode(&self.dir.join("history.json"), history, 0o644);
         let notes = self.dir.join("notes");
         write_with_mode(&notes, "", 0o644);
@@ -150,7 +150,7 @@ fn only_a_host_that_fell_silent_and_serves_nothing_is_restarted() {
     // It comes back while the agent is slow to say whether it is on.
     let mut back = status.clone();
     *back.pointer_mut(seen).unwrap() = json!(0.5);
-    write_with_mode(&fencing.dir.join("notes.then"), &back.to_string(), 0o644);
+    write_with_mode(&fencing.dir.join("notes.then"), back.to_string(), 0o644);
     let (said, asked) = fencing.call(&status, &history, "0", "0");
     assert_contains!(said, "not restarted now: it was heard");
     assert_eq!(asked, ASKED_STATUS);

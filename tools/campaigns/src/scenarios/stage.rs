@@ -245,7 +245,7 @@ impl<'a> Stage<'a> {
             self.writer.note_disorder(*node);
         }
         self.cluster.power_off(nodes, &mut self.random)?;
-        let in_sync = crate::in_sync(&self.cluster);
+        let in_sync = crate::in_sync(self.cluster);
         let has_kept = |node: usize| in_sync[node] && self.down[node] != Some(Down::Off);
         if !self.row.volatile || has_kept(A) || has_kept(B) {
             return Ok(());

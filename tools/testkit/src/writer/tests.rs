@@ -11,7 +11,7 @@ use nbd_frontend::session::{BufferPool, Completion, Outbox, Output, RequestKind,
 use nbd_frontend::{Export, ExportList, Refusal};
 
 use super::*;
-use crate::demo::{journal, verdict};
+use crate::{journal, verdict};
 use test_common::TestDir;
 
 const BLOCKS: u64 = 1024;
