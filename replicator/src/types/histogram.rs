@@ -16,7 +16,8 @@ impl Default for Histogram {
 impl Histogram {
     /// Counts one latency.
     pub fn add(&mut self, nanos: u64) {
-        self.0.saturating_record(nanos);
+        // A histogram that holds `u64::MAX` itself cannot be merged.
+        self.0.saturating_record(nanos.min(u64::MAX - 1));
     }
 
     /// Adds all latencies of `other`.
