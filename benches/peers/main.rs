@@ -198,7 +198,10 @@ fn compare(dir: &Path, options: &Options) -> Result<Results> {
     for (system, written) in systems.iter().zip(&written) {
         check(system, written)?;
     }
-    let echo_us = twinblk::echo_us(&systems[0]);
+    let echo_us = systems
+        .iter()
+        .filter(|it| it.own)
+        .find_map(twinblk::echo_us);
     let shown = systems.iter().map(report::Shown::of).collect();
     // The processes end first, then the devices that they hold.
     systems.drain(..).for_each(drop);
