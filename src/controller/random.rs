@@ -2,10 +2,12 @@
 
 use core::time::Duration;
 
-/// SplitMix64: two runs with one seed draw the same.
+use replicator::types::SplitMix64;
+
+/// Two runs with one seed draw the same.
 #[derive(Clone, Debug)]
 pub(super) struct Random {
-    state: u64,
+    stream: SplitMix64,
     salt: u64,
 }
 
@@ -14,17 +16,13 @@ impl Random {
         let (low, high) = (seed & u128::from(u64::MAX), seed >> 64);
         let half = |bits| u64::try_from(bits).expect("both halves have 64 bits");
         Self {
-            state: half(low),
+            stream: SplitMix64::new(half(low)),
             salt: half(high),
         }
     }
 
     pub(super) fn next_u64(&mut self) -> u64 {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31) ^ self.salt
+        self.stream.next_u64() ^ self.salt
     }
 
     /// Never 0, which means "none" in ids.
