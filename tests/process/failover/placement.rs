@@ -140,11 +140,16 @@ fn guests_on_a_host_without_their_network_shut_down_together() {
     let setup = Setup::default()
         .firewalled()
         .quorum("ping = [\"127.0.0.2\"]\n");
-    let on_demote = "on-demote = \"shutdown:5s,destroy\"\n";
+    // Long enough to see both guests stopping, also on a busy machine.
+    let on_demote = "on-demote = \"shutdown:12s,destroy\"\n";
     let Some(hosts) = Hosts::running(&setup, on_demote) else {
         return;
     };
     hosts.add("vm-mail", on_demote);
+    // A resource that the peer cannot take yet would leave later.
+    for node in [A, B] {
+        hosts.cluster.adm(node, &["wait-sync", "vm-mail"]).ok();
+    }
     let wait_both = |node: usize, state: &str| {
         wait_for(state, PATIENCE * 3, || {
             let ran = hosts.cluster.adm(node, &["status", "-o", "json"]);
