@@ -114,7 +114,11 @@ fn execute(token: Token, mut op: Op) -> Completion {
             count_max,
             found,
         } => find_extents(file, *offset, *len, *count_max, found).map(|()| found.len()),
-        Op::Recv { .. } | Op::Send { .. } | Op::Accept { .. } | Op::Connect { .. } => {
+        Op::Recv { .. }
+        | Op::Send { .. }
+        | Op::Accept { .. }
+        | Op::Connect { .. }
+        | Op::Readable { .. } => {
             unreachable!("a socket operation has no file route")
         }
     };

@@ -246,6 +246,11 @@ pub enum Op {
         /// Address to connect to.
         address: Box<SockaddrStorage>,
     },
+    /// Wait until a descriptor is readable. Reads nothing, and can be cancelled like an operation on a socket.
+    Readable {
+        /// Any descriptor that can be polled; its flags stay as they are.
+        fd: Arc<OwnedFd>,
+    },
 }
 
 impl Op {
@@ -257,9 +262,11 @@ impl Op {
             | Self::Sync { file }
             | Self::Zero { file, .. }
             | Self::FindExtents { file, .. } => Some(file),
-            Self::Recv { .. } | Self::Send { .. } | Self::Accept { .. } | Self::Connect { .. } => {
-                None
-            }
+            Self::Recv { .. }
+            | Self::Send { .. }
+            | Self::Accept { .. }
+            | Self::Connect { .. }
+            | Self::Readable { .. } => None,
         }
     }
 
@@ -292,7 +299,8 @@ impl Op {
             | Self::Zero { .. }
             | Self::FindExtents { .. }
             | Self::Accept { .. }
-            | Self::Connect { .. } => 0,
+            | Self::Connect { .. }
+            | Self::Readable { .. } => 0,
         }
     }
 }

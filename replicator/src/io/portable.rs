@@ -2,7 +2,7 @@
 //! for files.
 
 use std::io::IoSlice;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -78,8 +78,8 @@ impl Portable {
             let Some(pending) = self.sockets.get(key) else {
                 continue;
             };
-            let (socket, flags) = pending.waits_for();
-            fds.push(PollFd::new(socket.as_fd(), flags));
+            let (fd, flags) = pending.waits_for();
+            fds.push(PollFd::new(fd, flags));
             keys.push(key);
         }
         match poll(&mut fds, poll_timeout(timeout)) {
@@ -165,12 +165,15 @@ impl Backend for Portable {
 }
 
 impl Pending {
-    fn waits_for(&self) -> (&Socket, PollFlags) {
+    fn waits_for(&self) -> (BorrowedFd<'_>, PollFlags) {
         match &self.op {
             Op::Recv { socket, .. } | Op::Accept { listener: socket } => {
-                (socket, PollFlags::POLLIN)
+                (socket.as_fd(), PollFlags::POLLIN)
             }
-            Op::Send { socket, .. } | Op::Connect { socket, .. } => (socket, PollFlags::POLLOUT),
+            Op::Send { socket, .. } | Op::Connect { socket, .. } => {
+                (socket.as_fd(), PollFlags::POLLOUT)
+            }
+            Op::Readable { fd } => (fd.as_fd(), PollFlags::POLLIN),
             Op::Read { .. }
             | Op::Write { .. }
             | Op::Sync { .. }
@@ -232,6 +235,13 @@ impl Pending {
             Op::Connect { socket, address } => {
                 self.begun = true;
                 connect(socket.raw(), address.as_ref()).map(|()| Done::Count(0))
+            }
+            Op::Readable { fd } => {
+                let mut fds = [PollFd::new(fd.as_fd(), PollFlags::POLLIN)];
+                match poll(&mut fds, PollTimeout::ZERO)? {
+                    0 => Err(Errno::EAGAIN),
+                    _ => Ok(Done::Count(0)),
+                }
             }
             Op::Read { .. }
             | Op::Write { .. }

@@ -390,6 +390,7 @@ impl Ring {
                     OwnedFd::from_raw_fd(result)
                 })))
             }
+            Ok(_) if matches!(pending.op, Op::Readable { .. }) => Ok(Done::Count(0)),
             Ok(count) => {
                 pending.moved += count;
                 if count > 0 && pending.moved < pending.op.wanted() && !self.closing {
@@ -656,6 +657,9 @@ impl Pending {
             Op::Connect { socket, address } => {
                 opcode::Connect::new(Fd(socket.raw()), address.as_ptr(), address.len()).build()
             }
+            Op::Readable { fd } => {
+                opcode::PollAdd::new(Fd(fd.as_raw_fd()), libc::POLLIN.unsigned_abs().into()).build()
+            }
         }
     }
 }
@@ -715,6 +719,7 @@ fn check_operations(ring: &IoUring) -> io::Result<Probe> {
         opcode::SendMsg::CODE,
         opcode::Accept::CODE,
         opcode::Connect::CODE,
+        opcode::PollAdd::CODE,
         opcode::AsyncCancel::CODE,
     ];
     let complete = needed.iter().all(|&code| probe.is_supported(code))

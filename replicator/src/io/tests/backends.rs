@@ -453,6 +453,27 @@ fn a_cancelled_accept_completes_as_cancelled() {
 }
 
 #[test]
+fn a_wait_for_a_descriptor_ends_when_it_is_readable_or_cancelled_and_reads_nothing() {
+    for backend in &mut backends() {
+        let backend = backend.as_mut();
+        let (mut reader, mut writer) = UnixStream::pair().unwrap();
+        let fd = std::sync::Arc::new(OwnedFd::from(reader.try_clone().unwrap()));
+        let keys = [1, 2].map(|it| backend.submit(Token(it), Op::Readable { fd: fd.clone() }));
+        let mut done = Vec::new();
+        backend
+            .turn(Wait::at_most(Duration::from_millis(1)), &mut done)
+            .unwrap();
+        assert!(done.is_empty());
+        backend.cancel(keys[0]);
+        assert_eq!(wait_for(backend, 1)[0].count(), Err(Errno::ECANCELED));
+        writer.write_all(&[7]).unwrap();
+        let completion = wait_for(backend, 1).remove(0);
+        assert_eq!((completion.token, completion.count()), (Token(2), Ok(0)));
+        assert_eq!(reader.read(&mut [0; 2]).unwrap(), 1);
+    }
+}
+
+#[test]
 fn connecting_and_accepting_meet_over_tcp() {
     for backend in &mut backends() {
         let backend = backend.as_mut();
