@@ -354,6 +354,7 @@ impl Config {
             ("forward", resource.forward),
             ("read-only-export", resource.read_only_export),
             ("shareable", resource.shareable),
+            ("vhost-user", resource.vhost_user),
         ] {
             entries.push(optional(key, Value::Truth(value), &Value::Truth(false)));
         }

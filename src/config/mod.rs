@@ -33,6 +33,7 @@ mod subject;
 mod types;
 mod units;
 mod usable;
+mod vhost;
 mod volumes;
 
 use replicator::admin::ErrorId;
@@ -62,6 +63,8 @@ pub use types::{
 };
 pub use units::{NAME_LEN_MAX, duration_text, name_fault, size_text};
 pub use usable::{Earlier, RefusedFile, Usable};
+#[cfg(feature = "daemon")]
+pub(crate) use vhost::vhost_socket_of;
 
 /// A valid configuration and the warnings about it.
 #[derive(Clone, Debug, PartialEq, Eq)]

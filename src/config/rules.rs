@@ -299,6 +299,15 @@ fn resolve(
     let prefer = draft
         .prefer
         .and_then(|name| data_node(&name, nodes, "prefer", found));
+    if draft.vhost_user
+        && let Some((other, number)) = super::vhost::split_number(&draft.name.value)
+    {
+        let other = shown(other);
+        let message =
+            format!("its vhost-user socket would be that of volume {number} of `{other}`");
+        let next = "with `vhost-user`, a name must not end with a dot and a number";
+        found.at(ErrorId::BadValue, draft.name.span, message, next);
+    }
     let resource = (draft.name.value.as_str(), draft.resync_snapshot);
     let volumes = volumes::resolve(resource, draft.volumes, nodes, devices, found);
     Some(ResourceConfig {
@@ -313,6 +322,7 @@ fn resolve(
         forward: draft.forward,
         read_only_export: draft.read_only_export,
         shareable: draft.shareable,
+        vhost_user: draft.vhost_user,
         resync_snapshot: draft.resync_snapshot,
         nbd_allow: draft.nbd_allow,
         volumes: volumes?,

@@ -90,6 +90,7 @@ pub(super) struct DraftResource<'a> {
     pub(super) forward: bool,
     pub(super) read_only_export: bool,
     pub(super) shareable: bool,
+    pub(super) vhost_user: bool,
     pub(super) resync_snapshot: ResyncSnapshot,
     pub(super) nbd_allow: Option<NbdAllow>,
     pub(super) volumes: Vec<DraftVolume<'a>>,
@@ -553,6 +554,7 @@ fn read_resource<'a>(
     let forward = section.boolean("forward", found).unwrap_or(false);
     let read_only_export = section.boolean("read-only-export", found).unwrap_or(false);
     let shareable = section.boolean("shareable", found).unwrap_or(false);
+    let vhost_user = section.boolean("vhost-user", found).unwrap_or(false);
     let resync_snapshot = section.word("resync-snapshot", &RESYNC_SNAPSHOTS, found);
     let nbd_allow = read_nbd_allow(&mut section, found);
     let volumes = section.repeated_sections("volume", found);
@@ -582,6 +584,7 @@ fn read_resource<'a>(
         forward,
         read_only_export,
         shareable,
+        vhost_user,
         resync_snapshot: resync_snapshot.map_or(ResyncSnapshot::None, |word| word.value),
         nbd_allow,
         volumes,

@@ -71,6 +71,21 @@ fn memory_for_no_guest_at_all_is_refused() {
 }
 
 #[test]
+fn a_resource_cannot_have_the_vhost_user_socket_of_a_volume_of_another() {
+    let is_accepted = |name: &str, vhost_user: bool| {
+        let text = format!(
+            "[resource.\"{name}\"]\nvhost-user = {vhost_user}\n[[resource.\"{name}\".volume]]\n\
+             id = 0\ndisk = \"/dev/vg0/x\"\nmeta = \"/dev/vg0/x.md\"\n"
+        );
+        let mut files = example();
+        files.push(file(FileKind::Resources, "x.toml", &text));
+        parse(&files).is_ok()
+    };
+    assert!(is_accepted("vm-db.1", false) && is_accepted("vm-db.log", true));
+    assert!(!is_accepted("vm-db.1", true));
+}
+
+#[test]
 fn the_volumes_of_a_resource_are_in_the_order_of_their_numbers_and_share_metadata() {
     let (before, volume) = DB.split_once("[[resource.vm-db.volume]]").unwrap();
     let log = "[[resource.vm-db.volume]]\nid = 3\ndisk = \"/dev/vg0/vm-db.log\"\n";

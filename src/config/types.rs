@@ -299,6 +299,8 @@ pub struct ResourceConfig {
     pub read_only_export: bool,
     /// Several guests of one host may write to it: a cluster filesystem.
     pub shareable: bool,
+    /// Guests can also reach it over vhost-user.
+    pub vhost_user: bool,
     /// How a complete replica is kept before a resync writes to it.
     pub resync_snapshot: ResyncSnapshot,
     /// The clients that may open it over TCP; `None`: any with a certificate of the authority, and clients without

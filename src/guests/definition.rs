@@ -13,6 +13,9 @@ pub use self::xml::{LEN_MAX, XmlError, escaped};
 use self::xml::{Tree, child, is, read, target_of};
 use super::facts::Fault;
 
+/// The `type` of a disk that is served over vhost-user.
+pub const VHOST_USER: &str = "vhostuser";
+
 /// What a disk will have behind it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backing {
@@ -60,7 +63,7 @@ pub enum Source {
         /// Name of the volume.
         volume: String,
     },
-    /// An NBD export.
+    /// An NBD export, or a volume behind a vhost-user socket by the name of its export.
     Export {
         /// Its name; empty for the server's default.
         name: String,
@@ -78,12 +81,26 @@ impl Source {
         if let Some((pool, volume)) = value("pool").zip(value("volume")) {
             return Some(Self::Volume { pool, volume });
         }
+        if let Some(name) = source.attribute("path").and_then(export_at) {
+            let socket = value("path");
+            return Some(Self::Export { name, socket });
+        }
         let socket = child(source, "host").and_then(|it| it.attribute("socket"));
         (source.attribute("protocol") == Some("nbd")).then(|| Self::Export {
             name: value("name").unwrap_or_default(),
             socket: socket.map(str::to_owned),
         })
     }
+}
+
+/// The volume behind a vhost-user socket of twinblk, named like its NBD export: `RES` or `RES/NUMBER`.
+pub(crate) fn export_at(socket: &str) -> Option<String> {
+    let (_, file) = socket.rsplit_once("/vhost/")?;
+    let stem = file.strip_suffix(".sock").filter(|it| !it.contains('/'))?;
+    Some(match stem.rsplit_once('.') {
+        Some((resource, number)) if number.parse::<u32>().is_ok() => format!("{resource}/{number}"),
+        _ => stem.to_owned(),
+    })
 }
 
 /// One image of a disk: the one that the guest writes to, or one beneath a snapshot.
@@ -110,6 +127,8 @@ pub struct Disk {
     pub source_needs: Option<&'static str>,
     /// QEMU encrypts it.
     pub is_encrypted: bool,
+    /// Its requests do not pass through QEMU.
+    pub is_vhost_user: bool,
 }
 
 /// The disk with that target.
@@ -140,6 +159,7 @@ pub fn disk_of(domain: &str, target: &str) -> Option<Disk> {
                 .into_iter()
                 .find(|it| in_source(it)),
             is_encrypted: in_source("encryption") || child(disk, "encryption").is_some(),
+            is_vhost_user: disk.attribute("type") == Some(VHOST_USER),
         })
     };
     read(domain, describe).ok()?
@@ -174,7 +194,13 @@ pub fn sources(domain: &str) -> Result<Vec<Source>, XmlError> {
         let words = words.flat_map(|it| it.split([',', '=', '"']));
         let words = words.map(|it| it.trim_start_matches("nbd:unix:"));
         let paths = words.filter(|it| it.starts_with('/'));
-        let paths = paths.map(|it| Source::Path(it.to_owned()));
+        let paths = paths.map(|it| match export_at(it) {
+            Some(name) => Source::Export {
+                name,
+                socket: Some(it.to_owned()),
+            },
+            None => Source::Path(it.to_owned()),
+        });
         elements.filter_map(Source::of).chain(paths).collect()
     })
 }
@@ -228,7 +254,9 @@ pub fn names_export(domain: &str, name: &str) -> bool {
         })
     };
     let in_values = |tree: &Tree<'_>| tree.all_elements().any(|it| has_value(it, is_in));
+    let is_it = |it: &Source| matches!(it, Source::Export { name: own, .. } if own == name);
     read(domain, in_values).unwrap_or_else(|_| is_in(domain))
+        || sources(domain).is_ok_and(|all| all.iter().any(is_it))
 }
 
 fn has_value(element: Node<'_, '_>, is_wanted: impl Fn(&str) -> bool) -> bool {
@@ -260,6 +288,22 @@ pub fn disks_needed(domain: &str) -> Vec<(String, String)> {
         tree.elements("disk").filter_map(needed).collect()
     })
     .unwrap_or_default()
+}
+
+/// Whether the guest's memory is shared with other processes, and in no file on a disk: vhost-user needs both.
+#[must_use]
+pub fn shares_memory(domain: &str) -> bool {
+    let shares = |tree: &Tree<'_>| {
+        let backing = tree.elements("memoryBacking").next()?;
+        let value = |element, name| child(backing, element)?.attribute(name);
+        let is_in_memory =
+            value("source", "type") == Some("memfd") || child(backing, "hugepages").is_some();
+        let cells_share = tree
+            .elements("cell")
+            .any(|it| it.attribute("memAccess") == Some("shared"));
+        Some(is_in_memory && (value("access", "mode") == Some("shared") || cells_share))
+    };
+    read(domain, shares).ok().flatten().unwrap_or(false)
 }
 
 /// The parts of a guest's definition that should be the same on both hosts.
@@ -382,6 +426,46 @@ mod tests {
   </devices>
 </domain>
 ";
+
+    #[test]
+    fn a_vhost_user_socket_names_its_volume_like_an_export() {
+        let socket = "/run/twinblk/vhost/vm-db.1.sock";
+        let backing = Backing {
+            kind: VHOST_USER,
+            driver: "<driver name='qemu' type='raw'/>".to_owned(),
+            source: format!("<source type='unix' path='{socket}'/>"),
+        };
+        let bound = with_backing(DOMAIN, "vda", &backing).unwrap();
+        assert!(
+            !bound.contains("cache=") && !bound.contains("io="),
+            "{bound}"
+        );
+        assert!(disk_of(&bound, "vda").unwrap().is_vhost_user);
+        assert_eq!(check_disk(&bound, socket), Ok(()));
+        let argument =
+            format!("<domain><arg value='socket,id=disk,path={socket},reconnect=1'/></domain>");
+        for domain in [bound, argument] {
+            let named = ["vm-db/1", "vm-db/10", "vm-db/0"].map(|it| names_export(&domain, it));
+            assert_eq!(named, [true, false, false]);
+            assert!(paths_behind(&domain).is_empty());
+        }
+    }
+
+    #[test]
+    fn memory_in_a_file_on_a_disk_is_not_shared_enough() {
+        let shares = |inside: &str| {
+            shares_memory(&format!(
+                "<domain><memoryBacking>{inside}</memoryBacking></domain>"
+            ))
+        };
+        assert!(shares("<source type='memfd'/><access mode='shared'/>"));
+        assert!(shares("<hugepages/><access mode='shared'/>"));
+        assert!(
+            !shares("<access mode='shared'/>")
+                && !shares("<source type='memfd'/>")
+                && !shares_memory(DOMAIN)
+        );
+    }
 
     #[test]
     fn a_guest_needs_the_export_that_it_names_and_no_other() {

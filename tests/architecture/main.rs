@@ -228,6 +228,7 @@ const UNSAFE: &[&str] = &[
     "replicator/src/io/ring.rs",
     "replicator/src/io/sys.rs",
     "tests/common/allocations.rs",
+    "vhost-blk/src/mapping.rs",
 ];
 
 /// The only file of the daemon that reads clocks.
@@ -255,8 +256,16 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "toml",
             "tracing",
             "tracing-subscriber",
+            "vhost-blk",
         ],
-        &["proptest", "test-common", "testkit", "xtask"],
+        &[
+            "proptest",
+            "test-common",
+            "testkit",
+            "vhost-blk",
+            "virtio-driver",
+            "xtask",
+        ],
     ),
     (
         "replicator/Cargo.toml",
@@ -278,6 +287,18 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         &["proptest", "tempfile"],
     ),
     ("nbd-frontend/Cargo.toml", &["thiserror"], &["proptest"]),
+    (
+        "vhost-blk/Cargo.toml",
+        &[
+            "libc",
+            "rustix",
+            "thiserror",
+            "vhost",
+            "virtio-queue",
+            "vm-memory",
+        ],
+        &[],
+    ),
     (
         "tools/Cargo.toml",
         &[
@@ -328,6 +349,8 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "test-common",
             "testkit",
             "tokio-uring",
+            "virtio-driver",
+            "vm-memory",
         ],
     ),
     (
@@ -352,6 +375,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "sim",
             "twinblk",
             "twinblk-tools",
+            "vhost-blk",
             "test-common",
         ],
         &["xtask"],
@@ -438,6 +462,7 @@ fn the_folders_of_the_shard_use_only_those_before_them() {
         "peer",
         "frontend",
         "nbd",
+        "vhost",
     ];
     let mut found = Vec::new();
     for source in sources() {
@@ -492,7 +517,12 @@ fn unsafe_code_stays_in_the_listed_files() {
 /// to 8 %.
 #[test]
 fn time_comes_from_the_one_clock_that_nobody_slews() {
-    let daemon = ["src/", "replicator/src/", "nbd-frontend/src/"];
+    let daemon = [
+        "src/",
+        "replicator/src/",
+        "nbd-frontend/src/",
+        "vhost-blk/src/",
+    ];
     let clocks = [
         "ClockId",
         "clock_gettime",

@@ -22,3 +22,4 @@ mod nbd;
 mod security;
 mod storage;
 mod support;
+mod vhost_user;

@@ -404,6 +404,9 @@ pub struct VolumeStatus {
     /// URI for NBD clients on other machines. `None` unless up and served over TCP.
     #[serde(default)]
     pub export_tcp: Option<String>,
+    /// Path of the vhost-user socket. Absent unless up and configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub export_vhost_user: Option<String>,
     /// Whether reads of this node's disk are checked against checksums (`integrity`).
     #[serde(default)]
     pub integrity: bool,

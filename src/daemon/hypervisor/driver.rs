@@ -24,7 +24,7 @@ use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::guardian_links::{GuardLinks, guests_in, socket_of};
 use crate::daemon::state::newer_there::NewerThere;
-use crate::guests::definition::{Build, build_of, check_disk, disks_needed};
+use crate::guests::definition::{Build, build_of, disks_needed};
 use crate::guests::{Bound, DomainState, Fault, Order, OrderId, PauseReason, ProcessId, Seen};
 
 /// A guest's state machine has at most one job under way.
@@ -200,8 +200,7 @@ impl Driver {
         definition: &str,
     ) -> Option<Fault> {
         self.build = build_of(definition);
-        let socket = self.mark.socket().to_string_lossy();
-        let mut astray = check_disk(definition, &socket).err();
+        let mut astray = self.mark.check_disk(definition).err();
         if astray.is_none() && process.is_none() {
             astray = self.presence.missing(disks_needed(definition));
         }

@@ -13,7 +13,8 @@ use replicator::io::pidfd::PidFd;
 use replicator::types::Instant;
 
 use crate::daemon::os::process_stat::ProcessStat;
-use crate::guests::ProcessId;
+use crate::guests::definition::check_disk;
+use crate::guests::{Fault, ProcessId};
 
 /// Extended attribute in which Linux keeps a file's access control list.
 const ACCESS_LIST: &str = "system.posix_acl_access";
@@ -28,6 +29,8 @@ pub(super) struct Mark {
     name: Vec<u8>,
     socket: Vec<u8>,
     path: PathBuf,
+    /// The vhost-user socket that the guest may have instead.
+    vhost_socket: Option<String>,
     /// QEMU processes of other guests: their command lines are not read again, since they may hang.
     others: BTreeSet<ProcessId>,
     /// The process that was found last.
@@ -43,8 +46,24 @@ impl Mark {
             name: format!("guest={domain}").into_bytes(),
             socket: socket.as_os_str().as_encoded_bytes().to_vec(),
             path: socket.to_owned(),
+            vhost_socket: None,
             others: BTreeSet::new(),
             last: None,
+        }
+    }
+
+    /// Also recognises a guest that has the same disk behind this vhost-user socket.
+    pub(super) fn or_vhost_socket(mut self, socket: Option<PathBuf>) -> Self {
+        self.vhost_socket = socket.map(|it| it.to_string_lossy().into_owned());
+        self
+    }
+
+    /// Checks that a guest with this definition writes to the resource, by either socket.
+    pub(super) fn check_disk(&self, definition: &str) -> Result<(), Fault> {
+        let by_nbd = check_disk(definition, &self.path.to_string_lossy());
+        match (by_nbd, &self.vhost_socket) {
+            (Err(Fault::OtherDisk), Some(socket)) => check_disk(definition, socket),
+            (by_nbd, _) => by_nbd,
         }
     }
 
@@ -58,9 +77,8 @@ impl Mark {
             let rest = argument.strip_prefix(&self.name[..]);
             rest.is_some_and(|rest| rest.first().is_none_or(|next| *next == b','))
         });
-        let has_disk = command_line
-            .windows(self.socket.len())
-            .any(|window| window == self.socket);
+        let has = |socket: &[u8]| command_line.windows(socket.len()).any(|it| it == socket);
+        let has_disk = has(&self.socket) || self.vhost_socket.iter().any(|it| has(it.as_bytes()));
         named && has_disk
     }
 

@@ -489,8 +489,9 @@ impl Watched {
             &resource.name,
         );
         // Guests name the path from the root, as `guest xml` prints it.
-        let socket = std::path::absolute(&socket).unwrap_or(socket);
-        let mark = Mark::new(&guest.domain, &socket);
+        let absolute = |socket| std::path::absolute(&socket).unwrap_or(socket);
+        let vhost_socket = resource.vhost_socket(all.settings.run_dir()).map(absolute);
+        let mark = Mark::new(&guest.domain, &absolute(socket)).or_vhost_socket(vhost_socket);
         let log = guardians.join(format!("{}.log", resource.name));
         let hypervisor: Box<dyn Hypervisor> = match &guest.qemu {
             Some(qemu) => Box::new(Qemu::new(&guest.domain, qemu, mark.clone(), log)),

@@ -21,7 +21,12 @@ const SET_GROUP_ID: u32 = 0o2000;
 
 /// Gives an NBD socket to the group that may use it, even if the socket is from an earlier run.
 pub(crate) fn share(path: &Path) -> std::io::Result<()> {
-    let directory = path.parent().map(fs::metadata).transpose()?;
+    share_like(path, path)
+}
+
+/// Gives a socket to the group that may use the NBD socket `model`, which need not exist.
+pub(crate) fn share_like(path: &Path, model: &Path) -> std::io::Result<()> {
+    let directory = model.parent().map(fs::metadata).transpose()?;
     let chosen = directory.filter(|it| it.mode() & SET_GROUP_ID != 0);
     give(path, chosen.map(|it| it.gid()).or_else(|| local(&OF_QEMU)))
 }

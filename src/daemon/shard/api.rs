@@ -143,6 +143,8 @@ pub struct ResourceSetup {
     pub row: VolumeRow,
     /// Path of its NBD socket.
     pub nbd_socket: PathBuf,
+    /// Path of the vhost-user socket of its first volume, if it has such sockets.
+    pub vhost_socket: Option<PathBuf>,
     /// The clients that may open it over TCP; `None`: any with a certificate of the authority, and clients without
     /// TLS.
     pub nbd_allow: Option<NbdAllow>,

@@ -12,6 +12,7 @@ use super::api::{ResourceSetup, ShardCommand, ShardEvent};
 use super::event_loop::Shard;
 use super::handover::{Moved, MovedTo};
 use super::resources::Resource;
+use super::vhost::VhostServer;
 
 impl Shard {
     /// Breaks for [`ShardCommand::Stop`]. A command for a resource that was just removed is too late, and is dropped.
@@ -164,10 +165,17 @@ impl Shard {
             tracing::error!(resource = setup.name, "resource added twice");
             return;
         }
-        let socket = match self.nbd.open_socket(&mut self.io, &setup.nbd_socket) {
-            Ok(socket) => socket,
+        let vhost = VhostServer::open_socket(&self.io, &setup).map_err(|it| it.to_string());
+        let sockets =
+            vhost.and_then(
+                |vhost| match self.nbd.open_socket(&mut self.io, &setup.nbd_socket) {
+                    Ok(nbd) => Ok((nbd, vhost)),
+                    Err(error) => Err(format!("{}: {error}", setup.nbd_socket.display())),
+                },
+            );
+        let (socket, vhost) = match sockets {
+            Ok(sockets) => sockets,
             Err(error) => {
-                let error = format!("{}: {error}", setup.nbd_socket.display());
                 self.release_assignment(&setup);
                 self.io.tell(ShardEvent::AddFailed { resource, error });
                 return;
@@ -175,6 +183,9 @@ impl Shard {
         };
         let (key, setup) = self.resources.add(setup, self.io.now());
         self.admission.add_resource(key, setup);
+        if let Some(socket) = vhost {
+            self.vhost.add_resource(&mut self.io, key, setup, socket);
+        }
         self.clients.add_resource(key);
         self.disks.add(key);
         self.links.add(self.io.now(), key);

@@ -6,11 +6,13 @@ use replicator::types::slab::Key;
 use super::buffers::Pressure;
 use super::frontend::{Context, Frontend};
 use super::nbd::NbdServer;
+use super::vhost::VhostServer;
 
 /// The frontends of a shard, with the parts that they work with.
 pub(super) struct Frontends<'a> {
     pub(super) cx: Context<'a>,
     pub(super) nbd: &'a mut NbdServer,
+    pub(super) vhost: &'a mut VhostServer,
 }
 
 impl Frontends<'_> {
@@ -21,17 +23,20 @@ impl Frontends<'_> {
         };
         match requester.frontend {
             Frontend::Nbd => self.nbd.reply(&mut self.cx, requester, result),
+            Frontend::Vhost => self.vhost.reply(&mut self.cx, requester, &result),
         }
     }
 
     /// Cuts every client of a resource off without an answer (R9): they reconnect to the node that serves.
     pub(super) fn disconnect_all(&mut self, resource: Key) {
         self.nbd.disconnect_all(&mut self.cx, resource);
+        self.vhost.disconnect_all(&mut self.cx, resource);
     }
 
     /// Cuts off the clients that [`Clients::evict`](super::frontend::Clients::evict) has named.
     pub(super) fn disconnect_evicted(&mut self) {
         self.nbd.disconnect_evicted(&mut self.cx);
+        self.vhost.disconnect_evicted(&mut self.cx);
     }
 
     /// Cuts off the clients that this node forwards, since they may rely on writes that are lost.
@@ -64,28 +69,42 @@ impl Frontends<'_> {
     }
 
     /// Called before a change of a resource is reported: its role, size or clients.
-    pub(super) fn on_resource_changed(&self, resource: Key) {
+    pub(super) fn on_resource_changed(&mut self, resource: Key) {
         self.nbd.update_offer(&self.cx, resource);
+        self.vhost.on_resource_changed(&mut self.cx, resource);
     }
 
     /// Ends the service for a resource whose removal has begun.
     pub(super) fn remove_resource(&mut self, resource: Key) {
         self.nbd.remove_resource(&mut self.cx, resource);
+        self.vhost.remove_resource(&mut self.cx, resource);
     }
 
     /// Called in each turn, before the engines' last inputs: goes on with clients that wait.
     pub(super) fn resume_waiting(&mut self) {
         self.nbd.resume_waiting(&mut self.cx);
+        while let Some(resource) = self.vhost.attach_next(&mut self.cx) {
+            // What earlier clients have left unread must not land on the writes of this one.
+            self.disconnect_departed(resource);
+        }
+        if self.cx.clients.has_evicted() {
+            self.disconnect_evicted();
+        }
+        self.vhost.take_requests(&mut self.cx);
     }
 
     /// Whether clients are queued for memory.
     pub(super) fn has_starved(&self) -> bool {
-        self.nbd.has_starved()
+        self.nbd.has_starved() || self.vhost.has_starved()
     }
 
     /// How badly the clients need memory.
     pub(super) fn poll_memory(&mut self) -> Pressure {
-        self.nbd.poll_memory(&mut self.cx)
+        let of_nbd = self.nbd.poll_memory(&mut self.cx);
+        match self.vhost.has_starved() {
+            true => Pressure::Starved,
+            false => of_nbd,
+        }
     }
 
     /// Called in each turn, after the engines' last inputs.
@@ -96,10 +115,14 @@ impl Frontends<'_> {
     /// Sends the replies of this turn. No reply reaches a client earlier, since the gate may have to be checked again.
     pub(super) fn flush(&mut self) {
         self.nbd.flush(&mut self.cx);
+        self.vhost.flush(&mut self.cx);
     }
 
     pub(super) fn check_invariants(&self) {
         self.nbd.check_invariants(&self.cx);
-        self.cx.buffers.check_invariants(self.nbd.accounts());
+        self.vhost.check_invariants(&self.cx);
+        self.cx
+            .buffers
+            .check_invariants(self.nbd.accounts().chain(self.vhost.accounts()));
     }
 }

@@ -24,6 +24,7 @@ use super::nbd::NbdServer;
 use super::peer::PeerLinks;
 use super::reactor::{Owner, Place, Reactor, ShardQueue, Timer};
 use super::resources::{EngineFactory, Resource, Resources};
+use super::vhost::VhostServer;
 
 /// A longer turn means that the process was stopped for a while (SIGSTOP, a debugger, swapping). Its replies passed
 /// the gate too long ago, so the gate is checked again before anything is sent. Below the clock allowance of the
@@ -42,6 +43,7 @@ pub(super) struct Shard {
     pub(super) admission: Admission,
     requests: Requests,
     pub(super) nbd: NbdServer,
+    pub(super) vhost: VhostServer,
     suspended: Box<dyn Fn() -> Duration>,
     suspend: SuspendWatch,
     /// Scratch list of engine actions, kept for its capacity.
@@ -76,6 +78,7 @@ impl Shard {
             admission: Admission::new(setup.node, setup.nbd_connections_max),
             requests: Requests::default(),
             nbd,
+            vhost: VhostServer::default(),
             resources: Resources::new(setup, engines),
             suspend: SuspendWatch::new(&suspended),
             suspended,
@@ -149,6 +152,7 @@ impl Shard {
                 requests: &mut self.requests,
             },
             nbd: &mut self.nbd,
+            vhost: &mut self.vhost,
         }
     }
 
@@ -156,7 +160,7 @@ impl Shard {
         &mut self,
         step: impl FnOnce(&mut NbdServer, &mut Context<'_>) -> T,
     ) -> T {
-        let Frontends { mut cx, nbd } = self.frontends();
+        let Frontends { mut cx, nbd, .. } = self.frontends();
         step(nbd, &mut cx)
     }
 
@@ -191,6 +195,10 @@ impl Shard {
                 links.on_completion(io, resources, op, completion)
             }),
             Some(Owner::Nbd(op)) => self.drive_nbd(|nbd, cx| nbd.on_completion(cx, op, completion)),
+            Some(Owner::Vhost(op)) => {
+                let Frontends { mut cx, vhost, .. } = self.frontends();
+                vhost.on_completion(&mut cx, op, completion);
+            }
             None => tracing::error!(
                 token = completion.token.0,
                 "completion of nobody's operation"
@@ -237,6 +245,7 @@ impl Shard {
                     self.drive_links(|links, io, resources| links.on_timer(io, resources, timer))
                 }
                 Timer::Nbd(timer) => self.drive_nbd(|nbd, cx| nbd.on_timer(cx, timer)),
+                Timer::Vhost(timer) => self.vhost.on_timer(&mut self.io, timer),
             }
         }
     }
@@ -404,6 +413,7 @@ impl Shard {
             at: now,
             nbd_clients,
             nbd_returns,
+            vhost_interruptions: self.vhost.interruptions(key),
             volumes: resource.volumes(),
             io_backend: disks.io_backend,
             attach_error: disks.attach_error,

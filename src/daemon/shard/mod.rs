@@ -26,6 +26,7 @@
 //! | `peer` | `PeerLinks` | the connections to the peer |
 //! | `frontend` | `Clients`, `Admission`, `Requests` | what all frontends share |
 //! | `nbd` | `NbdServer` | NBD sockets and sessions |
+//! | `vhost` | `VhostServer` | vhost-user sockets and sessions |
 //!
 //! Invariant: actions are carried out in order, in the turn that produced them; queued data waits for nothing but
 //! its socket.
@@ -47,6 +48,7 @@ mod resources;
 mod router;
 #[cfg(test)]
 mod tests;
+mod vhost;
 
 use std::io;
 use std::sync::Arc;

@@ -111,6 +111,8 @@ pub struct ShardSnapshot {
     pub by_path: Vec<PathTraffic>,
     /// How often a client attached after the last one had gone, since the resource came up here.
     pub nbd_returns: u64,
+    /// How many vhost-user connections have ended before their queues were stopped, since the resource came up here.
+    pub vhost_interruptions: u64,
     /// The devices that are open; `None` without a disk.
     pub devices: Option<OpenDevices>,
 }

@@ -4,11 +4,24 @@ use core::ops::Range;
 
 use roxmltree::Node;
 
-use super::Backing;
 use super::xml::{Tree, child, escaped, is, read};
+use super::{Backing, VHOST_USER};
 
 /// Elements of a disk, beside `<source>`, that describe its old source.
 const OF_SOURCE: [&str; 3] = ["backingStore", "mirror", "auth"];
+
+/// Attributes of a `<driver>` that tune QEMU's block layer. libvirt refuses them for vhost-user, which bypasses it.
+const OF_BLOCK_LAYER: [&str; 9] = [
+    "cache",
+    "copy_on_read",
+    "detect_zeroes",
+    "discard",
+    "error_policy",
+    "io",
+    "ioeventfd",
+    "iothread",
+    "rerror_policy",
+];
 
 /// A range of the text, and what takes its place.
 type Edit = (Range<usize>, String);
@@ -16,7 +29,7 @@ type Edit = (Range<usize>, String);
 /// The domain with `backing` behind `target`; `None` if it has no such disk.
 ///
 /// The disk's `<driver>` gets the format that `backing` names, and those of its other attributes that it lacks. It
-/// keeps all other settings.
+/// keeps all other settings that the new type allows.
 #[must_use]
 pub fn with_backing(domain: &str, target: &str, backing: &Backing) -> Option<String> {
     edited(domain, |tree| {
@@ -55,6 +68,12 @@ fn backing_edits<'a>(tree: &Tree<'a>, disk: Node<'a, 'a>, backing: &Backing) -> 
     match child(disk, "driver") {
         Some(driver) => edits.extend(driver_edits(tree, driver, &backing.driver)?),
         None => edits.push(inserted(&backing.driver)),
+    }
+    if let Some(driver) = child(disk, "driver").filter(|_| backing.kind == VHOST_USER) {
+        let refused = OF_BLOCK_LAYER
+            .iter()
+            .filter_map(|it| driver.attribute_node(*it));
+        edits.extend(refused.map(|it| (tree.locate(it.range()), String::new())));
     }
     edits.push(match child(disk, "source") {
         Some(source) => (tree.locate(source.range()), backing.source.clone()),

@@ -14,7 +14,7 @@ use xtask::packed_corpus::inputs;
 type Body = fn(&[u8]);
 
 /// All targets, by the names of their files in `fuzz_targets/` and `corpora/`.
-const TARGETS: [(&str, Body); 20] = [
+const TARGETS: [(&str, Body); 22] = [
     ("bitmap", crate::marks::bitmap),
     ("config", crate::configuration::file),
     ("control_answer", crate::control::answer),
@@ -32,6 +32,8 @@ const TARGETS: [(&str, Body); 20] = [
     ("peer_session", crate::engine::session),
     ("sealed_datagram", crate::controllers::sealed),
     ("sim_plan", crate::plans::plan),
+    ("vhost_chains", crate::vhost::chains),
+    ("vhost_messages", crate::vhost::messages),
     ("voter_datagrams", crate::controllers::datagrams),
     ("voter_record", crate::controllers::record),
     ("voter_store", crate::voter_store::open),

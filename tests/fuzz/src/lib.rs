@@ -16,6 +16,7 @@ pub mod nbd;
 pub mod nbd_model;
 pub mod peer;
 pub mod plans;
+pub mod vhost;
 pub mod voter_store;
 
 #[cfg(test)]

@@ -13,3 +13,4 @@ pub(crate) mod nbd_abuse;
 mod protocol_a_lag;
 mod qemu_guest;
 mod resync_commands;
+mod vhost_guest;

@@ -61,7 +61,7 @@ fn a_guest_survives_a_daemon_restart() {
     cluster.kill(B);
     cluster.wait_in_sync(A, 1);
     let initrd = cluster.dir.join("initrd");
-    fs::write(&initrd, initramfs(&kernel)).unwrap();
+    fs::write(&initrd, initramfs(&kernel, INIT)).unwrap();
     let mut guest = Guest::boot(&kernel.image, &initrd, &cluster.nbd_socket(A));
     guest.wait_for("GUEST WROTE 5");
     cluster.restart(A);
@@ -70,13 +70,13 @@ fn a_guest_survives_a_daemon_restart() {
     cluster.rejoin(B);
 }
 
-struct Kernel {
-    image: PathBuf,
+pub(crate) struct Kernel {
+    pub(crate) image: PathBuf,
     modules: Vec<PathBuf>,
 }
 
 /// The kernel that `cargo xtask test` unpacks; without it the test cannot run.
-fn kernel() -> Option<Kernel> {
+pub(crate) fn kernel() -> Option<Kernel> {
     if !have(&["qemu-system-x86_64", "busybox"]) {
         return None;
     }
@@ -127,8 +127,8 @@ fn walk(dir: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// An initramfs of busybox, the modules and [`INIT`]: a cpio archive in the "newc" format.
-fn initramfs(kernel: &Kernel) -> Vec<u8> {
+/// An initramfs of busybox, the modules and the script `init`: a cpio archive in the "newc" format.
+pub(crate) fn initramfs(kernel: &Kernel, init: &str) -> Vec<u8> {
     let busybox = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
         .map(|dir| dir.join("busybox"))
         .find(|path| path.is_file())
@@ -143,7 +143,7 @@ fn initramfs(kernel: &Kernel) -> Vec<u8> {
         0o100_755,
         &fs::read(busybox).unwrap(),
     );
-    cpio_entry(&mut archive, "init", 0o100_755, INIT.as_bytes());
+    cpio_entry(&mut archive, "init", 0o100_755, init.as_bytes());
     let mut order = String::new();
     for (index, module) in kernel.modules.iter().enumerate() {
         let name = format!("{index}.ko");

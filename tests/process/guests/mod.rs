@@ -69,6 +69,15 @@ impl Hosts {
         Self::booting(setup, guest, BOOT, true).map(Self::booted)
     }
 
+    /// Two hosts on one loopback, whatever state they are in.
+    pub(crate) fn of(cluster: Cluster, libvirts: [Libvirt; 2]) -> Self {
+        Self {
+            cluster,
+            libvirts: libvirts.map(Some),
+            cgroups: None,
+        }
+    }
+
     fn booted(self) -> Self {
         self.wait_guest(A, "running");
         self.wait_boots(A, 1);
@@ -135,7 +144,7 @@ impl Hosts {
         self.cluster.adm(node, &["primary", name]).ok();
     }
 
-    fn libvirt(&self, node: usize) -> &Libvirt {
+    pub(crate) fn libvirt(&self, node: usize) -> &Libvirt {
         self.libvirts[node].as_ref().unwrap()
     }
 
@@ -202,10 +211,13 @@ impl Hosts {
         self.processes(node, DOMAIN).first().copied()
     }
 
-    /// The processes on `node` of guests whose names begin with `name`. They are found by that node's NBD sockets.
+    /// The processes on `node` of guests whose names begin with `name`. They are found by that node's sockets.
     pub(crate) fn processes(&self, node: usize, name: &str) -> Vec<i32> {
-        let sockets = self.cluster.run_dir(node).join("nbd");
-        processes_with(&[&format!("guest={name}"), &sockets.display().to_string()])
+        let with = |directory| {
+            let sockets = self.cluster.run_dir(node).join(directory);
+            processes_with(&[&format!("guest={name}"), &sockets.display().to_string()])
+        };
+        ["nbd", "vhost"].map(with).concat()
     }
 
     /// A host dies: all its processes at once, as far as signals can do that. With a network of its own it says
@@ -303,7 +315,7 @@ pub(crate) fn is_running(pid: i32) -> bool {
     state.is_some_and(|state| !"TtZX".contains(state))
 }
 
-fn libvirt_of(cluster: &Cluster, node: usize) -> Libvirt {
+pub(crate) fn libvirt_of(cluster: &Cluster, node: usize) -> Libvirt {
     let dir = cluster.dir.join(format!("libvirt-{node}"));
     Libvirt::start_on(
         &cluster.host_prefix(node),
@@ -312,7 +324,7 @@ fn libvirt_of(cluster: &Cluster, node: usize) -> Libvirt {
     )
 }
 
-fn configure(cluster: &Cluster, libvirts: &[Libvirt; 2], guest: &str) {
+pub(crate) fn configure(cluster: &Cluster, libvirts: &[Libvirt; 2], guest: &str) {
     let file = cluster.config_file();
     let mut text = fs::read_to_string(&file).unwrap();
     for node in [A, B] {

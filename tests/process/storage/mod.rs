@@ -11,7 +11,7 @@ mod meta_options;
 mod metadata;
 mod power_loss;
 mod resize;
-mod two_volumes;
+pub(crate) mod two_volumes;
 pub(crate) mod verify;
 pub(crate) mod volume_add;
 pub(crate) mod volume_del;

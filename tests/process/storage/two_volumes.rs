@@ -17,7 +17,7 @@ const DATA_LEN: u64 = 21 * MIB;
 const LOG_LEN: u64 = 8 * MIB;
 
 /// Gives the resource its second volume, before anything runs.
-fn add_log(cluster: &Cluster) {
+pub(crate) fn add_log(cluster: &Cluster) {
     for node in [A, B] {
         sparse_file(log_disk(cluster, node), LOG_LEN);
     }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 use super::OneResource;
 
@@ -10,6 +10,10 @@ use super::OneResource;
 #[derive(Clone, Debug, Subcommand)]
 pub enum Guest {
     /// Print the XML that gives the resource to a libvirt domain as its disk; needs no daemon
+    #[command(name = "xml")]
+    XmlOver(Over<OneResource>),
+    /// [`Self::XmlOver`] with NBD.
+    #[command(skip)]
     Xml(OneResource),
     /// Copy a running guest's disk into the resource, and switch the guest over to it
     ///
@@ -19,9 +23,33 @@ pub enum Guest {
     /// The way back: copy a running guest's disk to a device or file, and switch the guest over to that
     MigrateOut(CopyTo),
     /// Give a guest that is shut off the resource as its disk; copies no data
+    #[command(name = "bind")]
+    BindOver(Over<IntoResource>),
+    /// [`Self::BindOver`] with NBD.
+    #[command(skip)]
     Bind(IntoResource),
     /// The way back: give a guest that is shut off a device or file as its disk; copies no data
     Unbind(ToPath),
+}
+
+/// How a guest reaches its volumes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Transport {
+    /// Through QEMU's NBD client; works with any guest
+    Nbd,
+    /// Through shared memory; needs `vhost-user = true`
+    VhostUser,
+}
+
+/// The arguments of a verb, with a transport.
+#[derive(Clone, Debug, Args)]
+pub struct Over<T: Args> {
+    /// The verb's own arguments.
+    #[command(flatten)]
+    pub arguments: T,
+    /// How the guest reaches the resource
+    #[arg(long, value_enum, default_value_t = Transport::Nbd)]
+    pub transport: Transport,
 }
 
 /// A disk of a libvirt guest on this host.

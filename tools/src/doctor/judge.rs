@@ -48,6 +48,8 @@ pub(super) struct Guest {
     pub(super) can_reconnect: bool,
     /// Whether the guest is paused, instead of getting an error, when a read or write of the disk fails.
     pub(super) pauses: bool,
+    /// It has a vhost-user disk that QEMU does not connect again.
+    pub(super) loses_vhost_user: bool,
     /// libvirt starts it when this host boots.
     pub(super) autostart: bool,
 }
@@ -408,6 +410,10 @@ fn does_not_wait(guest: &Guest) -> Option<ErrorReport> {
         domain, resource, ..
     } = guest;
     let (why, change) = match guest.can_reconnect {
+        _ if guest.loses_vhost_user => (
+            "its vhost-user disk does not reconnect: the guest's I/O hangs for good when the connection ends",
+            "put <reconnect enabled='yes' timeout='1'/> into the <source> of that disk",
+        ),
         _ if guest.reconnect_delay.is_some_and(|it| it > 0) => return None,
         false if guest.pauses => return None,
         true => (

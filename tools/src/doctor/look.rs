@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, User};
 use replicator::admin::Status;
+use twinblk::guests::definition::{Source, VHOST_USER, sources};
 
 use super::judge::{Barred, Guest};
 use crate::context::Context;
@@ -47,6 +48,7 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Vec<Guest>> {
             can_reconnect: *can_reconnect
                 .get_or_insert_with(|| libvirt.supports_reconnect() != Some(false)),
             pauses: disks.pauses,
+            loses_vhost_user: disks.loses_vhost_user,
             autostart: autostarts(&libvirt, &guest.domain),
         });
     }
@@ -75,11 +77,12 @@ fn is_autostarted(said: &str) -> bool {
     words.next().is_some_and(|word| word.trim() == "enable")
 }
 
-/// How a guest's disks behave when their NBD connection ends.
+/// How a guest's disks behave when their connection ends.
 #[derive(Debug, PartialEq, Eq)]
 struct DiskSettings {
     reconnect_delay: Option<u64>,
     pauses: bool,
+    loses_vhost_user: bool,
 }
 
 /// The weakest settings among the disks that are volumes of the resource; `None` if the domain has none. Pure.
@@ -88,6 +91,16 @@ fn disk_settings(xml: &str, resource: &str) -> Option<DiskSettings> {
     let disks = document.descendants().filter(|it| it.has_tag_name("disk"));
     let ours = disks.filter_map(|disk| {
         let source = child(disk, "source")?;
+        if disk.attribute("type") == Some(VHOST_USER) {
+            let is_ours = |it: &Source| matches!(it, Source::Export { name, .. } if name.split('/').next() == Some(resource));
+            let reconnects = child(source, "reconnect").and_then(|it| it.attribute("enabled"));
+            // It gets no errors, and waits for ever.
+            return sources(&xml[disk.range()]).ok()?.iter().any(is_ours).then_some(DiskSettings {
+                reconnect_delay: Some(u64::MAX),
+                pauses: true,
+                loses_vhost_user: reconnects != Some("yes"),
+            });
+        }
         let export = source.attribute("name")?.split('/').next();
         if source.attribute("protocol") != Some("nbd") || export != Some(resource) {
             return None;
@@ -99,11 +112,13 @@ fn disk_settings(xml: &str, resource: &str) -> Option<DiskSettings> {
         Some(DiskSettings {
             reconnect_delay: delay.and_then(|it| it.parse().ok()),
             pauses: [writes, reads.or(writes)] == [Some("stop"); 2],
+            loses_vhost_user: false,
         })
     });
     ours.reduce(|one, other| DiskSettings {
         reconnect_delay: one.reconnect_delay.min(other.reconnect_delay),
         pauses: one.pauses && other.pauses,
+        loses_vhost_user: one.loses_vhost_user || other.loses_vhost_user,
     })
 }
 
@@ -183,5 +198,22 @@ mod tests {
         assert_eq!(settings(&reports_reads, "vm-db"), Some((None, false)));
         let two_volumes = DOMAIN.replace("'vm-db'", "'vm-web/1'");
         assert_eq!(settings(&two_volumes, "vm-web"), Some((None, false)));
+    }
+
+    #[test]
+    fn a_vhost_user_disk_has_to_reconnect() {
+        let loses = |inside: &str, name| {
+            let source = format!(
+                "<source type='unix' path='/run/twinblk/vhost/vm.2.sock'>{inside}</source>"
+            );
+            let xml = format!("<domain><disk type='vhostuser'>{source}</disk></domain>");
+            disk_settings(&xml, name).map(|it| it.loses_vhost_user)
+        };
+        assert_eq!(loses("", "vm"), Some(true));
+        assert_eq!(
+            loses("<reconnect enabled='yes' timeout='1'/>", "vm"),
+            Some(false)
+        );
+        assert_eq!(loses("", "vm-web"), None);
     }
 }

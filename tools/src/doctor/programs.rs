@@ -98,6 +98,8 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
         .resources
         .iter()
         .map(|it| config.nbd_socket(node, &context.run_dir, &it.name));
+    let of_vhost = config.resources.iter();
+    let sockets = sockets.chain(of_vhost.filter_map(|it| it.vhost_socket(&context.run_dir)));
     // Policies see the path with its links resolved.
     let mut sockets = sockets.filter_map(|it| it.canonicalize().ok());
     let (module, denial) = match security_label(&capabilities, "selinux") {

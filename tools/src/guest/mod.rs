@@ -8,6 +8,7 @@ mod libvirt;
 mod moving;
 mod overlay;
 mod saved;
+mod vhost_user;
 
 use std::path::{Path, PathBuf};
 
@@ -20,7 +21,7 @@ pub(crate) use self::defined::{check_no_snapshot, defined_with};
 pub(crate) use self::format::image_format;
 pub(crate) use self::libvirt::Libvirt;
 pub(crate) use self::saved::check_not_saved;
-use crate::cli::{Guest, OneResource};
+use crate::cli::{Guest, OneResource, Transport};
 use crate::context::{Context, Failure};
 use crate::create_md::is_device;
 use crate::local;
@@ -45,10 +46,12 @@ const TARGET: &str = "vda";
 /// See each verb.
 pub(crate) fn guest(context: &Context, verb: &Guest) -> Result<u8, Failure> {
     match verb {
-        Guest::Xml(arguments) => xml(context, arguments),
+        Guest::Xml(arguments) => xml(context, arguments, Transport::Nbd),
+        Guest::XmlOver(over) => xml(context, &over.arguments, over.transport),
         Guest::MigrateIn(arguments) => moving::migrate_in(context, arguments),
         Guest::MigrateOut(arguments) => moving::migrate_out(context, arguments),
-        Guest::Bind(arguments) => moving::bind(context, arguments),
+        Guest::Bind(arguments) => moving::bind(context, arguments, Transport::Nbd),
+        Guest::BindOver(over) => moving::bind(context, &over.arguments, over.transport),
         Guest::Unbind(arguments) => moving::unbind(context, arguments),
     }
 }
@@ -57,14 +60,25 @@ pub(crate) fn guest(context: &Context, verb: &Guest) -> Result<u8, Failure> {
 ///
 /// # Errors
 /// If the configuration is invalid or has no such resource.
-fn xml(context: &Context, arguments: &OneResource) -> Result<u8, Failure> {
+fn xml(context: &Context, arguments: &OneResource, transport: Transport) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
     let resource = config
         .resource(&arguments.resource)
         .ok_or_else(|| local::no_such_resource(&arguments.resource))?;
     let target = resource.guest.as_ref().and_then(|it| it.target.as_deref());
-    let socket = socket_of(context, &config, &resource.name)?;
     let first = target.unwrap_or(TARGET);
+    if transport == Transport::VhostUser {
+        vhost_user::check_target(first)?;
+        for (nr, socket) in vhost_user::sockets(context, resource)?.iter().enumerate() {
+            context.put(&vhost_user::disk(socket, &target_after(first, nr)))?;
+        }
+        context.tell(&format!(
+            "the domain also needs {}",
+            vhost_user::SHARED_MEMORY
+        ));
+        return Ok(exit::OK);
+    }
+    let socket = socket_of(context, &config, &resource.name)?;
     let reconnects = reconnects();
     for (nr, volume) in resource.volumes.iter().enumerate() {
         let export = match nr {

@@ -20,8 +20,9 @@ use super::fitness::{
 use super::format::{NewSource, format_of};
 use super::{
     EXPORT_TUNING, TUNING, backing_of_export, backing_of_path, driver, reconnects, socket_of,
+    vhost_user,
 };
-use crate::cli::{CopyInto, CopyTo, IntoResource, ToPath};
+use crate::cli::{CopyInto, CopyTo, IntoResource, ToPath, Transport};
 use crate::context::{Context, Failure};
 use crate::create_md::{check_no_writer, failed as path_failed};
 use crate::local;
@@ -41,6 +42,7 @@ pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Fail
     let status = snapshot(context, Some(name))?;
     let resource = status.resources.first().ok_or_else(unexpected)?;
     let found = Found::look(&config, &status.node, &arguments.disk)?;
+    vhost_user::check_copy(&found)?;
     let path = socket_of(context, &config, name)?;
     let backing =
         |format| backing_of_export(&path, name, driver(format, EXPORT_TUNING), reconnects());
@@ -113,6 +115,7 @@ pub(crate) fn migrate_out(context: &Context, order: &CopyTo) -> Result<u8, Failu
     let arguments = &order.to;
     let config = context.load_config()?.config;
     let found = Found::here(context, &config, &arguments.disk)?;
+    vhost_user::check_copy(&found)?;
     let words = DomainWords::of(&found, &arguments.path.display().to_string());
     found.must_run(&format!(
         "or, without a copy, only if its newest data is there: {}",
@@ -159,7 +162,11 @@ pub(crate) fn migrate_out(context: &Context, order: &CopyTo) -> Result<u8, Failu
 ///
 /// # Errors
 /// If the guest runs, or has no such disk.
-pub(crate) fn bind(context: &Context, arguments: &IntoResource) -> Result<u8, Failure> {
+pub(crate) fn bind(
+    context: &Context,
+    arguments: &IntoResource,
+    transport: Transport,
+) -> Result<u8, Failure> {
     let (config, name) = (context.load_config()?.config, &arguments.resource);
     let resource = config
         .resource(name)
@@ -176,7 +183,14 @@ pub(crate) fn bind(context: &Context, arguments: &IntoResource) -> Result<u8, Fa
         data: &volume.replica(node).disk,
         resource: Some(name),
     };
-    let driver = driver(&format_of(context, &found, new)?, " error_policy='stop'");
+    let format = format_of(context, &found, new)?;
+    if transport == Transport::VhostUser {
+        let sockets = vhost_user::sockets(context, resource)?;
+        vhost_user::check_disk(&found, &format)?;
+        let backing = vhost_user::backing(sockets.first().ok_or_else(unexpected)?);
+        return redefine(context, &found, &backing, name);
+    }
+    let driver = driver(&format, " error_policy='stop'");
     let socket = socket_of(context, &config, name)?;
     let backing = backing_of_export(&socket, name, driver, reconnects());
     let code = redefine(context, &found, &backing, name)?;

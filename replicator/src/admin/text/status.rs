@@ -264,6 +264,7 @@ fn push_exports(resource: &ResourceStatus, lines: &mut Vec<String>) {
             ("export", &volume.export),
             ("export-read-only", &volume.export_read_only),
             ("export-tcp", &volume.export_tcp),
+            ("export-vhost-user", &volume.export_vhost_user),
         ];
         for (word, uri) in exports {
             lines.extend(uri.as_ref().map(|uri| format!("  {word}:{uri}")));

@@ -18,6 +18,7 @@ use replicator::types::{Role, ViewNumber};
 
 use super::receive::RELEASE_PATIENCE;
 use super::stop::{GuestStopped, ask_guest, has_guest};
+use super::vhost_disks::VhostDisks;
 use crate::config::{GuestConfig, MigrationConfig, ResourceConfig};
 use crate::controller::{Automation, Blocker};
 use crate::daemon::commands::progress::Voice;
@@ -69,6 +70,7 @@ struct Departure<'a> {
     ticket: u64,
     /// [`ActivationBoard::taken`](crate::daemon::state::board::ActivationBoard::taken) when it began.
     taken: Option<u64>,
+    vhost_disks: VhostDisks,
     before: Circumstances,
     /// Under protocols A and B the memory competes with the writes for the link. What the peer lacks in the end is
     /// sent while the guest is paused.
@@ -153,6 +155,7 @@ impl Migrate<'_> {
         pid: i32,
         before: Circumstances,
     ) -> Result<Departure<'a>, String> {
+        let vhost_disks = VhostDisks::of(self.settings, self.board, resource, pid)?;
         let ticket = clock::now().0;
         let awaited = have_peer_await(self.settings, self.peers, resource, ticket)?;
         tell_of_migration(self.shards, resource, Some(MigrationSide::Source { pid }));
@@ -168,6 +171,7 @@ impl Migrate<'_> {
             pid,
             ticket,
             taken: self.board.read(|board| taken(board, resource)),
+            vhost_disks,
             before,
             hurried: None,
             awaited,
@@ -328,6 +332,7 @@ impl Departure<'_> {
         self.check_failback()?;
         self.board.read(|board| {
             self.check_still_wanted(board)?;
+            self.vhost_disks.check(board, self.resource)?;
             let (before, now) = (self.before.automation, board.automation);
             if before.standby && !now.standby || now.keeps_places() && !before.keeps_places() {
                 return Err(
@@ -420,6 +425,8 @@ impl Departure<'_> {
             // The guest would take them for durable (R17).
             return Err("acknowledged writes may have been lost meanwhile".to_owned());
         }
+        self.board
+            .read(|board| self.vhost_disks.check(board, self.resource))?;
         let verb = Verb::ReleaseGuest {
             resource: self.resource.name.clone(),
             ticket: self.ticket,

@@ -4,3 +4,4 @@ pub(crate) mod arrival;
 pub(crate) mod migrate;
 pub(crate) mod receive;
 pub(crate) mod stop;
+mod vhost_disks;

@@ -518,6 +518,7 @@ fn setup_of(
             settings.run_dir(),
             &resource.name,
         ),
+        vhost_socket: resource.vhost_socket(settings.run_dir()),
         nbd_allow: resource.nbd_allow.clone(),
         lease: settings
             .resources()

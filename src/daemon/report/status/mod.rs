@@ -343,6 +343,9 @@ fn volume_status(
         export_read_only: (up && resource.read_only_export)
             .then(|| unix_uri(&format!("{export}{READ_ONLY_SUFFIX}"), &socket)),
         export_tcp: nbd_tcp_uri(context, &export).filter(|_| up),
+        export_vhost_user: (resource.vhost_sockets(context.run_dir).get(nr))
+            .filter(|_| up)
+            .map(|it| it.display().to_string()),
         integrity: shard.is_some_and(|it| it.engine.integrity),
         nbd_clients: shard.map_or(0, |it| u32::try_from(clients(it)).unwrap_or(u32::MAX)),
         inflight_requests: shard

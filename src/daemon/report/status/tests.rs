@@ -187,6 +187,7 @@ pub(crate) fn serving() -> ShardSnapshot {
         path_faults: Vec::new(),
         by_path: Vec::new(),
         nbd_returns: 0,
+        vhost_interruptions: 0,
         devices: None,
     }
 }

@@ -19,7 +19,9 @@ mod process;
 mod requests;
 mod roster;
 
+use nix::sys::socket::{getsockopt, sockopt};
 use replicator::engine::{GuestKind, GuestRequest, Input};
+use replicator::io::Socket;
 use replicator::types::slab::Key;
 use replicator::types::{ByteLen, ByteOffset, RequestId};
 
@@ -41,10 +43,21 @@ pub(super) use roster::Stage;
 /// Who a client is, and which volume it has.
 pub(super) type Identity = NbdClient;
 
+/// Who is at the other end of a Unix socket.
+pub(super) fn local_identity(socket: &Socket) -> Identity {
+    let credentials = getsockopt(socket, sockopt::PeerCredentials).ok();
+    Identity {
+        pid: credentials.map(|credentials| credentials.pid()),
+        uid: credentials.map(|credentials| credentials.uid()),
+        ..Identity::default()
+    }
+}
+
 /// The frontend that serves a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Frontend {
     Nbd,
+    Vhost,
 }
 
 /// The volume that a client asks for.

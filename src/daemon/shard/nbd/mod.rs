@@ -20,7 +20,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use nix::sys::socket::{getsockopt, sockopt};
 use replicator::engine::{GuestError, GuestReply};
 use replicator::io::{Completion, Socket};
 use replicator::types::ResourceId;
@@ -28,7 +27,7 @@ use replicator::types::slab::Key;
 
 use super::api::{InheritedSocket, NbdAccess, ShardSetup};
 use super::buffers::{Account, Pressure};
-use super::frontend::{Clients, Context, Frontend, Identity, Requester};
+use super::frontend::{Clients, Context, Frontend, Identity, Requester, local_identity};
 use super::reactor::{NbdOp, NbdTimer, Reactor};
 use super::resources::Resources;
 use crate::daemon::net::wire::Wire;
@@ -143,7 +142,7 @@ impl NbdServer {
 
     /// Serves or forwards a client that has come to the socket of a resource.
     fn on_connected(&mut self, cx: &mut Context<'_>, key: Key, socket: Socket) {
-        let identity = identity(&socket);
+        let identity = local_identity(&socket);
         match self.forwarder.is_to_forward(cx, key, &identity) {
             Ok(true) => self.forwarder.begin(cx, key, socket, identity),
             verdict => self
@@ -307,13 +306,4 @@ enum Handover {
     Client(Box<Client>, Identity),
     /// After a restart, all resources are back: TCP clients may be accepted.
     AllReturned,
-}
-
-fn identity(socket: &Socket) -> Identity {
-    let credentials = getsockopt(socket, sockopt::PeerCredentials).ok();
-    Identity {
-        pid: credentials.map(|credentials| credentials.pid()),
-        uid: credentials.map(|credentials| credentials.uid()),
-        ..Identity::default()
-    }
 }

@@ -24,8 +24,8 @@ pub(super) use counter::{Count, Counted};
 pub(super) use group::{LISTENER, ShardGroup};
 pub(super) use key_map::KeyMap;
 pub use queue::ShardQueue;
-pub(super) use timer::{LinkTimer, NbdTimer, Timer};
-pub(super) use token::{LinkOp, NbdOp, Owner, Place, Side};
+pub(super) use timer::{LinkTimer, NbdTimer, Timer, VhostTimer};
+pub(super) use token::{LinkOp, NbdOp, Owner, Place, Side, VhostOp};
 
 /// The I/O backend and the timers of one shard.
 pub(super) struct Reactor {

@@ -14,6 +14,7 @@ pub(crate) enum Timer {
     Memory,
     Link(LinkTimer),
     Nbd(NbdTimer),
+    Vhost(VhostTimer),
 }
 
 /// A deadline of the links to the peer.
@@ -49,6 +50,23 @@ pub(crate) enum NbdTimer {
     /// Clients of a socket whose resource is not up are closed from now on: it did not come up in time, or
     /// accepting had failed.
     IdleSocket(Key),
+}
+
+/// A deadline of the vhost-user server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum VhostTimer {
+    /// Accepting on this listener resumes after an error.
+    Accept(Key),
+    /// A client that waits for its volume is judged again.
+    Admission(Key),
+    /// A client has sent no message for a while.
+    Settle(Key),
+}
+
+impl From<VhostTimer> for Timer {
+    fn from(timer: VhostTimer) -> Self {
+        Self::Vhost(timer)
+    }
 }
 
 impl From<LinkTimer> for Timer {

@@ -39,6 +39,7 @@ pub(crate) enum Owner {
     Peek(Key),
     Link(LinkOp),
     Nbd(NbdOp),
+    Vhost(VhostOp),
 }
 
 /// An operation of the links to the peer.
@@ -66,6 +67,15 @@ pub(crate) enum NbdOp {
     ForwardRecv(Key, Side),
     /// A send of what came from this side, to the other side.
     ForwardSend(Key, Side),
+}
+
+/// An operation of the vhost-user server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum VhostOp {
+    /// An accept on this listener.
+    Accept(Key),
+    /// The wait for a message or a kick of this client.
+    Readable(Key),
 }
 
 /// Which of the two connections of a forwarded client an operation is on.
@@ -96,6 +106,12 @@ impl From<NbdOp> for Owner {
     }
 }
 
+impl From<VhostOp> for Owner {
+    fn from(op: VhostOp) -> Self {
+        Self::Vhost(op)
+    }
+}
+
 impl Owner {
     pub(crate) fn token(self) -> Token {
         let (kind, index, low): (u8, u32, u32) = match self {
@@ -116,6 +132,8 @@ impl Owner {
             Self::Nbd(NbdOp::TcpAccept) => (14, 0, 0),
             Self::Nbd(NbdOp::IdleSocket(key)) => (15, key.index, key.generation),
             Self::Peek(key) => (16, key.index, key.generation),
+            Self::Vhost(VhostOp::Accept(key)) => (17, key.index, key.generation),
+            Self::Vhost(VhostOp::Readable(key)) => (18, key.index, key.generation),
         };
         assert!(
             index < 1 << INDEX_BITS,
@@ -154,6 +172,8 @@ impl Owner {
             14 => Self::Nbd(NbdOp::TcpAccept),
             15 => Self::Nbd(NbdOp::IdleSocket(key)),
             16 => Self::Peek(key),
+            17 => Self::Vhost(VhostOp::Accept(key)),
+            18 => Self::Vhost(VhostOp::Readable(key)),
             _ => return None,
         })
     }
@@ -187,6 +207,8 @@ mod tests {
             Owner::Nbd(NbdOp::TcpAccept),
             Owner::Nbd(NbdOp::IdleSocket(key)),
             Owner::Peek(key),
+            Owner::Vhost(VhostOp::Accept(key)),
+            Owner::Vhost(VhostOp::Readable(key)),
         ] {
             assert_eq!(Owner::of(owner.token()), Some(owner));
         }

@@ -307,6 +307,7 @@ impl Node {
             name: "r0".to_owned(),
             row: self.row.clone(),
             nbd_socket: self.socket(),
+            vhost_socket: None,
             nbd_allow: None,
             lease: Arc::clone(&self.lease),
             peer_timeout: Duration::from_secs(3),

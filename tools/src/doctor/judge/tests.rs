@@ -339,6 +339,7 @@ fn guests_that_do_not_wait_and_sockets_they_may_not_open_are_named() {
         reconnect_delay,
         can_reconnect: true,
         pauses: true,
+        loses_vhost_user: false,
         autostart: domain == "x",
     };
     let mut facts = facts(|_| {});
@@ -366,6 +367,7 @@ fn a_guest_that_pauses_needs_no_delay_where_libvirt_has_none() {
             domain: "my web".to_owned(),
             resource: "vm-web".to_owned(),
             reconnect_delay: None,
+            loses_vhost_user: false,
             can_reconnect: false,
             pauses,
             autostart: false,

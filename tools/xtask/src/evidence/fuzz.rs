@@ -344,6 +344,7 @@ mod tests {
             ("sim", "tests/sim"),
             ("twinblk", "."),
             ("twinblk-tools", "tools"),
+            ("vhost-blk", "vhost-blk"),
         ] {
             let head = format!("name = \"{name}\"\n");
             let package = packages.iter().find(|it| it.starts_with(&head)).unwrap();

@@ -87,6 +87,19 @@ const SHARES: &[Share] = &[
         len_max: 256,
         kept_max: 5,
     },
+    // Each execution sets up a socket and shared memory. These gain more from a campaign of their own (`--target`).
+    Share {
+        name: "vhost_chains",
+        seconds: 10,
+        len_max: 512,
+        ..USUAL
+    },
+    Share {
+        name: "vhost_messages",
+        seconds: 10,
+        len_max: 512,
+        ..USUAL
+    },
     Share {
         name: "nbd_client",
         len_max: 512,

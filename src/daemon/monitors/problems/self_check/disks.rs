@@ -69,7 +69,11 @@ fn missing_socket(settings: &Settings, resource: &ResourceConfig) -> Option<Prob
     let socket = settings
         .config()
         .nbd_socket(settings.node(), settings.run_dir(), name);
-    matches!(socket.try_exists(), Ok(false)).then(|| {
+    let mut sockets = [socket]
+        .into_iter()
+        .chain(resource.vhost_socket(settings.run_dir()));
+    let missing = sockets.find(|it| matches!(it.try_exists(), Ok(false)));
+    missing.map(|socket| {
         let what = format!("{name}: its socket {} was deleted", socket.display());
         Problem::new(ErrorId::SocketMissing, what)
             .about(name)

@@ -1,0 +1,191 @@
+//! The vhost-user sockets: one for each volume, since the protocol cannot name one.
+//!
+//! They are not kept across a restart as those of NBD are: QEMU connects again until it succeeds.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use replicator::io::{Completion, Done, Op, OpKey, Socket};
+use replicator::types::VolumeId;
+use replicator::types::slab::{Key, Slab};
+
+use crate::config::vhost_socket_of;
+use crate::daemon::os::socket_group;
+use crate::daemon::shard::api::ResourceSetup;
+use crate::daemon::shard::net::ACCEPT_PAUSE;
+use crate::daemon::shard::reactor::{KeyMap, Reactor, VhostOp, VhostTimer};
+
+/// A listening socket. Its path is removed with it.
+pub(crate) struct VolumeSocket {
+    volume: VolumeId,
+    path: PathBuf,
+    socket: Socket,
+}
+
+impl VolumeSocket {
+    /// Listens for the volume, in place of what a killed daemon has left. `None` if the resource has no vhost-user.
+    pub(super) fn open(
+        io: &Reactor,
+        setup: &ResourceSetup,
+        volume: VolumeId,
+    ) -> io::Result<Option<Self>> {
+        let Some(first) = &setup.vhost_socket else {
+            return Ok(None);
+        };
+        let path = vhost_socket_of(first, &setup.row, volume);
+        match listen(io, &path, &setup.nbd_socket) {
+            Ok(socket) => Ok(Some(Self {
+                volume,
+                path,
+                socket,
+            })),
+            Err(error) => Err(io::Error::new(
+                error.kind(),
+                format!("{}: {error}", path.display()),
+            )),
+        }
+    }
+}
+
+impl Drop for VolumeSocket {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_file(&self.path) {
+            tracing::warn!(path = %self.path.display(), %error, "removing the vhost-user socket");
+        }
+    }
+}
+
+fn listen(io: &Reactor, path: &Path, nbd_socket: &Path) -> io::Result<Socket> {
+    // The directory of the NBD socket chooses the group.
+    for directory in [path, nbd_socket].into_iter().filter_map(Path::parent) {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o755)
+            .create(directory)?;
+    }
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    let listener = UnixListener::bind(path)?;
+    socket_group::share_like(path, nbd_socket)?;
+    Ok(io.adopt(OwnedFd::from(listener))?)
+}
+
+struct Listener {
+    resource: Key,
+    socket: VolumeSocket,
+    /// `None` during the pause after an error.
+    accept: Option<OpKey>,
+}
+
+/// A client that has connected.
+pub(super) struct Accepted {
+    pub(super) resource: Key,
+    pub(super) volume: VolumeId,
+    pub(super) socket: Socket,
+}
+
+/// The listening vhost-user sockets of a shard.
+#[derive(Default)]
+pub(super) struct Listeners {
+    all: Slab<Listener>,
+    /// For each resource with vhost-user: the volumes for which a socket was made, or tried.
+    volumes: KeyMap<Vec<VolumeId>>,
+}
+
+impl Listeners {
+    /// Begins to accept on the socket of a resource's first volume. The others follow with [`Self::update`].
+    pub(super) fn add_resource(&mut self, io: &mut Reactor, resource: Key, first: VolumeSocket) {
+        self.volumes.insert(resource, vec![first.volume]);
+        self.add(io, resource, first);
+    }
+
+    pub(super) fn remove_resource(&mut self, io: &mut Reactor, resource: Key) {
+        self.volumes.remove(resource);
+        self.remove_where(io, |it| it.resource == resource);
+    }
+
+    pub(super) fn has_resource(&self, resource: Key) -> bool {
+        self.volumes.get(resource).is_some()
+    }
+
+    /// Makes the sockets of a resource follow its volumes.
+    pub(super) fn update(&mut self, io: &mut Reactor, resource: Key, setup: &ResourceSetup) {
+        let known = self.volumes.get_mut(resource);
+        let Some(known) = known.filter(|it| !setup.row.ids().eq(it.iter().copied())) else {
+            return;
+        };
+        let before = std::mem::replace(known, setup.row.ids().collect());
+        self.remove_where(io, |it| {
+            it.resource == resource && setup.row.ids().all(|id| id != it.socket.volume)
+        });
+        for volume in setup.row.ids().filter(|it| !before.contains(it)) {
+            match VolumeSocket::open(io, setup, volume) {
+                Ok(socket) => socket.into_iter().for_each(|it| self.add(io, resource, it)),
+                Err(error) => {
+                    tracing::error!(resource = setup.name, %error, "a vhost-user socket cannot be created")
+                }
+            }
+        }
+    }
+
+    pub(super) fn accept(&mut self, io: &mut Reactor, key: Key) {
+        if let Some(it) = self.all.get_mut(key) {
+            let listener = it.socket.socket.clone();
+            it.accept = Some(io.submit(VhostOp::Accept(key), Op::Accept { listener }));
+        }
+    }
+
+    pub(super) fn on_accepted(
+        &mut self,
+        io: &mut Reactor,
+        key: Key,
+        completion: Completion,
+    ) -> Option<Accepted> {
+        let listener = self.all.get_mut(key)?;
+        let (resource, volume) = (listener.resource, listener.socket.volume);
+        let accepted = match completion.result {
+            Ok(Done::Accepted(socket)) => Some(Accepted {
+                resource,
+                volume,
+                socket,
+            }),
+            Ok(Done::Count(_)) | Err(Errno::ECONNABORTED) => None,
+            Err(errno) => {
+                tracing::warn!(path = %listener.socket.path.display(), %errno, "accepting a vhost-user client");
+                listener.accept = None;
+                io.set_timer(io.now().plus(ACCEPT_PAUSE), VhostTimer::Accept(key));
+                return None;
+            }
+        };
+        self.accept(io, key);
+        accepted
+    }
+
+    fn add(&mut self, io: &mut Reactor, resource: Key, socket: VolumeSocket) {
+        let accept = None;
+        let key = self.all.insert(Listener {
+            resource,
+            socket,
+            accept,
+        });
+        self.accept(io, key);
+    }
+
+    fn remove_where(&mut self, io: &mut Reactor, is_gone: impl Fn(&Listener) -> bool) {
+        for accept in self
+            .all
+            .remove_where(is_gone)
+            .into_iter()
+            .filter_map(|it| it.accept)
+        {
+            io.cancel(accept);
+        }
+    }
+}

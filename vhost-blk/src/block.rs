@@ -1,0 +1,243 @@
+//! What makes the device a virtio block device: its features, its configuration space and its requests.
+
+use vm_memory::GuestMemoryMmap;
+
+use crate::chain::Chain;
+use crate::error::RingError;
+use crate::message::QUEUES_MAX;
+
+/// Unit of all offsets and lengths, in bytes.
+pub const SECTOR_LEN: u64 = 512;
+/// Longest read or write in bytes. The limits that the guest is told keep it below this.
+pub const REQUEST_LEN_MAX: usize = 32 << 20;
+/// With header and status, a request fits QEMU's default queue without an indirect table.
+const SEGMENTS_MAX: u32 = 126;
+const SEGMENT_LEN_MAX: u32 = 256 << 10;
+/// Sectors in a block of 4 KiB. A smaller write has to read its block first.
+const BLOCK_SECTORS: u8 = 8;
+/// Most sectors of a discard or of zeroes: 1 GiB.
+const RANGE_SECTORS_MAX: u32 = 1 << 21;
+/// Length of the serial number.
+pub(crate) const ID_LEN: usize = 20;
+const HEADER_LEN: usize = 16;
+/// Length of the range of a discard or of zeroes.
+const RANGE_LEN: usize = 16;
+
+pub(crate) mod feature {
+    const SIZE_MAX: u64 = 1 << 1;
+    const SEG_MAX: u64 = 1 << 2;
+    const BLK_SIZE: u64 = 1 << 6;
+    pub(crate) const FLUSH: u64 = 1 << 9;
+    const TOPOLOGY: u64 = 1 << 10;
+    const MQ: u64 = 1 << 12;
+    const DISCARD: u64 = 1 << 13;
+    const WRITE_ZEROES: u64 = 1 << 14;
+    const INDIRECT_DESC: u64 = 1 << 28;
+    pub(crate) const EVENT_IDX: u64 = 1 << 29;
+    const VERSION_1: u64 = 1 << 32;
+
+    /// A guest that was started with a feature needs it after an upgrade or a migration, too: never remove one.
+    pub(crate) const ALL: u64 = SIZE_MAX
+        | SEG_MAX
+        | BLK_SIZE
+        | FLUSH
+        | TOPOLOGY
+        | MQ
+        | DISCARD
+        | WRITE_ZEROES
+        | INDIRECT_DESC
+        | EVENT_IDX
+        | VERSION_1;
+}
+
+pub(crate) mod kind {
+    pub(crate) const READ: u32 = 0;
+    pub(crate) const WRITE: u32 = 1;
+    pub(crate) const FLUSH: u32 = 4;
+    pub(crate) const GET_ID: u32 = 8;
+    pub(crate) const DISCARD: u32 = 11;
+    pub(crate) const WRITE_ZEROES: u32 = 13;
+}
+
+/// The last byte of an answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Status {
+    Ok = 0,
+    #[default]
+    IoError = 1,
+    Unsupported = 2,
+}
+
+/// Grants the memory that requests need.
+pub trait Pool {
+    /// Memory for the data of a write.
+    type Buffer: AsMut<[u8]>;
+
+    /// A buffer of exactly `len` bytes; `None` if the write has to wait.
+    fn take(&mut self, len: usize) -> Option<Self::Buffer>;
+
+    /// Whether a read of `len` bytes may begin.
+    fn reserve_read(&mut self, len: usize) -> bool;
+}
+
+/// A request within the disk. Offsets and lengths are in bytes, multiples of [`SECTOR_LEN`], and no length is 0.
+/// `fua`: it must be durable before it is answered, since the guest's driver does not flush.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the words of every block device")]
+pub enum Request<B> {
+    Read {
+        offset: u64,
+        len: usize,
+    },
+    /// `data` is a copy: the guest may change its pages while they are written.
+    Write {
+        offset: u64,
+        data: B,
+        fua: bool,
+    },
+    Flush,
+    Discard {
+        offset: u64,
+        len: u64,
+        fua: bool,
+    },
+    Zeroes {
+        offset: u64,
+        len: u64,
+        may_unmap: bool,
+        fua: bool,
+    },
+}
+
+/// What a chain asks for.
+pub(crate) enum Parsed<B> {
+    Request(Request<B>),
+    Id,
+    /// It is answered without the disk.
+    Answer(Status),
+}
+
+/// The disk as a guest has it.
+#[derive(Clone, Copy)]
+pub(crate) struct Disk {
+    /// In bytes.
+    pub(crate) len: u64,
+    pub(crate) is_write_through: bool,
+}
+
+impl Disk {
+    /// `None` if the pool has no memory for the request now.
+    pub(crate) fn parse<P: Pool>(
+        self,
+        memory: &GuestMemoryMmap,
+        chain: &Chain,
+        pool: &mut P,
+    ) -> Result<Option<Parsed<P::Buffer>>, RingError> {
+        let mut header = [0; HEADER_LEN];
+        chain.readable.read(memory, 0, &mut header)?;
+        let (kind, sector) = (
+            u32::from_le_bytes(field(&header, 0)),
+            u64::from_le_bytes(field(&header, 8)),
+        );
+        let given = chain.readable.len() - HEADER_LEN;
+        let wanted = chain
+            .writable
+            .len()
+            .checked_sub(1)
+            .ok_or(RingError::Layout)?;
+        let place = |len: usize| {
+            self.offset_of(sector, len as u64)
+                .filter(|_| len <= REQUEST_LEN_MAX)
+        };
+        let fua = self.is_write_through;
+        Ok(Some(match (kind, given, wanted) {
+            (kind::READ | kind::WRITE, 0, 0) => Parsed::Answer(Status::Ok),
+            (kind::READ, 0, len) => match place(len) {
+                Some(offset) if pool.reserve_read(len) => {
+                    Parsed::Request(Request::Read { offset, len })
+                }
+                Some(_) => return Ok(None),
+                None => Parsed::Answer(Status::IoError),
+            },
+            (kind::WRITE, len, 0) => match place(len).map(|offset| (offset, pool.take(len))) {
+                Some((offset, Some(mut data))) => {
+                    chain.readable.read(memory, HEADER_LEN, data.as_mut())?;
+                    Parsed::Request(Request::Write { offset, data, fua })
+                }
+                Some((_, None)) => return Ok(None),
+                None => Parsed::Answer(Status::IoError),
+            },
+            (kind::READ | kind::WRITE, ..) => Parsed::Answer(Status::IoError),
+            (kind::FLUSH, ..) => Parsed::Request(Request::Flush),
+            (kind::GET_ID, ..) => Parsed::Id,
+            (kind::DISCARD | kind::WRITE_ZEROES, RANGE_LEN, 0) => {
+                let mut range = [0; RANGE_LEN];
+                chain.readable.read(memory, HEADER_LEN, &mut range)?;
+                self.parse_range(kind, &range)
+            }
+            _ => Parsed::Answer(Status::Unsupported),
+        }))
+    }
+
+    fn parse_range<B>(self, kind: u32, range: &[u8]) -> Parsed<B> {
+        let (sectors, flags) = (
+            u32::from_le_bytes(field(range, 8)),
+            u32::from_le_bytes(field(range, 12)),
+        );
+        let (len, fua) = (u64::from(sectors) * SECTOR_LEN, self.is_write_through);
+        let offset = self.offset_of(u64::from_le_bytes(field(range, 0)), len);
+        // The only flag is that zeroes may be unmapped.
+        match (kind, flags, offset.filter(|_| sectors <= RANGE_SECTORS_MAX)) {
+            (kind::DISCARD, 1.., _) | (_, 2.., _) => Parsed::Answer(Status::Unsupported),
+            (.., None) => Parsed::Answer(Status::IoError),
+            _ if len == 0 => Parsed::Answer(Status::Ok),
+            (kind::DISCARD, _, Some(offset)) => {
+                Parsed::Request(Request::Discard { offset, len, fua })
+            }
+            (.., Some(offset)) => Parsed::Request(Request::Zeroes {
+                offset,
+                len,
+                may_unmap: flags == 1,
+                fua,
+            }),
+        }
+    }
+
+    /// The offset of `sector`, if `len` bytes from there are whole sectors of the disk.
+    fn offset_of(self, sector: u64, len: u64) -> Option<u64> {
+        let offset = sector.checked_mul(SECTOR_LEN)?;
+        (len.is_multiple_of(SECTOR_LEN) && offset.checked_add(len)? <= self.len).then_some(offset)
+    }
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+    core::array::from_fn(|nr| bytes[at + nr])
+}
+
+/// The beginning of the configuration space of a disk of `len` bytes; the rest is zeroes.
+pub(crate) fn config_space(len: u64) -> Vec<u8> {
+    let (geometry, alignment_offset, optimal_io, caches_writes, may_unmap) =
+        ([0; 4], 0, [0; 4], 1, 1);
+    let (one_range, block_exponent) = (1_u32.to_le_bytes(), 3);
+    let fields: [&[u8]; 16] = [
+        &(len / SECTOR_LEN).to_le_bytes(),
+        &SEGMENT_LEN_MAX.to_le_bytes(),
+        &SEGMENTS_MAX.to_le_bytes(),
+        &geometry,
+        &SECTOR_LEN.to_le_bytes()[..4],
+        &[block_exponent, alignment_offset],
+        &u16::from(BLOCK_SECTORS).to_le_bytes(),
+        &optimal_io,
+        &[caches_writes, 0],
+        &QUEUES_MAX.to_le_bytes(),
+        // Discards.
+        &RANGE_SECTORS_MAX.to_le_bytes(),
+        &one_range,
+        &u32::from(BLOCK_SECTORS).to_le_bytes(),
+        // Zeroes.
+        &RANGE_SECTORS_MAX.to_le_bytes(),
+        &one_range,
+        &[may_unmap],
+    ];
+    fields.concat()
+}

@@ -1,0 +1,170 @@
+//! Maps a file that a client shares, so that the client cannot end this process with it.
+//!
+//! An access beyond the end of a truncated file raises SIGBUS, and so does one for which tmpfs or hugetlbfs has no
+//! page. Seals prevent only the first, and not every client's files can be sealed. So a handler replaces the mapping
+//! with private memory, in which the access succeeds, and marks it as lost.
+//!
+//! Invariant: what was read from a mapping counts only if [`Mapping::is_intact`] is true afterwards.
+#![allow(
+    unsafe_code,
+    reason = "a signal handler, and calls that change mappings"
+)]
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, compiler_fence};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use libc::{c_int, c_void};
+use rustix::fs::{fcntl_get_seals, fstat, fstatfs};
+use vm_memory::{FileOffset, MmapRegion, VolatileMemory, VolatileSlice};
+
+use crate::error::Error;
+
+/// Most mappings of all clients: a quarter of what Linux allows a process by default.
+const MAPPINGS_MAX: usize = 16_384;
+
+/// What the handler knows of one mapping. Free while `start` is 0.
+struct Slot {
+    start: AtomicUsize,
+    len: AtomicUsize,
+    is_lost: AtomicBool,
+}
+
+static SLOTS: [Slot; MAPPINGS_MAX] = [const {
+    Slot {
+        start: AtomicUsize::new(0),
+        len: AtomicUsize::new(0),
+        is_lost: AtomicBool::new(false),
+    }
+}; MAPPINGS_MAX];
+
+/// Held while a free slot is filled.
+static FILLING: Mutex<()> = Mutex::new(());
+
+/// The action for SIGBUS before [`on_bus_error`].
+static PREVIOUS: OnceLock<libc::sigaction> = OnceLock::new();
+
+/// A part of a client's file, mapped for reading and writing.
+pub(crate) struct Mapping {
+    region: Arc<MmapRegion>,
+    slot: &'static Slot,
+}
+
+impl Mapping {
+    pub(crate) fn new(fd: OwnedFd, offset: u64, len: u64) -> Result<Self, Error> {
+        // Only files in memory have seals, and asking for them reaches no filesystem that could hang.
+        fcntl_get_seals(&fd).map_err(|_| Error::NotInMemory)?;
+        let file_len = u64::try_from(fstat(&fd)?.st_size).unwrap_or(0);
+        if offset.checked_add(len).is_none_or(|end| end > file_len) {
+            return Err(Error::MemoryLost);
+        }
+        // A part of a huge page can be mapped, but not unmapped or replaced.
+        let page_len = u64::try_from(fstatfs(&fd)?.f_bsize).unwrap_or(0);
+        let has_huge_pages = page_len > 64 << 10;
+        let len = usize::try_from(len)
+            .ok()
+            .filter(|_| !has_huge_pages || len.is_multiple_of(page_len));
+        let len = len.ok_or(rustix::io::Errno::INVAL)?;
+        PREVIOUS.get_or_init(install_handler);
+        let region = MmapRegion::from_file(FileOffset::new(File::from(fd), offset), len)
+            .map_err(io::Error::other)?;
+        let start = region.as_ptr().cast::<c_void>();
+        // SAFETY: the range is this mapping, and neither call changes its content. If one fails, the guest's pages stay
+        // locked like those of this process, or are part of its core dump.
+        unsafe {
+            libc::munlock(start, len);
+            libc::madvise(start, len, libc::MADV_DONTDUMP);
+        }
+        let _filling = FILLING.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = SLOTS.iter().find(|it| it.start.load(Ordering::SeqCst) == 0);
+        let slot = slot.ok_or(rustix::io::Errno::NOMEM)?;
+        slot.is_lost.store(false, Ordering::SeqCst);
+        slot.len.store(len, Ordering::SeqCst);
+        slot.start
+            .store(start.expose_provenance(), Ordering::SeqCst);
+        let region = Arc::new(region);
+        Ok(Self { region, slot })
+    }
+
+    /// The memory itself. It must not be accessed after this value is dropped.
+    pub(crate) fn region(&self) -> &Arc<MmapRegion> {
+        &self.region
+    }
+
+    pub(crate) fn bytes(&self) -> VolatileSlice<'_> {
+        self.region.as_volatile_slice()
+    }
+
+    /// Whether every access so far has reached the client's file.
+    pub(crate) fn is_intact(&self) -> bool {
+        compiler_fence(Ordering::SeqCst);
+        !self.slot.is_lost.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Mapping {
+    fn drop(&mut self) {
+        self.slot.start.store(0, Ordering::SeqCst);
+    }
+}
+
+/// Returns the previous action.
+fn install_handler() -> libc::sigaction {
+    let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
+    // SAFETY: zeroes are a valid `sigaction` with an empty mask, and the handler has the signature that `SA_SIGINFO`
+    // asks for. The call cannot fail for SIGBUS.
+    unsafe {
+        let [mut action, mut previous]: [libc::sigaction; 2] = std::mem::zeroed();
+        action.sa_sigaction = handler as usize;
+        action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
+        libc::sigaction(libc::SIGBUS, &raw const action, &raw mut previous);
+        previous
+    }
+}
+
+/// Uses only atomics and system calls, since it may interrupt anything.
+extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void) {
+    // SAFETY: the kernel passes a valid `siginfo_t`. A positive code means a fault, which has an address.
+    let address = unsafe { ((*info).si_code > 0).then(|| (*info).si_addr().addr()) };
+    if address.is_some_and(replace_mapping_at) {
+        return;
+    }
+    // SAFETY: the previous action is one that the kernel has returned, and zeroes are the default action. A fault is
+    // repeated when this handler returns; a signal from a process has to be raised again.
+    unsafe {
+        let previous = PREVIOUS.get().copied().unwrap_or(std::mem::zeroed());
+        libc::sigaction(signal, &raw const previous, std::ptr::null_mut());
+        if address.is_none() {
+            libc::raise(signal);
+        }
+    }
+}
+
+/// Returns `false` if the address is in no client's mapping, or that cannot be replaced.
+fn replace_mapping_at(address: usize) -> bool {
+    for slot in &SLOTS {
+        let (start, len) = (
+            slot.start.load(Ordering::SeqCst),
+            slot.len.load(Ordering::SeqCst),
+        );
+        // Another thread may fill this slot anew between the two loads.
+        if start == 0
+            || address.wrapping_sub(start) >= len
+            || slot.start.load(Ordering::SeqCst) != start
+        {
+            continue;
+        }
+        slot.is_lost.store(true, Ordering::SeqCst);
+        let flags = libc::MAP_FIXED | libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+        let (start, access) = (
+            std::ptr::with_exposed_provenance_mut(start),
+            libc::PROT_READ | libc::PROT_WRITE,
+        );
+        // SAFETY: the range is a mapping that the interrupted thread is accessing, so it is alive. All accesses to it
+        // are volatile or atomic, and expect any content.
+        return unsafe { libc::mmap(start, len, access, flags, -1, 0) } != libc::MAP_FAILED;
+    }
+    false
+}
