@@ -143,16 +143,57 @@ impl Slot {
     }
 }
 
+/// Chooses the blocks of one connection's requests, within its part of the volume.
+pub(crate) struct Places {
+    part: std::ops::Range<usize>,
+    /// Blocks of one request.
+    blocks: usize,
+    busy: Vec<bool>,
+    pub(crate) random: u64,
+    /// Number of writes begun: the place of the next one, if they go in order.
+    turn: usize,
+}
+
+impl Places {
+    /// For requests of `len` bytes.
+    pub(crate) fn new(part: std::ops::Range<usize>, len: usize) -> Self {
+        Self {
+            blocks: len / BLOCK,
+            busy: vec![false; part.len()],
+            random: part.start as u64 + u64::from(std::process::id()),
+            turn: 0,
+            part,
+        }
+    }
+
+    /// The first block of the next request. No other request to it is outstanding.
+    pub(crate) fn take(&mut self) -> usize {
+        let places = self.part.len() / self.blocks;
+        loop {
+            self.random = SplitMix64::first(self.random);
+            self.turn += 1;
+            let place = match self.blocks {
+                1 => usize::try_from(self.random >> 20).unwrap_or(0),
+                _ => self.turn,
+            };
+            let block = place % places * self.blocks;
+            if !std::mem::replace(&mut self.busy[block], true) {
+                return self.part.start + block;
+            }
+        }
+    }
+
+    pub(crate) fn give_back(&mut self, block: usize) {
+        self.busy[block - self.part.start] = false;
+    }
+}
+
 struct Link {
     socket: UnixStream,
     load: Load,
-    part: std::ops::Range<usize>,
+    places: Places,
     slots: Vec<Slot>,
     free: Vec<usize>,
-    busy: Vec<bool>,
-    random: u64,
-    /// Number of writes begun: the place of the next one, if they go in order.
-    turn: usize,
     /// Room for all outstanding replies, and how much of it holds the beginning of one.
     received: Vec<u8>,
     received_len: usize,
@@ -182,10 +223,7 @@ impl Link {
             load,
             slots: (0..load.depth).map(|_| slot()).collect(),
             free: (0..load.depth).collect(),
-            busy: vec![false; part.len()],
-            random: part.start as u64 + u64::from(std::process::id()),
-            turn: 0,
-            part,
+            places: Places::new(part, load.len),
             received: vec![0; load.depth * (REPLY_LEN + BLOCK)],
             received_len: 0,
             wrong_reads: 0,
@@ -196,14 +234,13 @@ impl Link {
     fn submit(&mut self, written: &mut Written) -> Result<()> {
         let mut new = Vec::with_capacity(self.free.len());
         while let Some(nr) = self.free.pop() {
-            let block = self.next_block();
-            self.busy[block] = true;
+            let block = self.places.take();
             let slot = &mut self.slots[nr];
             slot.block = block;
             slot.since = Instant::now();
-            let offset = ((self.part.start + block) * BLOCK) as u64;
-            let reads = SplitMix64::first(self.random) % 100 < self.load.read_percent;
-            slot.reads = reads.then(|| written[self.part.start + block]);
+            let offset = (block * BLOCK) as u64;
+            let reads = SplitMix64::first(self.places.random) % 100 < self.load.read_percent;
+            slot.reads = reads.then(|| written[block]);
             let kind = match (reads, self.load.fua) {
                 (true, _) => (0, command::READ),
                 (false, true) => (command_flag::FUA, command::WRITE),
@@ -215,9 +252,9 @@ impl Link {
                 continue;
             }
             for (index, bytes) in slot.request[REQUEST_LEN..].chunks_mut(BLOCK).enumerate() {
-                self.random = SplitMix64::first(self.random);
-                stamp(bytes, self.random);
-                written[self.part.start + block + index] = self.random;
+                self.places.random = SplitMix64::first(self.places.random);
+                stamp(bytes, self.places.random);
+                written[block + index] = self.places.random;
             }
         }
         let mut slices: Vec<IoSlice<'_>> = new
@@ -230,24 +267,6 @@ impl Link {
             IoSlice::advance_slices(&mut slices, sent);
         }
         Ok(())
-    }
-
-    /// The next block to write, within this connection's part. No write to it is outstanding.
-    fn next_block(&mut self) -> usize {
-        let blocks = self.load.len / BLOCK;
-        let places = self.part.len() / blocks;
-        loop {
-            self.random = SplitMix64::first(self.random);
-            self.turn += 1;
-            let place = match blocks {
-                1 => usize::try_from(self.random >> 20).unwrap_or(0),
-                _ => self.turn,
-            };
-            let block = place % places * blocks;
-            if !self.busy[block] {
-                return block;
-            }
-        }
     }
 
     /// Reads the replies that have arrived; returns their number.
@@ -276,7 +295,7 @@ impl Link {
             self.wrong_reads += u64::from(slot.reads.is_some_and(is_wrong));
             let nanos = now.duration_since(slot.since).as_nanos();
             latencies.add(u64::try_from(nanos)?);
-            self.busy[slot.block] = false;
+            self.places.give_back(slot.block);
             self.free.push(nr);
             replies += 1;
         }
@@ -323,7 +342,7 @@ pub(crate) fn mismatches(image: &Path, written: &Written) -> Result<usize> {
 }
 
 /// The bytes between the stamps of every block: nothing that could be compressed or taken for zeroes.
-fn pattern(len: usize) -> Vec<u8> {
+pub(crate) fn pattern(len: usize) -> Vec<u8> {
     let words = (0..BLOCK as u64 / 8).flat_map(|word| SplitMix64::first(word).to_le_bytes());
     let block: Vec<u8> = words.collect();
     block.iter().copied().cycle().take(len).collect()

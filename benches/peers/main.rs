@@ -30,6 +30,7 @@ mod resync;
 mod stages;
 mod systems;
 mod twinblk;
+mod vhost;
 
 use std::path::Path;
 use std::time::Duration;
@@ -76,10 +77,11 @@ impl Case {
         }
     }
 
-    /// Whether a system can take part. The relay knows nothing but plain writes.
+    /// Whether a system can take part. The relay knows nothing but plain writes, and virtio has no FUA.
     fn suits(&self, system: &System) -> bool {
         let is_plain = self.load.read_percent == 0 && !self.load.fua;
-        is_plain || ![relay::OF_ONE, relay::OF_TWO].contains(&system.name.as_str())
+        let is_relay = [relay::OF_ONE, relay::OF_TWO].contains(&system.name.as_str());
+        (is_plain || !is_relay) && !(self.load.fua && system.vhost_user)
     }
 
     const fn counted(mut self) -> Self {
@@ -218,10 +220,9 @@ fn compare(dir: &Path, options: &Options) -> Result<Results> {
 /// Writes every block of a system once.
 fn fill(system: &System, written: &mut Written) -> Result<()> {
     let all = (written.len() * BLOCK / LARGE.len) as u64;
-    load::run(&system.socket, system.export, LARGE, written, |done| {
-        done < all
-    })
-    .with_context(|| format!("filling {}", system.name))?;
+    system
+        .run(LARGE, written, |done| done < all)
+        .with_context(|| format!("filling {}", system.name))?;
     Ok(())
 }
 
@@ -249,9 +250,7 @@ fn measure_one(
     if case.one_core {
         measure::pin(&system.servers, true)?;
     }
-    let mut run = |goes_on: &mut dyn FnMut(u64) -> bool| {
-        load::run(&system.socket, system.export, case.load, written, goes_on)
-    };
+    let mut run = |goes_on: &mut dyn FnMut(u64) -> bool| system.run(case.load, written, goes_on);
     run(&mut load::during(WARM_UP))?;
     let cpu = || {
         let each = system.servers.iter().map(|pid| measure::cpu_time(*pid));

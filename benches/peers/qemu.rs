@@ -16,19 +16,23 @@ use crate::systems::{Children, System, free_port, wait_until};
 /// The mirror in write-blocking mode towards a second machine's qemu-nbd. The export must exist on the
 /// source node before the mirror starts: attached afterwards it sits below the mirror's filter, nothing
 /// is replicated, and it looks three times as fast.
-pub(crate) fn mirror(setup: &Setup<'_>) -> Result<System> {
-    let started = pair(setup, "mirror", |_| "src".to_owned())?;
+pub(crate) fn mirror(setup: &Setup<'_>, vhost_user: bool) -> Result<System> {
+    let (short, name) = match vhost_user {
+        true => ("mirror-vhost", "QEMU mirror, vhost-user"),
+        false => ("mirror", "QEMU mirror, write-blocking"),
+    };
+    let started = pair(setup, short, vhost_user, |_| "src".to_owned())?;
     let mut qmp = Qmp::connect(&started.monitor)?;
     qmp.execute(r#"{"execute":"qmp_capabilities"}"#)?;
     qmp.execute(
         r#"{"execute":"blockdev-mirror","arguments":{"job-id":"m","device":"src","target":"dst","sync":"none","copy-mode":"write-blocking"}}"#,
     )?;
-    Ok(started.system("QEMU mirror, write-blocking"))
+    Ok(started.system(name))
 }
 
 /// A quorum of both nodes that needs both.
 pub(crate) fn quorum(setup: &Setup<'_>) -> Result<System> {
-    let started = pair(setup, "quorum", |command| {
+    let started = pair(setup, "quorum", false, |command| {
         let quorum = "driver=quorum,node-name=both,vote-threshold=2,children.0=src,children.1=dst";
         command.args(["--blockdev", quorum]);
         "both".to_owned()
@@ -38,6 +42,7 @@ pub(crate) fn quorum(setup: &Setup<'_>) -> Result<System> {
 
 struct Pair {
     socket: PathBuf,
+    vhost_user: bool,
     monitor: PathBuf,
     servers: Vec<u32>,
     children: Children,
@@ -52,6 +57,7 @@ impl Pair {
             mirrors: true,
             socket: self.socket,
             export: "vol",
+            vhost_user: self.vhost_user,
             images: self.replicas.files.clone(),
             servers: self.servers,
             processes: Rc::new(self.children),
@@ -62,7 +68,12 @@ impl Pair {
 
 /// Starts a storage daemon with the local node `src` and the node `dst`, which is served by another machine's
 /// qemu-nbd. It exports the node that `top` returns.
-fn pair(setup: &Setup<'_>, name: &str, top: impl FnOnce(&mut Command) -> String) -> Result<Pair> {
+fn pair(
+    setup: &Setup<'_>,
+    name: &str,
+    vhost_user: bool,
+    top: impl FnOnce(&mut Command) -> String,
+) -> Result<Pair> {
     let replicas = Replicas::make(setup, name, 2)?;
     let mut children = Children::default();
     let port = free_port()?;
@@ -91,21 +102,25 @@ fn pair(setup: &Setup<'_>, name: &str, top: impl FnOnce(&mut Command) -> String)
             "driver=nbd,node-name=dst,server.type=inet,server.host=127.0.0.1,server.port={port},export=dst"
         )]);
     let exported = top(&mut primary);
-    primary
-        .args([
-            "--nbd-server",
-            &format!("addr.type=unix,addr.path={}", socket.display()),
-        ])
-        .args([
-            "--export",
-            &format!("nbd,id=e,node-name={exported},name=vol,writable=on"),
-        ]);
+    let address = format!("addr.type=unix,addr.path={}", socket.display());
+    let export = match vhost_user {
+        true => format!("vhost-user-blk,{address},num-queues=4"),
+        false => {
+            primary.args(["--nbd-server", &address]);
+            "nbd,name=vol".to_owned()
+        }
+    };
+    primary.args([
+        "--export",
+        &format!("{export},id=e,node-name={exported},writable=on"),
+    ]);
     let primary = children.start(&mut primary)?;
     wait_until("qemu-storage-daemon answers", || {
         monitor.exists() && socket.exists()
     })?;
     Ok(Pair {
         socket,
+        vhost_user,
         monitor,
         servers: vec![primary, secondary],
         children,
@@ -139,6 +154,7 @@ pub(crate) fn nbd(setup: &Setup<'_>, name: &'static str, aio: &str) -> Result<Sy
         mirrors: false,
         socket,
         export: "vol",
+        vhost_user: false,
         images: replicas.files.clone(),
         servers,
         processes: Rc::new(children),

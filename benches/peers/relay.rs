@@ -68,6 +68,7 @@ pub(crate) fn start(setup: &Setup<'_>, mirrors: bool) -> Result<System> {
         mirrors,
         socket,
         export: server::EXPORT,
+        vhost_user: false,
         images: replicas.files.clone(),
         servers,
         processes: Rc::new(children),

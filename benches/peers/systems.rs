@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+use crate::load::{self, Load, Run, Written};
 use crate::replicas::{Replicas, Setup};
 use crate::twinblk::Build;
 
@@ -23,6 +24,8 @@ pub(crate) struct System {
     pub(crate) mirrors: bool,
     pub(crate) socket: PathBuf,
     pub(crate) export: &'static str,
+    /// The socket speaks vhost-user instead of NBD.
+    pub(crate) vhost_user: bool,
     /// The files that must hold what was written.
     pub(crate) images: Vec<PathBuf>,
     /// Process ids of the servers on the write path: the primary, and the secondary of a mirror.
@@ -31,6 +34,21 @@ pub(crate) struct System {
     pub(crate) processes: Rc<dyn Any>,
     /// Dropped last, since the processes hold the devices.
     pub(crate) _replicas: Option<Replicas>,
+}
+
+impl System {
+    /// Puts a load on it: see [`load::run`].
+    pub(crate) fn run(
+        &self,
+        load: Load,
+        written: &mut Written,
+        goes_on: impl FnMut(u64) -> bool,
+    ) -> Result<Run> {
+        match self.vhost_user {
+            true => crate::vhost::run(&self.socket, load, written, goes_on),
+            false => load::run(&self.socket, self.export, load, written, goes_on),
+        }
+    }
 }
 
 /// Processes that are killed when this is dropped.
@@ -67,8 +85,13 @@ pub(crate) fn all(setup: &Setup<'_>) -> Result<Vec<System>> {
         systems.push(crate::relay::start(setup, mirrors)?);
     }
     type Start = fn(&Setup<'_>) -> Result<System>;
-    let others: [(&str, Start); 8] = [
-        ("qemu-storage-daemon", crate::qemu::mirror),
+    let others: [(&str, Start); 9] = [
+        ("qemu-storage-daemon", |setup| {
+            crate::qemu::mirror(setup, false)
+        }),
+        ("qemu-storage-daemon", |setup| {
+            crate::qemu::mirror(setup, true)
+        }),
         ("qemu-storage-daemon", crate::qemu::quorum),
         ("qemu-nbd", |setup| {
             crate::qemu::nbd(setup, "qemu-nbd native", "native")
@@ -127,6 +150,7 @@ fn nbdkit(setup: &Setup<'_>, name: &'static str) -> Result<System> {
         mirrors: false,
         socket,
         export: "",
+        vhost_user: false,
         images: replicas.iter().flat_map(|it| it.files.clone()).collect(),
         servers,
         processes: Rc::new(children),

@@ -13,8 +13,9 @@ use crate::systems::System;
 /// The name of its system in the tables, its own name, its protocol, and whether the peer has it.
 type Resource = (&'static str, &'static str, &'static str, bool);
 
-const RESOURCES: [Resource; 6] = [
+const RESOURCES: [Resource; 7] = [
     ("twinblk C", "vol-c", "C", true),
+    ("twinblk C, vhost-user", VHOST, "C", true),
     ("twinblk C, with checksums", CHECKED, "C", true),
     ("twinblk B", "vol-b", "B", true),
     ("twinblk A", "vol-a", "A", true),
@@ -26,6 +27,8 @@ const RESOURCES: [Resource; 6] = [
 const PLAIN: &str = "plain";
 /// The resource with an integrity map.
 const CHECKED: &str = "checked";
+/// The resource that is reached over vhost-user.
+const VHOST: &str = "vhost";
 
 /// The programs of one build.
 #[derive(Debug)]
@@ -67,8 +70,8 @@ impl Build {
 
 /// Starts the pair in the directory of `setup`, which nothing else uses.
 pub(crate) fn start(setup: &Setup<'_>, build: &Build) -> Result<Vec<System>> {
-    // An older build may not know the key.
-    let is_known = |it: &Resource| it.1 != CHECKED || build.label.is_none();
+    // An older build may not know their keys.
+    let is_known = |it: &Resource| ![CHECKED, VHOST].contains(&it.1) || build.label.is_none();
     let resources: Vec<_> = RESOURCES.into_iter().filter(is_known).collect();
     start_with(&resources, setup, build)
 }
@@ -119,12 +122,17 @@ fn start_with(resources: &[Resource], setup: &Setup<'_>, build: &Build) -> Resul
     Ok(systems
         .map(|(&(name, resource, _, has_peer), replicas)| {
             let sides = if has_peer { 2 } else { 1 };
+            let vhost_user = resource == VHOST;
             System {
                 name: build.name(name),
                 own: build.label.is_none(),
                 mirrors: has_peer,
-                socket: cluster.export_socket(A, resource),
+                socket: match vhost_user {
+                    true => cluster.run_dir(A).join(format!("vhost/{resource}.sock")),
+                    false => cluster.export_socket(A, resource),
+                },
                 export: resource,
+                vhost_user,
                 images: replicas.files.clone(),
                 servers: (0..sides)
                     .filter_map(|node| cluster.process_id(node))
@@ -155,7 +163,10 @@ fn configure(resources: &[Resource], setup: &Setup<'_>, config: &Path) -> Result
         } else {
             ""
         };
-        let lines = format!("protocol = \"{protocol}\"\nfailover = \"{failover}\"\n");
+        let mut lines = format!("protocol = \"{protocol}\"\nfailover = \"{failover}\"\n");
+        if resource == VHOST {
+            lines += "vhost-user = true\n";
+        }
         let text = resource_table(resource, &lines, integrity, &devices, &metas);
         std::fs::write(config.join(format!("resources.d/{resource}.toml")), text)?;
         replicas.push(disks);
