@@ -16,10 +16,12 @@ use crate::vhost_user::{attach, grow, qemu_arguments, serve_alone, setup, socket
 
 /// Enough for booting under emulation on a loaded machine.
 const LIMIT: Duration = Duration::from_secs(180);
-const COMMAND_LINE: &str = "console=ttyS0 panic=-1 quiet tsc=reliable clocksource=tsc";
+/// Pages that the guest zeroes before a read would be migrated again even without the dirty log.
+const COMMAND_LINE: &str =
+    "console=ttyS0 panic=-1 quiet init_on_alloc=0 tsc=reliable clocksource=tsc";
 
-/// Each round rewrites four of twelve files at once, and compares all of them with their copies in memory. They are read
-/// into the page cache first, so that pages which the daemon has written are used after a migration.
+/// Each round rewrites four of twelve files at once, and compares all of them with their copies in memory. The others were
+/// read into the page cache a round before, so that pages which the daemon has written are used after a migration.
 const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox --install -s /bin
 mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
@@ -35,9 +37,10 @@ while :; do
     file=$worker.$((round % 3))
     (dd if=/dev/urandom of=$file bs=64k count=2 && dd if=$file of=/mnt/$file bs=64k conv=fsync || fail write) 2> /dev/null &
   done
-  wait; sync; echo 3 > /proc/sys/vm/drop_caches
-  cat /mnt/?.? > /dev/null || fail read
+  wait
   [ "$(md5sum ?.?)" = "$(cd /mnt; md5sum ?.?)" ] || fail compare
+  sync; echo 3 > /proc/sys/vm/drop_caches
+  cat /mnt/?.? > /dev/null || fail read
   dmesg | grep -E 'I/O error|EXT4-fs error|is not a head' && fail kernel
   echo GUEST ROUND $round SECTORS $(cat /sys/block/vda/size)
 done
@@ -175,7 +178,7 @@ fn a_guest_is_bound_started_and_migrated_live_in_both_directions() {
     let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
     // The nodes of one machine have different paths, unlike two hosts.
     let table = "migrate-to = \"qemu+unix:///system?socket={dir}/{node}.libvirt\"\n\
-                 migrate-options = \"--xml {dir}/{node}.xml --migrateuri unix://{dir}/{node}.memory\"\n\
+                 migrate-options = \"--bandwidth 64 --xml {dir}/{node}.xml --migrateuri unix://{dir}/{node}.memory\"\n\
                  on-demote = \"destroy\"\n";
     configure(&cluster, &libvirts, table);
     let file = |node: usize, ending: &str| dir.join(format!("{}.{ending}", NAMES[node]));
