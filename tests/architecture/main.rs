@@ -228,7 +228,7 @@ const UNSAFE: &[&str] = &[
     "replicator/src/io/ring.rs",
     "replicator/src/io/sys.rs",
     "tests/common/allocations.rs",
-    "vhost-blk/src/mapping.rs",
+    "src/vhost-blk/src/mapping.rs",
 ];
 
 /// The only file of the daemon that reads clocks.
@@ -288,7 +288,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     ),
     ("nbd-frontend/Cargo.toml", &["thiserror"], &["proptest"]),
     (
-        "vhost-blk/Cargo.toml",
+        "src/vhost-blk/Cargo.toml",
         &[
             "libc",
             "rustix",
@@ -521,7 +521,7 @@ fn time_comes_from_the_one_clock_that_nobody_slews() {
         "src/",
         "replicator/src/",
         "nbd-frontend/src/",
-        "vhost-blk/src/",
+        "src/vhost-blk/src/",
     ];
     let clocks = [
         "ClockId",

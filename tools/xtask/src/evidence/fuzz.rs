@@ -344,7 +344,7 @@ mod tests {
             ("sim", "tests/sim"),
             ("twinblk", "."),
             ("twinblk-tools", "tools"),
-            ("vhost-blk", "vhost-blk"),
+            ("vhost-blk", "src/vhost-blk"),
         ] {
             let head = format!("name = \"{name}\"\n");
             let package = packages.iter().find(|it| it.starts_with(&head)).unwrap();
