@@ -213,6 +213,8 @@ fn rounds(resource: &'static str, orders: &[&str]) {
         reads_back: true,
         pauses: [3, 50].map(Duration::from_millis),
         tolerates_errors: true,
+        request_timeout: Duration::from_secs(60),
+        progress_timeout: Duration::from_secs(60),
         ..cluster.workload(&[A, B])
     };
     let guest = workload.start();

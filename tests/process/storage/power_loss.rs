@@ -17,6 +17,8 @@ fn guest_on(lab: &Lab, node: usize) -> Workload {
         depth: 16,
         flush_every: Some(5),
         reconnects: false,
+        request_timeout: std::time::Duration::from_secs(10),
+        progress_timeout: std::time::Duration::from_secs(15),
         ..lab.cluster.workload(&[node])
     }
 }

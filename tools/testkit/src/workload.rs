@@ -17,8 +17,6 @@ use crate::pattern::BLOCK_LEN;
 pub const BLOCKS: usize = 256;
 /// Has no common divisor with [`BLOCKS`], so that consecutive writes go to different blocks.
 const STRIDE: u64 = 37;
-/// How long a request may take, and how long the guest may make no progress.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the guest does.
 pub struct Workload {
@@ -39,6 +37,10 @@ pub struct Workload {
     pub reconnects: bool,
     /// An error reply ends the connection, and is no failure of the test.
     pub tolerates_errors: bool,
+    /// How long a request may take.
+    pub request_timeout: Duration,
+    /// How long a test may wait for further writes.
+    pub progress_timeout: Duration,
 }
 
 /// What the guest has written and seen. Writes are numbered from 1; the arrays have the newest number of each block.
@@ -71,6 +73,7 @@ pub struct Running {
     stop: Arc<AtomicBool>,
     history: Arc<Mutex<History>>,
     thread: Option<JoinHandle<()>>,
+    progress_timeout: Duration,
 }
 
 impl Workload {
@@ -86,6 +89,8 @@ impl Workload {
             pauses: [Duration::ZERO, Duration::from_millis(5)],
             reconnects: true,
             tolerates_errors: false,
+            request_timeout: Duration::from_secs(20),
+            progress_timeout: Duration::from_secs(20),
         }
     }
 
@@ -111,18 +116,25 @@ impl Workload {
     pub fn resume(self, history: History) -> Running {
         let (stop, history) = (Arc::default(), Arc::new(Mutex::new(history)));
         let shared = (Arc::clone(&stop), Arc::clone(&history));
+        let progress_timeout = self.progress_timeout;
         let thread = Some(thread::spawn(move || self.run(&shared.0, &shared.1)));
         Running {
             stop,
             history,
             thread,
+            progress_timeout,
         }
     }
 
     fn run(&self, stop: &AtomicBool, history: &Mutex<History>) {
         let endpoints = self.endpoints.iter().enumerate().cycle();
         for (nr, endpoint) in endpoints.take_while(|_| !stop.load(Ordering::Relaxed)) {
-            let mut nbd = match Nbd::connect(endpoint, self.export, TIMEOUT, ReplyStyle::Simple) {
+            let mut nbd = match Nbd::connect(
+                endpoint,
+                self.export,
+                self.request_timeout,
+                ReplyStyle::Simple,
+            ) {
                 Ok(nbd) => nbd,
                 Err(NbdError::Closed(cause)) if self.reconnects => {
                     match cause {
@@ -211,7 +223,7 @@ impl Running {
     /// Waits until more than `count` further writes are acknowledged.
     #[track_caller]
     pub fn wait_for_writes(&self, count: u64) {
-        let (wanted, deadline) = (self.history().writes + count, now() + TIMEOUT);
+        let (wanted, deadline) = (self.history().writes + count, now() + self.progress_timeout);
         while lock(&self.history).writes <= wanted {
             let has_ended = self.thread.as_ref().is_none_or(JoinHandle::is_finished);
             assert!(!has_ended && now() < deadline, "the guest writes no more");
