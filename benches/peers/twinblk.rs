@@ -94,6 +94,7 @@ fn start_with(resources: &[Resource], setup: &Setup<'_>, build: &Build) -> Resul
         programs: build.programs.clone(),
         dir: Some(setup.dir.into()),
         keep: true,
+        shields_daemons: false,
         cluster_name: "bench",
         timing: "default",
         tls: if setup.tls { "required" } else { "off" },

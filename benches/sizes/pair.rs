@@ -25,6 +25,7 @@ pub(crate) fn serving(
     let pair = Cluster::prepare(&Setup {
         programs: options.programs.clone(),
         dir: Some(dir),
+        shields_daemons: false,
         prefers_a: false,
         volume: Some(format!("size = \"{len}B\"\n{}\n", metadata.line)),
         disk_len,

@@ -83,6 +83,7 @@ pub struct Cluster {
     resource: &'static str,
     _claim: Ports,
     keep: bool,
+    shields_daemons: bool,
     twinadm: PathBuf,
     programs: [PathBuf; NODES],
     children: [Option<Child>; NODES],
@@ -135,6 +136,7 @@ impl Cluster {
             resource: setup.resource_name,
             _claim: claim,
             keep: setup.keep,
+            shields_daemons: setup.shields_daemons,
             twinadm,
             programs: [daemon.clone(), daemon, arbitrator],
             children: Default::default(),
@@ -245,12 +247,13 @@ impl Cluster {
             .append(true)
             .open(self.log(node));
         let log = log.map_err(|error| TestError::io("opening a log", error))?;
-        // Ctrl-C must reach only this process, which ends its children itself.
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(log)
-            .process_group(0);
+            .stderr(log);
+        if self.shields_daemons {
+            command.process_group(0);
+        }
         let child = command.spawn();
         let child =
             child.map_err(|error| TestError::io(format!("starting {}", NAMES[node]), error))?;

@@ -16,6 +16,8 @@ pub struct Setup {
     pub seed: u64,
     /// The directory is not removed at the end.
     pub keep: bool,
+    /// The caller handles Ctrl-C and ends the daemons. Otherwise the signal must reach them, too.
+    pub shields_daemons: bool,
     pub cluster_name: &'static str,
     pub resource_name: &'static str,
     pub topology: Topology,
@@ -73,6 +75,7 @@ impl Default for Setup {
             dir: None,
             seed: 0,
             keep: false,
+            shields_daemons: true,
             cluster_name: "demo",
             resource_name: RESOURCE,
             topology: Topology::Loopback,
