@@ -378,6 +378,7 @@ impl Cluster {
     /// [`Topology::TwoPaths`].
     pub(crate) fn cut_first_path(&self, cut: bool) {
         assert_eq!(self.topology, Topology::TwoPaths);
+        assert_own_network();
         let order = if cut { "add" } else { "del" };
         let route = [
             "route",
@@ -427,11 +428,7 @@ impl Cluster {
 
     /// Changes the packet filter of [`Setup::firewalled`].
     pub(crate) fn nft(&self, rule: &str) {
-        assert_ne!(
-            self.topology,
-            Topology::Loopback,
-            "that is the machine's filter"
-        );
+        assert_own_network();
         program("nft", &[rule]).ok();
     }
 
@@ -651,4 +648,15 @@ fn is_mirrored(resource: &Value, role: &str, other: &str) -> bool {
         && pair(resource)["disk"] == "UpToDate"
         && replication.is_some_and(|it| ["Established", "VerifyS", "VerifyT"].contains(&it))
         && in_sync.is_some_and(|nodes| nodes.len() == 2)
+}
+
+/// Tests enter a namespace with their own thread. From any other, `nft` and `ip` would change the machine's network.
+fn assert_own_network() {
+    let parent = std::os::unix::process::parent_id().to_string();
+    let of = |who: &str| fs::read_link(format!("/proc/{who}/ns/net")).unwrap();
+    assert_ne!(
+        of("thread-self"),
+        of(&parent),
+        "that is the machine's network"
+    );
 }
