@@ -10,8 +10,12 @@ impl ResourceConfig {
     /// Path of the vhost-user socket of its first volume; `None` without `vhost-user`.
     #[must_use]
     pub fn vhost_socket(&self, run_dir: &Path) -> Option<PathBuf> {
-        let path = || run_dir.join("vhost").join(format!("{}.sock", self.name));
-        self.vhost_user.then(path)
+        self.vhost_user.then(|| self.vhost_path(run_dir))
+    }
+
+    /// Where that socket is, or would be with `vhost-user`.
+    pub(crate) fn vhost_path(&self, run_dir: &Path) -> PathBuf {
+        run_dir.join("vhost").join(format!("{}.sock", self.name))
     }
 
     /// Paths of the vhost-user sockets of all its volumes; empty without `vhost-user`.

@@ -490,7 +490,8 @@ impl Watched {
         );
         // Guests name the path from the root, as `guest xml` prints it.
         let absolute = |socket| std::path::absolute(&socket).unwrap_or(socket);
-        let vhost_socket = resource.vhost_socket(all.settings.run_dir()).map(absolute);
+        // Also without the setting: a guest from before its removal must still be found, and fenced.
+        let vhost_socket = Some(absolute(resource.vhost_path(all.settings.run_dir())));
         let mark = Mark::new(&guest.domain, &absolute(socket)).or_vhost_socket(vhost_socket);
         let log = guardians.join(format!("{}.log", resource.name));
         let hypervisor: Box<dyn Hypervisor> = match &guest.qemu {
