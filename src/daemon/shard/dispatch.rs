@@ -85,7 +85,7 @@ impl Frontends<'_> {
         self.nbd.resume_waiting(&mut self.cx);
         while let Some(resource) = self.vhost.attach_next(&mut self.cx) {
             // What earlier clients have left unread must not land on the writes of this one.
-            self.disconnect_departed(resource);
+            self.nbd.cut_off_departed(&mut self.cx, resource);
         }
         if self.cx.clients.has_evicted() {
             self.disconnect_evicted();

@@ -32,6 +32,8 @@ pub(crate) mod feature {
     const MQ: u64 = 1 << 12;
     const DISCARD: u64 = 1 << 13;
     const WRITE_ZEROES: u64 = 1 << 14;
+    /// QEMU passes it on from legacy drivers whether it was offered or not.
+    const ANY_LAYOUT: u64 = 1 << 27;
     const INDIRECT_DESC: u64 = 1 << 28;
     pub(crate) const EVENT_IDX: u64 = 1 << 29;
     const VERSION_1: u64 = 1 << 32;
@@ -45,6 +47,7 @@ pub(crate) mod feature {
         | MQ
         | DISCARD
         | WRITE_ZEROES
+        | ANY_LAYOUT
         | INDIRECT_DESC
         | EVENT_IDX
         | VERSION_1;

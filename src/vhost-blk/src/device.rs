@@ -485,7 +485,7 @@ impl Device {
     /// Asks the client to read the size again. QEMU does not do so when it reconnects, although the disk may have grown
     /// meanwhile. Some versions take this message while they wait for a reply, and then confuse the two.
     fn announce_capacity(&mut self) {
-        let is_due = self.is_settled && self.is_running();
+        let is_due = self.is_settled && self.is_running() && self.stopping.is_none();
         let Capacity {
             len, told, channel, ..
         } = &mut self.capacity;

@@ -245,6 +245,11 @@ impl NbdServer {
         self.sessions.drop_departed(cx, resource);
     }
 
+    /// See [`Sessions::cut_off_departed`].
+    pub(super) fn cut_off_departed(&mut self, cx: &mut Context<'_>, resource: Key) {
+        self.sessions.cut_off_departed(cx, resource);
+    }
+
     /// Called in each turn: goes on with clients that wait for memory, or for clients that left before them.
     pub(super) fn resume_waiting(&mut self, cx: &mut Context<'_>) {
         self.sessions.retry_starved(cx);

@@ -298,6 +298,19 @@ impl Sessions {
         }
     }
 
+    /// Before a client of another frontend is served: drops all that have left, since their unread requests would land
+    /// after its own.
+    pub(crate) fn cut_off_departed(&mut self, cx: &mut Context<'_>, resource: Key) {
+        let left = |client: &Client| {
+            client.volume.map(Volume::resource) == Some(resource)
+                && matches!(client.session.phase(), Phase::Transmission(_))
+                && client.is_gone()
+        };
+        for client in self.clients.keys_where(left) {
+            self.cut_off(cx, client);
+        }
+    }
+
     /// Cuts off clients that hold memory without making progress, if another one still waits for it.
     pub(crate) fn end_stalls(&mut self, cx: &mut Context<'_>) {
         if !self
