@@ -49,11 +49,12 @@ pub(crate) fn grow(cluster: &Cluster) {
 
 /// Connects as QEMU does for a guest that runs already.
 fn reconnect(driver: &mut Driver, socket: &Path) {
-    let stream = wait_for("the socket listens", LIMIT, || {
-        UnixStream::connect(socket).ok()
+    // The socket of a killed daemon listens until the kernel has ended its ring, and then resets the connection.
+    wait_for("the daemon answers", LIMIT, || {
+        let stream = UnixStream::connect(socket).ok()?;
+        stream.set_read_timeout(Some(LIMIT)).unwrap();
+        driver.connect(stream).ok()
     });
-    stream.set_read_timeout(Some(LIMIT)).unwrap();
-    driver.connect(stream).unwrap();
     driver.start().unwrap();
 }
 

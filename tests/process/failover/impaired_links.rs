@@ -1,5 +1,7 @@
 //! Links that pass beacons and handshakes, but no data (promise 10).
 
+use std::time::Duration;
+
 use nbd_frontend::client::ClientCommand;
 use serde_json::Value;
 use testkit::nbd::Nbd;
@@ -9,6 +11,9 @@ use crate::support::programs::{am_root, have};
 
 /// A switch without jumbo frames, between hosts that send them.
 const LARGE: &str = "meta length > 1500";
+
+/// The pause before a probe doubles with each session that fails on the path, and their number varies.
+const PROBED_WITHIN: Duration = Duration::from_secs(90);
 
 fn serving(second_path: bool) -> Option<(Cluster, Nbd)> {
     if !(am_root() && have(&["ip", "nft"])) {
@@ -101,14 +106,17 @@ fn data_avoid_a_backplane_that_drops_large_frames_until_it_is_repaired() {
     };
     impair(&cluster, "127.1.0.0/16", &format!("{LARGE} drop"));
     nbd.write(0, &[7; 4096]).unwrap();
-    cluster.wait_status(B, "its probe has found the cause", |status| {
-        uses(1)(status) && says(status, "W0152", "large packets are lost")
-    });
+    cluster.wait_status_within(
+        PROBED_WITHIN,
+        B,
+        "its probe has found the cause",
+        |status| uses(1)(status) && says(status, "W0152", "large packets are lost"),
+    );
     cluster.wait_both_up_to_date(A);
     nbd.write(4096, &[8; 4096]).unwrap();
 
     cluster.nft("flush ruleset");
-    cluster.wait_status(B, "the data have returned", |status| {
+    cluster.wait_status_within(PROBED_WITHIN, B, "the data have returned", |status| {
         uses(0)(status) && status["problem"].is_null()
     });
     assert_eq!(nbd.read(0, 8192).unwrap(), [[7; 4096], [8; 4096]].concat());

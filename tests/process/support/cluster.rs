@@ -502,8 +502,20 @@ impl Cluster {
         what: &str,
         wanted: impl Fn(&Value) -> bool,
     ) -> Value {
+        self.wait_status_within(PATIENCE, node, what, wanted)
+    }
+
+    /// Like [`Self::wait_status`], for what the daemon delays on purpose.
+    #[track_caller]
+    pub(crate) fn wait_status_within(
+        &self,
+        limit: Duration,
+        node: usize,
+        what: &str,
+        wanted: impl Fn(&Value) -> bool,
+    ) -> Value {
         let mut last = None;
-        let found = poll(PATIENCE, || {
+        let found = poll(limit, || {
             let status = self.query(node)?;
             if wanted(&status) {
                 return Some(status);
