@@ -1,4 +1,4 @@
-//! What many resources cost that nobody uses. `cargo xtask bench-peers --case idle` measures nothing else.
+//! What many resources cost that nobody uses.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -6,14 +6,13 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::measure::cpu_time;
-use crate::options::Options;
-use crate::replicas::Setup;
-use crate::twinblk::{self, Build};
+use crate::replicas::Storage;
+use crate::twinblk::{self, Settings};
 
 /// Name of this case on the command line.
 pub(crate) const CASE: &str = "idle";
 
-const RESOURCES: usize = 50;
+pub(crate) const RESOURCES: usize = 50;
 /// Size of each volume in bytes.
 const SIZE: u64 = 4 << 20;
 /// After this time the last promotion has no consequences any more.
@@ -22,17 +21,19 @@ const SETTLE: Duration = Duration::from_secs(3);
 const TIME: Duration = Duration::from_secs(20);
 
 /// Percent of a core that the busier one of the two daemons uses, with all resources connected and served by the first.
-pub(crate) fn measure(dir: &Path, options: &Options) -> Result<f64> {
-    eprintln!("{RESOURCES} idle resources");
-    let dir = &dir.join(CASE);
-    std::fs::create_dir_all(dir)?;
-    let setup = Setup {
-        dir,
+pub(crate) fn measure(dir: &Path, programs: &Path) -> Result<f64> {
+    let storage = Storage {
+        dir: dir.into(),
         size: SIZE,
         loops: false,
-        tls: options.tls,
     };
-    let systems = twinblk::start_many(RESOURCES, &setup, &Build::own()?)?;
+    let settings = Settings {
+        programs,
+        tls: true,
+        vhost_user: false,
+        resources: RESOURCES,
+    };
+    let (_, systems) = twinblk::start(&storage, settings)?;
     let used = || -> Result<Vec<Duration>> {
         let daemons = systems[0].servers.iter();
         daemons.map(|pid| cpu_time(*pid)).collect()

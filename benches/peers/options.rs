@@ -3,80 +3,103 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
-use crate::{CASES, idle, resync};
-
-const DIR: &str = "/dev/shm";
+use crate::cases::{CASES, Cell, Client, TARGETS};
+use crate::{idle, memory, resync};
 
 const HELP: &str = "\
 cargo xtask bench-peers [OPTIONS]
-  --passes N     how often everything is measured (5)
-  --seconds S    how long each time (0.5)
-  --size MIB     size of each volume (128)
-  --dir DIR      where the disks lie (/dev/shm)
-  --tls          twinblk's nodes speak TLS, as they do by default
-  --files        the files themselves instead of loop devices over them, which need root
-  --seed N       order of the systems (1)
-  --against DIR  programs of another build, measured beside these instead of QEMU and nbdkit: what a change
-                 brought; several times for several; only prints
-  --only TEXT    of the systems those with this in their names, or one of A|B; only prints
-  --case NAME    of the cases this one, such as 32 or 1-core-32, resync or idle; only prints
-  --no-docs      only print; do not write target/reports/benchmarks.md
-  --keep         leave the directory with the daemons' logs if it fails";
+  --target NAME   only this line of the targets: read-32 write-32 write-1 flush flush-nbd scattered tls memory
+  --case NAME     only this load, on all systems: read-1 read-32 write-1 flush write-32 scattered large,
+                  or resync, idle or memory. Both options take lists such as write-1,flush
+  --client NAME   only this client: qemu, vhost-user or lean
+  --no-peers      only twinblk
+  --programs DIR  measure the programs in DIR, and build none
+  --against DIR   measure those of another build in the same passes; several times for several
+  --passes N      how often everything is measured (5)
+  --seconds S     how long each time, at least (1)
+  --dir DIR       where the disks lie (/dev/shm)
+  --files         the files themselves instead of loop devices over them, which need root
+  --seed N        order within the passes (1)
+  --keep          leave the directory with the daemons' logs if it fails
+A run of everything also writes target/reports/benchmarks.md.";
+
+/// The cases that have daemons of their own.
+const SEPARATE: [&str; 3] = [memory::CASE, resync::CASE, idle::CASE];
 
 pub(crate) struct Options {
+    /// Directories of programs: the build that is judged, then those that it is compared with.
+    pub(crate) builds: Vec<PathBuf>,
     pub(crate) passes: usize,
     pub(crate) time: Duration,
-    pub(crate) size: u64,
     pub(crate) dir: PathBuf,
     pub(crate) loops: bool,
-    pub(crate) tls: bool,
     pub(crate) seed: u64,
-    /// Directories with the programs of other builds.
-    pub(crate) against: Vec<PathBuf>,
-    /// Only systems with this text in their names are measured.
-    pub(crate) only: String,
-    /// Name of the only case to measure.
-    pub(crate) case: Option<String>,
-    /// Directory in which the result is written.
-    pub(crate) reports: Option<PathBuf>,
     pub(crate) keep: bool,
+    /// The file that gets the report.
+    pub(crate) report: Option<PathBuf>,
+    targets: Vec<String>,
+    cases: Vec<String>,
+    client: Option<Client>,
+    peers: bool,
 }
 
 impl Options {
-    /// Whether a case that has its own daemons is measured: alone if ordered so, or with everything else.
-    pub(crate) fn has(&self, case: &str) -> bool {
-        match &self.case {
-            Some(name) => name == case,
-            None => self.only.is_empty() && self.against.is_empty(),
-        }
+    pub(crate) fn has_cell(&self, cell: Cell) -> bool {
+        let (case, route) = cell;
+        let mut targets = TARGETS.iter().filter(|it| it.cells.contains(&cell));
+        let is_named = self.has_case(case) || targets.any(|it| has(&self.targets, it.name));
+        is_named
+            && self.client.is_none_or(|it| it == route.1)
+            && (self.peers || route.0.is_twinblk())
     }
 
-    /// Whether nothing but such a case is measured.
-    pub(crate) fn has_no_writes(&self) -> bool {
-        matches!(self.case.as_deref(), Some(resync::CASE | idle::CASE))
+    pub(crate) fn has_case(&self, name: &str) -> bool {
+        let needs_other_client =
+            name == memory::CASE && self.client.is_some_and(|it| it != Client::Vhost);
+        has(&self.cases, name) || self.names_nothing() && !needs_other_client
+    }
+
+    fn names_nothing(&self) -> bool {
+        self.targets.is_empty() && self.cases.is_empty()
     }
 }
 
+fn has(names: &[String], name: &str) -> bool {
+    names.iter().any(|it| it == name)
+}
+
+/// Splits a list, all of whose names must be known.
+fn names(list: &str, known: &[&str]) -> Result<Vec<String>> {
+    if let Some(name) = list.split(',').find(|it| !known.contains(it)) {
+        bail!("there is no {name}; there are: {}", known.join(" "));
+    }
+    Ok(list.split(',').map(str::to_owned).collect())
+}
+
+fn directory(path: &str) -> Result<PathBuf> {
+    std::fs::canonicalize(path).with_context(|| path.to_owned())
+}
+
 pub(crate) fn read() -> Result<Options> {
-    // The program is TARGET/PROFILE/deps/NAME.
-    let program = std::env::current_exe()?;
-    let target_dir = program.ancestors().nth(3);
     let mut options = Options {
+        builds: Vec::new(),
         passes: 5,
-        time: Duration::from_millis(500),
-        size: 128 << 20,
-        dir: DIR.into(),
+        time: Duration::from_secs(1),
+        dir: "/dev/shm".into(),
         loops: true,
-        tls: false,
         seed: 1,
-        against: Vec::new(),
-        only: String::new(),
-        case: None,
-        reports: target_dir.map(|it| it.join("reports")),
         keep: false,
+        report: None,
+        targets: Vec::new(),
+        cases: Vec::new(),
+        client: None,
+        peers: true,
     };
+    let cases = Vec::from_iter(CASES.iter().map(|it| it.name).chain(SEPARATE));
+    let targets = Vec::from_iter(TARGETS.iter().map(|it| it.name).chain([memory::CASE]));
+    let mut programs = None;
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let mut value = || {
@@ -85,18 +108,26 @@ pub(crate) fn read() -> Result<Options> {
                 .with_context(|| format!("{word} needs a value"))
         };
         match word.as_str() {
+            "--target" => options.targets.extend(names(&value()?, &targets)?),
+            "--case" => options.cases.extend(names(&value()?, &cases)?),
+            "--client" => {
+                options.client = Some(match value()?.as_str() {
+                    "qemu" => Client::Qemu,
+                    "vhost-user" => Client::Vhost,
+                    "lean" => Client::Lean,
+                    other => bail!("there is no client {other}; there are: qemu vhost-user lean"),
+                });
+            }
+            "--no-peers" => options.peers = false,
+            "--programs" => programs = Some(directory(&value()?)?),
+            "--against" => options.builds.push(directory(&value()?)?),
             "--passes" => options.passes = value()?.parse::<usize>()?.max(1),
             "--seconds" => options.time = Duration::try_from_secs_f64(value()?.parse()?)?,
-            "--size" => options.size = value()?.parse::<u64>()?.max(64) << 20,
             "--dir" => options.dir = value()?.into(),
-            "--tls" => options.tls = true,
             "--files" => options.loops = false,
             "--seed" => options.seed = value()?.parse()?,
-            "--against" => options.against.push(std::fs::canonicalize(value()?)?),
-            "--only" => options.only = value()?,
-            "--case" => options.case = Some(value()?),
-            "--no-docs" => options.reports = None,
             "--keep" => options.keep = true,
+            "--report" => options.report = Some(value()?.into()),
             "--help" => {
                 println!("{HELP}");
                 std::process::exit(0);
@@ -106,14 +137,14 @@ pub(crate) fn read() -> Result<Options> {
             other => bail!("unknown option {other}\n{HELP}"),
         }
     }
-    let cases = CASES.iter().map(|case| case.name);
-    let cases: Vec<&str> = cases.chain([resync::CASE, idle::CASE]).collect();
-    if let Some(case) = options.case.as_deref().filter(|it| !cases.contains(it)) {
-        bail!("there is no case {case}; there are: {}", cases.join(" "));
+    ensure!(!options.time.is_zero(), "--seconds must be more than 0");
+    let programs = programs.context("--programs is missing; `cargo xtask bench-peers` adds it")?;
+    options.builds.insert(0, programs);
+    if has(&options.targets, memory::CASE) {
+        options.cases.push(memory::CASE.to_owned());
     }
-    let part = !options.only.is_empty() || options.case.is_some();
-    if part || !options.against.is_empty() {
-        options.reports = None;
+    if !options.names_nothing() || options.client.is_some() || !options.peers {
+        options.report = None;
     }
     Ok(options)
 }

@@ -1,164 +1,152 @@
-//! Starts QEMU's systems: a mirror, a quorum, and a plain export.
+//! QEMU's parts: its write-blocking mirror, and its block layer as a client.
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
-use crate::replicas::{Replicas, Setup};
-use crate::systems::{Children, System, free_port, wait_until};
+use crate::cases::LARGE;
+use crate::ledger::Ledger;
+use crate::load::{BLOCK, Kind, Load, Run, WORKING_SET};
+use crate::replicas::{Replicas, Storage};
+use crate::systems::{RESIDENT, Sockets, System, wait_until};
 
-/// The mirror in write-blocking mode towards a second machine's qemu-nbd. The export must exist on the
-/// source node before the mirror starts: attached afterwards it sits below the mirror's filter, nothing
-/// is replicated, and it looks three times as fast.
-pub(crate) fn mirror(setup: &Setup<'_>, vhost_user: bool) -> Result<System> {
-    let (short, name) = match vhost_user {
-        true => ("mirror-vhost", "QEMU mirror, vhost-user"),
-        false => ("mirror", "QEMU mirror, write-blocking"),
-    };
-    let started = pair(setup, short, vhost_user, |_| "src".to_owned())?;
-    let mut qmp = Qmp::connect(&started.monitor)?;
-    qmp.execute(r#"{"execute":"qmp_capabilities"}"#)?;
-    qmp.execute(
-        r#"{"execute":"blockdev-mirror","arguments":{"job-id":"m","device":"src","target":"dst","sync":"none","copy-mode":"write-blocking"}}"#,
-    )?;
-    Ok(started.system(name))
+/// `qemu-img bench` has no random order. A prime stride, in blocks, visits the whole working set without locality.
+const STRIDE: usize = 10_007;
+
+/// Processes that are killed when this is dropped.
+#[derive(Default)]
+struct Children(Vec<Child>);
+
+impl Children {
+    fn start(&mut self, command: &mut Command) -> Result<u32> {
+        let program = command.get_program().to_string_lossy().into_owned();
+        let child = command.stdin(Stdio::null()).spawn().context(program)?;
+        let pid = child.id();
+        self.0.push(child);
+        Ok(pid)
+    }
 }
 
-/// A quorum of both nodes that needs both.
-pub(crate) fn quorum(setup: &Setup<'_>) -> Result<System> {
-    let started = pair(setup, "quorum", false, |command| {
-        let quorum = "driver=quorum,node-name=both,vote-threshold=2,children.0=src,children.1=dst";
-        command.args(["--blockdev", quorum]);
-        "both".to_owned()
-    })?;
-    Ok(started.system("QEMU quorum of 2"))
-}
-
-struct Pair {
-    socket: PathBuf,
-    vhost_user: bool,
-    monitor: PathBuf,
-    servers: Vec<u32>,
-    children: Children,
-    replicas: Replicas,
-}
-
-impl Pair {
-    fn system(self, name: &'static str) -> System {
-        System {
-            name: name.to_owned(),
-            own: false,
-            mirrors: true,
-            socket: self.socket,
-            export: "vol",
-            vhost_user: self.vhost_user,
-            images: self.replicas.files.clone(),
-            servers: self.servers,
-            processes: Rc::new(self.children),
-            _replicas: Some(self.replicas),
+impl Drop for Children {
+    fn drop(&mut self) {
+        for child in self.0.iter_mut().rev() {
+            let _killed = child.kill();
+            let _reaped = child.wait();
         }
     }
 }
 
-/// Starts a storage daemon with the local node `src` and the node `dst`, which is served by another machine's
-/// qemu-nbd. It exports the node that `top` returns.
-fn pair(
-    setup: &Setup<'_>,
-    name: &str,
-    vhost_user: bool,
-    top: impl FnOnce(&mut Command) -> String,
-) -> Result<Pair> {
-    let replicas = Replicas::make(setup, name, 2)?;
+/// The options of QEMU's block node for the first replica.
+fn disk_options(replicas: &Replicas, prefix: &str) -> String {
+    let is_file = replicas.devices == replicas.files;
+    let driver = if is_file { "file" } else { "host_device" };
+    let path = replicas.devices[0].display();
+    format!(
+        "{prefix}driver={driver},{prefix}filename={path},{prefix}aio=native,{prefix}cache.direct=on"
+    )
+}
+
+/// One disk without a server, with the working set of [`bench`] written once.
+pub(crate) fn local(storage: &Storage) -> Result<System> {
+    let mut system = System {
+        sockets: None,
+        ledger: Ledger::new(usize::try_from(storage.size)? / BLOCK),
+        servers: Vec::new(),
+        _processes: Rc::new(()),
+        replicas: Replicas::make(storage, "local", 1)?,
+    };
+    bench(&mut system, LARGE, (WORKING_SET * BLOCK / LARGE.len) as u64)?;
+    Ok(system)
+}
+
+/// A storage daemon that mirrors to a qemu-nbd over TCP, and serves both NBD and vhost-user. The exports must exist
+/// before the mirror starts: attached afterwards they sit below the mirror's filter, and nothing is replicated.
+pub(crate) fn mirror(storage: &Storage) -> Result<System> {
+    let replicas = Replicas::make(storage, "mirror", 2)?;
     let mut children = Children::default();
-    let port = free_port()?;
+    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let mut secondary = Command::new("qemu-nbd");
     secondary
-        .args(["-t", "-e", "8", "-f", "raw", "--cache=none"])
-        .args(["--discard=unmap", "--aio=native", "-b", "127.0.0.1"])
-        .args(["-p", &port.to_string(), "-x", "dst"])
+        .args(["-t", "-e", "8", "-f", "raw", "--cache=none", "--aio=native"])
+        .args(["-b", "127.0.0.1", "-p", &port.to_string(), "-x", "dst"])
         .arg(&replicas.devices[1]);
     let secondary = children.start(&mut secondary)?;
     wait_until("qemu-nbd listens", || {
         TcpStream::connect(("127.0.0.1", port)).is_ok()
     })?;
-    let driver = if setup.loops { "host_device" } else { "file" };
-    let [socket, monitor] =
-        ["nbd", "qmp"].map(|what| setup.dir.join(format!("{name}-{what}.sock")));
+    let [nbd, vhost, monitor] = ["nbd", "vhost", "qmp"].map(|it| storage.dir.join(it));
+    let address = |path: &Path| format!("addr.type=unix,addr.path={}", path.display());
     let mut primary = Command::new("qemu-storage-daemon");
     primary
-        .args(["--chardev", &format!("socket,id=m,path={},server=on,wait=off", monitor.display())])
-        .args(["--monitor", "chardev=m"])
-        .args(["--blockdev", &format!(
-            "driver={driver},node-name=src,filename={},aio=native,cache.direct=on,discard=unmap",
-            replicas.devices[0].display()
-        )])
+        .args(["--blockdev", &format!("node-name=src,{}", disk_options(&replicas, ""))])
         .args(["--blockdev", &format!(
             "driver=nbd,node-name=dst,server.type=inet,server.host=127.0.0.1,server.port={port},export=dst"
-        )]);
-    let exported = top(&mut primary);
-    let address = format!("addr.type=unix,addr.path={}", socket.display());
-    let export = match vhost_user {
-        true => format!("vhost-user-blk,{address},num-queues=4"),
-        false => {
-            primary.args(["--nbd-server", &address]);
-            "nbd,name=vol".to_owned()
-        }
-    };
-    primary.args([
-        "--export",
-        &format!("{export},id=e,node-name={exported},writable=on"),
-    ]);
+        )])
+        .args(["--nbd-server", &address(&nbd)])
+        .args(["--export", "nbd,id=nbd,name=vol,node-name=src,writable=on"])
+        .args(["--export", &format!("vhost-user-blk,id=vhost,{},node-name=src,writable=on", address(&vhost))])
+        .args(["--chardev", &format!("socket,id=m,path={},server=on,wait=off", monitor.display())])
+        .args(["--monitor", "chardev=m"]);
     let primary = children.start(&mut primary)?;
-    wait_until("qemu-storage-daemon answers", || {
-        monitor.exists() && socket.exists()
-    })?;
-    Ok(Pair {
-        socket,
-        vhost_user,
-        monitor,
+    wait_until("qemu-storage-daemon listens", || monitor.exists())?;
+    let mut qmp = Qmp::connect(&monitor)?;
+    qmp.execute(r#"{"execute":"qmp_capabilities"}"#)?;
+    qmp.execute(
+        r#"{"execute":"blockdev-mirror","arguments":{"job-id":"m","device":"src","target":"dst","sync":"none","copy-mode":"write-blocking"}}"#,
+    )?;
+    Ok(System {
+        sockets: Some(Sockets {
+            nbd,
+            export: "vol".to_owned(),
+            vhost,
+        }),
+        ledger: Ledger::new(usize::try_from(storage.size)? / BLOCK),
         servers: vec![primary, secondary],
-        children,
+        _processes: Rc::new(children),
         replicas,
     })
 }
 
-/// Starts qemu-nbd alone.
-pub(crate) fn nbd(setup: &Setup<'_>, name: &'static str, aio: &str) -> Result<System> {
-    let replicas = Replicas::make(setup, aio, 1)?;
-    let socket = setup.dir.join(format!("qemu-{aio}.sock"));
-    let mut children = Children::default();
-    let mut command = Command::new("qemu-nbd");
-    command
-        .args([
-            "-t",
-            "-e",
-            "8",
-            "-f",
-            "raw",
-            "--cache=none",
-            "--discard=unmap",
-        ])
-        .args(["-x", "vol", &format!("--aio={aio}"), "-k"])
-        .args([&socket, &replicas.devices[0]]);
-    let servers = vec![children.start(&mut command)?];
-    wait_until("qemu-nbd listens", || UnixStream::connect(&socket).is_ok())?;
-    Ok(System {
-        name: name.to_owned(),
-        own: false,
-        mirrors: false,
-        socket,
-        export: "vol",
-        vhost_user: false,
-        images: replicas.files.clone(),
-        servers,
-        processes: Rc::new(children),
-        _replicas: Some(replicas),
+/// Makes `requests` requests with `qemu-img bench`. It cannot stamp its writes, so it has a working set of its own.
+pub(crate) fn bench(system: &mut System, load: Load, requests: u64) -> Result<Run> {
+    let file = match &system.sockets {
+        None => disk_options(&system.replicas, "file."),
+        Some(Sockets { nbd, export, .. }) => format!(
+            "file.driver=nbd,file.server.type=unix,file.server.path={},file.export={export}",
+            nbd.display()
+        ),
+    };
+    let (len, depth, window) = (load.len, load.depth, WORKING_SET * BLOCK);
+    let step = if len == BLOCK { STRIDE * BLOCK } else { len };
+    let mut line = format!("bench -t none -c {requests} -d {depth} -s {len} -S {step}");
+    if load.kind != Kind::Read {
+        system.ledger.record_unstamped(WORKING_SET..RESIDENT);
+        // A byte that changes from run to run, so that a replica which misses writes differs.
+        line += &format!(" -w --pattern={}", 1 + system.ledger.random() % 255);
+    }
+    if load.kind == Kind::WriteFlush {
+        line += " --flush-interval=1";
+    }
+    let output = Command::new("qemu-img")
+        .args(line.split(' '))
+        .arg("--image-opts")
+        .arg(format!("driver=raw,offset={window},size={window},{file}"))
+        .output()
+        .context("qemu-img")?;
+    let [text, errors] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    ensure!(output.status.success(), "qemu-img {line}: {errors}");
+    let seconds = text.split("Run completed in ").nth(1);
+    let seconds = seconds.and_then(|it| it.split(' ').next()?.parse().ok());
+    Ok(Run {
+        requests,
+        seconds: seconds.with_context(|| format!("qemu-img {line} printed {text}"))?,
+        latencies: None,
     })
 }
 

@@ -1,27 +1,25 @@
-//! The storage of the systems: files, or loop devices over them.
+//! The storage of the systems: sparse files, or loop devices over them.
 
-use std::fs::OpenOptions;
-use std::io::Write;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use nix::fcntl::{FallocateFlags, fallocate};
 
-/// Where the systems have their files, and of what kind they are.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Setup<'a> {
-    /// Directory of all files.
-    pub(crate) dir: &'a Path,
+/// Where a system has its files, and of what kind they are.
+#[derive(Clone, Debug)]
+pub(crate) struct Storage {
+    /// A directory that nothing else uses.
+    pub(crate) dir: PathBuf,
     /// Size of a volume in bytes.
     pub(crate) size: u64,
     /// Use block devices over the files instead of the files: this measures a disk and not the page cache.
     /// Needs root.
     pub(crate) loops: bool,
-    /// The nodes of twinblk speak TLS.
-    pub(crate) tls: bool,
 }
 
-/// The files of one system, one for each side, or loop devices over them.
+/// The files of one volume, one for each side, and what its servers open.
 #[derive(Debug)]
 pub(crate) struct Replicas {
     pub(crate) files: Vec<PathBuf>,
@@ -29,23 +27,43 @@ pub(crate) struct Replicas {
 }
 
 impl Replicas {
-    /// Makes the files. Each is written completely, so that no system allocates while it is measured.
-    pub(crate) fn make(setup: &Setup<'_>, name: &str, sides: usize) -> Result<Self> {
-        let file = |side: &&str| setup.dir.join(format!("{name}-{side}.img"));
-        let files: Vec<_> = ["a", "b"][..sides].iter().map(file).collect();
-        for path in &files {
-            fill_with_zeroes(path, setup.size)?;
+    pub(crate) fn make(storage: &Storage, name: &str, sides: usize) -> Result<Self> {
+        Self::files(storage, name, sides)?.attach(storage)
+    }
+
+    /// Makes the files, without loop devices yet.
+    pub(crate) fn files(storage: &Storage, name: &str, sides: usize) -> Result<Self> {
+        std::fs::create_dir_all(&storage.dir)?;
+        let file = |side: &&str| storage.dir.join(format!("{name}-{side}.img"));
+        let files = Vec::from_iter(["a", "b"][..sides].iter().map(file));
+        for file in &files {
+            File::create(file)?.set_len(storage.size)?;
         }
-        let mut replicas = Self {
+        Ok(Self {
             devices: files.clone(),
             files,
-        };
-        if setup.loops {
-            for (device, file) in replicas.devices.iter_mut().zip(&replicas.files) {
+        })
+    }
+
+    /// Puts loop devices over the files, if `storage` has them.
+    pub(crate) fn attach(mut self, storage: &Storage) -> Result<Self> {
+        if storage.loops {
+            for (device, file) in self.devices.iter_mut().zip(&self.files) {
                 *device = loop_device(file)?;
             }
         }
-        Ok(replicas)
+        Ok(self)
+    }
+
+    /// Frees everything from `offset` on, on all sides alike. Servers use direct I/O, so they cache none of it.
+    pub(crate) fn punch_from(&self, offset: u64) -> Result<()> {
+        for path in &self.files {
+            let file = File::options().write(true).open(path)?;
+            let len = file.metadata()?.len() - offset;
+            let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+            fallocate(&file, mode, offset.try_into()?, len.try_into()?)?;
+        }
+        Ok(())
     }
 }
 
@@ -55,25 +73,9 @@ impl Drop for Replicas {
             if device != file {
                 let _status = Command::new("losetup").arg("-d").arg(device).status();
             }
+            let _removed = std::fs::remove_file(file);
         }
     }
-}
-
-/// Writes `size` bytes of zeroes to a file, which is created if necessary. It never becomes shorter: a loop device may
-/// use it.
-pub(crate) fn fill_with_zeroes(path: &Path, size: u64) -> Result<()> {
-    let mut options = OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(path)?;
-    let chunk = vec![0u8; 1 << 20];
-    for _ in 0..size >> 20 {
-        file.write_all(&chunk)?;
-    }
-    file.sync_all()?;
-    Ok(())
 }
 
 fn loop_device(file: &Path) -> Result<PathBuf> {

@@ -1,325 +1,308 @@
 //! The results as values, and the text of the report. Pure, except for [`machine`].
 
-use std::fmt::Write;
+use std::process::Command;
 
-use crate::measure::cpus_here;
+use crate::cases::{Case, Cell, ROUTES, Route, TARGETS};
 use crate::options::Options;
-use crate::resync::{self, Resyncs};
-use crate::stages;
-use crate::systems::System;
-use crate::{CASES, Case};
+use crate::resync::{self, Round};
+use crate::{idle, memory};
 
-/// If other programs use more than this part of the machine, the figures only show how the kernel shares the
-/// cores.
+/// If other programs use more than this part of the machine, the figures only show how the kernel shares the cores.
 const BUSY_MAX: f64 = 0.1;
 
-/// One system in one case of one pass.
-#[derive(Clone, Debug)]
-pub(crate) struct Measured {
-    pub(crate) system: usize,
-    pub(crate) pass: usize,
-    pub(crate) case: &'static str,
-    pub(crate) writes_a_second: f64,
-    pub(crate) p50_us: f64,
-    pub(crate) p99_us: f64,
-    /// CPU time per write in µs, for each server.
-    pub(crate) cpu_us: Vec<f64>,
-    /// System calls and context switches per write, of all servers.
-    pub(crate) counts: Option<[f64; 2]>,
+/// One pass of a series. What is unknown is NaN.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sample {
+    /// Requests a second.
+    pub(crate) rate: f64,
+    /// Median and 99th percentile.
+    pub(crate) latency_us: [f64; 2],
+    /// CPU time for a request: of the primary, and of the secondary.
+    pub(crate) cpu_us: [f64; 2],
 }
 
-impl Measured {
-    pub(crate) fn cpu(&self) -> f64 {
-        self.cpu_us.iter().sum()
+/// All passes of one case on one route.
+#[derive(Debug)]
+pub(crate) struct Series {
+    pub(crate) case: &'static Case,
+    pub(crate) route: Route,
+    /// Index into [`Options::builds`]; 0 for what is not twinblk.
+    pub(crate) build: usize,
+    pub(crate) samples: Vec<Sample>,
+}
+
+impl Series {
+    fn cell(&self) -> Cell {
+        (self.case.name, self.route)
+    }
+
+    fn quartiles(&self, figure: impl Fn(&Sample) -> f64) -> Quartiles {
+        Quartiles::of(self.samples.iter().map(figure))
+    }
+
+    /// The ratios of the rates within each pass.
+    fn over(&self, other: &Self) -> Quartiles {
+        let passes = self.samples.iter().zip(&other.samples);
+        Quartiles::of(passes.map(|(ours, theirs)| ours.rate / theirs.rate))
     }
 }
 
-/// A system as the tables show it.
-#[derive(Clone, Debug)]
-pub(crate) struct Shown {
-    pub(crate) name: String,
-    pub(crate) own: bool,
-    pub(crate) mirrors: bool,
-}
-
-impl Shown {
-    pub(crate) fn of(system: &System) -> Self {
-        Self {
-            name: system.name.clone(),
-            own: system.own,
-            mirrors: system.mirrors,
-        }
-    }
-}
-
-/// All results of a run.
+/// Except for the series, each list has an entry for each build, or none.
+#[derive(Debug, Default)]
 pub(crate) struct Results {
-    pub(crate) systems: Vec<Shown>,
-    rows: Vec<Measured>,
-    passes: usize,
-    pub(crate) how: String,
-    /// Median round trip of small messages between the two daemons in µs, as `twinadm bench net` measures it.
-    pub(crate) echo_us: Option<f64>,
-    /// Of our own build, and then of others. Empty if they were not measured.
-    pub(crate) resyncs: Vec<Resyncs>,
-    /// Percent of a core that an idle daemon uses, if that was measured.
-    pub(crate) idle_percent: Option<f64>,
+    /// The part of the machine that other programs used before the run.
+    pub(crate) busy: f64,
+    pub(crate) series: Vec<Series>,
+    pub(crate) memory_mib: Vec<f64>,
+    pub(crate) resyncs: Vec<Vec<Round>>,
+    pub(crate) idle_percent: Vec<f64>,
 }
 
 impl Results {
-    pub(crate) fn new(
-        options: &Options,
-        systems: Vec<Shown>,
-        rows: Vec<Measured>,
-        busy: &[f64],
-        echo_us: Option<f64>,
-    ) -> Self {
-        let disks = if options.loops {
-            "loop devices (direct I/O) over files"
-        } else {
-            "files"
-        };
-        let tls = if options.tls { "with" } else { "without" };
-        let how = format!(
-            "{}. Volumes of {} MiB on {disks} in {}; {} passes, {:.1} s each time. twinblk's nodes were connected \
-             {tls} TLS. While nothing was measured the machine was {:.0} % busy with other things{}.",
-            machine(),
-            options.size >> 20,
-            options.dir.display(),
-            options.passes,
-            options.time.as_secs_f64(),
-            median(busy.iter().copied()) * 100.0,
-            if median(busy.iter().copied()) > BUSY_MAX {
-                ": **too much for these figures to mean anything but the counts per write**"
-            } else {
-                ""
-            },
-        );
+    fn find(&self, cell: Cell, build: usize) -> Option<&Series> {
+        let build = if cell.1.0.is_twinblk() { build } else { 0 };
+        let mut all = self.series.iter();
+        all.find(|it| it.cell() == cell && it.build == build)
+    }
+}
+
+struct Quartiles {
+    lower: f64,
+    median: f64,
+    upper: f64,
+}
+
+impl Quartiles {
+    fn of(values: impl Iterator<Item = f64>) -> Self {
+        let mut values = Vec::from_iter(values);
+        values.sort_by(f64::total_cmp);
+        let last = values.len() - 1;
+        let [lower, median, upper] = [1, 2, 3].map(|nr| {
+            let (below, above) = (values[last * nr / 4], values[(last * nr).div_ceil(4)]);
+            below + (above - below) * (last * nr % 4) as f64 / 4.0
+        });
         Self {
-            systems,
-            rows,
-            passes: options.passes,
-            how,
-            echo_us,
-            resyncs: Vec::new(),
-            idle_percent: None,
+            lower,
+            median,
+            upper,
         }
     }
 
-    /// Index of the system with this name.
-    pub(crate) fn system(&self, name: &str) -> Option<usize> {
-        self.systems.iter().position(|system| system.name == name)
-    }
-
-    pub(crate) fn of(&self, system: usize, case: &str) -> impl Iterator<Item = &Measured> {
-        let rows = self.rows.iter();
-        rows.filter(move |row| row.system == system && row.case == case)
-    }
-
-    /// Median over all passes.
-    pub(crate) fn figure(
-        &self,
-        system: usize,
-        case: &str,
-        figure: impl Fn(&Measured) -> f64,
-    ) -> f64 {
-        median(self.of(system, case).map(figure))
-    }
-
-    /// Median of the ratios within each pass. In each, `system` is compared with the best of `others`.
-    pub(crate) fn ratio(
-        &self,
-        system: usize,
-        others: &[usize],
-        case: &str,
-        figure: impl Fn(&Measured) -> f64,
-        best: fn(f64, f64) -> f64,
-    ) -> f64 {
-        median(self.ratios(system, others, case, figure, best))
-    }
-
-    /// The ratios by pass, of which [`Self::ratio`] is the median.
-    pub(crate) fn ratios(
-        &self,
-        system: usize,
-        others: &[usize],
-        case: &str,
-        figure: impl Fn(&Measured) -> f64,
-        best: fn(f64, f64) -> f64,
-    ) -> Vec<f64> {
-        let in_pass = |system: usize, pass: usize| {
-            let row = self.of(system, case).find(|row| row.pass == pass);
-            row.map_or(f64::NAN, &figure)
-        };
-        let ratio = |pass| {
-            let theirs = others.iter().map(|other| in_pass(*other, pass));
-            in_pass(system, pass) / theirs.reduce(best).unwrap_or(f64::NAN)
-        };
-        (0..self.passes).map(ratio).collect()
+    fn show(&self, number: fn(f64) -> String) -> String {
+        let [lower, median, upper] = [self.lower, self.median, self.upper].map(number);
+        format!("{median} ({lower}–{upper})")
     }
 }
 
-/// The text of the report.
-pub(crate) fn markdown(results: &Results) -> String {
-    let mut text = format!("# Benchmarks\n\n{}{INTRODUCTION}", in_short(results));
-    writeln!(text, "{}", results.how).expect("a string takes all");
-    text += READING;
-    let is_measured = |case: &&Case| results.rows.iter().any(|row| row.case == case.name);
-    for case in CASES.iter().filter(is_measured) {
-        text += &table(results, case);
-    }
-    text += &stages::markdown(results);
-    text += &resync::markdown(&results.resyncs);
-    text + &idle(results)
+fn ratio(value: f64) -> String {
+    format!("{value:.2}")
 }
 
-/// The text of a run that measured nothing but resyncs, or idle daemons.
-pub(crate) fn without_writes(results: &Results) -> String {
-    let tables = resync::markdown(&results.resyncs);
-    format!("{}\n{tables}{}", results.how, idle(results))
-}
-
-fn idle(results: &Results) -> String {
-    let section = |percent| {
-        format!("\n## Idle\n\nA daemon with 50 unused resources takes {percent:.2} % of a core.\n")
-    };
-    results.idle_percent.map(section).unwrap_or_default()
-}
-
-/// The comparison that most readers look for, if it was measured.
-fn in_short(results: &Results) -> String {
-    let ours = results.system("twinblk C");
-    let (Some(ours), Some(mirror)) = (ours, results.system("QEMU mirror, write-blocking")) else {
-        return String::new();
-    };
-    let writes = |row: &Measured| row.writes_a_second;
-    let faster = |case: &str| results.ratio(ours, &[mirror], case, writes, f64::max);
-    let cpu = results.ratio(ours, &[mirror], "32", Measured::cpu, f64::min);
-    let (many, one) = (faster("32"), faster("1"));
-    if many.is_nan() || one.is_nan() || cpu.is_nan() {
-        return String::new();
-    }
-    format!(
-        "Of 4 KiB writes to two disks, 32 at a time, twinblk makes **{many:.2} times** as many a second as QEMU's \
-         mirror, and each takes **{:.0} %** of the CPU time. One at a time it makes {one:.2} times as many.\n\n",
-        cpu * 100.0
-    )
-}
-
-const INTRODUCTION: &str = "\
-![writes a second and CPU time of a write, by system](benchmarks.svg)
-
-Client and both replicas share one machine, so compare systems, not absolute numbers. Each pass measures every system
-in a new order. Afterwards every disk was compared with what was written last.
-
-";
-
-const READING: &str = "
-## How to read the tables
-
-Medians of all passes, in brackets the lowest and the highest. `ratio` is the median of the ratios within
-each pass: twinblk C beside systems that write to two disks, twinblk with one replica beside the others.
-CPU time is that of the servers, primary + secondary, with their kernel threads but without those of the
-disks; it is to be had by guests otherwise. The first group writes to two disks, the second to one or none.
-A plain file has no loop device; if it is in memory, twinblk writes to it without io_uring.
-The *bare relay* is twinblk's event loop without an engine, checksums or limits: a floor, and of no use otherwise.
-";
-
-fn table(results: &Results, case: &Case) -> String {
-    let mut text = format!(
-        "\n## {}\n\n| system | {one}s/s | MiB/s | p50 µs | p99 µs | CPU µs/{one} | syscalls/{one} | \
-         switches/{one} | ratio |\n|---|---:|---:|---:|---:|---:|---:|---:|---:|\n",
-        case.title,
-        one = case.word()
-    );
-    for mirrors in [true, false] {
-        let group = |system: &&usize| results.systems[**system].mirrors == mirrors;
-        let took_part = |system: &usize| results.of(*system, case.name).next().is_some();
-        let all: Vec<usize> = (0..results.systems.len()).filter(took_part).collect();
-        let ours = all.iter().find(|it| group(it) && results.systems[**it].own);
-        for &system in all.iter().filter(group) {
-            text += &line(results, case, system, ours.copied());
-        }
-        if mirrors {
-            text += "| | | | | | | | | |\n";
-        }
+/// A whole number with its thousands separated.
+fn grouped(value: f64) -> String {
+    let mut text = format!("{value:.0}");
+    for at in (1..text.len().saturating_sub(2)).rev().step_by(3) {
+        text.insert(at, ',');
     }
     text
 }
 
-fn line(results: &Results, case: &Case, system: usize, ours: Option<usize>) -> String {
-    let rows: Vec<&Measured> = results.of(system, case.name).collect();
-    let rate = |row: &Measured| row.writes_a_second;
-    let rates = rows.iter().map(|row| rate(row));
-    let (low, high) = (
-        rates.clone().fold(f64::INFINITY, f64::min),
-        rates.clone().fold(0.0, f64::max),
-    );
-    let writes = median(rates);
-    let mib = writes * case.bytes() / f64::from(1 << 20);
-    let count = |which: usize| {
-        let counts: Vec<f64> = rows
-            .iter()
-            .filter_map(|row| Some(row.counts?[which]))
-            .collect();
-        match counts.len() {
-            0 => "–".to_owned(),
-            _ => format!("{:.2}", median(counts)),
-        }
+/// A section with a table whose first `labels` columns are text. Empty if there are no rows.
+fn section(
+    title: &str,
+    note: &str,
+    head: &[String],
+    labels: usize,
+    rows: &[Vec<String>],
+) -> String {
+    if rows.is_empty() {
+        return String::new();
+    }
+    let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
+    let rule = "|---".repeat(labels) + &"|--:".repeat(head.len() - labels);
+    let rows: String = rows.iter().map(|it| line(it)).collect();
+    format!("\n## {title}\n\n{note}\n\n{}{rule}|\n{rows}", line(head))
+}
+
+pub(crate) fn markdown(results: &Results, options: &Options) -> String {
+    let names = options
+        .builds
+        .iter()
+        .map(|it| it.file_name().unwrap_or_default());
+    let builds = Vec::from_iter(names.map(|it| it.to_string_lossy().into_owned()));
+    let disks = if options.loops {
+        "loop devices over files"
+    } else {
+        "files"
     };
-    let sides = rows.first().map_or(0, |row| row.cpu_us.len());
-    let cpu: Vec<String> = (0..sides)
-        .map(|side| format!("{:.1}", median(rows.iter().map(|row| row.cpu_us[side]))))
-        .collect();
-    let ratio = match ours {
-        Some(ours) if ours != system => {
-            format!(
-                "{:.2}×",
-                results.ratio(ours, &[system], case.name, rate, f64::max)
-            )
-        }
-        _ => "1".to_owned(),
+    let warning = match results.busy > BUSY_MAX {
+        true => " **These figures are not reliable.**",
+        false => "",
     };
     format!(
-        "| {} | {writes:.0} ({low:.0}–{high:.0}) | {mib:.0} | {:.0} | {:.0} | {} | {} | {} | {ratio} |\n",
-        results.systems[system].name,
-        median(rows.iter().map(|row| row.p50_us)),
-        median(rows.iter().map(|row| row.p99_us)),
-        cpu.join(" + "),
-        count(0),
-        count(1),
+        "# Benchmarks\n{}{}{}{}\n## Conditions\n\n{}. Client and both replicas share the machine. Sparse volumes of \
+         32 GiB on {disks} in {}; loads stay within 128 MiB unless they say otherwise. {} passes of at least {} s, each \
+         in a new order. Afterwards every disk was compared with what was written. Other programs used {:.0} % of the \
+         machine.{warning}\n",
+        targets(results, &builds),
+        rates(results),
+        background(results, &builds),
+        details(results, &builds),
+        machine(),
+        options.dir.display(),
+        options.passes,
+        options.time.as_secs_f64(),
+        100.0 * results.busy,
     )
 }
 
-pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.into_iter().filter(|value| !value.is_nan()).collect();
-    values.sort_by(f64::total_cmp);
-    let at = |index: usize| values.get(index).copied().unwrap_or(f64::NAN);
-    f64::midpoint(at(values.len().saturating_sub(1) / 2), at(values.len() / 2))
+fn targets(results: &Results, builds: &[String]) -> String {
+    let verdict = |is_met| if is_met { "met" } else { "**missed**" };
+    let mut rows = Vec::new();
+    for target in &TARGETS {
+        let of_build = |build| {
+            let [ours, theirs] = target.cells.map(|cell| results.find(cell, build));
+            Some(ours?.over(theirs?))
+        };
+        let Some(ratios) = (0..builds.len()).map(of_build).collect::<Option<Vec<_>>>() else {
+            continue;
+        };
+        let is_met = ratios[0].median >= target.least;
+        let mut row = vec![target.title.to_owned()];
+        row.extend(ratios.iter().map(|it| it.show(ratio)));
+        row.push(format!("{}: {}", target.least, verdict(is_met)));
+        rows.push(row);
+    }
+    if let Some(&ours) = results.memory_mib.first() {
+        let most = memory::TARGET_MIB;
+        let mut row =
+            vec!["daemon memory for each vhost-user disk, beyond the guest's own".to_owned()];
+        row.extend(results.memory_mib.iter().map(|it| format!("{it:.1} MiB")));
+        row.push(format!("{most} MiB: {}", verdict(ours <= most)));
+        rows.push(row);
+    }
+    let head = [&["figure".to_owned()], builds, &["target".to_owned()]].concat();
+    let note = "Ratios within each pass: the median, and the quartiles in brackets.";
+    section("Targets", note, &head, 1, &rows)
+}
+
+fn rates(results: &Results) -> String {
+    let is_measured = |route: &Route| results.series.iter().any(|it| it.route == *route);
+    let routes = Vec::from_iter(ROUTES.into_iter().filter(is_measured));
+    let row = |of_case: &[Series]| {
+        let case = of_case[0].case;
+        let rate = |route: &Route| match results.find((case.name, *route), 0) {
+            Some(series) => grouped(series.quartiles(|it| it.rate).median),
+            None => String::new(),
+        };
+        Vec::from_iter(
+            [case.title.to_owned()]
+                .into_iter()
+                .chain(routes.iter().map(rate)),
+        )
+    };
+    let cases = results.series.chunk_by(|a, b| a.case.name == b.case.name);
+    let mut head = vec!["requests per second".to_owned()];
+    head.extend(routes.iter().map(Route::to_string));
+    let note = "Medians. twinblk has its default settings, so its nodes speak TLS. The mirror is QEMU's, in \
+        write-blocking mode, without TLS.";
+    section("Rates", note, &head, 1, &Vec::from_iter(cases.map(row)))
+}
+
+fn background(results: &Results, builds: &[String]) -> String {
+    type Figure = fn(&Round) -> f64;
+    type Number = fn(f64) -> String;
+    #[rustfmt::skip]
+    let figures: [(&str, Figure, Number); 7] = [
+        ("resync, GiB/s", |it| it.gib_a_second[0], ratio),
+        ("resync beside the guest, GiB/s", |it| it.gib_a_second[1], ratio),
+        ("the guest's writes per second before", |it| it.writes_a_second[0], grouped),
+        ("the same during the resync", |it| it.writes_a_second[1], grouped),
+        ("the guest's p99 latency before, µs", |it| it.p99_us[0], grouped),
+        ("the same during the resync, µs", |it| it.p99_us[1], grouped),
+        ("verify, GiB/s", |it| it.verify_gib_a_second, ratio),
+    ];
+    let mut rows = Vec::new();
+    for (title, figure, number) in figures {
+        let median = |rounds: &Vec<Round>| number(Quartiles::of(rounds.iter().map(figure)).median);
+        let medians = results.resyncs.iter().map(median);
+        rows.push(Vec::from_iter(
+            [title.to_owned()].into_iter().chain(medians),
+        ));
+    }
+    let mut idle = vec![format!("{} idle resources, % of a core", idle::RESOURCES)];
+    idle.extend(results.idle_percent.iter().copied().map(ratio));
+    rows.push(idle);
+    rows.retain(|row| row.len() > 1);
+    let head = [&["figure".to_owned()], builds].concat();
+    let note = format!(
+        "Medians. A resync copies all of a {} GiB volume. The guest makes 4 KiB random writes at depth 32.",
+        resync::SIZE >> 30
+    );
+    section("Resync and idle", &note, &head, 1, &rows)
+}
+
+fn details(results: &Results, builds: &[String]) -> String {
+    let compares = builds.len() > 1;
+    let row = |series: &Series| {
+        let pair = |figure: fn(&Sample) -> [f64; 2], between: &str| match [0, 1]
+            .map(|nr| series.quartiles(|it| figure(it)[nr]).median)
+        {
+            [first, _] if first.is_nan() => String::new(),
+            [first, second] => format!("{first:.1}{between}{second:.1}"),
+        };
+        let mut row = vec![
+            series.case.name.to_owned(),
+            match series.build {
+                0 => series.route.to_string(),
+                other => format!("{} ({})", series.route, builds[other]),
+            },
+            series.quartiles(|it| it.rate).show(grouped),
+            pair(|it| it.latency_us, ", "),
+            pair(|it| it.cpu_us, " + "),
+        ];
+        if compares {
+            let ours = results.find(series.cell(), 0).filter(|_| series.build > 0);
+            row.push(ours.map_or_else(String::new, |it| it.over(series).show(ratio)));
+        }
+        row
+    };
+    let head = [
+        "case",
+        "route",
+        "requests per second",
+        "p50, p99 µs",
+        "CPU µs",
+    ];
+    let mut head = Vec::from(head.map(str::to_owned));
+    head.extend(compares.then(|| format!("{} ÷ this", builds[0])));
+    let note = "CPU time is for one request, of primary + secondary, without that of the client and the disks.";
+    section(
+        "Details",
+        note,
+        &head,
+        2,
+        &Vec::from_iter(results.series.iter().map(row)),
+    )
 }
 
 /// Describes the machine on which this runs.
 fn machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let cpu = read("/proc/cpuinfo");
-    let model = cpu.lines().find_map(|line| line.strip_prefix("model name"));
-    let model = model.map_or("unknown CPU", |line| {
+    let models = Vec::from_iter(cpu.lines().filter_map(|it| it.strip_prefix("model name")));
+    let model = models.first().map_or("unknown CPU", |line| {
         line.trim_start_matches([' ', '\t', ':'])
     });
-    let kernel = read("/proc/sys/kernel/osrelease");
-    let version = |program: &str, word: usize| {
-        let output = std::process::Command::new(program)
-            .arg("--version")
-            .output();
-        let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-        let text = text.unwrap_or_default();
-        text.split_whitespace().nth(word).unwrap_or("–").to_owned()
-    };
+    let qemu = Command::new("qemu-img").arg("--version").output();
+    let qemu = qemu.map(|it| String::from_utf8_lossy(&it.stdout).into_owned());
     format!(
-        "{} cores of {model}, Linux {}, QEMU {}, nbdkit {}",
-        cpus_here(),
-        kernel.trim(),
-        version("qemu-nbd", 1),
-        version("nbdkit", 1),
+        "{} cores of {model}, Linux {}, QEMU {}",
+        std::thread::available_parallelism().map_or(1, usize::from),
+        read("/proc/sys/kernel/osrelease").trim(),
+        qemu.unwrap_or_default()
+            .split_whitespace()
+            .nth(2)
+            .unwrap_or("–"),
     )
 }

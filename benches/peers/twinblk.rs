@@ -1,190 +1,106 @@
-//! Starts a pair of twinblk: two daemons and an arbitrator, with a resource for each protocol, and two whose
-//! peer was never up.
+//! Starts twinblk with default settings: two daemons and an arbitrator.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use serde_json::json;
 use testkit::cluster::{self, A, ARBITRATOR, B, Cluster, NAMES, resource_table};
 
-use crate::replicas::{Replicas, Setup};
-use crate::systems::System;
+use crate::ledger::Ledger;
+use crate::load::BLOCK;
+use crate::replicas::{Replicas, Storage};
+use crate::systems::{Sockets, System, wait_until};
 
-/// The name of its system in the tables, its own name, its protocol, and whether the peer has it.
-type Resource = (&'static str, &'static str, &'static str, bool);
-
-const RESOURCES: [Resource; 7] = [
-    ("twinblk C", "vol-c", "C", true),
-    ("twinblk C, vhost-user", VHOST, "C", true),
-    ("twinblk C, with checksums", CHECKED, "C", true),
-    ("twinblk B", "vol-b", "B", true),
-    ("twinblk A", "vol-a", "A", true),
-    ("twinblk, one replica", "alone", "C", false),
-    ("twinblk, one plain file", PLAIN, "C", false),
-];
-
-/// The resource that never gets a loop device. In memory it has the portable backend.
-const PLAIN: &str = "plain";
-/// The resource with an integrity map.
-const CHECKED: &str = "checked";
-/// The resource that is reached over vhost-user.
-const VHOST: &str = "vhost";
-
-/// The programs of one build.
-#[derive(Debug)]
-pub(crate) struct Build {
-    programs: PathBuf,
-    /// What the build is called in the tables; `None` for our own.
-    label: Option<String>,
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings<'a> {
+    pub(crate) programs: &'a Path,
+    pub(crate) tls: bool,
+    /// Set only where it is needed: older builds do not know the key.
+    pub(crate) vhost_user: bool,
+    pub(crate) resources: usize,
 }
 
-impl Build {
-    /// Our own build, of the same profile as this benchmark: `cargo xtask bench-peers` builds both.
-    pub(crate) fn own() -> Result<Self> {
-        // Benchmarks are in `deps/` below the programs of their profile.
-        let ours = std::env::current_exe()?;
-        let profile = ours.parent().and_then(Path::parent);
-        Ok(Self {
-            programs: profile.context("target/PROFILE/deps/peers")?.into(),
-            label: None,
-        })
-    }
-
-    /// Another build, named after its directory.
-    pub(crate) fn other(programs: &Path) -> Self {
-        let label = programs.file_name().unwrap_or_default();
-        Self {
-            programs: programs.into(),
-            label: Some(label.to_string_lossy().into_owned()),
-        }
-    }
-
-    /// The name of a system of this build.
-    pub(crate) fn name(&self, system: &str) -> String {
-        match &self.label {
-            None => system.to_owned(),
-            Some(label) => format!("{system} ({label})"),
-        }
-    }
+/// The name of resource `nr`.
+pub(crate) fn resource(nr: usize) -> String {
+    format!("vol-{nr}")
 }
 
-/// Starts the pair in the directory of `setup`, which nothing else uses.
-pub(crate) fn start(setup: &Setup<'_>, build: &Build) -> Result<Vec<System>> {
-    // An older build may not know their keys.
-    let is_known = |it: &Resource| ![CHECKED, VHOST].contains(&it.1) || build.label.is_none();
-    let resources: Vec<_> = RESOURCES.into_iter().filter(is_known).collect();
-    start_with(&resources, setup, build)
-}
-
-/// Like [`start`], but only with the resource of protocol C.
-pub(crate) fn start_one(setup: &Setup<'_>, build: &Build) -> Result<System> {
-    let mut systems = start_with(&RESOURCES[..1], setup, build)?;
-    systems.pop().context("each resource is a system")
-}
-
-/// Like [`start_one`], with `count` such resources.
-pub(crate) fn start_many(count: usize, setup: &Setup<'_>, build: &Build) -> Result<Vec<System>> {
-    let (system, _, protocol, has_peer) = RESOURCES[0];
-    let one = |nr| (system, &*format!("vol-{nr}").leak(), protocol, has_peer);
-    start_with(&Vec::from_iter((0..count).map(one)), setup, build)
-}
-
-fn start_with(resources: &[Resource], setup: &Setup<'_>, build: &Build) -> Result<Vec<System>> {
+/// Returns the cluster, and a system for each resource, in sync and served by the first node.
+pub(crate) fn start(
+    storage: &Storage,
+    settings: Settings<'_>,
+) -> Result<(Rc<Cluster>, Vec<System>)> {
+    std::fs::create_dir_all(&storage.dir)?;
     let mut cluster = Cluster::prepare(&cluster::Setup {
-        programs: build.programs.clone(),
-        dir: Some(setup.dir.into()),
+        programs: settings.programs.into(),
+        dir: Some(storage.dir.clone()),
         keep: true,
         shields_daemons: false,
         cluster_name: "bench",
         timing: "default",
-        tls: if setup.tls { "required" } else { "off" },
+        tls: if settings.tls { "required" } else { "off" },
         disk_len: 0,
         ..cluster::Setup::default()
     })?;
-    let replicas = configure(resources, setup, &cluster.config_dir(A))?;
-    if setup.tls {
+    if settings.tls {
         cluster.make_keys()?;
     }
-    for node in [A, B, ARBITRATOR] {
+    let names = Vec::from_iter((0..settings.resources).map(resource));
+    let create = |name: &String| create(&cluster, name, storage, settings);
+    let replicas = names.iter().map(create).collect::<Result<Vec<_>>>()?;
+    for node in [ARBITRATOR, A, B] {
         cluster.start(node)?;
     }
-    for &(_, resource, _, has_peer) in resources {
-        for &node in if has_peer { &[A, B][..] } else { &[A] } {
-            cluster.run(node, &["create-md", resource])?;
-            cluster.run(node, &["up", resource])?;
-        }
-        cluster.run(A, &["primary", resource])?;
-        if has_peer {
-            cluster.run(A, &["wait-sync", resource, "--timeout", "60s"])?;
-        }
+    for node in [A, B] {
+        let status = || cluster.ask_json(node, &json!({ "verb": "status" }));
+        wait_until("the daemon answers", || status().is_some())?;
+        cluster.run(node, &["up", "all"])?;
     }
+    cluster.run(A, &["primary", "all"])?;
+    cluster.run(A, &["wait-sync", "all", "--timeout", "60s"])?;
     let cluster = Rc::new(cluster);
-    let systems = resources.iter().zip(replicas);
-    Ok(systems
-        .map(|(&(name, resource, _, has_peer), replicas)| {
-            let sides = if has_peer { 2 } else { 1 };
-            let vhost_user = resource == VHOST;
-            System {
-                name: build.name(name),
-                own: build.label.is_none(),
-                mirrors: has_peer,
-                socket: match vhost_user {
-                    true => cluster.run_dir(A).join(format!("vhost/{resource}.sock")),
-                    false => cluster.export_socket(A, resource),
-                },
-                export: resource,
-                vhost_user,
-                images: replicas.files.clone(),
-                servers: (0..sides)
-                    .filter_map(|node| cluster.process_id(node))
-                    .collect(),
-                processes: cluster.clone(),
-                _replicas: Some(replicas),
-            }
-        })
-        .collect())
+    let blocks = usize::try_from(storage.size)? / BLOCK;
+    let system = |(name, replicas): (String, Replicas)| System {
+        sockets: Some(Sockets {
+            nbd: cluster.export_socket(A, &name),
+            vhost: cluster.run_dir(A).join(format!("vhost/{name}.sock")),
+            export: name,
+        }),
+        ledger: Ledger::new(blocks),
+        servers: Vec::from_iter([A, B].into_iter().filter_map(|it| cluster.process_id(it))),
+        _processes: cluster.clone(),
+        replicas,
+    };
+    let systems = names.into_iter().zip(replicas).map(system).collect();
+    Ok((cluster, systems))
 }
 
-/// Writes the files of the resources into the directory `config`, and makes their disks.
-fn configure(resources: &[Resource], setup: &Setup<'_>, config: &Path) -> Result<Vec<Replicas>> {
-    let mut replicas = Vec::new();
-    for &(_, resource, protocol, has_peer) in resources {
-        let setup = &Setup {
-            loops: setup.loops && resource != PLAIN,
-            ..*setup
-        };
-        let disks = Replicas::make(setup, resource, if has_peer { 2 } else { 1 })?;
-        let none = setup.dir.join(format!("{resource}-none.img"));
-        let devices = [A, B].map(|node| disks.devices.get(node).unwrap_or(&none).clone());
-        let metas = [A, B].map(|node| setup.dir.join(format!("{resource}-{}.md", NAMES[node])));
-        // Under protocol A a takeover could lose acknowledged writes, so an operator must order it.
-        let failover = if protocol == "A" { "manual" } else { "auto" };
-        let integrity = if resource == CHECKED {
-            "integrity = \"crc32c\"\n"
-        } else {
-            ""
-        };
-        let mut lines = format!("protocol = \"{protocol}\"\nfailover = \"{failover}\"\n");
-        if resource == VHOST {
-            lines += "vhost-user = true\n";
-        }
-        let text = resource_table(resource, &lines, integrity, &devices, &metas);
-        std::fs::write(config.join(format!("resources.d/{resource}.toml")), text)?;
-        replicas.push(disks);
+/// Makes the disks, the configuration and the metadata of a resource.
+fn create(
+    cluster: &Cluster,
+    name: &str,
+    storage: &Storage,
+    settings: Settings<'_>,
+) -> Result<Replicas> {
+    let replicas = Replicas::files(storage, name, 2)?;
+    let metas = [A, B].map(|node| storage.dir.join(format!("{name}-{}.md", NAMES[node])));
+    let lines = match settings.vhost_user {
+        true => "vhost-user = true\n",
+        false => "",
+    };
+    let configure = |disks: &[PathBuf]| {
+        let disks = [A, B].map(|node| disks[node].clone());
+        let file = format!("resources.d/{name}.toml");
+        let table = resource_table(name, lines, "", &disks, &metas);
+        std::fs::write(cluster.config_dir(A).join(file), table)
+    };
+    // `create-md` sees that a sparse file is empty, but not that a loop device is. The first sync would fill memory.
+    configure(&replicas.files)?;
+    for node in [A, B] {
+        cluster.run(node, &["create-md", name])?;
     }
+    let replicas = replicas.attach(storage)?;
+    configure(&replicas.devices)?;
     Ok(replicas)
-}
-
-/// The cluster that serves a system of twinblk.
-pub(crate) fn cluster(system: &System) -> Result<&Cluster> {
-    system.processes.downcast_ref().context("it is not twinblk")
-}
-
-/// Round trip of 4 KiB and its acknowledgement between the two daemons in µs, as `twinadm bench net` measures
-/// it.
-pub(crate) fn echo_us(system: &System) -> Option<f64> {
-    let words = ["bench", "net", NAMES[B], "--time", "2s"];
-    let text = cluster(system).ok()?.run(A, &words).ok()?;
-    let after = text.split("p50 ").nth(1)?;
-    after.split_whitespace().next()?.parse().ok()
 }

@@ -1,205 +1,118 @@
-//! The same load over vhost-user-blk, with the driver of libblkio. Queues take the place of connections.
+//! The vhost-user-blk client: the driver of libblkio, with one virtqueue. It sleeps until it is notified, as a guest
+//! waits for an interrupt.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::memfd::{MFdFlags, memfd_create};
-use replicator::types::{Histogram, SplitMix64};
 use virtio_driver::{EventFd, QueueNotifier, VhostUser, VirtioBlkQueue, VirtioBlkTransport};
 use vm_memory::{Bytes, FileOffset, MmapRegion, VolatileMemory};
 
-use crate::load::{BLOCK, Load, Places, Run, Written, pattern};
+use crate::ledger::pattern;
+use crate::load::{BLOCK, Load, Queue, Request};
 
-/// Version 1, event indices, several queues, flush.
-const FEATURES: u64 = 1 << 32 | 1 << 29 | 1 << 12 | 1 << 9;
+/// Version 1, event indices, flush.
+const FEATURES: u64 = 1 << 32 | 1 << 29 | 1 << 9;
 /// Each request takes three descriptors.
 const QUEUE_SIZE: u16 = 256;
 
-/// One outstanding request.
-struct Slot {
-    /// Offset of its buffer in the shared memory.
-    at: usize,
-    block: usize,
-    since: Instant,
-    /// For a read: the stamp that its block has.
-    reads: Option<u64>,
-}
-
-struct Queue<'a> {
-    ring: VirtioBlkQueue<'a, Option<Slot>>,
+pub(crate) struct VhostQueue {
+    ring: VirtioBlkQueue<'static, usize>,
     kick: Box<dyn QueueNotifier>,
     call: Arc<EventFd>,
-    places: Places,
-    /// Offsets of the buffers that are not in use.
-    free: Vec<usize>,
-}
-
-/// The buffers of all requests.
-struct Buffers {
+    has_unsent: bool,
+    /// The buffers of all slots.
     shared: MmapRegion,
     /// Only lends its addresses to the shared memory: the driver takes slices, and tells the device their addresses.
     addresses: Vec<u8>,
+    buffer_len: usize,
+    /// Dropped last: the ring is in its memory.
+    _transport: Box<VirtioBlkTransport>,
 }
 
-/// See [`crate::load::run`].
-pub(crate) fn run(
-    socket: &Path,
-    load: Load,
-    written: &mut Written,
-    mut goes_on: impl FnMut(u64) -> bool,
-) -> Result<Run> {
-    let path = socket.to_str().context("a path in UTF-8")?;
-    let mut transport: Box<VirtioBlkTransport> =
-        Box::new(VhostUser::new(path, FEATURES).context(path.to_owned())?);
-    let rings = VirtioBlkQueue::setup_queues(&mut *transport, load.connections, QUEUE_SIZE)?;
-    let mut buffers = Buffers::share(&mut *transport, load.connections * load.depth * load.len)?;
-    let part = written.len() / load.connections;
-    let queue = |(nr, ring)| Queue {
-        ring,
-        kick: transport.get_submission_notifier(nr),
-        call: transport.get_completion_fd(nr),
-        places: Places::new(nr * part..(nr + 1) * part, load.len),
-        free: (0..load.depth)
-            .map(|it| (nr * load.depth + it) * load.len)
-            .collect(),
-    };
-    let mut queues: Vec<Queue<'_>> = rings.into_iter().enumerate().map(queue).collect();
-    queues
-        .iter_mut()
-        .for_each(|it| it.ring.set_used_notif_enabled(true));
-    let mut run = Run {
-        writes: 0,
-        seconds: 0.0,
-        latencies: Histogram::default(),
-        wrong_reads: 0,
-    };
-    let begin = Instant::now();
-    loop {
-        if goes_on(run.writes) {
-            for queue in &mut queues {
-                queue.submit(load, &mut buffers, written)?;
-            }
-        }
-        if queues.iter().all(|it| it.free.len() == load.depth) {
-            break;
-        }
-        receive(&mut queues, &buffers, &mut run)?;
-    }
-    run.seconds = begin.elapsed().as_secs_f64();
-    queues[0].ring.flush(None)?;
-    queues[0].kick.notify()?;
-    receive(&mut queues, &buffers, &mut run)?;
-    Ok(run)
-}
-
-/// Waits for at least one answer, and takes all that are there.
-fn receive(queues: &mut [Queue<'_>], buffers: &Buffers, run: &mut Run) -> Result<()> {
-    loop {
-        let mut has_any = false;
-        for queue in queues.iter_mut() {
-            has_any |= queue.take_answers(buffers, run)?;
-        }
-        if has_any {
-            return Ok(());
-        }
-        let mut fds: Vec<_> = queues
-            .iter()
-            .map(|it| PollFd::new(it.call.as_fd(), PollFlags::POLLIN))
-            .collect();
-        ensure!(
-            poll(&mut fds, PollTimeout::from(20_000_u16))? > 0,
-            "the server does not answer"
-        );
-        for (queue, _) in queues
-            .iter()
-            .zip(&fds)
-            .filter(|(_, fd)| fd.any() == Some(true))
-        {
-            queue.call.read()?;
-        }
-    }
-}
-
-impl Buffers {
-    fn share(transport: &mut VirtioBlkTransport, len: usize) -> Result<Self> {
+impl VhostQueue {
+    pub(crate) fn connect(socket: &Path, load: Load) -> Result<Self> {
+        let path = socket.to_str().context("a path in UTF-8")?;
+        let mut transport: Box<VirtioBlkTransport> =
+            Box::new(VhostUser::new(path, FEATURES).context(path.to_owned())?);
+        let mut ring = VirtioBlkQueue::setup_queues(&mut *transport, 1, QUEUE_SIZE)?.remove(0);
+        ring.set_used_notif_enabled(true);
+        let len = load.depth * load.len;
         let file = File::from(memfd_create("buffers", MFdFlags::MFD_CLOEXEC)?);
         file.set_len(len as u64)?;
         let addresses = vec![0; len];
         transport.map_mem_region(addresses.as_ptr().addr(), len, file.as_raw_fd(), 0)?;
         let shared = MmapRegion::from_file(FileOffset::new(file, 0), len)?;
         shared.as_volatile_slice().write_slice(&pattern(len), 0)?;
-        Ok(Self { shared, addresses })
+        Ok(Self {
+            ring,
+            kick: transport.get_submission_notifier(0),
+            call: transport.get_completion_fd(0),
+            has_unsent: false,
+            shared,
+            addresses,
+            buffer_len: load.len,
+            _transport: transport,
+        })
+    }
+
+    fn buffer(&self, slot: usize) -> Range<usize> {
+        slot * self.buffer_len..(slot + 1) * self.buffer_len
+    }
+
+    fn word(&self, slot: usize, offset: usize) -> Result<&AtomicU64> {
+        let at = self.buffer(slot).start + offset;
+        Ok(self.shared.get_atomic_ref(at)?)
     }
 }
 
-impl Queue<'_> {
-    fn submit(&mut self, load: Load, buffers: &mut Buffers, written: &mut Written) -> Result<()> {
-        if self.free.is_empty() {
-            return Ok(());
-        }
-        let shared = buffers.shared.as_volatile_slice();
-        while let Some(at) = self.free.pop() {
-            let block = self.places.take();
-            let reads = (SplitMix64::first(self.places.random) % 100 < load.read_percent)
-                .then(|| written[block]);
-            let slot = Some(Slot {
-                at,
-                block,
-                since: Instant::now(),
-                reads,
-            });
-            let (offset, buffer) = (
-                (block * BLOCK) as u64,
-                &mut buffers.addresses[at..at + load.len],
-            );
-            if reads.is_some() {
-                self.ring.read(offset, buffer, slot)?;
-                continue;
-            }
-            // A read leaves the same pattern between the stamps.
-            for index in 0..load.len / BLOCK {
-                self.places.random = SplitMix64::first(self.places.random);
-                written[block + index] = self.places.random;
-                for end in [0, BLOCK - 8] {
-                    shared
-                        .write_slice(&self.places.random.to_le_bytes(), at + index * BLOCK + end)?;
-                }
-            }
-            self.ring.write(offset, buffer, slot)?;
-        }
-        if self.ring.avail_notif_needed() {
-            self.kick.notify()?;
+impl Queue for VhostQueue {
+    fn stamp(&mut self, slot: usize, index: usize, stamp: u64) -> Result<()> {
+        for end in [0, BLOCK - 8] {
+            let word = self.word(slot, index * BLOCK + end)?;
+            word.store(stamp.to_le(), Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Returns whether there was any.
-    fn take_answers(&mut self, buffers: &Buffers, run: &mut Run) -> Result<bool> {
-        let (mut has_any, now) = (false, Instant::now());
-        for answer in self.ring.completions() {
-            ensure!(answer.ret == 0, "the server answers {}", answer.ret);
-            has_any = true;
-            let Some(slot) = answer.context else {
-                continue;
-            };
-            if let Some(stamp) = slot.reads {
-                let found: [u8; 8] = buffers
-                    .shared
-                    .as_volatile_slice()
-                    .read_obj(slot.at + BLOCK - 8)?;
-                run.wrong_reads += u64::from(found != stamp.to_le_bytes());
-            }
-            run.latencies
-                .add(u64::try_from(now.duration_since(slot.since).as_nanos())?);
-            run.writes += 1;
-            self.places.give_back(slot.block);
-            self.free.push(slot.at);
+    fn stamp_read(&self, slot: usize) -> Result<u64> {
+        let word = self.word(slot, BLOCK - 8)?;
+        Ok(u64::from_le(word.load(Ordering::Relaxed)))
+    }
+
+    fn push(&mut self, slot: usize, request: Request) -> Result<()> {
+        let buffer = self.buffer(slot);
+        let buffer = &mut self.addresses[buffer];
+        self.has_unsent = true;
+        Ok(match request {
+            Request::Read { offset } => self.ring.read(offset, buffer, slot),
+            Request::Write { offset } => self.ring.write(offset, buffer, slot),
+            Request::Flush => self.ring.flush(slot),
+        }?)
+    }
+
+    fn submit_and_wait(&mut self, completed: &mut Vec<usize>) -> Result<()> {
+        if std::mem::take(&mut self.has_unsent) && self.ring.avail_notif_needed() {
+            self.kick.notify()?;
         }
-        Ok(has_any)
+        loop {
+            for completion in self.ring.completions() {
+                ensure!(completion.ret == 0, "the server answers {}", completion.ret);
+                completed.push(completion.context);
+            }
+            if !completed.is_empty() {
+                return Ok(());
+            }
+            let mut call = [PollFd::new(self.call.as_fd(), PollFlags::POLLIN)];
+            let ready = poll(&mut call, PollTimeout::from(20_000_u16))?;
+            ensure!(ready > 0, "the server does not answer");
+            self.call.read()?;
+        }
     }
 }

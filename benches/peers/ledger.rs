@@ -1,0 +1,129 @@
+//! What each block of a volume must hold. Every write has a random stamp, so a replica that lacks one is found out.
+
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, ensure};
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek};
+use replicator::types::SplitMix64;
+
+use crate::load::BLOCK;
+
+/// In place of a stamp: the block holds zeroes.
+const UNWRITTEN: u64 = 0;
+/// In place of a stamp: QEMU's client wrote the block, so it only has to be equal on all replicas.
+const UNSTAMPED: u64 = 1;
+/// Blocks that one read of a replica takes, at most.
+const READ_BLOCKS: usize = 256;
+
+pub(crate) struct Ledger {
+    /// The stamp of the newest write to each block.
+    stamps: Vec<u64>,
+    random: u64,
+}
+
+impl Ledger {
+    pub(crate) fn new(blocks: usize) -> Self {
+        Self {
+            stamps: vec![UNWRITTEN; blocks],
+            random: std::process::id().into(),
+        }
+    }
+
+    pub(crate) fn blocks(&self) -> usize {
+        self.stamps.len()
+    }
+
+    pub(crate) fn random(&mut self) -> u64 {
+        self.random = SplitMix64::first(self.random);
+        self.random
+    }
+
+    /// Returns the stamp of a new write.
+    pub(crate) fn record_write(&mut self, block: usize) -> u64 {
+        self.stamps[block] = self.random().max(UNSTAMPED + 1);
+        self.stamps[block]
+    }
+
+    pub(crate) fn record_unstamped(&mut self, blocks: Range<usize>) {
+        self.stamps[blocks].fill(UNSTAMPED);
+    }
+
+    /// All blocks from `first` on hold zeroes.
+    pub(crate) fn record_holes(&mut self, first: usize) {
+        self.stamps[first..].fill(UNWRITTEN);
+    }
+
+    pub(crate) fn has(&self, block: usize, stamp: u64) -> bool {
+        self.stamps[block] == stamp
+    }
+
+    /// Fails unless each of the files holds exactly what was written, from block `first` on. Holes are not read.
+    pub(crate) fn check(&self, replicas: &[PathBuf], first: usize) -> Result<()> {
+        let written = self.stamps[first..].iter();
+        let written = written.filter(|it| **it != UNWRITTEN).count();
+        let primary = File::open(&replicas[0])?;
+        for path in replicas {
+            let found = self.check_allocated(&File::open(path)?, &primary, first);
+            let found = found.with_context(|| path.display().to_string())?;
+            let (path, missing) = (path.display(), written - found);
+            ensure!(missing == 0, "{path} lacks {missing} written blocks");
+        }
+        Ok(())
+    }
+
+    /// Returns how many of the allocated blocks were written.
+    fn check_allocated(&self, file: &File, primary: &File, mut first: usize) -> Result<usize> {
+        let mut buffer = vec![0; READ_BLOCKS * BLOCK];
+        let (mut stamped, mut other) = (pattern(BLOCK), vec![0; BLOCK]);
+        let mut written = 0;
+        while let Some(extent) = next_extent(file, first)? {
+            first = extent.end;
+            for start in extent.clone().step_by(READ_BLOCKS) {
+                let bytes = &mut buffer[..READ_BLOCKS.min(extent.end - start) * BLOCK];
+                file.read_exact_at(bytes, (start * BLOCK) as u64)?;
+                for (block, found) in (start..).zip(bytes.chunks(BLOCK)) {
+                    let expected = match self.stamps[block] {
+                        UNWRITTEN => &[0; BLOCK][..],
+                        UNSTAMPED => {
+                            primary.read_exact_at(&mut other, (block * BLOCK) as u64)?;
+                            &other
+                        }
+                        value => {
+                            stamp(&mut stamped, value);
+                            &stamped
+                        }
+                    };
+                    ensure!(found == expected, "block {block} is not what was written");
+                    written += usize::from(self.stamps[block] != UNWRITTEN);
+                }
+            }
+        }
+        Ok(written)
+    }
+}
+
+/// The first allocated blocks at or after block `from`.
+fn next_extent(file: &File, from: usize) -> Result<Option<Range<usize>>> {
+    let start = match lseek(file, (from * BLOCK).try_into()?, Whence::SeekData) {
+        Err(Errno::ENXIO) => return Ok(None),
+        start => start?,
+    };
+    let end = usize::try_from(lseek(file, start, Whence::SeekHole)?)?;
+    Ok(Some(usize::try_from(start)? / BLOCK..end.div_ceil(BLOCK)))
+}
+
+/// The bytes between the stamps of every block: nothing that could be compressed or taken for zeroes.
+pub(crate) fn pattern(len: usize) -> Vec<u8> {
+    let words = (0..BLOCK as u64 / 8).flat_map(|word| SplitMix64::first(word).to_le_bytes());
+    words.collect::<Vec<u8>>().repeat(len / BLOCK)
+}
+
+/// Writes the stamp to both ends of a block, so that half a write is noticed.
+pub(crate) fn stamp(block: &mut [u8], value: u64) {
+    block[..8].copy_from_slice(&value.to_le_bytes());
+    block[BLOCK - 8..BLOCK].copy_from_slice(&value.to_le_bytes());
+}
