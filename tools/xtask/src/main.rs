@@ -104,7 +104,7 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "bench-peers",
-        summary: "twinblk beside QEMU and nbdkit; writes target/reports: --passes N, --no-docs, --help",
+        summary: "twinblk beside a local disk and QEMU's mirror; writes target/reports: --target NAME, --against DIR, --help",
         run: plan::bench_peers,
     },
     Verb {

@@ -61,23 +61,37 @@ pub(crate) fn demo(arguments: &[String]) -> Outcome {
     run::passes(command.arg("demo").args(arguments))
 }
 
+/// The benchmark as `cargo bench` builds it: with the `dev` profile, in which its clients are optimised.
+pub(crate) const BENCH_PEERS: &str = "bench --locked --profile dev -p benches --bench peers";
+
 pub(crate) fn bench_peers(arguments: &[String]) -> Outcome {
-    bench("peers", arguments)
-}
-
-pub(crate) fn bench_sizes(arguments: &[String]) -> Outcome {
-    bench("sizes", arguments)
-}
-
-/// Runs an end-to-end benchmark; the programs that it starts are in the same release profile.
-fn bench(name: &str, arguments: &[String]) -> Outcome {
-    if !run::passes(&mut run::cargo(
-        "build --release --locked -p twinblk -p twinblk-tools --bins",
-    ))? {
-        return Ok(false);
+    let mut command = run::cargo(BENCH_PEERS);
+    command.arg("--").args(arguments);
+    if !arguments
+        .iter()
+        .any(|it| it == "--programs" || it == "--help")
+    {
+        if !build_release()? {
+            return Ok(false);
+        }
+        command
+            .arg("--programs")
+            .arg(run::target_dir().join("release"));
     }
-    let mut command = run::cargo(&format!("bench --locked -p benches --bench {name} --"));
-    run::passes(command.args(arguments))
+    let report = run::target_dir().join("reports/benchmarks.md");
+    run::passes(command.arg("--report").arg(report))
+}
+
+/// The benchmark finds the programs that it starts in its own profile's directory.
+pub(crate) fn bench_sizes(arguments: &[String]) -> Outcome {
+    let mut command = run::cargo("bench --locked -p benches --bench sizes --");
+    Ok(build_release()? && run::passes(command.args(arguments))?)
+}
+
+pub(crate) fn build_release() -> Outcome {
+    run::passes(&mut run::cargo(
+        "build --release --locked -p twinblk -p twinblk-tools --bins",
+    ))
 }
 
 pub(crate) fn failover(arguments: &[String]) -> Outcome {
