@@ -17,6 +17,7 @@
 #![allow(missing_docs, reason = "a program, not a library")]
 
 mod cases;
+mod drbd;
 mod idle;
 mod ledger;
 mod load;
@@ -54,6 +55,10 @@ const CALIBRATION_REQUESTS: u64 = 2000;
 
 fn main() -> Result<()> {
     let options = options::read()?;
+    if let Some(sockets) = &options.drbd_sockets {
+        print!("{}", drbd::compare(sockets, &options)?);
+        return Ok(());
+    }
     measure::go_first();
     let name = format!("twinblk-bench-{}", std::process::id());
     let dir = options.dir.join(name);

@@ -39,6 +39,8 @@ pub(crate) struct Options {
     pub(crate) keep: bool,
     /// The file that gets the report.
     pub(crate) report: Option<PathBuf>,
+    /// Set inside an emulated host of `cargo xtask bench-drbd`: the directory of the sockets to measure.
+    pub(crate) drbd_sockets: Option<PathBuf>,
     targets: Vec<String>,
     cases: Vec<String>,
     client: Option<Client>,
@@ -92,6 +94,7 @@ pub(crate) fn read() -> Result<Options> {
         seed: 1,
         keep: false,
         report: None,
+        drbd_sockets: None,
         targets: Vec::new(),
         cases: Vec::new(),
         client: None,
@@ -128,6 +131,7 @@ pub(crate) fn read() -> Result<Options> {
             "--seed" => options.seed = value()?.parse()?,
             "--keep" => options.keep = true,
             "--report" => options.report = Some(value()?.into()),
+            "--drbd-sockets" => options.drbd_sockets = Some(value()?.into()),
             "--help" => {
                 println!("{HELP}");
                 std::process::exit(0);
@@ -138,6 +142,9 @@ pub(crate) fn read() -> Result<Options> {
         }
     }
     ensure!(!options.time.is_zero(), "--seconds must be more than 0");
+    if options.drbd_sockets.is_some() {
+        return Ok(options);
+    }
     let programs = programs.context("--programs is missing; `cargo xtask bench-peers` adds it")?;
     options.builds.insert(0, programs);
     if has(&options.targets, memory::CASE) {

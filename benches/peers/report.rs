@@ -66,14 +66,14 @@ impl Results {
     }
 }
 
-struct Quartiles {
+pub(crate) struct Quartiles {
     lower: f64,
-    median: f64,
+    pub(crate) median: f64,
     upper: f64,
 }
 
 impl Quartiles {
-    fn of(values: impl Iterator<Item = f64>) -> Self {
+    pub(crate) fn of(values: impl Iterator<Item = f64>) -> Self {
         let mut values = Vec::from_iter(values);
         values.sort_by(f64::total_cmp);
         let last = values.len() - 1;
@@ -88,18 +88,22 @@ impl Quartiles {
         }
     }
 
-    fn show(&self, number: fn(f64) -> String) -> String {
+    pub(crate) fn show(&self, number: fn(f64) -> String) -> String {
         let [lower, median, upper] = [self.lower, self.median, self.upper].map(number);
         format!("{median} ({lower}–{upper})")
     }
 }
 
-fn ratio(value: f64) -> String {
+pub(crate) fn ratio(value: f64) -> String {
     format!("{value:.2}")
 }
 
+pub(crate) fn verdict(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "**missed**" }
+}
+
 /// A whole number with its thousands separated.
-fn grouped(value: f64) -> String {
+pub(crate) fn grouped(value: f64) -> String {
     let mut text = format!("{value:.0}");
     for at in (1..text.len().saturating_sub(2)).rev().step_by(3) {
         text.insert(at, ',');
@@ -108,7 +112,7 @@ fn grouped(value: f64) -> String {
 }
 
 /// A section with a table whose first `labels` columns are text. Empty if there are no rows.
-fn section(
+pub(crate) fn section(
     title: &str,
     note: &str,
     head: &[String],
@@ -157,7 +161,6 @@ pub(crate) fn markdown(results: &Results, options: &Options) -> String {
 }
 
 fn targets(results: &Results, builds: &[String]) -> String {
-    let verdict = |is_met| if is_met { "met" } else { "**missed**" };
     let mut rows = Vec::new();
     for target in &TARGETS {
         let of_build = |build| {

@@ -54,12 +54,10 @@ impl System {
         sockets.connect(client, load)
     }
 
-    /// Writes each of the first blocks once: users have volumes in use, not new ones.
+    /// Users have volumes in use, not new ones: see [`fill`].
     pub(crate) fn fill(&mut self, span: usize) -> Result<()> {
-        let (load, all) = (Load { span, ..LARGE }, (span * BLOCK / LARGE.len) as u64);
-        let mut queue = self.connect(Client::Lean, load)?;
-        load::run(&mut *queue, load, &mut self.ledger, |issued| issued < all)?;
-        Ok(())
+        let mut queue = self.connect(Client::Lean, LARGE)?;
+        fill(&mut *queue, span, &mut self.ledger)
     }
 
     pub(crate) fn check(&self) -> Result<()> {
@@ -72,6 +70,12 @@ impl System {
         self.ledger.record_holes(RESIDENT);
         self.replicas.punch_from((RESIDENT * BLOCK) as u64)
     }
+}
+
+/// Writes each of the first `span` blocks once, on a queue for [`LARGE`].
+pub(crate) fn fill(queue: &mut dyn Queue, span: usize, ledger: &mut Ledger) -> Result<()> {
+    let all = (span * BLOCK / LARGE.len) as u64;
+    load::run(queue, Load { span, ..LARGE }, ledger, |issued| issued < all).map(drop)
 }
 
 pub(crate) fn wait_until(what: &str, ready: impl Fn() -> bool) -> Result<()> {

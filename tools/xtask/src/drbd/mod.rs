@@ -1,6 +1,8 @@
 //! `cargo xtask drbd`: migrates a resource from the kernel's DRBD 8.4 to twinblk and back, with the commands of
 //! docs/migrating.md, and checks the data after each move.
 
+pub(crate) mod bench;
+
 use std::time::Duration;
 
 use crate::machine::{self, Machine};

@@ -54,9 +54,6 @@ const LVM: [&str; 9] = [
     "lvconvert",
 ];
 
-/// The programs of twinblk.
-const OWN: [&str; 3] = ["twinblkd", "twinblk-arbitrator", "twinadm"];
-
 /// Modules that the kernel needs for its disks, in the order of loading. Those that are built in have no file.
 const MODULES: [&str; 6] = [
     "virtio_ring",
@@ -83,8 +80,13 @@ poweroff -f
 /// The functions that all stories use.
 const COMMON: &str = include_str!("common.sh");
 
-/// Makes the archive from the packages' files and our `programs`.
-pub(super) fn make(tree: &Path, programs: &Path, machine: &Machine) -> Result<Vec<u8>, String> {
+/// Makes the archive from the packages' files and further `programs`, which are stripped in the directory `scratch`.
+pub(super) fn make(
+    tree: &Path,
+    programs: &[(&str, PathBuf)],
+    machine: &Machine,
+    scratch: &Path,
+) -> Result<Vec<u8>, String> {
     let mut root = Root::default();
     for dir in [
         "bin", "sbin", "lib64", "lib", "dev", "proc", "sys", "modules", "etc",
@@ -100,11 +102,11 @@ pub(super) fn make(tree: &Path, programs: &Path, machine: &Machine) -> Result<Ve
     for name in LVM {
         root.add(&format!("sbin/{name}"), LINK, b"lvm".to_vec());
     }
-    for name in OWN {
+    for (name, program) in programs {
         // Nine tenths of them are debug information.
-        let small = programs.join(format!("{name}.stripped"));
+        let small = scratch.join(name);
         let mut strip = Command::new("strip");
-        if !run::passes(strip.arg("-o").arg(&small).arg(programs.join(name)))? {
+        if !run::passes(strip.arg("-o").arg(&small).arg(program))? {
             return Err(format!("{name} cannot be stripped"));
         }
         root.program(tree, &small, &format!("sbin/{name}"))?;

@@ -25,6 +25,11 @@ const FAILED: &str = "STORY FAILED";
 /// Bytes of each disk, which is a sparse file.
 const DISK_LEN: u64 = 1 << 30;
 
+/// The programs of twinblk.
+const OWN: [&str; 3] = ["twinblkd", "twinblk-arbitrator", "twinadm"];
+/// The file of the root filesystem.
+const INITRD: &str = "initramfs";
+
 /// A machine and its story.
 pub(crate) struct Machine {
     /// The verb of `xtask`, and the directory of its files.
@@ -50,17 +55,6 @@ pub(crate) fn play(machine: &Machine, arguments: &[String]) -> Outcome {
         [word] if word == "--release" => true,
         _ => return Err(format!("usage: cargo xtask {} [--release]", machine.name)),
     };
-    for (program, package) in [
-        ("qemu-system-x86_64", "qemu-system-x86"),
-        ("strip", "binutils"),
-    ] {
-        if !run::has_program(program) {
-            return Err(format!("{program} is missing: apt-get install {package}"));
-        }
-    }
-    if !machine.kernel.fetch()? {
-        return Err("there is no kernel for the guest: it comes from Debian's archive".to_owned());
-    }
     let profile = if is_release { "release" } else { "debug" };
     let line = "build --locked -p twinblk -p twinblk-tools --bins";
     let mut build = run::cargo(line);
@@ -68,33 +62,102 @@ pub(crate) fn play(machine: &Machine, arguments: &[String]) -> Outcome {
     if !run::passes(&mut build)? {
         return Ok(false);
     }
-    let tree = tree::fetch(&run::target_dir().join("tools/lvm-guest"))?;
-    let dir = run::target_dir().join("tools").join(machine.name);
-    fs::create_dir_all(&dir).map_err(told(&dir))?;
-    let image = machine
-        .kernel
-        .image()
-        .ok_or("the guest's kernel has no image")?;
-    println!("kernel: {}", tree::sum(&image)?);
-    let initrd = dir.join("initramfs");
-    let programs = run::target_dir().join(profile);
-    let root = initramfs::make(&tree, &programs, machine)?;
-    fs::write(&initrd, root).map_err(told(&initrd))?;
-    let disks: Vec<_> = machine.disks.iter().map(|name| dir.join(name)).collect();
-    for disk in &disks {
-        let new = File::create(disk).and_then(|file| file.set_len(DISK_LEN));
-        new.map_err(told(disk))?;
-    }
-    let mut command = qemu(machine, &image, &initrd, &disks);
-    let passed = listen(&mut command, machine.limit);
-    for path in disks.iter().chain([&initrd]) {
-        fs::remove_file(path).map_err(told(path))?;
-    }
-    passed
+    let image = Image::make(machine, &run::target_dir().join(profile), &[])?;
+    let mut command = image.qemu("host", "")?;
+    listen(&mut command, machine.limit, |_| {})
 }
 
-/// Prints the console of the machine, and returns the result that it reports.
-fn listen(command: &mut Command, limit: Duration) -> Outcome {
+/// What machines boot from, and their disks. The files are removed when this is dropped.
+pub(crate) struct Image<'a> {
+    machine: &'a Machine,
+    kernel: PathBuf,
+    /// The working directory of each QEMU.
+    pub(crate) dir: PathBuf,
+}
+
+impl<'a> Image<'a> {
+    /// `programs` is the directory of twinblk's programs; `more` are further programs, by name and path.
+    pub(crate) fn make(
+        machine: &'a Machine,
+        programs: &Path,
+        more: &[(&str, PathBuf)],
+    ) -> Result<Self, String> {
+        for (program, package) in [
+            ("qemu-system-x86_64", "qemu-system-x86"),
+            ("strip", "binutils"),
+        ] {
+            if !run::has_program(program) {
+                return Err(format!("{program} is missing: apt-get install {package}"));
+            }
+        }
+        if !machine.kernel.fetch()? {
+            return Err(
+                "there is no kernel for the guest: it comes from Debian's archive".to_owned(),
+            );
+        }
+        let tree = tree::fetch(&run::target_dir().join("tools/lvm-guest"))?;
+        let kernel = machine.kernel.image();
+        let image = Self {
+            machine,
+            kernel: kernel.ok_or("the guest's kernel has no image")?,
+            dir: run::target_dir().join("tools").join(machine.name),
+        };
+        println!("kernel: {}", tree::sum(&image.kernel)?);
+        fs::create_dir_all(&image.dir).map_err(told(&image.dir))?;
+        let mut all = Vec::from(OWN.map(|name| (name, programs.join(name))));
+        all.extend_from_slice(more);
+        let root = initramfs::make(&tree, &all, machine, &image.dir)?;
+        let initrd = image.dir.join(INITRD);
+        fs::write(&initrd, root).map_err(told(&initrd))?;
+        Ok(image)
+    }
+
+    pub(crate) fn disk(&self, host: &str, name: &str) -> PathBuf {
+        self.dir.join(format!("{host}-{name}"))
+    }
+
+    /// Makes new disks, and the command that boots a machine with them. Its story finds `host` in `$host`, and the
+    /// `NAME=VALUE` words of `variables` likewise.
+    pub(crate) fn qemu(&self, host: &str, variables: &str) -> Result<Command, String> {
+        let mut command = Command::new("qemu-system-x86_64");
+        let usual = "-accel tcg,thread=multi -machine q35 -m 1280 -nodefaults -display none";
+        command.args(usual.split(' ')).args(["-serial", "stdio"]);
+        command.args(self.machine.hardware.split(' '));
+        command.arg("-kernel").arg(&self.kernel);
+        command.args(["-initrd", INITRD]).current_dir(&self.dir);
+        let usual = "console=ttyS0 quiet tsc=reliable clocksource=tsc";
+        let own = self.machine.command_line;
+        command.args(["-append", &format!("{usual} host={host} {variables} {own}")]);
+        for (index, name) in self.machine.disks.iter().enumerate() {
+            let disk = self.disk(host, name);
+            let new = File::create(&disk).and_then(|file| file.set_len(DISK_LEN));
+            new.map_err(told(&disk))?;
+            // The disks are deleted afterwards, so it does not matter what a power loss of the host would
+            // destroy.
+            let drive = format!(
+                "if=virtio,index={index},format=raw,cache=unsafe,discard=unmap,file={}",
+                disk.display()
+            );
+            command.arg("-drive").arg(drive);
+        }
+        command.stdin(Stdio::null()).stdout(Stdio::piped());
+        Ok(command)
+    }
+}
+
+impl Drop for Image<'_> {
+    fn drop(&mut self) {
+        // What is left over is replaced by the next run.
+        fs::remove_dir_all(&self.dir).ok();
+    }
+}
+
+/// Prints the console of the machine and shows each line to `watch`; returns the result that the story reports.
+pub(crate) fn listen(
+    command: &mut Command,
+    limit: Duration,
+    mut watch: impl FnMut(&str),
+) -> Outcome {
     let begun = now();
     let guest = command.spawn().map_err(|error| error.to_string())?;
     let mut guest = Ended(guest);
@@ -115,6 +178,7 @@ fn listen(command: &mut Command, limit: Duration) -> Outcome {
             break;
         };
         println!("{:5.1}  {line}", begun.elapsed().as_secs_f32());
+        watch(&line);
         match line.as_str() {
             PASSED => passed = passed.or(Some(true)),
             _ if line.starts_with(FAILED) => passed = Some(false),
@@ -124,30 +188,8 @@ fn listen(command: &mut Command, limit: Duration) -> Outcome {
     passed.ok_or_else(|| "the guest came to no end".to_owned())
 }
 
-fn qemu(machine: &Machine, image: &Path, initrd: &Path, disks: &[PathBuf]) -> Command {
-    let mut command = Command::new("qemu-system-x86_64");
-    let usual = "-accel tcg,thread=multi -machine q35 -m 1280 -nodefaults -display none";
-    command.args(usual.split(' ')).args(["-serial", "stdio"]);
-    command.args(machine.hardware.split(' '));
-    command.arg("-kernel").arg(image).arg("-initrd").arg(initrd);
-    let usual = "console=ttyS0 quiet tsc=reliable clocksource=tsc";
-    let kernel = format!("{usual} {}", machine.command_line);
-    command.arg("-append").arg(kernel);
-    for (index, disk) in disks.iter().enumerate() {
-        // The disks are deleted afterwards, so it does not matter what a power loss of the host would
-        // destroy.
-        let drive = format!(
-            "if=virtio,index={index},format=raw,cache=unsafe,discard=unmap,file={}",
-            disk.display()
-        );
-        command.arg("-drive").arg(drive);
-    }
-    command.stdin(Stdio::null()).stdout(Stdio::piped());
-    command
-}
-
 /// A machine that is ended when this is dropped.
-struct Ended(Child);
+pub(crate) struct Ended(pub(crate) Child);
 
 impl Drop for Ended {
     fn drop(&mut self) {
@@ -158,7 +200,7 @@ impl Drop for Ended {
 }
 
 /// Converts an I/O error into a message with the path that it is about.
-fn told(path: &Path) -> impl Fn(std::io::Error) -> String {
+pub(crate) fn told(path: &Path) -> impl Fn(std::io::Error) -> String {
     let path = path.display().to_string();
     move |error| format!("{path}: {error}")
 }

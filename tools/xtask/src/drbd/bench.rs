@@ -1,0 +1,266 @@
+//! `cargo xtask bench-drbd`: the kernel's DRBD and twinblk in the same two emulated hosts, measured in turns.
+//!
+//! ```text
+//!                      ┌─▶ twinblkd ────────────────────────────────┐
+//! client ─ vhost-user ─┼─▶ qemu-storage-daemon ─ NBD ─▶ twinblkd ───┼─ virtio-net ─▶ kvm-b
+//!                      └─▶ qemu-storage-daemon ─▶ /dev/drbdN ───────┘
+//! ```
+//!
+//! The client stands for a guest's driver, and the storage daemon for the block layer of that guest's QEMU.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::machine::{self, Ended, Image, Machine, told};
+use crate::{Outcome, kernel, plan, run};
+
+const HELP: &str = "\
+cargo xtask bench-drbd [OPTIONS]
+  --programs DIR  measure the programs in DIR, and build none
+  --passes N      how often everything is measured (5)
+  --seconds S     how long each time (2)
+  --case NAMES    only these loads, such as write-1,flush: read-1 read-32 write-1 flush write-32
+A run of all loads also writes target/reports/drbd.md.";
+
+const CASES: [&str; 5] = ["read-1", "read-32", "write-1", "flush", "write-32"];
+/// Bytes at the start of each disk that the client writes, all of them.
+const WRITTEN_LEN: usize = 128 << 20;
+/// The lines of the console between which the tables are.
+const TABLES_BEGIN: &str = "TABLES BEGIN";
+const TABLES_END: &str = "TABLES END";
+/// The socket that joins the hosts' network cards.
+const LINK: &str = "link.sock";
+
+const HOST: Machine = Machine {
+    name: "bench-drbd",
+    story: include_str!("bench.sh"),
+    kernel: &kernel::SMALL,
+    modules: &[
+        "failover",
+        "net_failover",
+        "virtio_net",
+        "crc32c_generic",
+        "crc32c-intel",
+        "libcrc32c",
+        "lru_cache",
+        "drbd",
+    ],
+    // One for each system, in the order in which `bench.sh` uses them.
+    disks: &["drbd", "drbd-crc", "vhost", "nbd"],
+    // A processor with the CRC32 instruction, as every real host has.
+    hardware: "-smp 1 -cpu Westmere -no-reboot",
+    // Page table isolation empties the emulator's TLB in each system call, which no current processor needs.
+    command_line: "panic=-1 mitigations=off",
+    // For booting and filling the volumes; the passes get their own time.
+    limit: Duration::from_secs(900),
+};
+
+#[derive(Debug, PartialEq)]
+struct Options {
+    programs: Option<PathBuf>,
+    passes: u16,
+    time: Duration,
+    cases: String,
+}
+
+impl Options {
+    fn parse(arguments: &[String]) -> Result<Self, String> {
+        let mut options = Self {
+            programs: None,
+            passes: 5,
+            time: Duration::from_secs(2),
+            cases: CASES.join(","),
+        };
+        for pair in arguments.chunks(2) {
+            let wrong = || format!("cannot use `{}`\n{HELP}", pair.join(" "));
+            let [flag, value] = pair else {
+                return Err(wrong());
+            };
+            match flag.as_str() {
+                "--programs" => options.programs = Some(value.into()),
+                "--passes" => {
+                    options.passes = value.parse().ok().filter(|it| *it > 0).ok_or_else(wrong)?
+                }
+                "--seconds" => {
+                    let seconds = value.parse().ok().filter(|it| (0.01..=3600.0).contains(it));
+                    options.time = Duration::from_secs_f64(seconds.ok_or_else(wrong)?);
+                }
+                "--case" if value.split(',').all(|it| CASES.contains(&it)) => {
+                    options.cases.clone_from(value)
+                }
+                _ => return Err(wrong()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+pub(crate) fn bench(arguments: &[String]) -> Outcome {
+    if arguments.iter().any(|it| it == "--help") {
+        println!("{HELP}");
+        return Ok(true);
+    }
+    let options = Options::parse(arguments)?;
+    let storage_daemon = "qemu-storage-daemon";
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut places = std::env::split_paths(&path).map(|it| it.join(storage_daemon));
+    let found = places.find(|it| it.is_file());
+    let found = found.ok_or("qemu-storage-daemon is missing: apt-get install qemu-utils")?;
+    let programs = match &options.programs {
+        Some(programs) => programs.clone(),
+        None if plan::build_release()? => run::target_dir().join("release"),
+        None => return Ok(false),
+    };
+    let more = [(storage_daemon, found), ("client", build_client()?)];
+    let image = Image::make(&HOST, &programs, &more)?;
+    let Some(tables) = measure(&image, &options)? else {
+        return Ok(false);
+    };
+    for disk in HOST.disks {
+        compare(&image.disk("kvm-a", disk), &image.disk("kvm-b", disk))?;
+    }
+    let text = report(&tables, &options);
+    print!("\n{text}");
+    if options.cases == CASES.join(",") {
+        let dir = run::target_dir().join("reports");
+        let written = fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join("drbd.md"), text));
+        written.map_err(told(&dir))?;
+    }
+    Ok(true)
+}
+
+/// Builds the program of `bench-peers`, which has the client; returns its path.
+fn build_client() -> Result<PathBuf, String> {
+    let line = format!(
+        "{} --no-run --message-format json-render-diagnostics",
+        plan::BENCH_PEERS
+    );
+    let output = run::cargo(&line)
+        .stderr(std::process::Stdio::inherit())
+        .output();
+    let messages = output.map_err(|error| format!("cargo: {error}"))?.stdout;
+    let messages = String::from_utf8_lossy(&messages);
+    let path = messages.split("\"executable\":\"").nth(1);
+    let path = path.and_then(|it| it.split('"').next());
+    Ok(path.ok_or("the client cannot be built")?.into())
+}
+
+/// Runs both hosts; returns the client's tables, or `None` if the story failed.
+fn measure(image: &Image<'_>, options: &Options) -> Result<Option<String>, String> {
+    let Options { passes, cases, .. } = options;
+    let variables = format!(
+        "passes={passes} seconds={} cases={cases}",
+        options.time.as_secs_f64()
+    );
+    let host = |name: &str, nr: u8, end: &str| {
+        let mut qemu = image.qemu(name, &variables)?;
+        qemu.args([
+            "-netdev",
+            &format!("stream,id=link,addr.type=unix,addr.path={LINK},{end}"),
+        ]);
+        qemu.args([
+            "-device",
+            &format!("virtio-net-pci,netdev=link,mac=52:54:00:00:00:0{nr},romfile="),
+        ]);
+        Ok::<_, String>(qemu)
+    };
+    let log = image.dir.join("kvm-b.console");
+    let mut secondary = host("kvm-b", 2, "server=off,reconnect=1")?;
+    secondary.stdout(File::create(&log).map_err(told(&log))?);
+    let _secondary = Ended(
+        secondary
+            .spawn()
+            .map_err(|error| format!("QEMU: {error}"))?,
+    );
+    let turns = u32::from(*passes) * u32::try_from(CASES.len() * HOST.disks.len()).unwrap_or(1);
+    let limit = HOST.limit + (options.time + Duration::from_secs(2)) * turns;
+    let mut console = String::new();
+    let passed = machine::listen(&mut host("kvm-a", 1, "server=on")?, limit, |line| {
+        console.extend([line, "\n"]);
+    });
+    if passed != Ok(true) {
+        let said = fs::read(&log).map_err(told(&log))?;
+        println!("--- kvm-b\n{}", String::from_utf8_lossy(&said));
+        return passed.map(|_| None);
+    }
+    let tables = console.split_once(TABLES_BEGIN);
+    let tables = tables.and_then(|it| it.1.split_once(TABLES_END));
+    Ok(Some(
+        tables
+            .ok_or("the client printed no tables")?
+            .0
+            .trim()
+            .to_owned(),
+    ))
+}
+
+/// Fails unless both replicas are equal, and every block of them was written.
+fn compare(primary: &Path, secondary: &Path) -> Result<(), String> {
+    let read = |path: &Path| {
+        let mut bytes = vec![0; WRITTEN_LEN];
+        let read = File::open(path).and_then(|mut it| it.read_exact(&mut bytes));
+        read.map(|()| bytes).map_err(told(path))
+    };
+    match first_wrong_block(&read(primary)?, &read(secondary)?) {
+        None => Ok(()),
+        Some(block) => Err(format!(
+            "block {block} of {} is empty, or differs from that of {}",
+            primary.display(),
+            secondary.display()
+        )),
+    }
+}
+
+fn first_wrong_block(primary: &[u8], secondary: &[u8]) -> Option<usize> {
+    let mut blocks = primary.chunks(4096).zip(secondary.chunks(4096));
+    blocks.position(|(ours, theirs)| ours != theirs || ours == [0; 4096])
+}
+
+fn report(tables: &str, options: &Options) -> String {
+    format!(
+        "# twinblk and DRBD\n\n{tables}\n\n## Conditions\n\n\
+         Two emulated hosts with one processor each, and a disk for each system. Emulation makes the rates low and \
+         noisy, and overstates checksums and system calls. Both systems use protocol C, without TLS. twinblk always \
+         has checksums on the wire; DRBD has them in the column with crc32c (`data-integrity-alg`).\n\n\
+         One vhost-user client drives all systems, in place of a guest's driver. It reaches twinblk directly for \
+         vhost-user. For DRBD and for NBD it goes through qemu-storage-daemon, as a guest goes through its QEMU. \
+         {} passes of {} s on 128 MiB, each in a new order. Reads were checked, and afterwards all replicas were equal.\n",
+        options.passes,
+        options.time.as_secs_f64()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_differs_or_was_never_written_is_noticed() {
+        let written = [7; 8192];
+        let mut stale = written;
+        stale[8191] = 6;
+        assert_eq!(first_wrong_block(&written, &written), None);
+        assert_eq!(first_wrong_block(&written, &stale), Some(1));
+        assert_eq!(first_wrong_block(&[0; 8192], &[0; 8192]), Some(0));
+    }
+
+    #[test]
+    fn only_known_values_reach_the_kernels_command_line() {
+        let parse =
+            |line: &str| Options::parse(&Vec::from_iter(line.split(' ').map(str::to_owned)));
+        let options = parse("--passes 1 --seconds 0.5 --case flush,read-1").unwrap();
+        assert_eq!((options.passes, options.time.as_millis()), (1, 500));
+        assert_eq!(options.cases, "flush,read-1");
+        for wrong in [
+            "--passes",
+            "--passes 0",
+            "--seconds -1",
+            "--case large",
+            "--tls on",
+        ] {
+            assert!(parse(wrong).unwrap_err().contains(wrong), "{wrong}");
+        }
+    }
+}
