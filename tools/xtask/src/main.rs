@@ -108,6 +108,11 @@ const VERBS: &[Verb] = &[
         run: plan::bench_peers,
     },
     Verb {
+        name: "bench-drbd",
+        summary: "twinblk beside the kernel's DRBD in two emulated hosts; writes target/reports: --programs DIR, --help",
+        run: drbd::bench::bench,
+    },
+    Verb {
         name: "bench-sizes",
         summary: "the longest wait of a guest's write on sparse volumes of 1, 10 and 64 TiB: --sizes, --marks N, --help",
         run: plan::bench_sizes,
