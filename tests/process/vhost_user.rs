@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process, Stdio};
 use std::time::Duration;
 
+use nbd_frontend::ClientCommand;
 use vhost_blk::driver::{Answer, Command, Driver, Layout, NEXT, QUEUES, SLOTS, memory_file};
 use virtio_driver::{VhostUser, VirtioBlkQueue, VirtioBlkTransport};
 
@@ -261,6 +262,32 @@ fn requests_in_flight_are_answered_exactly_once_by_the_next_daemon() {
         assert!(done(&mut driver, Command::Read(offset, 4096)) == data);
     }
     assert_eq!(driver.answer(0), None);
+}
+
+#[test]
+fn the_unread_writes_of_a_departed_nbd_client_do_not_land_on_those_of_a_new_guest() {
+    /// More than the daemon reads from one connection before it has answered any.
+    const WRITES: u64 = 150;
+    let mut cluster = Cluster::serving(&setup());
+    let mut departing = cluster.attach(A);
+    cluster.adm(A, &["suspend-io", RES]).ok();
+    for nr in 0..WRITES {
+        let (offset, data, fua) = (nr * 4096, &[1; 512], false);
+        let write = ClientCommand::Write { offset, data, fua };
+        departing.submit(write).unwrap();
+    }
+    departing.leave().unwrap();
+
+    let last = (WRITES - 1) * 4096;
+    let mut guest = attach(&socket(&cluster, A));
+    guest.submit(0, 0, Command::Write(last, &[2; 512]));
+    wait_logged(&cluster, "its last requests are dropped");
+    cluster.adm(A, &["resume-io", RES]).ok();
+    assert_eq!(answer(&mut guest, 0).status, 0);
+    done(&mut guest, Command::Flush);
+    assert_eq!(done(&mut guest, Command::Read(last, 512)), [2; 512]);
+    assert_eq!(done(&mut guest, Command::Read(last - 4096, 512)), [0; 512]);
+    cluster.kill_and_compare_disks();
 }
 
 #[test]
