@@ -1,5 +1,6 @@
 //! A QEMU guest (software emulation is enough) on the NBD socket, across a daemon's death.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -156,6 +157,34 @@ pub(crate) fn initramfs(kernel: &Kernel, init: &str) -> Vec<u8> {
         order += &format!("{name}\n");
     }
     cpio_entry(&mut archive, "modules/order", 0o100_644, order.as_bytes());
+    cpio_entry(&mut archive, "TRAILER!!!", 0, &[]);
+    archive
+}
+
+/// An archive to append to an [`initramfs`]: these programs of this machine in /sbin, and their libraries.
+pub(crate) fn program_archive(names: &[&str]) -> Vec<u8> {
+    let mut files = BTreeMap::new();
+    for name in names {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let mut places = std::env::split_paths(&path).map(|dir| dir.join(name));
+        let program = places.find(|path| path.is_file()).unwrap();
+        for line in run(Command::new("ldd").arg(&program)).ok().lines() {
+            let (name, path) = match Vec::from_iter(line.split_whitespace())[..] {
+                [library, "=>", path, _] => (format!("lib/{library}"), path),
+                [loader, _] if loader.starts_with('/') => (loader[1..].to_owned(), loader),
+                _ => continue,
+            };
+            files.insert(name, PathBuf::from(path));
+        }
+        files.insert(format!("sbin/{name}"), program);
+    }
+    let mut archive = Vec::new();
+    for dir in ["lib", "lib64", "sbin"] {
+        cpio_entry(&mut archive, dir, 0o040_755, &[]);
+    }
+    for (name, path) in files {
+        cpio_entry(&mut archive, &name, 0o100_755, &fs::read(path).unwrap());
+    }
     cpio_entry(&mut archive, "TRAILER!!!", 0, &[]);
     archive
 }

@@ -1,4 +1,4 @@
-//! A Linux guest on a vhost-user disk, which writes files and compares them without end.
+//! A Linux guest on a vhost-user disk, on which fio writes and verifies files in ext4 without end.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -8,10 +8,10 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use super::qemu_guest::{initramfs, kernel};
+use super::qemu_guest::{Kernel, initramfs, kernel, program_archive};
 use crate::guests::{DOMAIN, Hosts, configure, libvirt_of};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
-use crate::support::programs::{am_root, have, hold_for, poll, run};
+use crate::support::programs::{am_root, have, hold_for, poll, program, run};
 use crate::vhost_user::{attach, grow, qemu_arguments, serve_alone, setup, socket};
 
 /// Enough for booting under emulation on a loaded machine.
@@ -20,41 +20,99 @@ const LIMIT: Duration = Duration::from_secs(180);
 const COMMAND_LINE: &str =
     "console=ttyS0 panic=-1 quiet init_on_alloc=0 tsc=reliable clocksource=tsc";
 
-/// Each round rewrites four of twelve files at once, and compares all of them with their copies in memory. The others were
-/// read into the page cache a round before, so that pages which the daemon has written are used after a migration.
+/// The programs that the guest gets from this machine.
+const PROGRAMS: [&str; 2] = ["fio", "mke2fs"];
+/// Enough for these programs' libraries twice: as an archive, and unpacked.
+const MEMORY_MIB: u32 = 320;
+/// What fio needs to know of the files, to write or to verify them. Each block has its round and its offset in it.
+const FILES: &str = "--size=512k --bs=4k --verify=pattern --verify_fatal=1";
+
+/// In each round fio writes a new file with direct I/O, and verifies it. Then it verifies the file of the round before,
+/// in the page cache, so that pages which the daemon has written are used after a migration. A round is reported once
+/// its file is durable. One fio makes many rounds, since it takes seconds to start under emulation.
 const INIT: &str = r#"#!/bin/busybox sh
 /bin/busybox --install -s /bin
 mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
 while read module; do insmod /modules/$module; done < /modules/order
 echo GUEST BOOTED
 fail() { echo GUEST FAILED "$@"; }
-mke2fs /dev/vda 32768 > /dev/null 2>&1 || fail mke2fs
-mkdir /mnt /copies; mount -t ext4 -o discard /dev/vda /mnt || fail mount
-cd /copies; round=0
+/sbin/mke2fs -q -t ext4 -b 4096 /dev/vda 32M || fail mke2fs
+mkdir /mnt; mount -t ext4 -o discard /dev/vda /mnt || fail mount
+cat > /end-round << 'END'
+exec > /dev/console 2>&1
+rm -f /mnt/$(($1 - 5))
+sync; echo 3 > /proc/sys/vm/drop_caches
+cat /mnt/$1 > /dev/null || echo GUEST FAILED read
+dmesg | grep -E 'I/O error|EXT4-fs error|is not a head' && echo GUEST FAILED kernel
+echo GUEST ROUND $1 SECTORS $(cat /sys/block/vda/size)
+END
+file() { jobs="$jobs --name=$1 --stonewall --filename=/mnt/$1 --verify_pattern=\"round$1\"%o"; }
+round=0
 while :; do
-  round=$((round + 1))
-  for worker in 1 2 3 4; do
-    file=$worker.$((round % 3))
-    (dd if=/dev/urandom of=$file bs=64k count=2 && dd if=$file of=/mnt/$file bs=64k conv=fsync || fail write) 2> /dev/null &
+  jobs=
+  for _ in $(seq 40); do
+    round=$((round + 1))
+    if [ $round -gt 1 ]; then file $((round - 1)); jobs="$jobs --rw=read --invalidate=0"; fi
+    file $round
+    jobs="$jobs --rw=randwrite --ioengine=libaio --direct=1 --iodepth=16 --fsync=64 --exec_postrun=/end.$round"
+    printf '#!/bin/sh\nset %s\n. /end-round\n' $round > /end.$round; chmod +x /end.$round
   done
-  wait
-  [ "$(md5sum ?.?)" = "$(cd /mnt; md5sum ?.?)" ] || fail compare
-  sync; echo 3 > /proc/sys/vm/drop_caches
-  cat /mnt/?.? > /dev/null || fail read
-  dmesg | grep -E 'I/O error|EXT4-fs error|is not a head' && fail kernel
-  echo GUEST ROUND $round SECTORS $(cat /sys/block/vda/size)
+  /sbin/fio --output=/fio.log --eta=never --thread --create_serialize=0 --exitall_on_error --disk_util=0 --gtod_reduce=1 \
+    --clocksource=clock_gettime --verify_state_save=0 $FILES $jobs || fail fio "$(grep -i -m 5 'err=\s*[1-9]' /fio.log)"
 done
 "#;
+
+/// The guest's kernel, if this machine has all that the guest needs.
+fn fio_kernel() -> Option<Kernel> {
+    kernel().filter(|_| have(&PROGRAMS) && have(&["e2fsck", "debugfs"]))
+}
+
+fn write_initrd(kernel: &Kernel, path: &Path) {
+    let base = initramfs(kernel, &INIT.replace("$FILES", FILES));
+    fs::write(path, [base, program_archive(&PROGRAMS)].concat()).unwrap();
+}
+
+/// Recovers the guest's filesystem as `node` serves it, and lets fio verify the files of `round` and the one before.
+fn assert_rounds_are_on(cluster: &Cluster, node: usize, round: usize) {
+    let mut nbd = cluster.attach_once_served(node, LIMIT);
+    let chunks = (0..32).map(|mib| nbd.read(mib << 20, 1 << 20).unwrap());
+    let image = cluster.dir.join("filesystem").display().to_string();
+    fs::write(&image, Vec::from_iter(chunks).concat()).unwrap();
+    program("e2fsck", &["-p", "-E", "journal_only", &image]).ok();
+    program("e2fsck", &["-f", "-n", &image]).ok();
+    for round in [round - 1, round] {
+        let file = format!("{image}.{round}");
+        program("debugfs", &["-R", &format!("dump /{round} {file}"), &image]).ok();
+        assert_eq!(fs::metadata(&file).unwrap().len(), 512 << 10);
+        let mut fio = Command::new("fio");
+        fio.args(["--name=check", "--rw=read", "--verify_state_save=0"])
+            .args(FILES.split(' '))
+            .arg(format!("--filename={file}"))
+            .arg(format!("--verify_pattern=\"round{round}\"%o"));
+        run(&mut fio).ok();
+    }
+}
 
 /// The file that gets the guest's console.
 struct Console(PathBuf);
 
 impl Console {
     #[track_caller]
-    fn count(&self, words: &str) -> usize {
+    fn text(&self) -> String {
         let said = String::from_utf8_lossy(&fs::read(&self.0).unwrap_or_default()).into_owned();
         assert!(!said.contains("GUEST FAILED"), "{said}");
-        said.matches(words).count()
+        said
+    }
+
+    #[track_caller]
+    fn count(&self, words: &str) -> usize {
+        self.text().matches(words).count()
+    }
+
+    /// The last round whose line is whole: QEMU's own messages may split one.
+    fn last_round(&self) -> usize {
+        let round = |it: &str| it.split_once(" SECTORS")?.0.parse().ok();
+        self.text().rsplit("GUEST ROUND ").find_map(round).unwrap()
     }
 
     #[track_caller]
@@ -86,14 +144,14 @@ impl Drop for Qemu {
 }
 
 #[test]
-fn a_guest_sees_a_resize_and_survives_reexec_and_kills() {
-    let Some(kernel) = kernel() else { return };
+fn a_guest_sees_a_resize_and_survives_reexec_and_kills_and_a_failover_keeps_its_writes() {
+    let Some(kernel) = fio_kernel() else { return };
     let mut cluster = Cluster::serving(&setup());
     let (initrd, console) = (
         cluster.dir.join("initrd"),
         Console(cluster.dir.join("console")),
     );
-    fs::write(&initrd, initramfs(&kernel, INIT)).unwrap();
+    write_initrd(&kernel, &initrd);
     let mut qemu = Command::new("qemu-system-x86_64");
     qemu.args([
         "-accel",
@@ -101,7 +159,7 @@ fn a_guest_sees_a_resize_and_survives_reexec_and_kills() {
         "-machine",
         "q35",
         "-m",
-        "256",
+        &MEMORY_MIB.to_string(),
         "-smp",
         "2",
     ])
@@ -117,7 +175,7 @@ fn a_guest_sees_a_resize_and_survives_reexec_and_kills() {
     .arg(&kernel.image)
     .arg("-initrd")
     .arg(&initrd)
-    .args(qemu_arguments(&socket(&cluster, A), 256));
+    .args(qemu_arguments(&socket(&cluster, A), MEMORY_MIB));
     let output = File::create(&console.0).unwrap();
     qemu.stdin(Stdio::null())
         .stdout(output.try_clone().unwrap())
@@ -141,9 +199,16 @@ fn a_guest_sees_a_resize_and_survives_reexec_and_kills() {
         cluster.start(A);
         console.wait_round(&cluster);
     }
-    drop(guest);
+
     cluster.start(B);
     cluster.wait_both_up_to_date(A);
+    console.wait_round(&cluster);
+    cluster.kill(A);
+    cluster.wait_primary(B);
+    drop(guest);
+    assert_rounds_are_on(&cluster, B, console.last_round());
+    cluster.start(A);
+    cluster.wait_both_up_to_date(B);
     cluster.kill_and_compare_disks();
 }
 
@@ -152,7 +217,7 @@ fn domain(dir: &Path, kernel: &Path, memory: &str, disk: &str) -> String {
     let (dir, kernel) = (dir.display(), kernel.display());
     format!(
         "<domain type='qemu'><name>{DOMAIN}</name><uuid>6ba7b810-9dad-41d1-80b4-00c04fd43099</uuid>\
-         <memory unit='MiB'>192</memory>{memory}<vcpu>1</vcpu><iothreads>1</iothreads>\
+         <memory unit='MiB'>{MEMORY_MIB}</memory>{memory}<vcpu>1</vcpu><iothreads>1</iothreads>\
          <os><type arch='x86_64' machine='q35'>hvm</type><kernel>{kernel}</kernel><initrd>{dir}/initrd</initrd>\
          <cmdline>{COMMAND_LINE}</cmdline></os><features><acpi/></features><devices>{disk}\
          <serial type='file'><source path='{dir}/console' append='on'/></serial>\
@@ -162,7 +227,8 @@ fn domain(dir: &Path, kernel: &Path, memory: &str, disk: &str) -> String {
 
 #[test]
 fn a_guest_is_bound_started_and_migrated_live_in_both_directions() {
-    let Some(kernel) = kernel().filter(|_| have(&["libvirtd", "virsh", "unshare"]) && am_root())
+    let Some(kernel) =
+        fio_kernel().filter(|_| have(&["libvirtd", "virsh", "unshare"]) && am_root())
     else {
         return;
     };
@@ -174,11 +240,11 @@ fn a_guest_is_bound_started_and_migrated_live_in_both_directions() {
         cluster.dir.to_path_buf(),
         Console(cluster.dir.join("console")),
     );
-    fs::write(dir.join("initrd"), initramfs(&kernel, INIT)).unwrap();
+    write_initrd(&kernel, &dir.join("initrd"));
     let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
     // The nodes of one machine have different paths, unlike two hosts.
     let table = "migrate-to = \"qemu+unix:///system?socket={dir}/{node}.libvirt\"\n\
-                 migrate-options = \"--bandwidth 64 --xml {dir}/{node}.xml --migrateuri unix://{dir}/{node}.memory\"\n\
+                 migrate-options = \"--bandwidth 128 --xml {dir}/{node}.xml --migrateuri unix://{dir}/{node}.memory\"\n\
                  on-demote = \"destroy\"\n";
     configure(&cluster, &libvirts, table);
     let file = |node: usize, ending: &str| dir.join(format!("{}.{ending}", NAMES[node]));
