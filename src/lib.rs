@@ -21,6 +21,8 @@ pub mod identity;
 pub mod input_file;
 #[cfg(feature = "identity")]
 pub mod meta_area;
+#[cfg(feature = "identity")]
+pub mod output_file;
 pub mod policy;
 pub mod seam;
 #[cfg(feature = "identity")]

@@ -16,6 +16,8 @@ mod capture;
 pub mod cli;
 pub mod client;
 mod clock;
+#[allow(dead_code, reason = "not every edit has a verb yet")]
+mod config_edit;
 mod config_verbs;
 mod context;
 mod create_md;
