@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use replicator::types::NodeId;
 
 use super::canonical::{Table, toml_text};
+#[cfg(feature = "daemon")]
+use super::types::GuestConfig;
 use super::types::{Config, ResourceConfig, VolumeConfig};
 
 /// One difference between an old and a new configuration.
@@ -125,7 +127,7 @@ fn place_of(table: &Table, volume: &mut usize) -> (Option<String>, String) {
     }
 }
 
-/// Keys of a resource that may change while it is up. The `size` of a volume may, too.
+/// Keys of a resource that may change while it is up. The `size` of a volume may, too, and its guest's table.
 const LIVE: [&str; 13] = [
     "flush-sync",
     "congestion.policy",
@@ -158,6 +160,7 @@ impl ResourceConfig {
         mixed.failover = new.failover;
         mixed.resync_snapshot = new.resync_snapshot;
         mixed.nbd_allow.clone_from(&new.nbd_allow);
+        mixed.guest.clone_from(&new.guest);
         // Of several volumes only the last can grow: the others end where the next one begins.
         if let (Some(last), Some(known)) = (mixed.volumes.last_mut(), new.volumes.last())
             && last.id == known.id
@@ -251,7 +254,7 @@ impl ResourceConfig {
         let own = key
             .strip_prefix(&self.name)
             .and_then(|it| it.strip_prefix('.'));
-        own.is_some_and(|own| LIVE.contains(&own)) || self.is_size(key)
+        own.is_some_and(|own| LIVE.contains(&own) || own.starts_with("guest.")) || self.is_size(key)
     }
 
     /// Whether a key decides which volumes there are, or where one of them starts. That is fixed when the metadata
@@ -272,6 +275,14 @@ impl ResourceConfig {
     pub fn is_size(&self, key: &str) -> bool {
         let own = key.strip_prefix(&self.name);
         own.is_some_and(|own| own.starts_with(".volume[") && own.ends_with("].size"))
+    }
+}
+
+#[cfg(feature = "daemon")]
+impl GuestConfig {
+    /// Whether `other` is about the same process, whatever it says about starting, stopping and migrating it.
+    pub(crate) fn is_same_guest(&self, other: &Self) -> bool {
+        self.domain == other.domain && self.qemu == other.qemu
     }
 }
 

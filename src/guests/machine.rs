@@ -73,6 +73,8 @@ struct Conditions {
     standby: bool,
     /// This node is moving resources automatically.
     moves: bool,
+    /// Its table was added while another node served.
+    added_elsewhere: bool,
 }
 
 /// The state machine of one guest on one node.
@@ -233,6 +235,19 @@ impl Guest {
         }
     }
 
+    /// Takes the settings of a changed table, which count from the next start or stop on.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn reconfigure(&mut self, settings: GuestSettings) {
+        self.settings = settings;
+    }
+
+    /// Notes that its table was added while another node serves: a process that is here already has never been this
+    /// node's guest, and is left alone. To be called before any other input.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn note_added_elsewhere(&mut self) {
+        self.conditions.added_elsewhere = true;
+    }
+
     /// Sets whether a guest here may use the resource although the other node serves it.
     pub fn set_forwards(&mut self, forwards: bool) {
         self.settings.forwards = forwards;
@@ -364,6 +379,7 @@ impl Guest {
         let is_fresh = after == Order::Create || created_in.is_some();
         let born = match self.authority.activation() {
             _ if is_fresh => created_in,
+            None if is_first_look && self.conditions.added_elsewhere => None,
             _ if is_first_look => Some(0),
             None if self.settings.forwards => None,
             // A guest does not start without its disk: so on a Secondary, this one had it while this node still served.

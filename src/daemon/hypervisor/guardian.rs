@@ -2,7 +2,8 @@
 //! deadline passes. It outlives the daemon, which may hang or die, and ends with the guest.
 //!
 //! It knows nothing about views. Datagrams tell it until when the guest may run: eight bytes, little-endian
-//! nanoseconds of `CLOCK_MONOTONIC_RAW`. The newest one counts; all ones mean *for ever*.
+//! nanoseconds of `CLOCK_MONOTONIC_RAW`. The newest one counts; all ones mean *for ever*. After [`RELEASE`]
+//! it ends, and its guest runs on.
 //!
 //! If it has not run for a while, the newest may be missing: a full queue refuses it, and keeps the older ones. Then a
 //! guest whose lease seems over is only frozen, and killed if the daemon stays silent.
@@ -33,6 +34,7 @@ use super::process;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess::name_process;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::daemon::state::guardian_links::RELEASE;
 use crate::guests::ProcessId;
 
 /// First argument with which the daemon's program runs as a guardian.
@@ -177,7 +179,7 @@ fn guard(charge: &Charge) -> io::Result<()> {
             guest.signal(signal).ok();
             freezer.note_signal(signal);
         }
-        if wait(&socket, &guest, guardian.patience(clock::now())) {
+        if guardian.released || wait(&socket, &guest, guardian.patience(clock::now())) {
             fs::remove_file(&charge.socket).ok();
             freezer.finish();
             return Ok(());
@@ -210,6 +212,7 @@ struct Guardian {
     kill_after: Duration,
     suspend: SuspendWatch,
     killed: bool,
+    released: bool,
     /// Whether its guest is frozen; `None`: a guardian that was killed may have frozen it.
     frozen: Option<bool>,
     /// Its guest is not killed earlier than this, unless the daemon says something.
@@ -226,6 +229,7 @@ impl Guardian {
             kill_after,
             suspend: SuspendWatch::new(clock::suspended),
             killed: false,
+            released: false,
             frozen: None,
             spared_until: is_late.then(|| now.plus(FIRST_WORD)),
         }
@@ -241,6 +245,7 @@ impl Guardian {
                 self.until = Instant(u64::from_le_bytes(bytes));
                 self.spared_until = None;
             }
+            self.released = bytes[..len] == *RELEASE;
         }
         if count >= QUEUE_LEN {
             self.spared_until = Some(now().plus(FIRST_WORD));
@@ -309,6 +314,7 @@ mod tests {
             kill_after: KILL_AFTER,
             suspend: SuspendWatch::new(|| Duration::ZERO),
             killed: false,
+            released: false,
             frozen: None,
             spared_until: None,
         }

@@ -38,14 +38,14 @@ use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::report::errors;
 use crate::daemon::state::board::{Board, BoardState, GuestShown};
-use crate::daemon::state::guardian_links::GuardLinks;
+use crate::daemon::state::guardian_links::{GuardLinks, guests_in};
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
 use crate::guests::definition::Build;
 use crate::guests::{
-    ActivationFacts, Arrival, Bound, Fault, Guest, GuestSettings, GuestTiming, Order, OrderId,
-    ProcessId, ResourceRole, Room, Seen, State, Stop, StopStep, Tenant,
+    ActivationFacts, Arrival, Bound, Fault, Guest, GuestSettings, GuestTiming, Memo, Order,
+    OrderId, PrimaryChange, ProcessId, ResourceRole, Room, Seen, State, Stop, StopStep, Tenant,
 };
 
 /// Most messages that may be waiting: one for each guest, and [`Finished::Stop`].
@@ -122,7 +122,8 @@ pub(crate) fn start(
         warden_process: None,
         followed: None,
     };
-    run.follow_configuration();
+    run.release_unconfigured();
+    run.follow_configuration(Since::DaemonStart);
     let waker = Arc::clone(&mailbox);
     board.watch(Box::new(move || waker.wake()));
     let thread = spawn_named("guests", STACK_LEN, move || run.run())?;
@@ -133,6 +134,13 @@ pub(crate) fn start(
     })
 }
 
+/// Since when a guest is configured.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Since {
+    DaemonStart,
+    Adjust,
+}
+
 /// A guest with its state machine and its driver.
 struct Watched {
     name: String,
@@ -140,6 +148,8 @@ struct Watched {
     /// Guests with a lower value are started first.
     priority: u32,
     config: GuestConfig,
+    /// Number of the activation in which its table was added; 0: before the first one, or while the peer served.
+    added_in: u64,
     links: Arc<GuardLinks>,
     guest: Guest,
     driver: SyncSender<Job>,
@@ -201,7 +211,7 @@ impl Guests {
                     }
                 }
             }
-            self.follow_configuration();
+            self.follow_configuration(Since::Adjust);
             self.look_at_warden();
             self.room.lock().share_out(&mut tenants(&mut self.watched));
             self.set_turns();
@@ -246,9 +256,21 @@ impl Guests {
         }
     }
 
-    /// Adds and removes guests by the present configuration. `adjust` changes them only while their resources are
-    /// down.
-    fn follow_configuration(&mut self) {
+    /// Lets go of the guests whose tables were removed while no daemon ran.
+    fn release_unconfigured(&self) {
+        let guardians = self.settings.run_dir().join(GUARDIANS);
+        for resource in self.settings.resources().all() {
+            if resource.guest.is_none() && !guests_in(&guardians, &resource.name).is_empty() {
+                let links = GuardLinks::default();
+                links.find(&guardians, &resource.name);
+                links.release();
+                self.warden.release(resource.id());
+            }
+        }
+    }
+
+    /// Adds, changes and removes guests by the present configuration. None of that stops a guest that runs.
+    fn follow_configuration(&mut self, since: Since) {
         // Before the resources, so that a change in between is followed next time.
         let version = Some(self.settings.resources().version());
         if self.followed == version {
@@ -256,25 +278,28 @@ impl Guests {
         }
         self.followed = version;
         let resources = self.settings.resources().all();
-        let configured = |id: ResourceId, guest: &GuestConfig| {
-            let found = resources.iter().find(|it| it.id() == id);
-            found.is_some_and(|it| it.guest.as_ref() == Some(guest))
-        };
-        let board = &self.board;
         self.watched.retain(|id, one| {
-            let stays = configured(*id, &one.config);
-            if !stays {
-                // Nobody looks at that guest any more.
-                board.update(|board| board.resource(*id).guest.shown = None);
+            let resource = resources.iter().find(|it| it.id() == *id);
+            match resource.map(|it| (it, it.guest.as_ref())) {
+                Some((resource, Some(guest))) if guest.is_same_guest(&one.config) => {
+                    one.guest
+                        .reconfigure(settings_of(resource, guest, self.timing));
+                    one.priority = resource.priority;
+                    one.config.clone_from(guest);
+                    return true;
+                }
+                Some((_, None)) if self.board.read(|board| one.is_in_transit(board)) => {
+                    self.followed = None;
+                    return true;
+                }
+                Some((_, None)) => one.release(&self.warden),
+                // The guardian of a guest that is replaced keeps its successor from being started beside it.
+                Some((_, Some(_))) | None => {}
             }
-            stays
+            self.board
+                .update(|board| board.resource(*id).guest.shown = None);
+            false
         });
-        for resource in &resources {
-            if let Some(one) = self.watched.get_mut(&resource.id()) {
-                one.guest.set_forwards(resource.forward);
-                one.priority = resource.priority;
-            }
-        }
         for resource in &resources {
             let id = resource.id();
             let Some(guest) = resource.guest.as_ref() else {
@@ -287,7 +312,7 @@ impl Guests {
                 domain: guest.domain.clone(),
                 ..self.libvirt.clone()
             };
-            match Watched::start(self, resource, guest, virsh) {
+            match Watched::start(self, resource, guest, virsh, since) {
                 Ok(one) => drop(self.watched.insert(id, one)),
                 // Tried again at the next event of any kind.
                 Err(error) => {
@@ -341,7 +366,7 @@ impl Guests {
             let controller = board.controller_state(one.resource);
             let view = controller.and_then(|it| it.view.as_ref());
             (
-                role_of(board, one.resource, me, until),
+                since_added(role_of(board, one.resource, me, until), one.added_in),
                 stop(board, one.resource),
                 arrival(board, one.resource),
                 view.is_some_and(|view| view.primary != me),
@@ -459,6 +484,34 @@ fn role_of(
     }
 }
 
+/// Hides how the activation `added_in` came about. That was before the guest was configured, so it is no reason to kill
+/// the guest, or to start one that somebody has switched off.
+fn since_added(mut role: ResourceRole, added_in: u64) -> ResourceRole {
+    if let ResourceRole::Primary(activation) = &mut role {
+        if activation.taken <= added_in {
+            activation.taken = 0;
+        }
+        if activation.number == added_in {
+            activation.lossy = false;
+            activation.change = PrimaryChange::None;
+        }
+    }
+    role
+}
+
+fn settings_of(
+    resource: &ResourceConfig,
+    guest: &GuestConfig,
+    timing: GuestTiming,
+) -> GuestSettings {
+    GuestSettings {
+        starts: guest.start_on_failover,
+        on_demote: guest.on_demote.iter().copied().map(step_of).collect(),
+        forwards: resource.forward,
+        timing,
+    }
+}
+
 fn stop(board: &BoardState, resource: ResourceId) -> (Stop, u64) {
     let known = board.resources.get(&resource);
     known.map_or((Stop::No, 0), |it| (it.guest.stop, it.guest.wish))
@@ -476,6 +529,7 @@ impl Watched {
         resource: &ResourceConfig,
         guest: &GuestConfig,
         virsh: Virsh,
+        since: Since,
     ) -> io::Result<Self> {
         let timing = all.timing;
         let id = resource.id();
@@ -515,24 +569,28 @@ impl Watched {
             build: Build::default(),
             newer: Arc::clone(all.placement_file.newer_there()),
         };
-        let settings = GuestSettings {
-            starts: guest.start_on_failover,
-            on_demote: guest.on_demote.iter().copied().map(step_of).collect(),
-            forwards: resource.forward,
-            timing,
-        };
         let memo = MemoFile::open(
             &all.settings.run_dir().join(GUARDIANS),
             &resource.name,
             &guest.domain,
         );
-        let mut machine = Guest::new(settings, clock::now());
+        let mut machine = Guest::new(settings_of(resource, guest, timing), clock::now());
         machine.recall(memo.known());
+        let added_in = all.board.read(|board| {
+            let known = board.resources.get(&id)?;
+            let view = known.controller.as_ref()?.view.as_ref()?;
+            let serves = view.primary == all.settings.node() && !view.held;
+            known.guest.activation.filter(|_| serves)
+        });
+        if since == Since::Adjust && added_in.is_none() {
+            machine.note_added_elsewhere();
+        }
         Ok(Self {
             name: resource.name.clone(),
             resource: id,
             priority: resource.priority,
             config: guest.clone(),
+            added_in: added_in.map_or(0, |it| it.number),
             links,
             guest: machine,
             driver: driver.start()?,
@@ -546,6 +604,28 @@ impl Watched {
             build: Build::default(),
             shown: None,
         })
+    }
+
+    /// Whether it is being started, stopped or migrated. Left alone now, it might stay paused.
+    fn is_in_transit(&self, board: &BoardState) -> bool {
+        let is_ordered = stop(board, self.resource).0 != Stop::No;
+        let arrives = arrival(board, self.resource) != Arrival::None;
+        let starts = self.process.is_some() && self.guest.state() == State::Starting;
+        is_ordered || arrives || starts || self.guest.is_made()
+    }
+
+    /// Lets go of the guest: nothing freezes or kills it any more.
+    fn release(&mut self, warden: &Warden) {
+        self.links.release();
+        warden.release(self.resource);
+        if let Some((process, _)) = self.process {
+            tracing::info!(resource = self.name, "its guest is released, and runs on");
+            if self.guest.state() == State::Frozen {
+                self.signal(process, Signal::SIGCONT);
+            }
+        }
+        self.memo.note(Memo::default());
+        fs::remove_file(&self.stopped).ok();
     }
 
     fn look(

@@ -18,6 +18,9 @@ use crate::guests::ProcessId;
 /// Most guardians of one resource: one for the guest's process, and those of processes that are just ending.
 const LINKS_MAX: usize = 4;
 
+/// The datagram that makes a guardian end, and leave its guest running.
+pub(crate) const RELEASE: &[u8] = b"release";
+
 /// The guardians of one resource.
 #[derive(Debug, Default)]
 pub(crate) struct GuardLinks {
@@ -30,7 +33,16 @@ struct State {
     until: Option<Instant>,
     /// The last value that this daemon process has sent.
     said: Option<Instant>,
+    /// The resource has no guest any more, so its guardians must kill nothing.
+    released: bool,
     links: Vec<Link>,
+}
+
+impl State {
+    /// What a guardian has to be told that may not have heard anything.
+    fn last_word(&self) -> Option<Instant> {
+        self.said.or(self.released.then_some(Instant::NEVER))
+    }
 }
 
 #[derive(Debug)]
@@ -43,8 +55,14 @@ struct Link {
 
 impl Link {
     /// Tells the guardian until when its guest may run; returns whether there is a guardian.
-    fn tell(&mut self, until: Instant) -> bool {
-        let error = self.socket.send(&until.0.to_le_bytes()).err();
+    fn tell(&mut self, until: Instant, released: bool) -> bool {
+        let send = |until: Instant| self.socket.send(&until.0.to_le_bytes());
+        let sent = match released {
+            // A guardian of version 0.1.0 ignores the release, and stays without a deadline.
+            true => send(Instant::NEVER).and_then(|_| self.socket.send(RELEASE)),
+            false => send(until),
+        };
+        let error = sent.err();
         self.missed = error
             .as_ref()
             .is_some_and(|error| error.kind() == io::ErrorKind::WouldBlock);
@@ -70,23 +88,46 @@ impl GuardLinks {
         let Some(until) = until else { return false };
         state.said = Some(until);
         // A guardian whose process has ended is removed.
-        state.links.retain_mut(|link| link.tell(until));
+        let released = state.released;
+        state.links.retain_mut(|link| link.tell(until, released));
         true
+    }
+
+    /// Makes the guardians end without killing their guests, also one that is only being started. That holds until
+    /// the next [`Self::find`].
+    pub(crate) fn release(&self) {
+        let mut state = self.lock();
+        state.released = true;
+        state
+            .links
+            .retain_mut(|link| link.tell(Instant::NEVER, true));
+    }
+
+    /// Whether the guests of this resource may run whatever becomes of its lease.
+    pub(crate) fn is_released(&self) -> bool {
+        self.lock().released
     }
 
     /// Tells the last value again to guardians that have missed it. It may not change for long: *for ever* is said only
     /// once.
     pub(crate) fn repeat(&self) {
         let mut state = self.lock();
-        if let Some(until) = state.said {
+        let released = state.released;
+        if let Some(until) = state.last_word() {
             state
                 .links
-                .retain_mut(|link| !link.missed || link.tell(until));
+                .retain_mut(|link| !link.missed || link.tell(until, released));
         }
     }
 
     /// Looks for guardians that the previous daemon process left behind.
     pub(crate) fn find(&self, dir: &Path, resource: &str) {
+        let mut state = self.lock();
+        if core::mem::take(&mut state.released) {
+            // Those that are still there have to hear of the lease again.
+            state.links.clear();
+        }
+        drop(state);
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let is_ours = process_in(&name.to_string_lossy(), resource).is_some();
@@ -124,7 +165,10 @@ impl GuardLinks {
             socket,
             missed: false,
         };
-        if state.said.is_some_and(|until| !link.tell(until)) {
+        if state
+            .last_word()
+            .is_some_and(|until| !link.tell(until, state.released))
+        {
             return false;
         }
         if state.links.len() == LINKS_MAX {
@@ -269,6 +313,22 @@ mod tests {
         links.repeat();
         links.set_until(Some(Instant(5)));
         assert_eq!(guardian.hears(), Instant(5), "once is enough");
+    }
+
+    #[test]
+    fn a_released_guardian_hears_no_lease_until_its_guest_is_configured_again() {
+        let guardian = Listening::new("links-released");
+        let links = GuardLinks::default();
+        links.release();
+        links.set_until(Some(Instant(5)));
+        assert!(links.add(&guardian.dir.join("vm-web.7.8.500")));
+        links.set_until(Some(Instant(6)));
+        for _ in 0..2 {
+            assert_eq!(guardian.hears(), Instant::NEVER);
+            assert_eq!(guardian.socket.recv(&mut [0; 8]).unwrap(), RELEASE.len());
+        }
+        links.find(&guardian.dir, "vm-web");
+        assert_eq!(guardian.hears(), Instant(6));
     }
 
     #[test]

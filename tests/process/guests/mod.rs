@@ -24,6 +24,7 @@ mod fence_hook;
 mod freezing;
 mod frozen_automation;
 mod live_move;
+mod live_table;
 mod low_memory;
 mod manual_migration;
 mod node_drain;

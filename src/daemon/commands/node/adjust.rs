@@ -33,6 +33,10 @@ use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
 use crate::disk_users;
 
+/// How long `adjust` waits until the guests whose tables it has removed are released. One that is being started,
+/// stopped or migrated is released afterwards.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// How what runs can follow the files.
 struct Plan<'a> {
     /// What runs now.
@@ -205,6 +209,7 @@ fn plan<'a>(
                     plan.diskless.push(name);
                 }
                 let old = &plan.with_free_paths(old, new, settings.node());
+                let new = &with_running_guest(board, old, new);
                 let live = old.with_live_values_of(new);
                 let live = live.unwrap_or_else(|| new.clone());
                 let other = old.with_further_volumes_of(new);
@@ -220,6 +225,18 @@ fn plan<'a>(
         }
     }
     plan
+}
+
+/// `new`, but about the guest of `old` while that runs here: nothing would look after it any more.
+fn with_running_guest(board: &Board, old: &ResourceConfig, new: &ResourceConfig) -> ResourceConfig {
+    let mut mixed = new.clone();
+    if let (Some(runs), Some(guest)) = (&old.guest, &mut mixed.guest)
+        && board.read(|board| has_guest(board, old.id()))
+    {
+        guest.domain.clone_from(&runs.domain);
+        guest.qemu.clone_from(&runs.qemu);
+    }
+    mixed
 }
 
 /// What `adjust` reports about each difference that it was asked about.
@@ -259,7 +276,15 @@ fn put_plan_in_force(
     if plan.only.is_none() {
         settings.set_net_protocol(plan.new.net.protocol);
     }
+    let without_guest = list.iter().filter(|it| it.guest.is_none());
+    let without_guest: Vec<_> = without_guest.map(ResourceConfig::id).collect();
     put_in_force(settings, board, quorum, shards, list);
+    board.wait(RELEASE_TIMEOUT, |board| {
+        let mut known = without_guest
+            .iter()
+            .filter_map(|id| board.resources.get(id));
+        known.all(|it| it.guest.shown.is_none()).then_some(())
+    });
     if plan.only.is_none() {
         put_resync_in_force(settings, shards, plan.new.resync);
     }
@@ -552,12 +577,30 @@ fn change_of(
                 }
                 Some(name) if !is_busy(name) => ChangeEffect::Live,
                 Some(name) => match in_force.resource(name) {
+                    Some(_) if key.starts_with(&format!("{name}.guest.")) => {
+                        of_guest(plan, name, key)
+                    }
                     Some(old) if old.is_live(key) => ChangeEffect::Live,
                     Some(old) => of_device(old, plan, key, settings, board),
                     None => ChangeEffect::WaitsForDown,
                 },
             },
         },
+    }
+}
+
+/// What happens to a changed key of the guest of `name`, which is up.
+fn of_guest(plan: &Plan<'_>, name: &str, key: &str) -> ChangeEffect {
+    let taken = plan.list.iter().find(|it| it.name == name);
+    let guests = [taken, plan.new.resource(name)].map(|it| it?.guest.as_ref());
+    match (guests, key.rsplit('.').next()) {
+        ([Some(taken), Some(new)], Some("domain")) if taken.domain != new.domain => {
+            ChangeEffect::WaitsForDown
+        }
+        ([Some(taken), Some(new)], Some("qemu" | "qmp")) if taken.qemu != new.qemu => {
+            ChangeEffect::WaitsForRestart
+        }
+        _ => ChangeEffect::Live,
     }
 }
 
@@ -573,10 +616,8 @@ fn of_device(
         return ChangeEffect::WaitsForDown;
     };
     let taken = plan.with_free_paths(old, new, settings.node());
-    // A restart under running guests applies every key but those that name a guest's disks, or the guest itself.
-    let has_guest = board.read(|board| has_guest(board, old.id()));
-    let renames_guest = has_guest && key == format!("{}.guest.domain", old.name);
-    if !matches!(old.volume_key(key), Some((_, "disk" | "meta"))) && !renames_guest {
+    // A restart under running guests applies every key but those that name a guest's disks.
+    if !matches!(old.volume_key(key), Some((_, "disk" | "meta"))) {
         return ChangeEffect::WaitsForRestart;
     }
     if key.ends_with(".meta") && taken.meta(settings.node()) == new.meta(settings.node()) {

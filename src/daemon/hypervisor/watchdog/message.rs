@@ -26,6 +26,8 @@ pub(super) enum Word {
     Guard(Ward),
     /// Until when guests may run, by resource. A resource that is not named keeps its value.
     Until(Vec<(ResourceId, Instant)>),
+    /// Answer for the guests of this resource no more.
+    Release(ResourceId),
     /// New timeout of the watchdog, in seconds; 0: stop it, and answer for no guest any more.
     Timeout(u32),
 }
@@ -72,6 +74,7 @@ impl Word {
                 };
                 format!("until{}", all.iter().map(one).collect::<String>())
             }
+            Self::Release(resource) => format!("release {}", resource.0),
             Self::Timeout(seconds) => format!("timeout {seconds}"),
         }
     }
@@ -88,6 +91,7 @@ impl Word {
                 let pair = |[resource, until]: &[u64; 2]| (ResourceId(*resource), Instant(*until));
                 Some(Self::Until(pairs.iter().map(pair).collect()))
             }
+            "release" => rest.parse().ok().map(ResourceId).map(Self::Release),
             "timeout" => rest.parse().ok().map(Self::Timeout),
             _ => None,
         }

@@ -137,6 +137,12 @@ impl Warden {
         }
     }
 
+    /// Makes the warden let go of the guest of `resource`. One of version 0.1.0 keeps it, without a deadline.
+    pub(super) fn release(&self, resource: ResourceId) {
+        self.tell(&[(resource, Instant::NEVER)]);
+        self.send(&Word::Release(resource)).ok();
+    }
+
     /// Whether all leases have to be sent again although they have not changed, because a message was lost: *for ever*
     /// is sent only once.
     pub(crate) fn take_missed(&self) -> bool {

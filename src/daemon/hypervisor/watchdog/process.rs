@@ -210,6 +210,11 @@ impl Warden {
                     }
                 }
             }
+            Word::Release(resource) => {
+                for held in self.wards.extract_if(.., |it| it.ward.resource == resource) {
+                    self.feeder.release(held.ward.process);
+                }
+            }
             Word::Timeout(seconds) => self.set_timeout(seconds),
         }
     }

@@ -464,8 +464,11 @@ impl Beacon {
             news |= guards.set_until(self.controller.serves_until(resource));
         }
         if news {
-            let all = resources.guards().into_iter().map(|(resource, _)| resource);
-            let leases = all.filter_map(|it| Some((it, self.controller.serves_until(it)?)));
+            let all = resources.guards().into_iter();
+            let leases = all.filter_map(|(it, guards)| match guards.is_released() {
+                true => Some((it, Instant::NEVER)),
+                false => Some((it, self.controller.serves_until(it)?)),
+            });
             self.handles.warden.tell(&leases.collect::<Vec<_>>());
         }
     }

@@ -1,0 +1,70 @@
+//! A guest's table is added, changed and removed while the guest runs.
+
+use std::fs;
+
+use nix::sys::signal::Signal;
+
+use super::plain::running_after;
+use super::{Hosts, LIMIT, processes_with};
+use crate::support::cluster::{A, B, NAMES, RES};
+use crate::support::programs::wait_until;
+
+fn guardians(hosts: &Hosts) -> Vec<i32> {
+    let directory = hosts.cluster.run_dir(B).join("guardian");
+    processes_with(&["--guardian", directory.to_str().unwrap()])
+}
+
+#[test]
+fn the_same_process_runs_through_every_change_of_its_table() {
+    let Some(mut hosts) = running_after(|_| ()) else {
+        return;
+    };
+    // A process from before a takeover is killed, and this one must not be taken for that.
+    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.wait_guest(B, "running");
+    hosts.wait_boots(B, 2);
+    let guest = hosts.process(B);
+    let file = format!("resources.d/{RES}.toml");
+    let file = hosts.cluster.config_dir(B).join(file);
+    let with = fs::read_to_string(&file).unwrap();
+    let (without, _) = with.split_once(&format!("[resource.{RES}.guest]")).unwrap();
+    let adjust = |hosts: &Hosts, text: &str| {
+        fs::write(&file, text).unwrap();
+        hosts.cluster.adm(B, &["adjust"]).ok()
+    };
+
+    let told = adjust(&hosts, without);
+    assert!(told.contains("live") && !told.contains('!'), "{told}");
+    assert!(hosts.guest(B).unwrap().is_null());
+    wait_until("its guardian ends", LIMIT, || guardians(&hosts).is_empty());
+
+    let told = adjust(&hosts, &with);
+    assert!(told.contains("live") && !told.contains('!'), "{told}");
+    hosts.wait_guest(B, "running");
+    wait_until("it has a guardian", LIMIT, || guardians(&hosts).len() == 1);
+    let guardian = guardians(&hosts);
+
+    let changed = with.replace("shutdown:1s,destroy", "destroy");
+    let told = adjust(&hosts, &changed.replace("\"web\"", "\"other\""));
+    assert_contains!(told, "! vm-web.guest.domain", "~ vm-web.guest.on-demote");
+    adjust(&hosts, &changed);
+    assert_eq!(hosts.cluster.adm(B, &["adjust", "-n"]).ok(), "");
+    hosts.wait_boots(B, 2);
+    assert_eq!((hosts.process(B), guardians(&hosts)), (guest, guardian));
+
+    // The daemon dies between the edit and `adjust`. Alone it needs no lease, so the guest outlives that.
+    hosts.cluster.kill(A);
+    hosts.wait_alone(B);
+    fs::write(&file, without).unwrap();
+    hosts.cluster.restart(B);
+    wait_until("its guardian ends", LIMIT, || guardians(&hosts).is_empty());
+    hosts.wait_boots(B, 2);
+
+    // A released guest outlives the end of its host's lease.
+    let file = format!("resources.d/{RES}.toml");
+    fs::write(hosts.cluster.config_dir(A).join(file), without).unwrap();
+    hosts.cluster.rejoin(A);
+    hosts.cluster.signal(B, Signal::SIGSTOP);
+    hosts.cluster.wait_primary(A);
+    assert_eq!(hosts.process(B), guest);
+}
