@@ -14,13 +14,19 @@ use thiserror::Error;
 
 use super::authority::{IssueError, NodeKey};
 use super::files::NodeKeys;
-use super::message::{Admission, JoinRefusal, JoinRequest, parse_answer};
+use super::message::{
+    ANY_CLUSTER, ASKS_CONFIGURATION, Admission, JoinRefusal, JoinRequest, PUBLIC_KEY_LEN,
+    parse_answer,
+};
 use super::peers::{PeerTlsError, check_admission, join_client};
 use super::stream::SecureStream;
-use super::token::Token;
+use super::token::{NAME_LEN_MAX, Token};
 
 /// How long the issuer may be silent.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longest configuration that is accepted, as for any file of it.
+const CONFIGURATION_LEN_MAX: usize = 4 << 20;
 
 /// The node that joins.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +79,8 @@ pub fn join(token: &Token, joiner: Joiner<'_>) -> Result<NodeKeys, JoinError> {
     let socket = connect(&token.addresses)?;
     let key = NodeKey::new()?;
     let lost = |error: io::Error| JoinError::Lost(error.to_string());
-    send_preamble(&socket, joiner)?;
+    let cluster = ResourceId::of_name(joiner.cluster).0;
+    send_preamble(&socket, cluster, [joiner.id, joiner.issuer])?;
     let connection = Connection::Client(join_client(token)?);
     let mut stream = SecureStream::new(connection, socket, || ANSWER_TIMEOUT)
         .map_err(|error| JoinError::Untrusted(error.to_string()))?;
@@ -90,6 +97,45 @@ pub fn join(token: &Token, joiner: Joiner<'_>) -> Result<NodeKeys, JoinError> {
         JoinError::Untrusted("its answer is not understood: it has another version".to_owned())
     })??;
     keys_of(token, joiner, &key, admission)
+}
+
+/// Fetches the text of the issuer's `twinblk.toml`, for `node`. The token stays valid.
+///
+/// # Errors
+/// If the issuer cannot be reached or trusted, or refuses the token.
+pub fn fetch_configuration(token: &Token, node: &str) -> Result<String, JoinError> {
+    if node.len() > NAME_LEN_MAX {
+        return Err(JoinRefusal::Node.into());
+    }
+    let socket = connect(&token.addresses)?;
+    send_preamble(&socket, ANY_CLUSTER, [NodeId::B, NodeId::A])?;
+    let connection = Connection::Client(join_client(token)?);
+    let mut stream = SecureStream::new(connection, socket, || ANSWER_TIMEOUT)
+        .map_err(|error| JoinError::Untrusted(error.to_string()))?;
+    let request = JoinRequest {
+        token: token.id,
+        secret: token.secret,
+        node: node.to_owned(),
+        public_key: [0; PUBLIC_KEY_LEN],
+    };
+    let cut = |error: io::Error| JoinError::Unreachable(error.to_string());
+    let nonsense = || JoinError::Untrusted("its answer is not understood".to_owned());
+    let request = [ASKS_CONFIGURATION, &request.encode()].concat();
+    stream.write_message(&request).map_err(cut)?;
+    let refusal = stream.read_message(|| ANSWER_TIMEOUT).map_err(cut)?;
+    if !refusal.is_empty() {
+        let refusal = parse_answer(&refusal).and_then(Result::err);
+        return Err(refusal.map_or_else(nonsense, JoinError::from));
+    }
+    let mut text = Vec::new();
+    while text.len() <= CONFIGURATION_LEN_MAX {
+        let part = stream.read_message(|| ANSWER_TIMEOUT).map_err(cut)?;
+        if part.is_empty() {
+            return String::from_utf8(text).map_err(|_| nonsense());
+        }
+        text.extend(part);
+    }
+    Err(nonsense())
 }
 
 fn keys_of(
@@ -137,12 +183,16 @@ fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, JoinError> {
 }
 
 /// Sends the first bytes of the connection, which name both nodes, and reads whether the call is accepted.
-fn send_preamble(mut socket: &TcpStream, joiner: Joiner<'_>) -> Result<(), JoinError> {
+fn send_preamble(
+    mut socket: &TcpStream,
+    cluster: u64,
+    [from, to]: [NodeId; 2],
+) -> Result<(), JoinError> {
     let preamble = SecurePreamble {
         versions: VersionRange::SECURE,
-        cluster: ResourceId::of_name(joiner.cluster).0,
-        from: joiner.id,
-        to: joiner.issuer,
+        cluster,
+        from,
+        to,
         purpose: Purpose::Join,
     };
     let mut reply = [0; PREAMBLE_REPLY_LEN];
@@ -155,6 +205,9 @@ fn send_preamble(mut socket: &TcpStream, joiner: Joiner<'_>) -> Result<(), JoinE
     Err(JoinError::TurnedAway(match reply.status {
         PreambleStatus::Accepted => return Ok(()),
         PreambleStatus::Version => "the daemon there has another version",
+        PreambleStatus::Cluster if cluster == ANY_CLUSTER => {
+            "its version cannot send twinblk.toml: copy that file by hand, then try again"
+        }
         PreambleStatus::Cluster => "the daemon there belongs to another cluster",
         PreambleStatus::Node => "the configurations of the two nodes differ: [node.*]",
         PreambleStatus::Resource | PreambleStatus::Tls => {

@@ -1,6 +1,8 @@
 //! The messages between a joining node and the issuer, within TLS: bytes ↔ values.
 //!
-//! Each side sends one message: its length (2 bytes, little-endian), then as many bytes.
+//! Each side sends one message: its length (2 bytes, little-endian), then as many bytes. A node without a
+//! configuration first asks for that, on a connection of its own. The answer is a refusal, or else an empty message,
+//! the text in parts, and another empty message.
 
 use core::fmt;
 
@@ -15,6 +17,14 @@ pub const MESSAGE_LEN_MAX: usize = 8 << 10;
 pub const PUBLIC_KEY_LEN: usize = 65;
 
 const REQUEST_VERSION: u8 = 1;
+
+/// Stands before a [`JoinRequest`] that asks for the configuration in place of a certificate.
+#[cfg(feature = "identity")]
+pub(crate) const ASKS_CONFIGURATION: &[u8] = &[2];
+
+/// The cluster in the preamble of a node that has no configuration, and so knows neither that nor any node's id.
+#[cfg(feature = "identity")]
+pub(crate) const ANY_CLUSTER: u64 = 0;
 
 /// The request of a joining node.
 #[derive(Clone, PartialEq, Eq)]

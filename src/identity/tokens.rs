@@ -99,6 +99,18 @@ pub fn redeem(
     node: &str,
     now_unix: u64,
 ) -> Result<Redeemed, KeysError> {
+    present(state_dir, id, secret, node, now_unix, true)
+}
+
+/// Like [`redeem`], but a valid token stays valid unless `uses_up`. A wrong secret counts in any case.
+pub(crate) fn present(
+    state_dir: &Path,
+    id: u64,
+    secret: &[u8; TOKEN_SECRET_LEN],
+    node: &str,
+    now_unix: u64,
+    uses_up: bool,
+) -> Result<Redeemed, KeysError> {
     let dir = newest_dir(state_dir);
     let _lock = lock(&dir)?;
     let mut entries = load(&dir, now_unix)?;
@@ -111,7 +123,7 @@ pub fn redeem(
         return Ok(Redeemed::ForAnother);
     }
     entries[at].wrong += u32::from(!good);
-    if good || entries[at].wrong >= WRONG_MAX {
+    if good && uses_up || entries[at].wrong >= WRONG_MAX {
         entries.remove(at);
     }
     save(&dir, &entries)?;

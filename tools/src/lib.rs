@@ -10,6 +10,7 @@
 //! verb such as the demo is one module, one variant of [`cli::Verb`] and one line of [`run`].
 
 mod adjust;
+mod apply;
 mod bench;
 mod beside;
 mod capture;

@@ -19,9 +19,9 @@ use crate::show::message::error_json;
 use crate::show::words;
 use crate::wait::Goal;
 use crate::{
-    adjust, bench, config_verbs, create_md, demo, doctor, drbd, drill, events, explain, force,
-    guest, identity, import_drbd, manual, metadata, nodes, orders, provision, reexec, replace_disk,
-    resync_snapshot, schema, split_brain, status, support, top, verify, voter, wait,
+    adjust, apply, bench, config_verbs, create_md, demo, doctor, drbd, drill, events, explain,
+    force, guest, identity, import_drbd, manual, metadata, nodes, orders, provision, reexec,
+    replace_disk, resync_snapshot, schema, split_brain, status, support, top, verify, voter, wait,
 };
 
 /// Runs `twinadm` with these arguments, of which the first is the program's name; returns the exit code.
@@ -143,6 +143,7 @@ fn run(context: &Context, verb: &Verb) -> Result<u8, Failure> {
             }
         }),
         Verb::Adjust(arguments) => adjust::adjust(context, arguments),
+        Verb::Apply(arguments) => apply::apply(context, arguments),
         Verb::Move(it) => give(context, from_ref(&it.resource), |resource, _| {
             admin::Verb::Move {
                 resource,

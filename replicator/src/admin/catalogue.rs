@@ -182,6 +182,11 @@ catalogue! {
         "make the files the same on all nodes, then, on both data nodes: twinadm adjust",
         "if twinadm adjust --dry-run says that a change needs a restart: twinadm reexec on that node",
     ];
+    /// A configuration file was edited on both data nodes, so neither gets the other's.
+    FileConflict = "W0280", exit::DEGRADED, [
+        "to see the difference: twinadm apply --force --dry-run",
+        "merge the edits on one node, then there: twinadm apply --force",
+    ];
     /// Guests' writes wait for the network.
     WireSlow = "W0163", exit::DEGRADED, ["twinadm bench net NODE measures that connection"];
     /// An address in the guests' network does not answer this host.
@@ -537,6 +542,15 @@ catalogue! {
     GuestStays = "E0430", exit::REFUSED, ["shut the guest down, or use --force to kill it"];
     /// The drill would interrupt guests or risk data.
     DrillRefused = "E0434", exit::REFUSED, ["fix what the message names; twinadm what-if kill NODE shows it"];
+    /// A configuration file was edited on two nodes.
+    FilesConflict = "E0510", exit::REFUSED, [
+        "to see the difference: twinadm apply --force --dry-run",
+        "merge the edits on one node, then there: twinadm apply --force",
+    ];
+    /// The other data node runs a version that cannot receive configuration files.
+    CannotReceiveFiles = "E0511", exit::REFUSED, [
+        "upgrade that node; or copy the files by hand, then on both data nodes: twinadm adjust",
+    ];
     /// This node already has keys.
     KeysExist = "E0440", exit::REFUSED, [
         "keep them; to replace all keys of the cluster while it runs: twinadm identity rotate",

@@ -15,6 +15,7 @@
 //! the connection. Another is `answer-net`, which only daemons send to each other: see [`Verb::AnswerNet`].
 
 mod advice;
+mod apply;
 mod catalogue;
 mod event;
 mod history;
@@ -35,6 +36,7 @@ mod what_if;
 mod why;
 
 pub use advice::Trouble;
+pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApplied};
 pub use catalogue::ErrorId;
 pub use event::{Event, EventKind};
 pub use history::{HISTORY_SCHEMA, HistoryEntry, HistoryReport};

@@ -1,9 +1,11 @@
 //! Requests and answers of the control socket.
 
 use core::time::Duration;
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::apply::{ApplyReport, FileState};
 use super::event::Event;
 use super::history::HistoryReport;
 use super::host::HostReport;
@@ -179,6 +181,19 @@ pub enum Verb {
         #[serde(default)]
         dry_run: bool,
     },
+    /// Send the files, or the one that defines `resource`, to the other nodes, and adjust all. `force` also replaces
+    /// files that were edited there. Answered by [`Response::Applied`].
+    Apply {
+        resource: Option<String>,
+        #[serde(default)]
+        dry_run: bool,
+        #[serde(default)]
+        force: bool,
+    },
+    /// Sent by another daemon: describe the configuration files; answered by [`Response::Files`].
+    ListFiles,
+    /// Sent by a data node: take the files that it offers, and adjust; answered by [`Response::Adjusted`].
+    FetchFiles,
     /// Throw this Secondary's data away and copy everything from the peer.
     Invalidate {
         resource: String,
@@ -258,6 +273,7 @@ impl Verb {
         match self {
             Self::Status { resource }
             | Self::Adjust { resource, .. }
+            | Self::Apply { resource, .. }
             | Self::Events2 { resource, .. } => resource.as_deref(),
             Self::Up { resource }
             | Self::Down { resource, .. }
@@ -298,6 +314,8 @@ impl Verb {
             | Self::VoterReadmit { .. }
             | Self::VoterReplace { .. }
             | Self::DrillIsolate { .. }
+            | Self::ListFiles
+            | Self::FetchFiles
             | Self::Quorum
             | Self::Host
             | Self::WhatIf { .. }
@@ -416,6 +434,13 @@ pub enum Response {
         changes: Vec<ConfigChange>,
         /// The differences were only reported, and nothing was changed.
         dry_run: bool,
+    },
+    /// Final: the answer to [`Verb::Apply`].
+    Applied(ApplyReport),
+    /// Final: a node's configuration files.
+    Files {
+        /// By their paths below the configuration directory.
+        files: BTreeMap<String, FileState>,
     },
     /// Final: the answer to [`Verb::Why`].
     Why(Box<WhyReport>),

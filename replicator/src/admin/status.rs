@@ -146,6 +146,9 @@ pub struct ClusterStatus {
     /// Nodes that last reported other configuration files than this node's.
     #[serde(default)]
     pub config_drift: Vec<String>,
+    /// Configuration files that cannot be applied, since they were edited on both data nodes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub file_conflicts: Vec<String>,
     /// Resources that were up on this node before its daemon started, and that no configuration file defines any
     /// more. This node does not serve them.
     #[serde(default)]

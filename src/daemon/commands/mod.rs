@@ -1,5 +1,6 @@
 //! The verbs of the control socket. A command runs on the thread of the client that gave it, and may block.
 
+pub(crate) mod apply;
 pub(crate) mod checks;
 pub(crate) mod disk;
 pub(crate) mod guest;

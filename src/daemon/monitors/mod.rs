@@ -3,6 +3,7 @@
 //! A periodic check implements [`scheduler::Monitor`], and is listed where `runtime` starts the scheduler. `hooks` is
 //! apart: it starts before this node can be activated, and goes on during an orderly stop.
 
+pub(crate) mod applied_files;
 pub(crate) mod drift;
 pub(crate) mod hooks;
 pub(crate) mod key_rotation;

@@ -12,6 +12,8 @@ use super::control_socket::ControlHandler;
 use crate::config::ResourceConfig;
 use crate::controller::Order;
 use crate::daemon::commands::Outcome;
+use crate::daemon::commands::apply::receive::{fetch_files, list_files};
+use crate::daemon::commands::apply::send::Apply;
 use crate::daemon::commands::checks::{asker_words, check_known, check_peer, find_resource};
 use crate::daemon::commands::disk::attach::{attach, detach};
 use crate::daemon::commands::guest::migrate::migrate_or;
@@ -413,6 +415,20 @@ impl Dispatcher {
                 timeout,
             ),
             Verb::ResyncFirst { resource } => resync_first(settings, board, &*find(&resource)?),
+            Verb::Apply {
+                resource,
+                dry_run,
+                force,
+            } => Apply {
+                settings,
+                board,
+                quorum,
+                shards,
+                peers,
+            }
+            .run(resource.as_deref(), dry_run, force),
+            Verb::ListFiles => list_files(settings, asker),
+            Verb::FetchFiles => fetch_files(settings, board, quorum, shards, peers, asker),
             Verb::Adjust { resource, dry_run } => adjust(
                 settings,
                 board,

@@ -34,6 +34,7 @@ use crate::daemon::net::security::{LogRateLimiter, Security};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::peer::relay::RELAYS_MAX;
+use crate::identity::message::ANY_CLUSTER;
 
 /// How many connections may be waiting to be judged, each on its own thread. More are closed. The addresses of the
 /// other nodes have as many permits of their own, so that a flood cannot keep their orders out.
@@ -85,11 +86,14 @@ impl CallPolicy {
             (None, Call::Secure(_)) => true,
             (None, _) => self.addresses[from.index()].contains(&address.to_canonical()),
         };
+        // A node that joins without a configuration has only its token, which is checked within TLS.
+        let is_new = cluster == ANY_CLUSTER
+            && matches!(call, Call::Secure(it) if it.purpose == Purpose::Join);
         if versions.newest_common(ours).is_none() {
             PreambleStatus::Version
-        } else if cluster != self.cluster {
+        } else if cluster != self.cluster && !is_new {
             PreambleStatus::Cluster
-        } else if to != self.node || from == to {
+        } else if (to != self.node || from == to) && !is_new {
             PreambleStatus::Node
         } else if shown.is_none() && !self.begins_rightly(call) {
             PreambleStatus::Tls

@@ -16,14 +16,19 @@ use replicator::io::clock;
 use rustls::Connection;
 
 use super::incoming_calls::CallPolicy;
+use crate::config::{FileKind, read_source};
 use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::security::LogRateLimiter;
+use crate::daemon::state::settings::Settings;
 use crate::identity::authority::Authority;
 use crate::identity::files::{self, NodeKeys};
-use crate::identity::message::{Admission, JoinAnswer, JoinRefusal, JoinRequest, encode_answer};
+use crate::identity::message::{
+    ASKS_CONFIGURATION, Admission, JoinAnswer, JoinRefusal, JoinRequest, MESSAGE_LEN_MAX,
+    encode_answer,
+};
 use crate::identity::peers::join_server;
 use crate::identity::stream::SecureStream;
-use crate::identity::tokens::{Redeemed, redeem};
+use crate::identity::tokens::{Redeemed, present};
 
 /// Most nodes that may join at the same time: a cluster has only two others.
 const JOINS_MAX: usize = 4;
@@ -39,6 +44,8 @@ const TELL_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Issuer {
     /// The state directory, which may have the keys.
     pub state_dir: PathBuf,
+    /// The `twinblk.toml` for nodes that have none.
+    cluster_file: PathBuf,
     joins: Arc<AtomicUsize>,
 }
 
@@ -48,7 +55,15 @@ impl Issuer {
     pub fn new(state_dir: PathBuf) -> Self {
         Self {
             state_dir,
-            joins: Arc::default(),
+            ..Self::default()
+        }
+    }
+
+    /// The issuer of this node.
+    pub(crate) fn of(settings: &Settings) -> Self {
+        Self {
+            cluster_file: settings.config_dir().join("twinblk.toml"),
+            ..Self::new(settings.state_dir().to_owned())
         }
     }
 
@@ -72,9 +87,13 @@ impl Issuer {
         let server = Connection::Server(join_server(&keys).map_err(io::Error::other)?);
         let mut stream = SecureStream::new(server, socket, left)?;
         let request = stream.read_message(left)?;
-        let request = JoinRequest::parse(&request).ok_or_else(|| {
+        let for_file = request.strip_prefix(ASKS_CONFIGURATION);
+        let request = JoinRequest::parse(for_file.unwrap_or(&request)).ok_or_else(|| {
             io::Error::other("the request of the node that wants to join is not understood")
         })?;
+        if for_file.is_some() {
+            return self.send_configuration(&mut stream, &request);
+        }
         let answer = self.decide(&request, &keys, &authority, policy);
         match &answer {
             Ok(_) => tracing::info!("{} has joined and now has a certificate", request.node),
@@ -95,6 +114,51 @@ impl Issuer {
         Ok(())
     }
 
+    fn send_configuration(
+        &self,
+        stream: &mut SecureStream,
+        request: &JoinRequest,
+    ) -> io::Result<()> {
+        let file = self.check_token(request, false).and_then(|()| {
+            read_source(FileKind::Cluster, &self.cluster_file).map_err(|error| {
+                tracing::error!("{} gets no configuration: {}", request.node, error.message);
+                JoinRefusal::Failed
+            })
+        });
+        match file {
+            Ok(file) => {
+                stream.write_message(&[])?;
+                for part in file.text.as_bytes().chunks(MESSAGE_LEN_MAX) {
+                    stream.write_message(part)?;
+                }
+                stream.write_message(&[])?;
+            }
+            Err(refusal) => stream.write_message(&encode_answer(&Err(refusal)))?,
+        }
+        stream.flush()?;
+        stream.send_close_notify();
+        Ok(())
+    }
+
+    fn check_token(&self, request: &JoinRequest, uses_up: bool) -> Result<(), JoinRefusal> {
+        let now = clock::unix_millis() / 1000;
+        let JoinRequest {
+            token,
+            secret,
+            node,
+            ..
+        } = request;
+        match present(&self.state_dir, *token, secret, node, now, uses_up) {
+            Ok(Redeemed::Yes) => Ok(()),
+            Ok(Redeemed::ForAnother) => Err(JoinRefusal::Node),
+            Ok(Redeemed::No) => Err(JoinRefusal::Token),
+            Err(error) => {
+                tracing::error!("a token cannot be marked as used: {error}");
+                Err(JoinRefusal::Failed)
+            }
+        }
+    }
+
     fn decide(
         &self,
         request: &JoinRequest,
@@ -103,22 +167,7 @@ impl Issuer {
         policy: &CallPolicy,
     ) -> JoinAnswer {
         // The token first: a client without one must learn nothing about the configuration.
-        let now = clock::unix_millis() / 1000;
-        let JoinRequest {
-            token,
-            secret,
-            node,
-            ..
-        } = request;
-        match redeem(&self.state_dir, *token, secret, node, now) {
-            Ok(Redeemed::Yes) => {}
-            Ok(Redeemed::ForAnother) => return Err(JoinRefusal::Node),
-            Ok(Redeemed::No) => return Err(JoinRefusal::Token),
-            Err(error) => {
-                tracing::error!("a token cannot be marked as used: {error}");
-                return Err(JoinRefusal::Failed);
-            }
-        }
+        self.check_token(request, true)?;
         if request.node == keys.node || !policy.names.contains(&request.node) {
             return Err(JoinRefusal::Node);
         }

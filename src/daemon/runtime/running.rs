@@ -31,6 +31,7 @@ use crate::daemon::commands::resource::up_down::{
     claim_what_was_up, hand_over_all, has_clients, leave_down, quiesce_all, remove_all, up_again,
 };
 use crate::daemon::hypervisor::{self, GuestsThread};
+use crate::daemon::monitors::applied_files::AppliedFilesMonitor;
 use crate::daemon::monitors::drift::DriftMonitor;
 use crate::daemon::monitors::drift::probe::ProbeMonitor;
 use crate::daemon::monitors::hooks::{self, HooksThread};
@@ -490,6 +491,11 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.quorum,
             &node.reporter,
         )),
+        Box::new(AppliedFilesMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.peers,
+        )),
         Box::new(ProblemMonitor::new(&node.board, &node.reporter)),
     ];
     if let Some(security) = node.security.clone() {
@@ -680,7 +686,7 @@ pub(crate) fn call_policy(node: &Handles) -> CallPolicy {
                 .map_or_else(String::new, |it| it.name.clone())
         }),
         security: node.security.clone(),
-        issuer: Issuer::new(node.settings.state_dir().to_owned()),
+        issuer: Issuer::of(&node.settings),
     }
 }
 

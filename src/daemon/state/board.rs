@@ -78,6 +78,8 @@ pub struct BoardState {
     pub reach: Vec<Target>,
     /// Nodes whose configuration differs from this node's, by their last answer.
     pub config_drift: Vec<NodeId>,
+    /// Configuration files that cannot be applied, since they were edited on both data nodes.
+    pub(crate) file_conflicts: Vec<String>,
     /// What calls by TCP have shown about each other node, by [`NodeId`].
     pub(crate) probed: [Probed; 3],
     /// What the daemon found wrong with its own host.

@@ -3,6 +3,7 @@
 pub(crate) mod automation;
 pub(crate) mod board;
 pub(crate) mod counters;
+pub(crate) mod file_ledger;
 pub(crate) mod granted_timing;
 pub(crate) mod guardian_links;
 pub(crate) mod health;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
 
+use super::file_ledger::FileLedger;
 use super::resources::Resources;
 use crate::config::{Config, ResourceConfig, ResyncConfig, TimingProfile};
 use crate::controller::Timing;
@@ -42,11 +43,13 @@ pub(crate) struct Settings {
     resync: Mutex<ResyncConfig>,
     resources: Resources,
     adjusting: Mutex<()>,
+    ledger: FileLedger,
 }
 
 impl Settings {
     pub(crate) fn new(invocation: Invocation, node: NodeId, mut config: Config) -> Self {
         Self {
+            ledger: FileLedger::open(&invocation.state_dir),
             invocation,
             started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
             node,
@@ -100,6 +103,11 @@ impl Settings {
 
     pub(crate) fn resources(&self) -> &Resources {
         &self.resources
+    }
+
+    /// What is known of the other nodes' configuration files.
+    pub(crate) fn ledger(&self) -> &FileLedger {
+        &self.ledger
     }
 
     pub(crate) fn node_name(&self, node: NodeId) -> &str {

@@ -87,6 +87,7 @@ const LOOKS: &[&str] = &[
 /// Commands that may change the pair. Those that a later one undoes stand directly before it.
 const ORDERS: &[&str] = &[
     "adjust",
+    "apply",
     "up vm-web",
     "attach vm-web",
     "primary vm-web",

@@ -14,6 +14,17 @@ pub struct Adjust {
     pub resource: Option<Selector>,
 }
 
+/// `apply`.
+#[derive(Clone, Debug, Args)]
+pub struct Apply {
+    /// Only the file that defines this resource [default: all files]
+    #[arg(value_name = "RES", value_parser = whole_resource)]
+    pub resource: Option<Selector>,
+    /// Also replace files that were edited on other nodes; each is kept there as NAME.toml.replaced~
+    #[arg(long)]
+    pub force: bool,
+}
+
 /// `dump`.
 #[derive(Clone, Debug, Args)]
 pub struct Dump {

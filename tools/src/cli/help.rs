@@ -76,12 +76,13 @@ const GROUPS: &[Group] = &[
     },
     Group {
         title: "daily work",
-        common: &["move", "node drain|resume", "resize", "verify", "adjust"],
+        common: &["move", "node drain|resume", "resize", "verify", "apply"],
         verbs: &[
             "move",
             "node",
             "resize",
             "verify",
+            "apply",
             "adjust",
             "resync",
             "pause-sync",

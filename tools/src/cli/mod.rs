@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Parser;
 
 pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
-pub use self::configuring::{Adjust, Check, Dump, DumpFormat};
+pub use self::configuring::{Adjust, Apply, Check, Dump, DumpFormat};
 pub use self::drill::{Drill, DrillIsolate};
 pub use self::explaining::{History, Quorum, WhatIf, WhatIfKill, Why};
 pub use self::globals::{ColorChoice, Globals, OutputForm};

@@ -3,12 +3,12 @@
 use clap::Subcommand;
 
 use super::{
-    Adjust, Adopt, Bench, Check, CompleteNames, Completions, ConfirmFenced, Create, CreateMd,
-    Drill, Dump, Events2, Forceable, Guest, Help, History, IdentityVerb, ImportDrbd, Init,
-    Invalidate, InvalidateRemote, Join, KeepReplica, Leave, Man, Move, NodeVerb, OnOff, Peers,
-    Primary, Quorum, Remove, RemoveHalf, RepairMd, ReplaceDisk, Resize, Resources, Resync, Schema,
-    Selected, SplitBrain, Status, SupportBundle, Top, UndoResync, Verify, VolumeVerb, Volumes,
-    VoterVerb, WhatIf, Why, WipeMd,
+    Adjust, Adopt, Apply, Bench, Check, CompleteNames, Completions, ConfirmFenced, Create,
+    CreateMd, Drill, Dump, Events2, Forceable, Guest, Help, History, IdentityVerb, ImportDrbd,
+    Init, Invalidate, InvalidateRemote, Join, KeepReplica, Leave, Man, Move, NodeVerb, OnOff,
+    Peers, Primary, Quorum, Remove, RemoveHalf, RepairMd, ReplaceDisk, Resize, Resources, Resync,
+    Schema, Selected, SplitBrain, Status, SupportBundle, Top, UndoResync, Verify, VolumeVerb,
+    Volumes, VoterVerb, WhatIf, Why, WipeMd,
 };
 use crate::demo::DemoArgs;
 
@@ -21,13 +21,15 @@ pub enum Verb {
     ///
     /// Run this once, on one node. The authority's key stays in `keys` of the state directory, mode 0600. The
     /// tokens are printed on stdout, one per line. Each one lets the node that it is for join within 15
-    /// minutes, while the daemon here runs.
+    /// minutes, while the daemon here runs. With --node NAME=ADDRESS for both hosts, it first writes
+    /// twinblk.toml. Under systemd it enables and starts the daemon.
     Init(Init),
     /// Join the cluster with a token from `init`
     ///
     /// Creates this node's key and has it certified by the node that issued the token. The token contains the
     /// fingerprint of the cluster's authority, so that no other machine can pretend to be that node. The new
-    /// key never leaves this node.
+    /// key never leaves this node. A node without twinblk.toml fetches that, too. Under systemd it enables and
+    /// starts the daemon.
     Join(Join),
     /// Remove this node's keys; refused while a resource is up here
     Leave(Leave),
@@ -158,6 +160,11 @@ pub enum Verb {
     /// Changes marked with `!` are not applied: each line says what it waits for. As long as there is one,
     /// --dry-run ends with 14.
     Adjust(Adjust),
+    /// Check this node's configuration files, send them to the other nodes, and adjust all
+    ///
+    /// A node that is away gets them when it returns. A file that was edited on both hosts is a conflict, and
+    /// nothing is changed. --dry-run shows the difference.
+    Apply(Apply),
     /// Make NODE the Primary instead of the other node, in one step; NBD clients are disconnected, and find
     /// the new Primary when they reconnect
     ///

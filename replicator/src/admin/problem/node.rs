@@ -158,7 +158,11 @@ impl ClusterStatus {
                 .why("the nodes may follow different rules")
                 .with_severity(Severity::Note)
         });
-        timing.chain(files).collect()
+        let conflicts = self.file_conflicts.iter().map(|name| {
+            let what = format!("{name} was edited on both {node} and its peer");
+            Problem::new(ErrorId::FileConflict, what).why("neither version replaces the other")
+        });
+        timing.chain(conflicts).chain(files).collect()
     }
 }
 

@@ -19,6 +19,7 @@ use crate::config::{
 };
 use crate::controller::{Configured, Input};
 use crate::daemon::commands::Outcome;
+use crate::daemon::commands::apply::files::note_versions;
 use crate::daemon::commands::checks::no_such_resource;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::resource::up_down::Claim;
@@ -115,6 +116,7 @@ pub(crate) fn adjust(
     if !dry_run {
         if settings.node().is_data() {
             Record::of(&files).write(settings.state_dir());
+            note_versions(settings);
         }
         put_plan_in_force(settings, board, quorum, shards, plan, &changes)?;
     }

@@ -68,6 +68,7 @@ pub(super) fn cluster_status(
             let others = board.config_drift.iter();
             others.map(|it| config.node_name(*it).to_owned()).collect()
         },
+        file_conflicts: board.file_conflicts.clone(),
         without_file: {
             let is_back = |id| context.resources.iter().any(|it| it.id() == id);
             let missing = board.without_file.iter().filter(|(id, _)| !is_back(*id));

@@ -1,0 +1,204 @@
+//! The files that nodes share: `twinblk.toml` and `resources.d/*.toml`. Keys, hooks and `clusters.d` never travel.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, FileState, Response, Verb};
+use replicator::types::NodeId;
+
+use crate::config::{self, Diagnostic, FileKind, SourceFile};
+use crate::daemon::commands::node::adjust::{is_away, load_usable};
+use crate::daemon::net::request::Asker;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::file_ledger::{Direction, FileStates, decide, digest, note_version};
+use crate::daemon::state::settings::Settings;
+
+pub(super) const CLUSTER_FILE: &str = "twinblk.toml";
+
+/// How long a node may take to list its files.
+const LIST_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Texts by the paths of their files below the configuration directory. Lines end with LF.
+pub(super) type Texts = BTreeMap<String, String>;
+
+/// The other nodes, the data node first.
+pub(crate) fn others(settings: &Settings) -> impl Iterator<Item = NodeId> {
+    let is_other = |id: &NodeId| *id != settings.node() && settings.config().node(*id).is_some();
+    NodeId::ALL.into_iter().filter(is_other)
+}
+
+/// Whether a file of this name may travel between these nodes. The name may come from the other one.
+pub(super) fn is_shared(name: &str, nodes: [NodeId; 2]) -> bool {
+    let is_plain = |file: &str| {
+        let is_odd = |it: char| it == '/' || it.is_control();
+        file.ends_with(".toml") && !file.starts_with('.') && !file.contains(is_odd)
+    };
+    let of_resources = name.strip_prefix("resources.d/").is_some_and(is_plain);
+    name == CLUSTER_FILE || of_resources && nodes.iter().all(|it| it.is_data())
+}
+
+/// Reads this node's files.
+pub(super) fn read(settings: &Settings) -> Result<Texts, ErrorReport> {
+    let directory = settings.config_dir();
+    let sources = match settings.node().is_data() {
+        true => config::read_sources(directory),
+        false => config::read_source(FileKind::Cluster, &directory.join(CLUSTER_FILE))
+            .map(|it| vec![it])
+            .map_err(|it| vec![*it]),
+    };
+    let sources = sources.map_err(|found| invalid(settings, &found))?;
+    let texts = sources.into_iter().filter_map(|file| {
+        let name = Path::new(&file.path).strip_prefix(directory).ok()?;
+        Some((name.to_str()?.to_owned(), file.text.replace("\r\n", "\n")))
+    });
+    Ok(texts.collect())
+}
+
+/// Remembers the versions that the files have now, so that a later one is known to descend from them.
+pub(crate) fn note_versions(settings: &Settings) {
+    // The arbitrator sends nothing.
+    let Some(Ok(texts)) = settings.node().is_data().then(|| read(settings)) else {
+        return;
+    };
+    let noted = settings.ledger().update(|nodes| {
+        for other in others(settings) {
+            let files = &mut nodes[other.index()];
+            let names = texts.keys();
+            for name in names.filter(|it| is_shared(it, [settings.node(), other])) {
+                files.entry(name.clone()).or_default();
+            }
+            for (name, file) in files {
+                note_version(file, texts.get(name).map(String::as_str));
+            }
+        }
+    });
+    if let Err(error) = noted {
+        tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
+    }
+}
+
+/// The files that this node shares with `other`.
+pub(super) fn states(settings: &Settings, texts: &Texts, other: NodeId) -> FileStates {
+    let mut files = settings.ledger().of(other);
+    for (name, text) in texts {
+        files.entry(name.clone()).or_default().text = Some(text.clone());
+    }
+    files.retain(|name, _| is_shared(name, [settings.node(), other]));
+    files
+}
+
+/// Asks `other` for the files that it shares with this node.
+pub(super) fn ask_for_states(
+    settings: &Settings,
+    peers: &PeerClient,
+    other: NodeId,
+) -> Result<FileStates, ErrorReport> {
+    match peers.ask_for(Asker::DAEMON, other, Verb::ListFiles, LIST_TIMEOUT) {
+        Some(Response::Files { mut files }) => {
+            files.retain(|name, _| is_shared(name, [settings.node(), other]));
+            Ok(files)
+        }
+        Some(Response::Error(report)) => Err(report),
+        _ => Err(silent(settings, other)),
+    }
+}
+
+pub(super) fn silent(settings: &Settings, other: NodeId) -> ErrorReport {
+    let what = format!("{} does not answer", settings.node_name(other));
+    ErrorReport::new(ErrorId::NodeUnreachable, what, "the time is over")
+}
+
+/// Which way a file has to go, if the version of `ours` has this `text`.
+pub(super) fn direction(text: Option<&str>, ours: &FileState, theirs: &FileState) -> Direction {
+    let (own, other) = (digest(text), digest(theirs.text.as_deref()));
+    decide((&own, &ours.bases), (&other, &theirs.bases))
+}
+
+/// The resources that a file defines.
+pub(super) fn resources_in(text: &str) -> Vec<String> {
+    let table = text.parse::<toml::Table>().unwrap_or_default();
+    let resources = table.get("resource").and_then(toml::Value::as_table);
+    resources.map_or_else(Vec::new, |it| it.keys().cloned().collect())
+}
+
+/// Refuses files with which this node would be in another cluster, or lose a resource that is up, at its next start.
+/// A file that is wrong already, and is not `concerned`, is left out as a start would do it.
+pub(super) fn check(
+    settings: &Settings,
+    board: &Board,
+    texts: &Texts,
+    concerned: impl Fn(&str) -> bool,
+) -> Result<(), ErrorReport> {
+    let path_of = |name: &str| settings.config_dir().join(name).display().to_string();
+    let mut refused = load_usable(settings).map_or_else(|_| Vec::new(), |it| it.refused);
+    refused.retain(|file| !(texts.keys()).any(|it| concerned(it) && path_of(it) == file.path));
+    // `twinblk.toml` sorts last.
+    let sources = texts.iter().rev().map(|(name, text)| SourceFile {
+        kind: match name.as_str() {
+            CLUSTER_FILE => FileKind::Cluster,
+            _ => FileKind::Resources,
+        },
+        path: path_of(name),
+        text: text.clone(),
+    });
+    let sources = sources.filter(|file| refused.iter().all(|it| it.path != file.path));
+    let checked = config::parse(&sources.collect::<Vec<_>>());
+    let new = checked.map_err(|found| invalid(settings, &found))?.config;
+    let what = format!("the files are not applied on {}", settings.name());
+    let is_kept = |id: &NodeId| new.node_name(*id) == settings.node_name(*id);
+    let places = [NodeId::A, NodeId::B, settings.node()];
+    if new.cluster != settings.config().cluster || !places.iter().all(is_kept) {
+        let why = "they give the cluster or one of its nodes another name";
+        let next = "restore the name, or copy the file by hand and restart the daemons";
+        return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
+    }
+    let lost = settings.resources().all().into_iter().find(|it| {
+        let is_left_out = refused.iter().any(|file| file.resources.contains(&it.name));
+        new.resource(&it.name).is_none() && !is_left_out && !is_away(board, it, true)
+    });
+    lost.map_or(Ok(()), |it| {
+        let why = format!("{} is up there, but no file would define it", it.name);
+        Err(ErrorReport::new(ErrorId::StillServed, what, why)
+            .next("put its definition back, then run the command again")
+            .next(format!("to end the resource: twinadm remove {}", it.name)))
+    })
+}
+
+fn invalid(settings: &Settings, found: &[Diagnostic]) -> ErrorReport {
+    let what = format!("the files are not valid on {}", settings.name());
+    let error = found.iter().find(|it| !it.id.is_warning());
+    let id = error.map_or(ErrorId::ConfigSyntax, |it| it.id);
+    let why = error.map_or_else(String::new, |it| match &it.place {
+        Some(place) => format!("{}:{}: {}", place.path, place.line, it.message),
+        None => it.message.clone(),
+    });
+    ErrorReport::new(id, what, why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_leads_to_another_file() {
+        let (hosts, with_arbitrator) = ([NodeId::A, NodeId::B], [NodeId::A, NodeId::ARBITRATOR]);
+        assert!(is_shared("resources.d/vm-web.toml", hosts));
+        assert!(!is_shared("resources.d/vm-web.toml", with_arbitrator));
+        assert!(is_shared(CLUSTER_FILE, with_arbitrator));
+        for name in [
+            "/etc/x.toml",
+            "../twinblk.toml",
+            "hooks/fence",
+            "clusters.d/lab2/twinblk.toml",
+            "resources.d/../x.toml",
+            "resources.d/a/b.toml",
+            "resources.d/.toml",
+            "resources.d/a\n.toml",
+            "resources.d/x",
+        ] {
+            assert!(!is_shared(name, hosts), "{name}");
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! `apply`: makes this node's configuration files those of the cluster.
+//!
+//! The sender records the applied texts as offers, and asks each other node to fetch them. That node decides for itself
+//! whether it takes them. An offer stays until its node has it, so a crash on either side only delays it.
+
+pub(crate) mod files;
+pub(crate) mod receive;
+pub(crate) mod send;

@@ -1,0 +1,278 @@
+//! The side of the node whose files are applied.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use replicator::admin::{
+    ApplyReport, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange, FileOffer, NodeApplied,
+    Response, Verb,
+};
+use replicator::types::NodeId;
+
+use super::files::{self, Texts};
+use super::receive::conflict;
+use crate::daemon::commands::Outcome;
+use crate::daemon::commands::node::adjust::adjust;
+use crate::daemon::net::request::Asker;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed};
+use crate::daemon::state::settings::Settings;
+
+/// How long a node may take to fetch the files and adjust.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// The handles that `apply` needs.
+pub(crate) struct Apply<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) quorum: &'a QuorumHandle,
+    pub(crate) shards: &'a Shards,
+    pub(crate) peers: &'a PeerClient,
+}
+
+/// What one other node is to get.
+struct Plan {
+    other: NodeId,
+    offers: Vec<(String, FileOffer)>,
+    report: NodeApplied,
+}
+
+impl Apply<'_> {
+    /// Applies the file that defines `resource`, or all files. `force` also replaces what was edited on other nodes.
+    pub(crate) fn run(&self, resource: Option<&str>, dry_run: bool, force: bool) -> Outcome {
+        let Self {
+            settings, board, ..
+        } = *self;
+        if !settings.node().is_data() {
+            let what = format!("the files of {} are not applied", settings.name());
+            let report = ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, "it only votes");
+            return Err(report.next("edit the files on a data node, and run the command there"));
+        }
+        let _alone = settings.ledger().lock_for_sending();
+        let texts = files::read(settings)?;
+        let mut changes = self.adjust(resource, true)?;
+        let is_asked = |name: &str| {
+            let defined = || texts.get(name).map(|it| files::resources_in(it));
+            resource.is_none_or(|asked| defined().is_some_and(|it| it.iter().any(|it| it == asked)))
+        };
+        files::check(settings, board, &texts, is_asked)?;
+        let mut plans = Vec::new();
+        for other in files::others(settings) {
+            plans.extend(self.plan(other, &texts, &is_asked, force)?);
+        }
+        if !dry_run {
+            self.record_offers(&plans)?;
+            changes = self.adjust(resource, false)?;
+        }
+        let mut nodes = vec![NodeApplied {
+            node: settings.name().to_owned(),
+            changes,
+            ..NodeApplied::default()
+        }];
+        for mut plan in plans {
+            if plan.report.delivery == Delivery::Reached && !plan.offers.is_empty() {
+                plan.report.changes = match dry_run {
+                    true => self.pending_there(&plan, resource),
+                    false => deliver(settings, board, self.peers, plan.other)?,
+                };
+            }
+            nodes.push(plan.report);
+        }
+        Ok(Response::Applied(ApplyReport { nodes, dry_run }))
+    }
+
+    fn adjust(
+        &self,
+        resource: Option<&str>,
+        dry_run: bool,
+    ) -> Result<Vec<ConfigChange>, ErrorReport> {
+        let (quorum, shards) = (self.quorum, self.shards);
+        adjust(self.settings, self.board, quorum, shards, resource, dry_run).map(changes_in)
+    }
+
+    /// What `adjust` would do on a node that has the files already.
+    fn pending_there(&self, plan: &Plan, resource: Option<&str>) -> Vec<ConfigChange> {
+        let verb = Verb::Adjust {
+            resource: resource.map(str::to_owned),
+            dry_run: true,
+        };
+        let has_them = plan.report.files.is_empty() && plan.report.kept.is_empty();
+        let ask = || (self.peers).ask_for(Asker::DAEMON, plan.other, verb, FETCH_TIMEOUT);
+        let answer = has_them.then(ask).flatten();
+        answer.map_or_else(Vec::new, changes_in)
+    }
+
+    /// Compares the files with those of `other`. `None` if it needs none of those that are asked for.
+    fn plan(
+        &self,
+        other: NodeId,
+        texts: &Texts,
+        is_asked: &dyn Fn(&str) -> bool,
+        force: bool,
+    ) -> Result<Option<Plan>, ErrorReport> {
+        let settings = self.settings;
+        let ours = files::states(settings, texts, other);
+        if !ours.keys().any(|it| is_asked(it)) {
+            return Ok(None);
+        }
+        let (delivery, theirs) = self.reach(other)?;
+        let mut report = NodeApplied {
+            node: settings.node_name(other).to_owned(),
+            arbitrator: !other.is_data(),
+            delivery,
+            ..NodeApplied::default()
+        };
+        let (mut offers, mut conflicts) = (Vec::new(), Vec::new());
+        let names = BTreeSet::from_iter(ours.keys().chain(theirs.keys()));
+        for name in names.into_iter().filter(|it| is_asked(it)) {
+            let [own, there] = [&ours, &theirs].map(|it| it.get(name).cloned().unwrap_or_default());
+            let mut replaces = None;
+            match files::direction(own.text.as_deref(), &own, &there) {
+                Direction::Same | Direction::Send => {}
+                _ if force => replaces = Some(digest(there.text.as_deref())),
+                Direction::Conflict if other.is_data() => conflicts.push(name.clone()),
+                // An arbitrator may have a file of its own, as one that serves several clusters does.
+                Direction::Take | Direction::Conflict => {
+                    report.kept.push(name.clone());
+                    continue;
+                }
+            }
+            if delivery == Delivery::Reached && own.text != there.text {
+                let (name, from, to) = (name.clone(), there.text, own.text.clone());
+                report.files.push(FileChange { name, from, to });
+            }
+            let text = own.text;
+            offers.push((name.clone(), FileOffer { text, replaces }));
+        }
+        if !conflicts.is_empty() {
+            let report = conflict(settings, other, &conflicts);
+            publish_conflicts(self.board, conflicts);
+            return Err(report);
+        }
+        Ok(Some(Plan {
+            other,
+            offers,
+            report,
+        }))
+    }
+
+    /// The files of `other`; none if it cannot be asked.
+    fn reach(&self, other: NodeId) -> Result<(Delivery, FileStates), ErrorReport> {
+        let report = match files::ask_for_states(self.settings, self.peers, other) {
+            Ok(theirs) => return Ok((Delivery::Reached, theirs)),
+            Err(report) => report,
+        };
+        let name = self.settings.node_name(other);
+        let delivery = match ErrorId::from_code(&report.id) {
+            Some(ErrorId::NodeUnreachable | ErrorId::DaemonGone) => Delivery::Away,
+            Some(ErrorId::BadRequest) if !other.is_data() => Delivery::Unsupported,
+            Some(ErrorId::BadRequest) => {
+                let why = format!("{name} runs a version that cannot receive them");
+                return Err(ErrorReport::new(
+                    ErrorId::CannotReceiveFiles,
+                    "the files are not applied",
+                    why,
+                ));
+            }
+            _ => return Err(report),
+        };
+        Ok((delivery, FileStates::new()))
+    }
+
+    fn record_offers(&self, plans: &[Plan]) -> Result<(), ErrorReport> {
+        files::note_versions(self.settings);
+        let recorded = self.settings.ledger().update(|nodes| {
+            for plan in plans {
+                for (name, offer) in &plan.offers {
+                    let file = nodes[plan.other.index()].entry(name.clone()).or_default();
+                    file.offer = Some(offer.clone());
+                }
+            }
+        });
+        recorded.map_err(|error| {
+            let directory = self.settings.state_dir().display();
+            let what = format!("the applied files cannot be recorded in {directory}");
+            ErrorReport::new(ErrorId::DirectoryUnusable, what, error.to_string())
+        })
+    }
+}
+
+fn changes_in(response: Response) -> Vec<ConfigChange> {
+    match response {
+        Response::Adjusted { changes, .. } => changes,
+        _ => Vec::new(),
+    }
+}
+
+/// Has `other` fetch what is offered to it, if anything, and records in which files the two agree then. Returns what it
+/// has adjusted. The caller holds the lock for sending.
+pub(crate) fn deliver(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    other: NodeId,
+) -> Result<Vec<ConfigChange>, ErrorReport> {
+    let offered = settings.ledger().of(other);
+    let mut fetched = Ok(Vec::new());
+    if offered.values().any(|it| it.offer.is_some()) {
+        fetched = match peers.ask_for(Asker::DAEMON, other, Verb::FetchFiles, FETCH_TIMEOUT) {
+            Some(Response::Error(report)) => Err(report),
+            Some(response) => Ok(changes_in(response)),
+            None => Err(files::silent(settings, other)),
+        };
+    }
+    let compared = files::ask_for_states(settings, peers, other)
+        .and_then(|theirs| settle(settings, board, other, &theirs, fetched.is_ok()));
+    fetched.and_then(|changes| compared.map(|()| changes))
+}
+
+/// Records which files `other` has, and shows those that are in conflict. Offers end once it `has_adjusted`.
+fn settle(
+    settings: &Settings,
+    board: &Board,
+    other: NodeId,
+    theirs: &FileStates,
+    has_adjusted: bool,
+) -> Result<(), ErrorReport> {
+    let texts = files::read(settings)?;
+    let shown = board.read(|board| board.file_conflicts.clone());
+    let mut conflicts = Vec::new();
+    let recorded = settings.ledger().update(|nodes| {
+        for (name, file) in &mut nodes[other.index()] {
+            let there = theirs.get(name).cloned().unwrap_or_default();
+            let text = texts.get(name).map(String::as_str);
+            let applied = file.offer.as_ref().map_or(text, |it| it.text.as_deref());
+            let direction = match text == there.text.as_deref() {
+                true => Direction::Same,
+                false => files::direction(applied, file, &there),
+            };
+            // Files that are only edited on one node after the other are no conflict yet.
+            let was_applied = file.offer.is_some() || there.offer.is_some() || shown.contains(name);
+            match direction {
+                Direction::Same => note_agreed(file, there.text.as_deref()),
+                Direction::Conflict if was_applied => conflicts.push(name.clone()),
+                _ => {}
+            }
+            let keeps_its_own = direction == Direction::Conflict && !other.is_data();
+            if has_adjusted && direction != Direction::Send || keeps_its_own {
+                file.offer = None;
+            }
+        }
+    });
+    if let Err(error) = recorded {
+        tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
+    }
+    if other.is_data() {
+        publish_conflicts(board, conflicts);
+    }
+    Ok(())
+}
+
+fn publish_conflicts(board: &Board, names: Vec<String>) {
+    if board.read(|board| board.file_conflicts != names) {
+        board.update(|board| board.file_conflicts = names);
+    }
+}

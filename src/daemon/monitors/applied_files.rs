@@ -1,0 +1,92 @@
+//! Brings applied files to nodes that were away, and learns in which files the nodes agree.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::types::NodeId;
+
+use super::scheduler::Monitor;
+use crate::daemon::commands::apply::files::{note_versions, others};
+use crate::daemon::commands::apply::send::deliver;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
+
+/// Time between tries while a node lacks an applied file, or a conflict is shown.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time between passes otherwise. A pass asks nothing unless a file has changed since the nodes last agreed.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Compares the files with each other node while they may differ.
+pub(crate) struct AppliedFilesMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    peers: Arc<PeerClient>,
+    /// Which nodes were heard at the last pass.
+    seen: [bool; 3],
+    is_pending: bool,
+    /// Why each node did not take its files, as it was logged last.
+    logged: [Option<String>; 3],
+}
+
+impl AppliedFilesMonitor {
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, peers: &Arc<PeerClient>) -> Self {
+        note_versions(settings);
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            peers: Arc::clone(peers),
+            seen: [false; 3],
+            is_pending: false,
+            logged: Default::default(),
+        }
+    }
+}
+
+fn seen(board: &BoardState) -> [bool; 3] {
+    let node = board.node.as_ref();
+    NodeId::ALL.map(|id| node.is_some_and(|it| it.voters[id.index()].seen))
+}
+
+impl Monitor for AppliedFilesMonitor {
+    fn name(&self) -> &'static str {
+        "applied-files"
+    }
+
+    fn interval(&self) -> Duration {
+        match self.is_pending {
+            true => RETRY_INTERVAL,
+            false => IDLE_INTERVAL,
+        }
+    }
+
+    fn has_news(&self, board: &BoardState) -> bool {
+        self.settings.ledger().has_changed() || seen(board) != self.seen
+    }
+
+    fn run(&mut self) {
+        let (settings, ledger) = (&*self.settings, self.settings.ledger());
+        let _alone = ledger.lock_for_sending();
+        ledger.note_compared();
+        self.seen = self.board.read(seen);
+        self.is_pending = self.board.read(|board| !board.file_conflicts.is_empty());
+        for other in others(settings).filter(|it| self.seen[it.index()]) {
+            let files = ledger.of(other);
+            let has_offers = files.values().any(|it| it.offer.is_some());
+            self.is_pending |= has_offers;
+            if !self.is_pending && files.values().all(|it| it.bases.len() <= 1) {
+                continue;
+            }
+            let refusal = deliver(settings, &self.board, &self.peers, other).err();
+            let refusal = refusal.filter(|_| has_offers);
+            let words = refusal.map(|it| format!("{} ({})", it.what, it.why));
+            let logged = &mut self.logged[other.index()];
+            if let Some(words) = words.as_ref().filter(|_| words != *logged) {
+                let name = settings.node_name(other);
+                tracing::warn!("{name} has not taken the applied files: {words}");
+            }
+            *logged = words;
+        }
+    }
+}

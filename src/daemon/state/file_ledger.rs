@@ -1,0 +1,186 @@
+//! Records, for each other node, which versions of the configuration files this node has had since the two last agreed,
+//! and which applied ones that node still has to get.
+//!
+//! Invariant: a version is replaced only by one that descends from it, or by `--force`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use replicator::admin::FileState;
+use replicator::types::NodeId;
+use ring::digest::SHA256;
+
+use crate::daemon::os::state_file;
+
+/// Name of the record in the state directory.
+const NAME: &str = "applied-files";
+
+/// Most versions that are remembered of one file. A forgotten one causes a conflict at worst.
+const BASES_MAX: usize = 32;
+
+/// The digest of a file that does not exist.
+const ABSENT: &str = "absent";
+
+/// Files by their paths below the configuration directory.
+pub(crate) type FileStates = BTreeMap<String, FileState>;
+
+pub(crate) fn digest(text: Option<&str>) -> String {
+    let Some(text) = text else {
+        return ABSENT.to_owned();
+    };
+    let digest = ring::digest::digest(&SHA256, text.as_bytes());
+    let bytes = digest.as_ref().iter().take(16);
+    bytes.map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Which way a file has to go between two nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    Same,
+    Send,
+    Take,
+    Conflict,
+}
+
+/// Decides by each node's digest of the file, and the digests that it had there before.
+pub(crate) fn decide(ours: (&str, &[String]), theirs: (&str, &[String])) -> Direction {
+    let descends = |(_, bases): (&str, &[String]), (other, its_bases): (&str, &[String])| {
+        let never_had_it = other == ABSENT && its_bases.is_empty();
+        never_had_it || bases.iter().any(|it| it == other)
+    };
+    match (descends(ours, theirs), descends(theirs, ours)) {
+        _ if ours.0 == theirs.0 => Direction::Same,
+        (true, false) => Direction::Send,
+        (false, true) => Direction::Take,
+        _ => Direction::Conflict,
+    }
+}
+
+/// Adds the version that a file has now to those that it has had.
+pub(crate) fn note_version(file: &mut FileState, text: Option<&str>) {
+    let digest = digest(text);
+    let is_unknown = text.is_none() && file.bases.is_empty();
+    if is_unknown || file.bases.last() == Some(&digest) {
+        return;
+    }
+    if file.bases.len() >= BASES_MAX {
+        // The first one is what the other node most likely has.
+        file.bases.remove(1);
+    }
+    file.bases.push(digest);
+}
+
+/// Forgets the versions before one that both nodes have.
+pub(crate) fn note_agreed(file: &mut FileState, text: Option<&str>) {
+    let digest = digest(text);
+    match file.bases.iter().rposition(|it| *it == digest) {
+        Some(at) => drop(file.bases.drain(..at)),
+        None => file.bases = vec![digest],
+    }
+    if file.bases == [ABSENT] {
+        file.bases.clear();
+    }
+}
+
+/// The record. Its [`FileState::text`]s are `None`: those are in the files.
+pub(crate) struct FileLedger {
+    state_dir: PathBuf,
+    /// By the [`NodeId`] of the other node.
+    nodes: Mutex<[FileStates; 3]>,
+    sending: Mutex<()>,
+    has_changed: AtomicBool,
+}
+
+impl FileLedger {
+    /// Reads the record. Without one, files that differ are in conflict.
+    pub(crate) fn open(state_dir: &Path) -> Self {
+        let text = state_file::read(&state_dir.join(NAME)).unwrap_or_default();
+        Self {
+            state_dir: state_dir.to_owned(),
+            nodes: Mutex::new(serde_json::from_str(&text).unwrap_or_default()),
+            sending: Mutex::default(),
+            has_changed: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) fn of(&self, other: NodeId) -> FileStates {
+        let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        nodes[other.index()].clone()
+    }
+
+    /// Changes the record. If that cannot be made durable, it still counts in this process.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut [FileStates; 3])) -> io::Result<()> {
+        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = nodes.clone();
+        change(&mut nodes);
+        for files in nodes.iter_mut() {
+            files.retain(|_, it| *it != FileState::default());
+        }
+        if *nodes == before {
+            return Ok(());
+        }
+        self.has_changed.store(true, Ordering::Release);
+        state_file::replace(&self.state_dir, NAME, &serde_json::to_string(&*nodes)?)
+    }
+
+    /// Whether the record has changed since [`Self::note_compared`].
+    pub(crate) fn has_changed(&self) -> bool {
+        self.has_changed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_compared(&self) {
+        self.has_changed.store(false, Ordering::Release);
+    }
+
+    /// Keeps other threads from sending files. Receiving does not need it, so two nodes can send to each other at once.
+    pub(crate) fn lock_for_sending(&self) -> MutexGuard<'_, ()> {
+        self.sending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Direction::{Conflict, Same, Send, Take};
+    use super::*;
+
+    #[test]
+    fn a_version_is_replaced_only_by_its_descendant() {
+        // Each node's present digest, then its bases.
+        for (ours, theirs, wanted) in [
+            ("x x", "x x", Same),
+            ("y x", "y w", Same),
+            ("y x", "x x", Send),
+            ("z x y", "y x", Send),
+            ("x", "absent", Send),
+            ("absent x", "x x", Send),
+            ("y x", "z x", Conflict),
+            ("y x", "absent x", Conflict),
+            ("x", "y", Conflict),
+            ("x x y", "y x y", Conflict),
+            ("z y", "x y", Conflict),
+        ] {
+            let words = |it: &str| Vec::from_iter(it.split(' ').map(str::to_owned));
+            let (a, b) = (words(ours), words(theirs));
+            let (a, b) = ((a[0].as_str(), &a[1..]), (b[0].as_str(), &b[1..]));
+            let mirrored = if wanted == Send { Take } else { wanted };
+            let found = (decide(a, b), decide(b, a));
+            assert_eq!(found, (wanted, mirrored), "{ours} | {theirs}");
+        }
+    }
+
+    #[test]
+    fn versions_are_kept_from_the_last_common_one() {
+        let mut file = FileState::default();
+        for text in [None, Some("x"), Some("y"), Some("y"), None] {
+            note_version(&mut file, text);
+        }
+        assert_eq!(file.bases, [Some("x"), Some("y"), None].map(digest));
+        note_agreed(&mut file, Some("y"));
+        assert_eq!(file.bases, [Some("y"), None].map(digest));
+        note_agreed(&mut file, None);
+        assert_eq!(file, FileState::default());
+    }
+}
