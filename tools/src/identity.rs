@@ -14,7 +14,7 @@ use serde_json::json;
 use twinblk::config::{Config, Scope, load};
 use twinblk::identity::authority::{Authority, IssueError, NodeKey, fingerprint};
 use twinblk::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};
-use twinblk::identity::joining::{JoinError, Joiner, join as join_cluster};
+use twinblk::identity::joining::{JoinError, Joiner, fetch_configuration, join as join_cluster};
 use twinblk::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
 use twinblk::identity::tokens::{self, TOKEN_LIFE};
 use twinblk::input_file;
@@ -26,8 +26,10 @@ use crate::context::{Context, Failure, Output, exit_of};
 use crate::local;
 use crate::orders::put_plan;
 
+mod first_file;
 mod further;
 mod rotation;
+mod service;
 
 pub(crate) use self::rotation::{finish, rotate};
 
@@ -100,7 +102,18 @@ impl Place {
 /// # Errors
 /// What was refused or failed.
 pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failure> {
-    let place = Place::find(context, "init")?;
+    let nodes = arguments.nodes.iter().map(String::as_str);
+    let (hosts, own): (Vec<_>, Vec<_>) = nodes.partition(|it| it.contains('='));
+    let arbitrator = arguments.arbitrator.as_deref();
+    let describes = !hosts.is_empty() || arbitrator.is_some() || own.len() > 1;
+    let context = &Context {
+        node: own.first().map(|it| (*it).to_owned()),
+        ..context.clone()
+    };
+    let (place, new_file) = match arguments.cluster.as_deref().filter(|_| describes) {
+        Some(cluster) => described(context, first_file::text(cluster, &hosts, arbitrator)?)?,
+        None => (Place::find(context, "init")?, None),
+    };
     let state_dir = &arguments.state_dir.state_dir;
     if let Some(node) = &arguments.token {
         return one_token(context, &place, state_dir, node);
@@ -124,6 +137,7 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     refuse_existing(state_dir)?;
     let keys_dir = state_dir.join(KEYS_DIR);
     let others = place.others();
+    let unit = service::unit(context, &place, state_dir).filter(|_| !arguments.no_start);
     if context.dry_run {
         let step = format!(
             "create the authority of {cluster} and the keys of {} in {}, and {} tokens",
@@ -131,7 +145,13 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
             keys_dir.display(),
             others.len()
         );
-        return put_plan(context, &[step]);
+        let write = new_file.map(|_| format!("write {}", first_file::path(context).display()));
+        let start = unit.map(|unit| format!("enable and start {unit}"));
+        let steps = [write, Some(step), start].into_iter().flatten();
+        return put_plan(context, &steps.collect::<Vec<_>>());
+    }
+    if let Some(text) = new_file {
+        first_file::write(context, &text)?;
     }
     let (keys, authority) = new_keys(&place, u128::from_le_bytes(random_bytes()?))?;
     keys.write(state_dir, Some(&authority))
@@ -145,7 +165,30 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
         place.name,
         keys_dir.display()
     ));
-    put_tokens(context, &place, &tokens)
+    let code = put_tokens(context, &place, &tokens)?;
+    unit.map_or(Ok(()), |unit| service::start(context, unit))?;
+    Ok(code)
+}
+
+/// This node in the cluster that `text` describes, and that text unless `twinblk.toml` has the same nodes already.
+fn described(context: &Context, text: String) -> Result<(Place, Option<String>), Failure> {
+    let place = Place::within(first_file::check(context, &text)?, context, "init")?;
+    if first_file::is_missing(context) {
+        return Ok((place, Some(text)));
+    }
+    let known = Place::find(context, "init")?;
+    let nodes = |it: &Place| {
+        let nodes = it.config.nodes.iter();
+        Vec::from_iter(nodes.map(|it| (it.name.clone(), it.written_addresses.clone())))
+    };
+    if nodes(&known) != nodes(&place) {
+        let what = format!("{} is not overwritten", first_file::path(context).display());
+        let report = ErrorReport::new(ErrorId::FileExists, what, "it describes other nodes");
+        return Err(report
+            .next("leave --node and --arbitrator out, or delete the file")
+            .into());
+    }
+    Ok((known, None))
 }
 
 /// Creates an authority, the keys that it gives this node, and a secret for the cluster. Writes nothing.
@@ -255,11 +298,50 @@ fn put_tokens(context: &Context, place: &Place, tokens: &[(&str, Token)]) -> Res
 /// What was refused or failed.
 pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failure> {
     let token = read_token(&arguments.token)?;
-    let place = Place::find(context, "join")?;
     let state_dir = &arguments.state_dir.state_dir;
-    match &arguments.add_cluster {
-        None => get_keys(context, &token, &place, state_dir),
-        Some(file) => further::join(context, &token, &place, file, state_dir),
+    if let Some(file) = &arguments.add_cluster {
+        let place = Place::find(context, "join")?;
+        return further::join(context, &token, &place, file, state_dir);
+    }
+    let place = match first_file::is_missing(context) {
+        true if context.dry_run => {
+            let (issuer, file) = (&token.issuer, first_file::path(context));
+            let step = format!("fetch {} from {issuer}, then join", file.display());
+            return put_plan(context, &[step]);
+        }
+        true => fetch_first_file(context, &token)?,
+        false => Place::find(context, "join")?,
+    };
+    // A node that only gets new keys may have been stopped on purpose.
+    let starts =
+        !arguments.no_start && !context.dry_run && !files_exist(&state_dir.join(KEYS_DIR))?;
+    let code = get_keys(context, &token, &place, state_dir)?;
+    let unit = service::unit(context, &place, state_dir).filter(|_| starts);
+    unit.map_or(Ok(()), |unit| service::start(context, unit))?;
+    Ok(code)
+}
+
+/// Writes the `twinblk.toml` of the token's issuer. The token stays valid.
+fn fetch_first_file(context: &Context, token: &Token) -> Result<Place, Failure> {
+    let name = context.local_node();
+    let fetched = until_reachable(context, || fetch_configuration(token, &name));
+    let text = fetched.map_err(|error| join_report(&name, token, &error))?;
+    let place = Place::within(first_file::check(context, &text)?, context, "join")?;
+    first_file::write(context, &text)?;
+    Ok(place)
+}
+
+/// Repeats a call while the issuer does not answer: its daemon may be about to start.
+fn until_reachable<T>(
+    context: &Context,
+    call: impl Fn() -> Result<T, JoinError>,
+) -> Result<T, JoinError> {
+    let deadline = Deadline::after(Some(context.timeout.unwrap_or(ISSUER_PATIENCE)));
+    loop {
+        match call() {
+            Err(JoinError::Unreachable(_)) if !deadline.is_over() => pause(POLL),
+            result => return result,
+        }
     }
 }
 
@@ -296,15 +378,9 @@ fn get_keys(
         id: place.node,
         issuer,
     };
-    let deadline = Deadline::after(Some(context.timeout.unwrap_or(ISSUER_PATIENCE)));
     let scoped = place.with_scopes(token, issuer);
-    let keys = loop {
-        match join_cluster(&scoped, joiner) {
-            // The issuer's daemon may be about to start.
-            Err(JoinError::Unreachable(_)) if !deadline.is_over() => pause(POLL),
-            result => break result.map_err(|error| join_report(place, token, &error))?,
-        }
-    };
+    let keys = until_reachable(context, || join_cluster(&scoped, joiner));
+    let keys = keys.map_err(|error| join_report(&place.name, token, &error))?;
     let written = match renews {
         true => keys.write_next(state_dir, None),
         false => keys.write(state_dir, None),
@@ -524,8 +600,8 @@ fn keys_report(error: &KeysError) -> ErrorReport {
     }
 }
 
-fn join_report(place: &Place, token: &Token, error: &JoinError) -> ErrorReport {
-    let (name, issuer) = (&place.name, &token.issuer);
+fn join_report(name: &str, token: &Token, error: &JoinError) -> ErrorReport {
+    let issuer = &token.issuer;
     let why = error.to_string();
     match error {
         JoinError::Unreachable(_) => {

@@ -25,6 +25,16 @@ pub struct Init {
     /// Only print another token, for this node; works where `init` was run
     #[arg(long, value_name = "NODE")]
     pub token: Option<String>,
+    /// Write twinblk.toml: give this for both hosts. NAME is what `uname -n` prints there, ADDRESS is IP or IP:PORT.
+    /// A NAME alone says which node this is
+    #[arg(id = "node", long = "node", value_name = "NAME=ADDRESS[,ADDRESS]")]
+    pub nodes: Vec<String>,
+    /// The third machine, in the same form
+    #[arg(long, value_name = "NAME=ADDRESS[,ADDRESS]", conflicts_with = "token")]
+    pub arbitrator: Option<String>,
+    /// Do not enable and start the daemon
+    #[arg(long)]
+    pub no_start: bool,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub state_dir: StateDir,
@@ -39,6 +49,9 @@ pub struct Join {
     /// On an arbitrator that has a cluster already: join a further one, whose twinblk.toml is this file
     #[arg(long, value_name = "FILE")]
     pub add_cluster: Option<PathBuf>,
+    /// Do not enable and start the daemon
+    #[arg(long)]
+    pub no_start: bool,
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub state_dir: StateDir,

@@ -143,7 +143,7 @@ fn sync(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-fn unusable(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
+pub(super) fn unusable(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| {
         let id = match error.kind() {
             io::ErrorKind::PermissionDenied => ErrorId::Permission,

@@ -1,0 +1,168 @@
+//! `apply`, and `init` and `join` on nodes without files: each node has a configuration directory of its own.
+
+use std::fs;
+use std::path::PathBuf;
+
+use serde_json::json;
+use test_common::files::edit;
+
+use super::adjust::write_resource;
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::programs::wait_until;
+
+const WEB: &str = "resources.d/vm-web.toml";
+const MAIL: &str = "resources.d/vm-mail.toml";
+const CLUSTER: &str = "twinblk.toml";
+
+fn path(cluster: &Cluster, node: usize, name: &str) -> PathBuf {
+    cluster.dir.join(format!("etc-{}/{name}", NAMES[node]))
+}
+
+fn text(cluster: &Cluster, node: usize, name: &str) -> Option<String> {
+    fs::read_to_string(path(cluster, node, name)).ok()
+}
+
+fn append(cluster: &Cluster, node: usize, name: &str, line: &str) {
+    edit(&path(cluster, node, name), |text| text + line);
+}
+
+#[track_caller]
+fn wait_same(cluster: &Cluster, node: usize, name: &str) {
+    let is_same = || text(cluster, node, name) == text(cluster, A, name);
+    wait_until("the file arrives", 2 * PATIENCE, is_same);
+}
+
+#[test]
+fn files_reach_every_node_and_no_edit_is_overwritten() {
+    let mut cluster = Cluster::new(&Setup::default());
+    let common = cluster.dir.join("etc");
+    for node in [A, B, ARBITRATOR] {
+        fs::create_dir_all(path(&cluster, node, "resources.d")).unwrap();
+        for name in [CLUSTER, WEB].iter().take(2 - node / 2) {
+            fs::copy(common.join(name), path(&cluster, node, name)).unwrap();
+        }
+    }
+    cluster.bring_up();
+    let mut guest = cluster.attach(A);
+    assert_eq!(cluster.adm(A, &["apply", "-n"]).ok(), "");
+
+    // A changed file, a new one, and one for the arbitrator, too.
+    let head = format!("[resource.{RES}]\n");
+    let manual = format!("{head}failover = \"manual\" # For now.\n");
+    edit(&path(&cluster, A, WEB), |it| it.replace(&head, &manual));
+    append(&cluster, A, CLUSTER, "# The lab.\n");
+    write_resource(&cluster, "vm-mail");
+    fs::copy(common.join(MAIL), path(&cluster, A, MAIL)).unwrap();
+    let planned = cluster.adm(A, &["apply", "-n"]);
+    assert_eq!(planned.code, Some(14), "{}", planned.stderr);
+    assert_contains!(planned.stdout, "  +failover = \"manual\" # For now.");
+    assert_eq!(text(&cluster, B, MAIL), None);
+    let told = cluster.adm(A, &["apply"]).ok();
+    assert_contains!(
+        told,
+        "kvm-b: ~ vm-web.failover",
+        "kvm-b: + resource vm-mail"
+    );
+    for (node, name) in [(B, WEB), (B, MAIL), (B, CLUSTER), (ARBITRATOR, CLUSTER)] {
+        assert_eq!(text(&cluster, node, name), text(&cluster, A, name));
+    }
+    assert_eq!(text(&cluster, ARBITRATOR, WEB), None);
+
+    // Neither a mistake nor the loss of a served resource travels.
+    let good = text(&cluster, A, WEB).unwrap();
+    append(&cluster, A, WEB, "nonsense\n");
+    cluster.adm(A, &["apply"]).exits(3);
+    fs::remove_file(path(&cluster, A, WEB)).unwrap();
+    assert_contains!(cluster.adm(A, &["apply"]).exits(4), "vm-web is up");
+    assert_eq!(text(&cluster, B, WEB).unwrap(), good);
+    fs::write(path(&cluster, A, WEB), good).unwrap();
+
+    // The same edit on both hosts is no conflict; different ones are.
+    for node in [A, B] {
+        append(&cluster, node, WEB, "# Copied by hand.\n");
+    }
+    cluster.adm(B, &["apply", RES]).ok();
+    append(&cluster, A, WEB, "# From a.\n");
+    append(&cluster, B, WEB, "# From b.\n");
+    let lost = text(&cluster, B, WEB);
+    assert_contains!(cluster.adm(A, &["apply"]).exits(4), "E0510", WEB);
+    assert_eq!(text(&cluster, B, WEB), lost);
+    let conflicts = |cluster: &Cluster| {
+        let status = cluster.ask_status(A).unwrap();
+        status["cluster"]["file_conflicts"].clone()
+    };
+    assert_eq!(conflicts(&cluster), json!([WEB]));
+    cluster.adm(A, &["apply", "--force"]).ok();
+    assert_eq!(text(&cluster, B, WEB), text(&cluster, A, WEB));
+    assert_eq!(text(&cluster, B, &format!("{WEB}.replaced~")), lost);
+    assert!(conflicts(&cluster).is_null());
+    guest.write(0, &[7; 4096]).unwrap();
+    drop(guest);
+
+    // The receiver is killed with one of its files written, and the sender once it has recorded them.
+    cluster.kill(B);
+    append(&cluster, A, WEB, "# While b is away.\n");
+    append(&cluster, A, CLUSTER, "# While b is away.\n");
+    fs::remove_file(path(&cluster, A, MAIL)).unwrap();
+    assert_contains!(cluster.adm(A, &["apply"]).ok(), "kvm-b: is away");
+    fs::copy(path(&cluster, A, CLUSTER), path(&cluster, B, CLUSTER)).unwrap();
+    let applied = text(&cluster, A, WEB);
+    append(&cluster, A, WEB, "# Not applied.\n");
+    cluster.restart(A);
+    cluster.start(B);
+    wait_same(&cluster, B, MAIL);
+    assert_eq!(text(&cluster, B, WEB), applied);
+    cluster.adm(A, &["apply"]).ok();
+    wait_same(&cluster, B, WEB);
+
+    // Both hosts apply an edit while they are apart.
+    cluster.kill(B);
+    append(&cluster, A, WEB, "# Only a.\n");
+    cluster.adm(A, &["apply"]).ok();
+    append(&cluster, B, WEB, "# Only b.\n");
+    cluster.start(B);
+    wait_until("the conflict is shown", 2 * PATIENCE, || {
+        conflicts(&cluster) == json!([WEB])
+    });
+    assert_contains!(text(&cluster, B, WEB).unwrap(), "# Only b.");
+}
+
+#[test]
+fn init_and_join_need_no_editor() {
+    let mut cluster = Cluster::new(&Setup::default());
+    let nodes = [A, B, ARBITRATOR];
+    for node in nodes {
+        fs::create_dir(path(&cluster, node, "")).unwrap();
+    }
+    let [a, b, arb] = nodes.map(|it| format!("{}=127.0.0.1:{}", NAMES[it], cluster.ports[it]));
+    let init = ["init", "lab", "--node", NAMES[A], "--node", &a];
+    assert_contains!(cluster.with_state(A, &init).exits(3), "two hosts");
+    let init = [&init[..], &["--node", &b, "--arbitrator", &arb]].concat();
+    cluster
+        .with_state(A, &[&init[..], &["-n"]].concat())
+        .exits(14);
+    assert_eq!(text(&cluster, A, CLUSTER), None);
+    let tokens = cluster.with_state(A, &init).ok();
+    let tokens: Vec<_> = tokens.lines().collect();
+    // Tests share this machine, and so the default port of the metrics.
+    append(&cluster, A, CLUSTER, "[metrics]\nlisten = \"\"\n");
+    cluster.start(A);
+    cluster.adm(A, &["status"]);
+
+    let refused = cluster.with_state(B, &["join", tokens[1]]);
+    assert_contains!(refused.stderr, "for another node");
+    assert_eq!(text(&cluster, B, CLUSTER), None);
+    for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens) {
+        cluster.with_state(node, &["join", token]).ok();
+        assert_eq!(text(&cluster, node, CLUSTER), text(&cluster, A, CLUSTER));
+        cluster.start(node);
+    }
+    wait_until("all voters are met", PATIENCE, || {
+        let status = cluster.ask_status_of_all(A);
+        status.is_some_and(|it| it["cluster"]["voters_seen"] == 3)
+    });
+
+    fs::create_dir(path(&cluster, A, "resources.d")).unwrap();
+    fs::copy(cluster.resource_file(), path(&cluster, A, WEB)).unwrap();
+    assert_contains!(cluster.adm(A, &["apply", RES]).ok(), "kvm-b: + resource");
+}

@@ -1,0 +1,79 @@
+//! The first `twinblk.toml` of a node: `init` makes it from its flags, and `join` fetches it.
+
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::{fs, io};
+
+use replicator::admin::{ErrorId, ErrorReport};
+use twinblk::config::canonical::{Value, key_text, toml_text};
+use twinblk::config::{Config, FileKind, SourceFile, parse};
+use twinblk::output_file::replace_text;
+
+use crate::context::{Context, Failure};
+
+/// The port of an address that names none.
+const PORT: u16 = 7790;
+
+pub(super) fn path(context: &Context) -> PathBuf {
+    context.config_dir.join("twinblk.toml")
+}
+
+pub(super) fn is_missing(context: &Context) -> bool {
+    fs::symlink_metadata(path(context)).is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+}
+
+/// The file for these `NAME=ADDRESS[,ADDRESS]`.
+pub(super) fn text(
+    cluster: &str,
+    hosts: &[&str],
+    arbitrator: Option<&str>,
+) -> Result<String, ErrorReport> {
+    let refusal = |why: String| {
+        ErrorReport::new(ErrorId::BadValue, "twinblk.toml is not written", why).next(format!(
+            "twinadm init {cluster} --node kvm-a=10.9.0.1 --node kvm-b=10.9.0.2 --arbitrator arb=10.9.0.3"
+        ))
+    };
+    if hosts.len() != 2 {
+        let why = format!(
+            "a cluster has two hosts, but --node describes {}",
+            hosts.len()
+        );
+        return Err(refusal(why));
+    }
+    let name = toml_text(&Value::Text(cluster.to_owned()));
+    let mut text = format!("config-version = 1\n\n[cluster]\nname = {name}\n");
+    let hosts = hosts.iter().map(|it| (*it, ""));
+    for (node, role) in hosts.chain(arbitrator.map(|it| (it, "role = \"arbitrator\"\n"))) {
+        let Some((name, addresses)) = node.split_once('=') else {
+            return Err(refusal(format!("{node} has no address")));
+        };
+        let with_port = |it: &str| match it.parse::<IpAddr>() {
+            Ok(ip) => SocketAddr::new(ip, PORT).to_string(),
+            Err(_) => it.to_owned(),
+        };
+        let addresses = toml_text(&Value::List(addresses.split(',').map(with_port).collect()));
+        text += &format!("\n[node.{}]\n{role}address = {addresses}\n", key_text(name));
+    }
+    Ok(text)
+}
+
+/// The configuration that `text` describes.
+pub(super) fn check(context: &Context, text: &str) -> Result<Config, Failure> {
+    let source = SourceFile {
+        kind: FileKind::Cluster,
+        path: path(context).display().to_string(),
+        text: text.to_owned(),
+    };
+    let checked = parse(&[source]).map_err(|found| context.refuse(&found))?;
+    context.tell_diagnostics(&checked.warnings);
+    Ok(checked.config)
+}
+
+pub(super) fn write(context: &Context, text: &str) -> Result<(), ErrorReport> {
+    let path = path(context);
+    let written = fs::create_dir_all(&context.config_dir)
+        .and_then(|()| replace_text(&path, &text.replace("\r\n", "\n")));
+    written.map_err(super::further::unusable(&path))?;
+    context.tell(&format!("{} is written", path.display()));
+    Ok(())
+}

@@ -1,0 +1,42 @@
+//! Enables and starts the daemon of a node that has just got its first keys.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use replicator::admin::{ErrorId, ErrorReport};
+
+use super::Place;
+use crate::cli::RUN_DIR;
+use crate::context::Context;
+
+/// The unit that runs this node's daemon. `None` without systemd, or if the unit would use other directories or another
+/// name than this command.
+pub(super) fn unit(context: &Context, place: &Place, state_dir: &Path) -> Option<&'static str> {
+    let is_default = context.config_dir == Path::new("/etc/twinblk")
+        && context.run_dir == Path::new(RUN_DIR)
+        && state_dir == Path::new("/var/lib/twinblk")
+        && nix::unistd::gethostname().is_ok_and(|it| it == *place.name);
+    let unit = match place.node.is_data() {
+        true => "twinblkd",
+        false => "twinblk-arbitrator",
+    };
+    (is_default && Path::new("/run/systemd/system").is_dir()).then_some(unit)
+}
+
+/// Returns when the daemon is ready.
+pub(super) fn start(context: &Context, unit: &str) -> Result<(), ErrorReport> {
+    let mut command = Command::new("systemctl");
+    command.args(["enable", "--now", unit]).stdin(Stdio::null());
+    let why = match command.output() {
+        Ok(output) if output.status.success() => {
+            context.tell(&format!("{unit} is enabled and runs"));
+            return Ok(());
+        }
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => format!("systemctl: {error}"),
+    };
+    let what = format!("this node has its keys, but {unit} does not start");
+    Err(ErrorReport::new(ErrorId::SystemRefused, what, why)
+        .next(format!("read why: journalctl -u {unit}"))
+        .next(format!("then: systemctl enable --now {unit}")))
+}
