@@ -94,15 +94,7 @@ fn run(context: &Context, verb: &Verb) -> Result<u8, Failure> {
                 size: it.size,
             }
         }),
-        Verb::Volume(cli::VolumeVerb::Add(it)) => {
-            give(context, from_ref(&it.volume), |resource, at| {
-                admin::Verb::VolumeAdd {
-                    resource,
-                    volume: at.volume.unwrap_or_default(),
-                    force: it.force,
-                }
-            })
-        }
+        Verb::Volume(cli::VolumeVerb::Add(arguments)) => provision::add_volume(context, arguments),
         Verb::Volume(cli::VolumeVerb::Del(arguments)) => orders::volume_del(context, arguments),
         Verb::SuspendIo(it) => give(context, &it.resources, |resource, _| {
             admin::Verb::SuspendIo { resource }
@@ -179,6 +171,7 @@ fn run(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         Verb::Create(arguments) => provision::create(context, arguments),
         Verb::Adopt(arguments) => provision::adopt(context, arguments),
         Verb::MakeHalf => provision::run_part(context),
+        Verb::DisksHalf => provision::run_disks_part(context),
         Verb::Remove(arguments) => provision::remove(context, arguments),
         Verb::RemoveHalf(arguments) => provision::run_remove_part(context, arguments),
         Verb::ImportDrbd(arguments) => import_drbd::import_drbd(context, arguments),

@@ -46,7 +46,8 @@ pub use metrics::{METRICS, Metric, MetricKind};
 pub use net_bench::{NetCase, NetEnd, NetReport};
 pub use problem::{Problem, Severity};
 pub use provision::{
-    DiskOrigin, NodePath, PartOrder, PartReport, PartStep, RememberedView, RemoveStep,
+    Allocation, DiskOrder, DiskOrigin, NodePath, PartOrder, PartReport, PartStep, RememberedView,
+    RemoveStep, SizedDisk,
 };
 pub use report::{ErrorReport, exit};
 pub use request::{

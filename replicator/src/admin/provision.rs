@@ -27,6 +27,47 @@ pub struct PartOrder {
     /// sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remembered: Option<RememberedView>,
+    /// The thin pool for the new disk of the node that carries it out, in the volume group of that disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub thin_pool: Option<String>,
+}
+
+/// An order to create or extend disks of a resource on one node. It never shortens or overwrites one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskOrder {
+    /// How far to go. [`PartStep::Claim`] only looks.
+    pub step: PartStep,
+    /// Name of the resource.
+    pub resource: String,
+    /// The disks of further volumes.
+    pub create: Vec<SizedDisk>,
+    /// How these get their space, if they are logical volumes.
+    pub allocation: Allocation,
+    /// The number of a configured volume, and the bytes that its disk must hold.
+    pub extend: Option<(u16, u64)>,
+    /// Bytes of the whole resource afterwards, for which the metadata need room.
+    pub total: u64,
+}
+
+/// A disk to create.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SizedDisk {
+    /// The absolute path.
+    pub path: String,
+    /// Its size in bytes.
+    pub size: u64,
+}
+
+/// Where a new logical volume gets its space.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Allocation {
+    /// From its volume group.
+    Thick,
+    /// From this thin pool of its volume group.
+    Thin(String),
+    /// Like the disk of the resource's first volume.
+    LikeFirst,
 }
 
 /// The newest view that a node knows of a name.

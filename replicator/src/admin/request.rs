@@ -10,7 +10,7 @@ use super::event::Event;
 use super::history::HistoryReport;
 use super::host::HostReport;
 use super::net_bench::NetReport;
-use super::provision::{PartOrder, PartReport, RemoveStep};
+use super::provision::{DiskOrder, PartOrder, PartReport, RemoveStep};
 use super::report::ErrorReport;
 use super::status::Status;
 use super::what_if::WhatIfReport;
@@ -254,6 +254,8 @@ pub enum Verb {
     /// Do this node's part of creating a resource; answered by [`Response::Part`].
     #[serde(rename = "half")]
     Part { order: Box<PartOrder> },
+    /// Create or extend disks of a resource on this node; answered by [`Response::Part`].
+    Disks { order: Box<DiskOrder> },
     /// End the resource for all voters: no node serves it any more, and its name is free. Refused while a node
     /// serves it, or may begin to automatically.
     End { resource: String },
@@ -322,6 +324,7 @@ impl Verb {
             | Self::BenchNet { .. }
             | Self::AnswerNet { .. }
             | Self::Part { .. }
+            | Self::Disks { .. }
             | Self::Reexec
             | Self::Version => None,
         }
@@ -599,6 +602,9 @@ pub struct VolumeUse {
     pub is_named: bool,
     /// Guests that have the volume or will get it at their next start, as text for people. Empty if not asked for.
     pub users: Vec<String>,
+    /// Whether the size of the resource is being changed.
+    #[serde(default)]
+    pub is_resizing: bool,
 }
 
 /// The disk of a replica that has never held anything.

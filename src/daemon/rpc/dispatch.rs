@@ -37,7 +37,7 @@ use crate::daemon::commands::query::version::version;
 use crate::daemon::commands::query::what_if::{as_asked_of, left_by, what_if};
 use crate::daemon::commands::query::why::explain;
 use crate::daemon::commands::resource::connection::set_connected;
-use crate::daemon::commands::resource::provision::make_node_part;
+use crate::daemon::commands::resource::provision::{make_node_part, provide_disks};
 use crate::daemon::commands::resource::remove::{RemovePart, end_resource};
 use crate::daemon::commands::resource::reserve::reserve;
 use crate::daemon::commands::resource::suspend_io::{resume_io, suspend_io};
@@ -175,6 +175,7 @@ impl Dispatcher {
             Verb::Part { order } => {
                 return make_node_part(settings, quorum, order, asker, answers);
             }
+            Verb::Disks { order } => return provide_disks(settings, order, asker, answers),
             Verb::RemovePart { resource, step } => {
                 return RemovePart {
                     settings,
@@ -293,6 +294,7 @@ impl Dispatcher {
             | Verb::Reserve { .. }
             | Verb::AwaitGuest { .. }
             | Verb::Part { .. }
+            | Verb::Disks { .. }
             | Verb::RemovePart { .. }
             | Verb::Reexec => {
                 // A mistake in this daemon is reported to the client, and the daemon goes on serving.

@@ -63,9 +63,9 @@ pub struct Create {
     /// serves it]
     #[arg(long, value_name = "NODE")]
     pub prefer: Option<String>,
-    /// Where to create its disks: a volume group, or a directory for files. With NODE: on that node only;
-    /// repeat it for the other one [default: the only volume group here]
-    #[arg(long = "pool", value_name = "[NODE:]VG|/DIR", value_parser = pool)]
+    /// Where to create its disks: a volume group, a thin pool, or a directory for files. With NODE: on that
+    /// node only; repeat it for the other one [default: the only volume group here]
+    #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool)]
     pub pools: Vec<Pool>,
 }
 
@@ -74,7 +74,7 @@ pub struct Create {
 pub struct Pool {
     /// The node; `None`: both.
     pub node: Option<String>,
-    /// A volume group's name, or a directory.
+    /// A volume group's name, a thin pool as `VG/POOL`, or a directory.
     pub place: String,
 }
 
@@ -85,21 +85,21 @@ fn new_name(text: &str) -> Result<String, String> {
     }
 }
 
-fn pool(text: &str) -> Result<Pool, String> {
+pub(super) fn pool(text: &str) -> Result<Pool, String> {
     let (node, place) = match text.split_once(':') {
         Some((node, place)) => (Some(node.to_owned()), place),
         None => (None, text),
     };
     let is_group = |byte: u8| byte.is_ascii_alphanumeric() || b"+_.-".contains(&byte);
-    let is_place = place.starts_with('/')
-        || !(place.is_empty() || place.starts_with('-') || !place.bytes().all(is_group));
+    let is_name = |it: &str| !it.is_empty() && !it.starts_with('-') && it.bytes().all(is_group);
+    let is_place = place.starts_with('/') || place.splitn(2, '/').all(is_name);
     match is_place && node.as_deref() != Some("") {
         true => Ok(Pool {
             node,
             place: place.to_owned(),
         }),
         false => {
-            Err("write a volume group or a directory, as in vg0 or kvm-b:/srv/images".to_owned())
+            Err("write a volume group, a thin pool or a directory, as in vg0, vg0/thin or kvm-b:/srv/images".to_owned())
         }
     }
 }
