@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 
+use super::migrating::{Pool, pool};
 use crate::selector::{Selector, one_volume};
 
 /// `volume`.
@@ -9,7 +10,8 @@ use crate::selector::{Selector, one_volume};
 pub enum VolumeVerb {
     /// Add a volume to its resource, while guests use the others
     ///
-    /// First create its disks on both nodes, and write it into the files of both, after the other volumes.
+    /// With --size, this creates its disks on both nodes and writes it into the files. Without, you do that
+    /// first, and put it after the other volumes.
     /// Both replicas must be in sync. The new disks are zeroed on both nodes, so nothing is resynced; then
     /// the volume is served as RES/VOL, and fails over with the others. Can be run on any node. If anything
     /// fails, the resource is either unchanged or has the volume, and you can run the command again.
@@ -34,12 +36,18 @@ pub struct VolumeDel {
 /// `volume add`.
 #[derive(Clone, Debug, Args)]
 pub struct VolumeAdd {
-    /// The volume, as it is called in the files
-    #[arg(value_name = "RES/VOL", value_parser = named_volume)]
+    /// The volume. With --size its number may be left out: it gets the next one
+    #[arg(value_name = "RES[/VOL]", value_parser = one_volume)]
     pub volume: Selector,
     /// Overwrite data that is on its disks
-    #[arg(long)]
+    #[arg(long, conflicts_with = "size")]
     pub force: bool,
+    /// Create its disks with this size, such as 20GiB
+    #[arg(long, value_name = "SIZE", value_parser = twinblk::config::parse_size)]
+    pub size: Option<u64>,
+    /// Where to create them, as for `create` [default: where the disk of volume 0 is]
+    #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool, requires = "size")]
+    pub pools: Vec<Pool>,
 }
 
 /// `resize`.

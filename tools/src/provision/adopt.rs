@@ -71,6 +71,7 @@ pub(crate) fn adopt(context: &Context, arguments: &cli::Adopt) -> Result<u8, Fai
         origin: DiskOrigin::Data,
         copy_of: None,
         remembered: None,
+        thin_pool: None,
     };
     data.size = Some(match progress {
         Progress::New => order_part(context, &nodes.source, &data, PartStep::Look)?.size_bytes,

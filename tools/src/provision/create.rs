@@ -4,13 +4,15 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    DiskOrigin, ErrorId, ErrorReport, NodePath, PartOrder, PartStep, ResourceStatus, Verb, exit,
+    Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, PartOrder, PartStep, ResourceStatus,
+    Verb, exit,
 };
-use replicator::types::NodeId;
+use replicator::types::{BLOCK_LEN, NodeId};
 use twinblk::config::{Config, size_text};
 
 use super::part::{has_history, meta_len};
-use super::{answering, at, check_apart, is_soon, known, lvm, make, order_part};
+use super::pool::{self, Place};
+use super::{answering, at, is_soon, known, lvm, make, order_disks, order_part};
 use crate::cli::Pool;
 use crate::context::{Context, Failure};
 use crate::orders::{give_one, put_plan};
@@ -22,61 +24,155 @@ use crate::{cli, local};
 /// # Errors
 /// What was refused or failed. What has been made stays, and the command can be repeated.
 pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, Failure> {
-    let config = context.load_config()?.config;
-    let here = answering(context)?;
-    if let Some(node) = &arguments.prefer {
-        local::data_node(&config, node)?;
-    }
-    meta_len(arguments.size)?;
-    let pools = pools(arguments)?;
-    let order = plan(&config, arguments, &pools)?;
+    let creation = Creation::new(context, arguments)?;
     let name = &arguments.resource;
-    let nodes = order.disks.each_ref().map(|disk| disk.node.as_str());
-    // Both nodes must answer, and neither may already know a resource of this name.
-    let found = [
-        known(context, name, nodes[0])?,
-        known(context, name, nodes[1])?,
-    ];
-    check_no_left_over(name, &found, nodes)?;
-    if is_made(&found, &order) {
-        finish(context, &order)?;
+    if creation.is_made {
+        creation.finish(context)?;
         context.tell_result(&format!("{name}: it exists already: twinadm status {name}"));
         return Ok(exit::OK);
     }
-    check_no_other(&found, nodes)?;
-    let assumed = pools.first().filter(|_| arguments.pools.is_empty());
-    let mut steps = look(context, &order, &here, assumed)?;
-    let first = nodes.iter().find(|node| **node == here);
-    let serving = arguments.prefer.as_deref();
-    let serving = serving.unwrap_or(first.unwrap_or(&nodes[0]));
+    let steps = creation.look(context)?;
     if context.dry_run {
-        steps.push(format!("{serving}: twinadm primary {name}"));
         return put_plan(context, &steps);
     }
-    for node in nodes {
-        make(context, node, &order)?;
-    }
-    // If one node served it alone first, everything would be copied to the other one, even blank disks.
-    is_soon(context, serving, name, Goal::Connected);
-    let primary = Verb::Primary {
-        resource: name.to_owned(),
-        force: false,
-        yes_lose: None,
-    };
-    match give_one(&at(context, serving), name, primary)? {
-        exit::OK => {}
-        code => return Ok(code),
-    }
-    finish(context, &order)?;
-    if !is_soon(context, serving, name, Goal::InSync) {
+    creation.make(context)?;
+    if !is_soon(context, &creation.serving, name, Goal::InSync) {
         context.tell_result(&format!(
             "{name}: it is being copied to the other node, and there is only one copy until that ends: twinadm \
              wait-sync {name}"
         ));
     }
-    let socket = socket_on(&config, &here, &context.run_dir, name);
+    let socket = socket_on(&creation.config, &creation.here, &context.run_dir, name);
     tell_how_to_use(context, name, &socket);
     Ok(exit::OK)
+}
+
+/// A resource with one volume that is to be made, or was made before.
+pub(super) struct Creation {
+    config: Config,
+    /// The node whose daemon answers.
+    here: String,
+    /// The node that serves it at first.
+    pub(super) serving: String,
+    /// Where each data node makes its disks.
+    pub(super) places: [Place; 2],
+    /// The volume group of this host, if the other host's was not named.
+    assumed: Option<Pool>,
+    order: PartOrder,
+    /// Both nodes have it up on the disks of this order.
+    pub(super) is_made: bool,
+}
+
+impl Creation {
+    /// Refuses if a node does not answer, or knows another resource of this name.
+    pub(super) fn new(context: &Context, arguments: &cli::Create) -> Result<Self, Failure> {
+        let config = context.load_config()?.config;
+        let here = answering(context)?;
+        if let Some(node) = &arguments.prefer {
+            local::data_node(&config, node)?;
+        }
+        meta_len(arguments.size)?;
+        let pools = pools(arguments)?;
+        let places = pool::places(&config, &pools)?;
+        let order = plan(&config, arguments, &places)?;
+        let name = &arguments.resource;
+        let nodes = order.disks.each_ref().map(|disk| disk.node.as_str());
+        let found = [
+            known(context, name, nodes[0])?,
+            known(context, name, nodes[1])?,
+        ];
+        check_no_left_over(name, &found, nodes)?;
+        let is_made = is_made(&found, &order);
+        if !is_made {
+            check_no_other(&found, nodes)?;
+        }
+        let first = nodes.into_iter().find(|node| *node == here);
+        let serving = arguments.prefer.as_deref().or(first).unwrap_or(nodes[0]);
+        Ok(Self {
+            serving: serving.to_owned(),
+            assumed: pools
+                .into_iter()
+                .next()
+                .filter(|_| arguments.pools.is_empty()),
+            config,
+            here,
+            places,
+            order,
+            is_made,
+        })
+    }
+
+    /// The order for each node.
+    fn orders(&self) -> [(&str, PartOrder); 2] {
+        self.places.each_ref().map(|place| {
+            let order = PartOrder {
+                thin_pool: place.thin_pool().map(str::to_owned),
+                ..self.order.clone()
+            };
+            (place.node.as_str(), order)
+        })
+    }
+
+    /// What each node would do.
+    pub(super) fn look(&self, context: &Context) -> Result<Vec<String>, ErrorReport> {
+        let mut steps = Vec::new();
+        let name = &self.order.resource;
+        for (node, order) in self.orders() {
+            if order.thin_pool.is_some() {
+                // An older daemon would ignore the pool, and make a thick volume. It refuses this request.
+                order_disks(context, node, &nothing(name), PartStep::Look)?;
+            }
+            let looked = order_part(context, node, &order, PartStep::Look);
+            // Debian's installer names each host's volume group after the host.
+            let assumed = self.assumed.as_ref().filter(|_| node != self.here);
+            let report = looked.map_err(|report| match assumed {
+                Some(group) => group_of_its_own(report, (&self.here, &group.place), node),
+                None => report,
+            })?;
+            steps.extend(report.steps.iter().map(|step| format!("{node}: {step}")));
+        }
+        steps.push(format!("{}: twinadm primary {name}", self.serving));
+        Ok(steps)
+    }
+
+    /// Makes what is missing, and serves the resource.
+    pub(super) fn make(&self, context: &Context) -> Result<(), Failure> {
+        let name = &self.order.resource;
+        for (node, order) in self.orders() {
+            make(context, node, &order)?;
+        }
+        // If one node served it alone first, everything would be copied to the other one, even blank disks.
+        is_soon(context, &self.serving, name, Goal::Connected);
+        let primary = Verb::Primary {
+            resource: name.to_owned(),
+            force: false,
+            yes_lose: None,
+        };
+        match give_one(&at(context, &self.serving), name, primary)? {
+            exit::OK => Ok(self.finish(context)?),
+            code => Err(Failure::Told(code)),
+        }
+    }
+
+    /// Removes the marks that the volumes are new, since the resource is served.
+    pub(super) fn finish(&self, context: &Context) -> Result<(), ErrorReport> {
+        for (node, order) in self.orders() {
+            order_part(context, node, &order, PartStep::Finish)?;
+        }
+        Ok(())
+    }
+}
+
+/// An order that asks for no disk.
+fn nothing(resource: &str) -> DiskOrder {
+    DiskOrder {
+        step: PartStep::Look,
+        resource: resource.to_owned(),
+        create: Vec::new(),
+        allocation: Allocation::Thick,
+        extend: None,
+        total: BLOCK_LEN,
+    }
 }
 
 /// Refuses a name if a node still has data of an earlier resource with it.
@@ -108,26 +204,6 @@ fn check_no_other(
     let is_up = |known: &Option<ResourceStatus>| known.as_ref().is_some_and(|it| it.up);
     let away = found.iter().zip(nodes).find(|(known, _)| !is_up(known));
     Err(is_another(known, away.map(|(_, node)| node)))
-}
-
-/// What each node would do. `assumed`: the volume group of this host, `here`, if the other host's was not named.
-fn look(
-    context: &Context,
-    order: &PartOrder,
-    here: &str,
-    assumed: Option<&Pool>,
-) -> Result<Vec<String>, ErrorReport> {
-    let mut steps = Vec::new();
-    for NodePath { node, .. } in &order.disks {
-        let looked = order_part(context, node, order, PartStep::Look);
-        // Debian's installer names each host's volume group after the host.
-        let report = looked.map_err(|report| match assumed.filter(|_| node != here) {
-            Some(group) => group_of_its_own(report, (here, &group.place), node),
-            None => report,
-        })?;
-        steps.extend(report.steps.iter().map(|step| format!("{node}: {step}")));
-    }
-    Ok(steps)
 }
 
 fn tell_how_to_use(context: &Context, name: &str, socket: &Path) {
@@ -172,14 +248,6 @@ fn is_another(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
     ErrorReport::new(ErrorId::ResourceExists, what, why)
         .next("give the new resource another name")
         .next(format!("to make this one larger: twinadm resize {name}"))
-}
-
-/// Removes the marks that the volumes are new, since the resource is served.
-fn finish(context: &Context, order: &PartOrder) -> Result<(), ErrorReport> {
-    for disk in &order.disks {
-        order_part(context, &disk.node, order, PartStep::Finish)?;
-    }
-    Ok(())
 }
 
 /// Whether both nodes have the resource up, served before, and on the disks of this order.
@@ -228,39 +296,14 @@ fn group_of_its_own(report: ErrorReport, (here, group): (&str, &str), node: &str
     }
 }
 
-/// The order for both nodes. A pool for one node counts before one for both.
+/// The order for both nodes.
 fn plan(
     config: &Config,
     arguments: &cli::Create,
-    pools: &[Pool],
+    places: &[Place; 2],
 ) -> Result<PartOrder, ErrorReport> {
     let name = &arguments.resource;
-    let disk = |nr: usize| -> Result<NodePath, ErrorReport> {
-        let node = config.nodes.get(nr).map_or("", |node| node.name.as_str());
-        let own = pools.iter().find(|it| it.node.as_deref() == Some(node));
-        let pool = own.or_else(|| pools.iter().find(|it| it.node.is_none()));
-        let pool = pool.ok_or_else(|| {
-            let what = format!("it is not known where to create the disk of {node}");
-            let why = "--pool names a place for the other node only";
-            ErrorReport::new(ErrorId::MissingKey, what, why)
-                .next(format!("add --pool {node}:VG, or --pool {node}:/DIR"))
-        })?;
-        let path = match pool.place.starts_with('/') {
-            true => Path::new(&pool.place).join(format!("{name}.img")),
-            false => Path::new("/dev").join(&pool.place).join(name),
-        };
-        Ok(NodePath {
-            node: node.to_owned(),
-            path: path.display().to_string(),
-        })
-    };
-    if let Some(unknown) = pools.iter().find_map(|it| it.node.as_deref()) {
-        local::data_node(config, unknown)?;
-    }
-    let disks = [disk(0)?, disk(1)?];
-    check_apart(config, &disks, |a, b| {
-        format!("--pool {a}:PLACE --pool {b}:ANOTHER")
-    })?;
+    let disks = pool::disks(config, places, name, 0)?;
     Ok(PartOrder {
         step: PartStep::Look,
         resource: name.clone(),
@@ -270,6 +313,7 @@ fn plan(
         origin: DiskOrigin::New,
         copy_of: None,
         remembered: None,
+        thin_pool: None,
     })
 }
 
@@ -308,7 +352,8 @@ mod tests {
             prefer: None,
             pools: pools.clone(),
         };
-        let order = plan(&config(address), &arguments, &pools)?;
+        let config = config(address);
+        let order = plan(&config, &arguments, &pool::places(&config, &pools)?)?;
         Ok(order.disks.map(|disk| disk.path))
     }
 
@@ -337,6 +382,7 @@ mod tests {
             paths(&["vg0"]),
             ["/dev/vg0/vm", "/dev/vg0/vm"].map(PathBuf::from)
         );
+        assert_eq!(paths(&["vg0/thin"]), paths(&["vg0"]));
         let mixed = ["/dev/fast/vm", "/srv/vm.img"].map(PathBuf::from);
         assert_eq!(paths(&["/srv", "kvm-a:fast"]), mixed);
         let id = |pools: &[&str], address: &str| planned(pools, address).unwrap_err().id;

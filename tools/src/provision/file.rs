@@ -109,7 +109,7 @@ impl ResourceFile {
     }
 }
 
-fn first(found: &[Diagnostic]) -> ErrorReport {
+pub(super) fn first(found: &[Diagnostic]) -> ErrorReport {
     let error = found.iter().find(|it| !it.id.is_warning());
     match error {
         Some(error) => ErrorReport::from(error),
@@ -164,6 +164,7 @@ mod tests {
             origin: DiskOrigin::New,
             copy_of: None,
             remembered: None,
+            thin_pool: None,
         };
         assert_eq!(
             text(&order("/dev/vg0/vm-web", "/dev/vg0/vm-web"), 40 << 30),

@@ -43,27 +43,80 @@ impl Volume {
 
     /// The arguments of `lvcreate`. Signatures that an earlier volume left there are wiped, since they must
     /// not look like data.
-    fn arguments(&self, size: u64) -> Vec<String> {
+    fn arguments(&self, size: u64, thin_pool: Option<&str>) -> Vec<String> {
         let size = format!("{size}b");
-        let words = [
-            "--yes",
-            "--wipesignatures",
-            "y",
-            "--addtag",
-            TAG,
-            "-n",
-            &self.name,
-            "-L",
-            &size,
-            "--",
-            &self.group,
-        ];
-        words.map(str::to_owned).to_vec()
+        let mut words = vec!["--yes", "--wipesignatures", "y", "--addtag", TAG];
+        words.extend(["-n", &self.name]);
+        match thin_pool {
+            Some(pool) => words.extend(["-V", &size, "--thinpool", pool]),
+            None => words.extend(["-L", &size]),
+        }
+        words.extend(["--", &self.group]);
+        words.into_iter().map(str::to_owned).collect()
     }
 
     /// The command as an administrator would type it.
-    pub(super) fn command(&self, size: u64) -> String {
-        format!("lvcreate {}", self.arguments(size).join(" "))
+    pub(super) fn command(&self, size: u64, thin_pool: Option<&str>) -> String {
+        format!("lvcreate {}", self.arguments(size, thin_pool).join(" "))
+    }
+
+    fn full_name(&self) -> String {
+        format!("{}/{}", self.group, self.name)
+    }
+
+    /// The values of these columns of `lvs`.
+    fn columns(&self, columns: &str) -> Result<Value, ErrorReport> {
+        let report = report("lvs", &["-o", columns, "--", &self.full_name()])?;
+        let mut report: Value = serde_json::from_str(&report).unwrap_or_default();
+        let own = report.pointer_mut("/report/0/lv/0").map(Value::take);
+        own.ok_or_else(|| failed("lvs", "its report is not as expected"))
+    }
+
+    /// The thin pool that the volume is in; `None` if it is thick.
+    pub(super) fn thin_pool(&self) -> Result<Option<String>, ErrorReport> {
+        let columns = self.columns("pool_lv,lv_attr")?;
+        // A cached volume has a pool, too.
+        let is_thin = columns["lv_attr"].as_str().and_then(|it| it.chars().nth(6)) == Some('t');
+        let pool = columns["pool_lv"].as_str().filter(|_| is_thin);
+        Ok(pool.map(str::to_owned))
+    }
+
+    /// Free bytes of this volume as a thin pool. Refuses anything else, and a pool that is unfit for replicas.
+    pub(super) fn free_in_thin_pool(&self) -> Result<u64, ErrorReport> {
+        let columns = self.columns("lv_attr,lv_size,data_percent")?;
+        let name = self.full_name();
+        let refused = |why: &str| {
+            let what = format!("{name} cannot hold the volume");
+            ErrorReport::new(ErrorId::VolumeManager, what, why)
+        };
+        match thin_pool_state(&columns) {
+            Some(ThinPool::Zeroing { free }) => Ok(free),
+            Some(ThinPool::NotZeroing) => Err(refused(
+                "it does not zero new chunks, so guests could read old data",
+            )
+            .next(format!("lvchange -Zy {name}"))),
+            Some(ThinPool::Inactive) => {
+                Err(refused("it is not active").next(format!("lvchange -ay {name}")))
+            }
+            None => Err(refused("it is not a thin pool").next(format!(
+                "to list the thin pools: lvs -S segtype=thin-pool {}",
+                self.group
+            ))),
+        }
+    }
+
+    /// The command of [`Self::extend`] as an administrator would type it.
+    pub(super) fn extend_command(&self, size: u64) -> String {
+        format!("lvextend -L {size}b {}", self.full_name())
+    }
+
+    /// Extends the volume to `size` bytes. LVM refuses a smaller size.
+    pub(super) fn extend(&self, size: u64) -> Result<(), ErrorReport> {
+        run(
+            "lvextend",
+            &["-L", &format!("{size}b"), "--", &self.full_name()],
+        )
+        .map(drop)
     }
 
     /// Looks up whether the volume exists.
@@ -75,19 +128,47 @@ impl Volume {
     }
 
     /// Creates the volume.
-    pub(super) fn create(&self, size: u64) -> Result<(), ErrorReport> {
-        run("lvcreate", &self.arguments(size)).map(drop)
+    pub(super) fn create(&self, size: u64, thin_pool: Option<&str>) -> Result<(), ErrorReport> {
+        run("lvcreate", &self.arguments(size, thin_pool)).map(drop)
     }
 
     /// Removes the tag: from now on the volume is like any other.
     pub(super) fn finish(&self) -> Result<(), ErrorReport> {
-        let name = format!("{}/{}", self.group, self.name);
-        run("lvchange", &["--deltag", TAG, "--", &name]).map(drop)
+        run("lvchange", &["--deltag", TAG, "--", &self.full_name()]).map(drop)
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ThinPool {
+    Zeroing { free: u64 },
+    NotZeroing,
+    Inactive,
+}
+
+/// `None` if the volume is no thin pool. lvs(8) explains the letters of `lv_attr`.
+fn thin_pool_state(columns: &Value) -> Option<ThinPool> {
+    let attributes = columns["lv_attr"].as_str()?.as_bytes();
+    if attributes.first() != Some(&b't') {
+        return None;
+    }
+    if attributes.get(7) != Some(&b'z') {
+        return Some(ThinPool::NotZeroing);
+    }
+    // It has two decimals, and is empty if the pool is not active.
+    let Ok(used) = columns["data_percent"]
+        .as_str()?
+        .replace('.', "")
+        .parse::<u64>()
+    else {
+        return Some(ThinPool::Inactive);
+    };
+    let size = bytes(&columns["lv_size"])?;
+    let free = size.saturating_sub((size / 10_000).saturating_mul(used));
+    Some(ThinPool::Zeroing { free })
+}
+
 /// Whether it is a valid name by lvm(8).
-fn is_name(text: &str) -> bool {
+pub(super) fn is_name(text: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+_.-".contains(&byte);
     !text.is_empty()
         && !text.starts_with('-')
@@ -300,6 +381,19 @@ mod tests {
         let stderr = b"  WARNING: old header\n  Volume group \"vg9\" not found\n";
         assert_eq!(reason(br#"{"report": []}"#, stderr).as_deref(), expected);
         assert_eq!(reason(b"", b"\n"), None);
+    }
+
+    #[test]
+    fn only_an_active_thin_pool_that_zeroes_has_room() {
+        let state = |attributes: &str, used: &str| {
+            let columns = serde_json::json!({"lv_attr": attributes, "lv_size": "40000", "data_percent": used});
+            thin_pool_state(&columns)
+        };
+        let free = Some(ThinPool::Zeroing { free: 29_800 });
+        assert_eq!(state("twi-aotz--", "25.50"), free);
+        assert_eq!(state("twi-aot---", "25.50"), Some(ThinPool::NotZeroing));
+        assert_eq!(state("twi---tz--", ""), Some(ThinPool::Inactive));
+        assert_eq!(state("Vwi-aotz--", "25.50"), None);
     }
 
     #[test]

@@ -1,28 +1,35 @@
 //! `create`, `adopt` and `remove`: everything that a resource needs on both nodes is made or removed by one
-//! command.
+//! command. Likewise for a further volume.
 //!
 //! ```text
 //! create, adopt → plan (pure) → Verb::Part to each node's daemon → its own twinadm: part
+//! volume add    → Mirrored    → Verb::Disks to each node's daemon → its own twinadm: disks
 //! ```
 //!
 //! Each node makes its own part (docs/design.md#administration); this module decides what the parts are, and in which
 //! order they are made.
 
+mod add_volume;
 mod adopt;
 mod create;
 mod cut;
+mod disks;
 mod file;
 pub(crate) mod lvm;
+mod mirrored;
+mod new_resource;
 mod part;
+mod pool;
 mod remove;
+mod space;
 mod target;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, NodePath, PartOrder, PartReport, PartStep, Request, ResourceStatus,
-    Response, Verb,
+    DiskOrder, ErrorId, ErrorReport, NodePath, PartOrder, PartReport, PartStep, Request,
+    ResourceStatus, Response, Verb,
 };
 use replicator::meta::MetaOptions;
 use twinblk::config::Config;
@@ -35,8 +42,12 @@ use crate::orders::{snapshot, unexpected};
 use crate::selector::Selector;
 use crate::wait::{Goal, wait};
 
+pub(crate) use add_volume::add_volume;
 pub(crate) use adopt::adopt;
 pub(crate) use create::create;
+pub(crate) use disks::run_disks_part;
+#[allow(unused_imports, reason = "for `guest protect`")]
+pub(crate) use new_resource::{NewResource, check_resource, ensure_resource};
 pub(crate) use part::run_part;
 pub(crate) use remove::{remove, run_remove_part};
 
@@ -89,6 +100,33 @@ fn order_part(
     };
     let order = Box::new(order);
     ask_part(context, node, Verb::Part { order })
+}
+
+/// Lets `node` carry out one step of the order, and returns what it does or would do, for people.
+fn order_disks(
+    context: &Context,
+    node: &str,
+    order: &DiskOrder,
+    step: PartStep,
+) -> Result<Vec<String>, ErrorReport> {
+    let order = Box::new(DiskOrder {
+        step,
+        ..order.clone()
+    });
+    let report = ask_part(context, node, Verb::Disks { order }).map_err(|report| {
+        if report.id != ErrorId::BadRequest.code() {
+            return report;
+        }
+        let what = format!("the daemon of {node} is too old for this command");
+        ErrorReport::new(ErrorId::BadRequest, what, "it does not know the request").next(format!(
+            "install this version of twinblk on {node}, and run there: twinadm reexec"
+        ))
+    })?;
+    Ok(report
+        .steps
+        .iter()
+        .map(|it| format!("{node}: {it}"))
+        .collect())
 }
 
 /// Sends a request for a node's part, and prints the messages that come meanwhile.

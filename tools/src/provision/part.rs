@@ -25,7 +25,8 @@ use replicator::types::{BlockCount, ByteLen, NodeId};
 use twinblk::config::{Config, size_text};
 
 use super::file::ResourceFile;
-use super::target::{Target, TargetState, check_room};
+use super::space::{Space, check_room};
+use super::target::{Target, TargetState};
 use super::{known, metas};
 use crate::adjust::apply_files;
 use crate::context::{Context, Failure, Output};
@@ -41,6 +42,14 @@ use crate::selector::Selector;
 /// # Errors
 /// If nobody reads the answer.
 pub(crate) fn run_part(context: &Context) -> Result<u8, Failure> {
+    answer_order(context, carry_out)
+}
+
+/// Reads an order from standard input, and prints the result of `carry_out` as an answer of the control socket.
+pub(super) fn answer_order<O: serde::de::DeserializeOwned>(
+    context: &Context,
+    carry_out: fn(&Context, &O) -> Result<PartReport, ErrorReport>,
+) -> Result<u8, Failure> {
     // Messages of the steps become part of the answer.
     let context = Context {
         quiet: true,
@@ -67,7 +76,7 @@ fn said_of(node: &str, report: ErrorReport) -> ErrorReport {
     }
 }
 
-fn read_order() -> Result<PartOrder, ErrorReport> {
+fn read_order<O: serde::de::DeserializeOwned>() -> Result<O, ErrorReport> {
     let mut text = Vec::new();
     let limit = u64::try_from(REQUEST_LEN_MAX).unwrap_or(u64::MAX);
     let read = std::io::stdin().take(limit).read_to_end(&mut text);
@@ -123,7 +132,7 @@ fn carry_out(context: &Context, order: &PartOrder) -> Result<PartReport, ErrorRe
     let part = Part {
         context,
         order,
-        disk: Target::disk(path, size),
+        disk: Target::disk(path, size).in_thin_pool(order.thin_pool.as_deref())?,
         meta: Target::meta(&metas(order, size)[own], meta_len),
         file: ResourceFile::of(&context.config_dir, order, size),
         known,
@@ -212,7 +221,9 @@ impl Part<'_> {
             meta: self.meta.look(was_begun)? == TargetState::Free,
         };
         let new = [(&self.disk, missing.disk), (&self.meta, missing.meta)];
-        check_room(new.into_iter().filter(|it| it.1).map(|it| it.0))?;
+        let needs = new.into_iter().filter(|it| it.1).map(|it| it.0.need());
+        // A file is sparse, and may be larger than the free space.
+        check_room(needs.filter(|(space, _)| !matches!(space, Space::Directory(_))))?;
         Ok(missing)
     }
 

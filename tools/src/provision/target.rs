@@ -1,7 +1,6 @@
 //! A place for a disk or its metadata: made if nothing is there, and used as it is only if nothing is lost by
 //! that.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
@@ -14,6 +13,7 @@ use replicator::types::ByteLen;
 use twinblk::config::size_text;
 
 use super::lvm::{self, Volume};
+use super::space::Space;
 use crate::create_md::{first_byte, is_device};
 
 /// Bytes that are zeroed at both ends of a new volume, and checked when it is found again: filesystems,
@@ -27,6 +27,8 @@ pub(super) struct Target {
     pub(super) size: u64,
     /// The logical volume, if the path names one.
     volume: Option<Volume>,
+    /// The thin pool of a new logical volume.
+    thin_pool: Option<String>,
     is_meta: bool,
 }
 
@@ -55,6 +57,7 @@ impl Target {
             path: path.to_path_buf(),
             size,
             volume: Volume::of(path),
+            thin_pool: None,
             is_meta: false,
         }
     }
@@ -64,6 +67,27 @@ impl Target {
             is_meta: true,
             ..Self::disk(path, size)
         }
+    }
+
+    /// The same, but made in this thin pool of its volume group.
+    pub(super) fn in_thin_pool(self, pool: Option<&str>) -> Result<Self, ErrorReport> {
+        if let Some(pool) = pool.filter(|it| self.volume.is_none() || !lvm::is_name(it)) {
+            let what = format!("{} cannot be created in {pool}", self.path.display());
+            let why = "that is no thin pool of its volume group";
+            return Err(ErrorReport::new(ErrorId::BadValue, what, why));
+        }
+        let thin_pool = pool.map(str::to_owned);
+        Ok(Self { thin_pool, ..self })
+    }
+
+    pub(super) fn is_file(&self) -> bool {
+        self.volume.is_none()
+    }
+
+    /// Where it takes space if it is made, and how many bytes.
+    pub(super) fn need(&self) -> (Space, u64) {
+        let space = Space::of(&self.path, self.thin_pool.as_deref());
+        (space, self.size)
     }
 
     /// Checks what is there, without changing it. `is_named`: something that exists may be used, since the
@@ -156,7 +180,7 @@ impl Target {
     /// The command that makes it, for people.
     pub(super) fn command(&self) -> Option<String> {
         match &self.volume {
-            Some(volume) => Some(volume.command(self.size)),
+            Some(volume) => Some(volume.command(self.size, self.thin_pool.as_deref())),
             // `create-md` makes files for metadata.
             None if self.is_meta => None,
             None => Some(format!(
@@ -171,7 +195,7 @@ impl Target {
     pub(super) fn make(&self) -> Result<(), ErrorReport> {
         match &self.volume {
             Some(volume) => {
-                volume.create(self.size)?;
+                volume.create(self.size, self.thin_pool.as_deref())?;
                 self.zero_ends()
             }
             None if self.is_meta => return Ok(()),
@@ -225,18 +249,6 @@ impl Target {
             None => Ok(()),
         }
     }
-}
-
-/// Refuses if the volume groups do not have room for all of these together.
-pub(super) fn check_room<'a>(new: impl Iterator<Item = &'a Target>) -> Result<(), ErrorReport> {
-    let mut groups: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    for target in new {
-        if let Some(volume) = &target.volume {
-            groups.entry(&volume.group).or_default().push(target.size);
-        }
-    }
-    let mut groups = groups.iter();
-    groups.try_for_each(|(group, sizes)| lvm::check_room(group, sizes))
 }
 
 /// Where the first end of a disk stops, and where the last one begins.

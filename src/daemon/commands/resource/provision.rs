@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use replicator::admin::{
-    DiskOrigin, ErrorId, ErrorReport, NodePath, PartOrder, PartStep, REQUEST_LEN_MAX,
+    DiskOrder, DiskOrigin, ErrorId, ErrorReport, NodePath, PartOrder, PartStep, REQUEST_LEN_MAX,
     RememberedView, Response,
 };
 use replicator::types::{NodeId, ResourceId};
@@ -25,6 +25,8 @@ use crate::daemon::state::settings::Settings;
 
 /// The command of `twinadm` that does it. No help shows it.
 const WORD: &str = "make-half";
+/// Likewise for a [`DiskOrder`].
+const DISKS_WORD: &str = "disks-half";
 
 /// Directories in /dev that belong to other devices, so no volume group is called like them.
 const OF_DEVICES: [&str; 18] = [
@@ -91,7 +93,68 @@ pub(crate) fn make_node_part(
         }),
         ..order.clone()
     };
-    let response = match start_twinadm(settings, &[WORD], serde_json::to_vec(&order)) {
+    run_twinadm(settings, WORD, serde_json::to_vec(&order), answers)
+}
+
+/// Has `twinadm` create or extend disks, and passes its answers on.
+///
+/// # Errors
+/// If the client is gone. What was begun is finished all the same.
+pub(crate) fn provide_disks(
+    settings: &Settings,
+    order: &DiskOrder,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    if let Err(report) = check_disk_order(settings, order, asker) {
+        return answers.send(&Response::Error(report));
+    }
+    if order.step == PartStep::Make {
+        tracing::info!(
+            resource = order.resource,
+            "creating or extending disks, requested by {}",
+            asker_words(settings, asker)
+        );
+    }
+    run_twinadm(settings, DISKS_WORD, serde_json::to_vec(order), answers)
+}
+
+fn check_disk_order(
+    settings: &Settings,
+    order: &DiskOrder,
+    asker: Asker,
+) -> Result<(), ErrorReport> {
+    if !settings.node().is_data() {
+        let what = format!("{} has no part in {}", settings.name(), order.resource);
+        let why = "it is the arbitrator: it votes and holds no data";
+        return Err(ErrorReport::new(ErrorId::UnknownNode, what, why));
+    }
+    let Some(from) = asker
+        .relayed_by
+        .filter(|_| !settings.config().is_loopback())
+    else {
+        return Ok(());
+    };
+    let refused = |path: &str, why| {
+        let what = format!("a command from another node may not use {path}");
+        ErrorReport::new(ErrorId::NotFromElsewhere, what, why)
+    };
+    check_data_node(from).map_err(|why| refused("disks", why))?;
+    let mut paths = order.create.iter().map(|it| it.path.as_str());
+    paths.try_for_each(|path| {
+        check_path(path).map_err(|why| {
+            refused(path, why).next("name a pool like vg0 or /srv/images with --pool")
+        })
+    })
+}
+
+fn run_twinadm(
+    settings: &Settings,
+    word: &str,
+    order: serde_json::Result<Vec<u8>>,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let response = match start_twinadm(settings, &[word], order) {
         Ok(child) => hand_on(child, answers)?,
         Err(error) => Some(failed(&format!("it cannot be run: {error}"))),
     };
@@ -171,17 +234,27 @@ fn may_come_from_elsewhere(
     order: &PartOrder,
     own: &NodePath,
 ) -> Result<(), &'static str> {
-    if !from.is_data() {
-        return Err("the arbitrator may not use disks");
-    }
+    check_data_node(from)?;
     if order.origin == DiskOrigin::Data || order.size.is_none() {
         return Err("it holds data, which would be copied to the other node");
     }
+    check_path(&own.path)
+}
+
+fn check_data_node(from: NodeId) -> Result<(), &'static str> {
+    match from.is_data() {
+        true => Ok(()),
+        false => Err("the arbitrator may not use disks"),
+    }
+}
+
+/// Checks that another node may have a disk created at `path`.
+fn check_path(path: &str) -> Result<(), &'static str> {
     let is_name = |part: &str| {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+_.-".contains(&byte);
         !part.is_empty() && !part.starts_with(['-', '.']) && part.bytes().all(allowed)
     };
-    let Some(parts) = own.path.strip_prefix('/') else {
+    let Some(parts) = path.strip_prefix('/') else {
         return Err("its path is not absolute");
     };
     let parts: Vec<&str> = parts.split('/').collect();
@@ -217,6 +290,7 @@ mod tests {
                 origin,
                 copy_of: None,
                 remembered: None,
+                thin_pool: None,
             };
             may_come_from_elsewhere(from, &order, &order.disks[1]).is_ok()
         };

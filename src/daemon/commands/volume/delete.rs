@@ -401,6 +401,7 @@ fn volume_use(
         recorded_blocks,
         volumes: resource.row().check(resource.id()),
         is_named: place.is_some(),
+        is_resizing: engine.grow.is_some_and(|it| it.end.is_none()),
         users: asked.map_or_else(Vec::new, |place| users_of(settings, board, resource, place)),
     })
 }

@@ -1,0 +1,143 @@
+//! A new resource with several volumes: `create`, and then `volume add` for each further one.
+
+#![allow(dead_code, reason = "for `guest protect`")]
+
+use replicator::admin::{DiskOrder, ErrorId, ErrorReport, PartStep, SizedDisk};
+use replicator::types::VolumeRow;
+
+use super::add_volume::Addition;
+use super::create::Creation;
+use super::mirrored::Mirrored;
+use super::part::meta_len;
+use super::{at, known, order_disks};
+use crate::cli::{self, Pool, Selected};
+use crate::context::{Context, Failure, Output};
+use crate::selector::Selector;
+use crate::wait::{Goal, wait};
+
+/// A resource to make on both nodes.
+#[derive(Clone, Debug)]
+pub(crate) struct NewResource {
+    pub(crate) name: String,
+    /// Bytes of volumes 0, 1 and so on.
+    pub(crate) sizes: Vec<u64>,
+    /// As for `create`; empty: the only volume group of this host.
+    pub(crate) pools: Vec<Pool>,
+    /// The preferred node, which also serves it at first; `None`: the node that answers serves it.
+    pub(crate) prefer: Option<String>,
+}
+
+/// Checks that the resource can be made or completed, and returns the steps that are left. Changes nothing.
+///
+/// # Errors
+/// If a node is away, the name or a path is taken, or a pool is too small.
+pub(crate) fn check_resource(context: &Context, new: &NewResource) -> Result<Vec<String>, Failure> {
+    look(context, new).map(|(_, steps)| steps)
+}
+
+/// Makes what is missing of the resource, and serves it. Writes nothing to stdout, and ignores `--dry-run`.
+///
+/// # Errors
+/// What was refused or failed. What has been made stays, and the same call continues.
+pub(crate) fn ensure_resource(context: &Context, new: &NewResource) -> Result<(), Failure> {
+    let context = &Context {
+        dry_run: false,
+        quiet: context.quiet || context.output == Output::Json,
+        output: Output::Plain,
+        ..context.clone()
+    };
+    let (creation, _) = look(context, new)?;
+    match creation.is_made {
+        true => creation.finish(context)?,
+        false => creation.make(context)?,
+    }
+    let name = &new.name;
+    let selector = Selector {
+        resource: Some(name.clone()),
+        volume: Some(0),
+        peer: None,
+    };
+    let first = Selected { selector };
+    for (number, size) in (0..).zip(&new.sizes).skip(1) {
+        // A volume joins only while both replicas are in sync, and each node hears of that by itself.
+        for place in &creation.places {
+            wait(&at(context, &place.node), &first, Goal::InSync)?;
+        }
+        let mirrored = Mirrored::read(context, name, &format!("{name}/{number} is not added"))?;
+        let addition = Addition::new(&mirrored, Some(number), *size, &creation.places)?;
+        addition.look(context)?;
+        addition.make(context)?;
+    }
+    Ok(())
+}
+
+fn look(context: &Context, new: &NewResource) -> Result<(Creation, Vec<String>), Failure> {
+    let (name, count) = (&new.name, new.sizes.len());
+    if !(1..=VolumeRow::VOLUMES_MAX).contains(&count) {
+        let what = format!("{name} cannot have {count} volumes");
+        let why = format!("a resource has 1 to {}", VolumeRow::VOLUMES_MAX);
+        return Err(ErrorReport::new(ErrorId::BadValue, what, why).into());
+    }
+    let total = new.sizes.iter().copied().fold(0, u64::saturating_add);
+    for size in new.sizes.iter().chain([&total]) {
+        meta_len(*size)?;
+    }
+    let first = cli::Create {
+        resource: name.clone(),
+        size: new.sizes[0],
+        prefer: new.prefer.clone(),
+        pools: new.pools.clone(),
+    };
+    let creation = Creation::new(context, &first)?;
+    let (joined, mut steps) = match creation.is_made {
+        true => (joined(context, new, &creation)?, Vec::new()),
+        false => (0, creation.look(context)?),
+    };
+    if joined == count {
+        return Ok((creation, steps));
+    }
+    for place in &creation.places {
+        let missing = (0..).zip(&new.sizes).skip(joined);
+        let create = missing.map(|(number, size)| SizedDisk {
+            path: place.disk(name, number),
+            size: *size,
+        });
+        let order = DiskOrder {
+            step: PartStep::Look,
+            resource: name.clone(),
+            create: create.collect(),
+            allocation: place.allocation(),
+            extend: None,
+            total,
+        };
+        let mut further = order_disks(context, &place.node, &order, PartStep::Look)?;
+        further.retain(|step| !steps.contains(step));
+        steps.extend(further);
+    }
+    let further = joined.max(1)..count;
+    steps
+        .extend(further.map(|number| format!("{name}: add volume {number}, zeroed on both nodes")));
+    Ok((creation, steps))
+}
+
+/// How many volumes the existing resource has. Refuses if they are not the first ones of `new`.
+fn joined(context: &Context, new: &NewResource, creation: &Creation) -> Result<usize, ErrorReport> {
+    let (name, place) = (&new.name, &creation.places[0]);
+    let volumes = known(context, name, &place.node)?.map(|it| it.volumes);
+    let volumes = volumes.unwrap_or_default();
+    let is_meant = volumes.iter().enumerate().all(|(nr, volume)| {
+        let has_size = new
+            .sizes
+            .get(nr)
+            .is_some_and(|size| volume.size_bytes.is_none_or(|it| it == *size));
+        has_size
+            && usize::from(volume.volume) == nr
+            && volume.disk_path == Some(place.disk(name, volume.volume))
+    });
+    if !is_meant {
+        let what = format!("{name} exists already");
+        let report = ErrorReport::new(ErrorId::ResourceExists, what, "it has other volumes");
+        return Err(report.next("give the new resource another name"));
+    }
+    Ok(volumes.iter().filter(|it| it.size_bytes.is_some()).count())
+}
