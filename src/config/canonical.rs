@@ -466,6 +466,12 @@ fn guest_entries(guest: &GuestConfig) -> Vec<Entry> {
         let options = text(&migration.options.join(" "));
         entries.push(optional("migrate-options", options, &text("")));
     }
+    let replicates = Value::Truth(guest.replicate_state);
+    entries.push(optional(
+        "replicate-state",
+        replicates,
+        &Value::Truth(false),
+    ));
     entries
 }
 

@@ -111,6 +111,15 @@ pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Opti
     let wanted = "steps such as \"shutdown:60s,destroy\"";
     let on_demote = section.parsed("on-demote", wanted, parse_demote_steps, found);
     let migration = read_migration(&mut section, found);
+    let replicate_state = section.boolean("replicate-state", found) == Some(true);
+    if let Some(at) = section.key_span("replicate-state")
+        && replicate_state
+        && qemu.is_some()
+    {
+        let message = "the state of a guest without libvirt cannot be replicated";
+        let label = "remove this key, or `qemu` and `qmp`";
+        found.at(ErrorId::BadValue, at, message, label);
+    }
     section.finish(found);
     Some(GuestConfig {
         domain: domain?,
@@ -119,6 +128,7 @@ pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Opti
         start_on_failover: start.is_none_or(|word| word.value),
         on_demote: on_demote.map_or_else(|| ON_DEMOTE.to_vec(), |steps| steps.value),
         migration,
+        replicate_state,
     })
 }
 

@@ -352,6 +352,8 @@ pub struct GuestConfig {
     pub on_demote: Vec<DemoteStep>,
     /// How it is migrated live when its resource is moved; `None`: it is stopped, and started on the other host.
     pub migration: Option<MigrationConfig>,
+    /// Its definition, UEFI variables and TPM state on the Primary replace those on the other host.
+    pub replicate_state: bool,
 }
 
 impl GuestConfig {

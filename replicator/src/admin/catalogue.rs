@@ -305,6 +305,10 @@ catalogue! {
         "on the host with the right definition: virsh dumpxml --inactive --security-info DOMAIN | ssh HOST virsh \
          define /dev/stdin",
     ];
+    /// The Secondary lacks the present definition, UEFI variables or TPM state of a guest.
+    GuestStateStale = "W0285", exit::DEGRADED, ["fix what the message names; the transfer is repeated automatically"];
+    /// A guest's definition was changed on the Secondary, and the Primary's has replaced it.
+    DefinitionReplaced = "W0286", exit::OK, ["repeat the change on the Primary"];
     /// QEMU has no permission to open the socket of a resource.
     SocketNotForQemu = "W0223", exit::DEGRADED, [
         "give the nbd directory QEMU's group and the set-group-ID bit, then twinadm reexec \
@@ -540,6 +544,8 @@ catalogue! {
     ResourceExists = "E0480", exit::REFUSED, ["twinadm status RES on both nodes; or give the new one another name"];
     /// The guest that uses the resource could not be stopped.
     GuestStays = "E0430", exit::REFUSED, ["shut the guest down, or use --force to kill it"];
+    /// The definition, UEFI variables or TPM state of a guest cannot be copied or removed.
+    GuestStateRefused = "E0540", exit::REFUSED, ["fix what the message names, then run the command again"];
     /// The drill would interrupt guests or risk data.
     DrillRefused = "E0434", exit::REFUSED, ["fix what the message names; twinadm what-if kill NODE shows it"];
     /// A configuration file was edited on two nodes.

@@ -1,5 +1,6 @@
 //! The one list of problems from which `status`, `--check`, `--nagios`, the metrics, the log and `doctor` are made.
 
+mod guest_state;
 mod links;
 mod node;
 
@@ -147,6 +148,8 @@ impl Status {
     pub fn node_problems(&self) -> Vec<Problem> {
         let mut all = self.cluster.problems_of(&self.node);
         all.extend(node::lossy(&self.resources));
+        let resources = self.resources.iter();
+        all.extend(resources.flat_map(|it| guest_state::of(&self.node, it)));
         // A newer daemon knows problems that this version cannot derive.
         let sent = self.cluster.node_problems.iter();
         let unknown = sent.filter(|it| ErrorId::from_code(&it.id).is_none());

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{ApplyReport, FileState};
 use super::event::Event;
+use super::guest_state::{GuestStateReport, GuestStateStep};
 use super::history::HistoryReport;
 use super::host::HostReport;
 use super::net_bench::NetReport;
@@ -106,6 +107,11 @@ pub enum Verb {
         resource: String,
         ticket: u64,
         view: u64,
+    },
+    /// A step in replicating the definition, UEFI variables and TPM state of the resource's guest.
+    GuestState {
+        resource: String,
+        step: GuestStateStep,
     },
     /// Move everything that the node serves to the other one, and take nothing over automatically until
     /// `node-resume`.
@@ -289,6 +295,7 @@ impl Verb {
             | Self::PrePromote { resource }
             | Self::AwaitGuest { resource, .. }
             | Self::ReleaseGuest { resource, .. }
+            | Self::GuestState { resource, .. }
             | Self::PauseSync { resource }
             | Self::ResumeSync { resource }
             | Self::SuspendIo { resource }
@@ -447,6 +454,8 @@ pub enum Response {
     },
     /// Final: the answer to [`Verb::Why`].
     Why(Box<WhyReport>),
+    /// Final: the answer to [`GuestStateStep::Fetch`].
+    GuestState(Box<GuestStateReport>),
     /// Final: the voters.
     Quorum(Box<QuorumReport>),
     /// Final: the answer to [`Verb::Host`].

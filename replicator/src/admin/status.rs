@@ -382,6 +382,9 @@ pub struct GuestStatus {
     /// On the node that serves, after it failed to start the guest: whether the resource goes back automatically.
     #[serde(default)]
     pub goes_back: Option<bool>,
+    /// Whether both hosts have its definition, UEFI variables and TPM state. Absent without `replicate-state`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_copy: Option<super::GuestStateStatus>,
 }
 
 /// One volume on this node.
