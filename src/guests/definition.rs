@@ -4,11 +4,13 @@
 //! function says otherwise; [`check_xml`] tells why.
 
 mod edit;
+mod state_files;
 mod xml;
 
 use roxmltree::Node;
 
 pub use self::edit::{with_backing, without_encryption};
+pub use self::state_files::{StateFiles, UnsupportedState, state_files};
 pub use self::xml::{LEN_MAX, XmlError, escaped};
 use self::xml::{Tree, child, is, read, target_of};
 use super::facts::Fault;

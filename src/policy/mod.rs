@@ -2,6 +2,8 @@
 
 pub mod fencing;
 pub mod first_promotion;
+#[cfg(feature = "daemon")]
+pub(crate) mod guest_state;
 pub mod newer_data;
 pub mod ownership;
 pub mod succession;

@@ -13,6 +13,7 @@ use replicator::types::{Instant, ResourceId};
 
 use super::disk_presence::Presence;
 use super::guardian::{self, Charge};
+use super::guest_state::GuestState;
 use super::memory::SharedRoom;
 use super::overview::Answer;
 use super::process::{Mark, hold};
@@ -56,6 +57,8 @@ pub(super) struct Driver {
     pub(super) stopped: Stopped,
     pub(super) newer: Arc<NewerThere>,
     pub(super) room: SharedRoom,
+    /// `None` for a guest without libvirt.
+    pub(super) state: Option<GuestState>,
 }
 
 /// What was found behind the guest's disk.
@@ -150,6 +153,10 @@ impl Driver {
     fn create(&mut self) -> Result<(), Fault> {
         if let Some(newer) = self.newer_there() {
             return Err(newer);
+        }
+        if let Some(Err(error)) = self.state.as_ref().map(GuestState::settle) {
+            let why = format!("the installation of its replicated state is incomplete: {error}");
+            return Err(Fault::Said(why));
         }
         // A time-out here must not count as one of the start: nothing was begun that may still appear.
         let silent = |fault| match fault {
@@ -441,6 +448,7 @@ mod tests {
             stopped: Stopped::new(guardians, "vm-web"),
             newer: Arc::default(),
             room: SharedRoom::default(),
+            state: None,
         }
     }
 

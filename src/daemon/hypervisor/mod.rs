@@ -23,6 +23,7 @@ mod disk_presence;
 mod driver;
 mod freezer;
 pub(super) mod guardian;
+pub(crate) mod guest_state;
 mod memo;
 pub(crate) mod memory;
 mod migration;

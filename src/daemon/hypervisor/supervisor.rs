@@ -21,6 +21,7 @@ use super::GUARDIANS;
 use super::disk_presence::Presence;
 use super::driver::{Driver, Job};
 use super::freezer::Freezer;
+use super::guest_state::GuestState;
 use super::memo::MemoFile;
 use super::memory::{SharedRoom, guest_memory};
 use super::overview::Overview;
@@ -565,6 +566,8 @@ impl Watched {
             kill_after: timing.kill_after,
             answers: Arc::clone(&all.mailbox),
             room: all.room.clone(),
+            state: (guest.qemu.is_none())
+                .then(|| GuestState::new(&all.settings, &resource.name, &guest.domain)),
             inspection: None,
             build: Build::default(),
             newer: Arc::clone(all.placement_file.newer_there()),

@@ -5,6 +5,7 @@
 
 pub(crate) mod applied_files;
 pub(crate) mod drift;
+pub(crate) mod guest_state;
 pub(crate) mod hooks;
 pub(crate) mod key_rotation;
 pub(crate) mod ping;

@@ -18,6 +18,7 @@ use crate::daemon::commands::checks::{asker_words, check_known, check_peer, find
 use crate::daemon::commands::disk::attach::{attach, detach};
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::guest::receive::{receive_guest, release_guest};
+use crate::daemon::commands::guest::state::{Transfer, guest_state};
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::node::bench_net::{answer_net, bench_net};
 use crate::daemon::commands::node::drain::Drain;
@@ -495,15 +496,19 @@ impl Dispatcher {
                 yes_discard,
                 timeout,
             ),
-            Verb::Secondary { resource, force } => secondary(
-                settings,
-                board,
-                quorum,
-                &*find(&resource)?,
-                force,
-                timeout,
-                answers,
-            ),
+            Verb::Secondary { resource, force } => {
+                let resource = &*find(&resource)?;
+                let demoted =
+                    secondary(settings, board, quorum, resource, force, timeout, answers)?;
+                if let Some(transfer) = Transfer::of(settings, board, peers, resource) {
+                    transfer.after_demotion();
+                }
+                Ok(demoted)
+            }
+            Verb::GuestState { resource, step } => {
+                let resource = &*find(&resource)?;
+                guest_state(settings, board, peers, history, resource, &step, asker)
+            }
             Verb::NodeDrain => Drain {
                 settings,
                 board,

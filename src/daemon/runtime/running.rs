@@ -34,6 +34,7 @@ use crate::daemon::hypervisor::{self, GuestsThread};
 use crate::daemon::monitors::applied_files::AppliedFilesMonitor;
 use crate::daemon::monitors::drift::DriftMonitor;
 use crate::daemon::monitors::drift::probe::ProbeMonitor;
+use crate::daemon::monitors::guest_state::GuestStateMonitor;
 use crate::daemon::monitors::hooks::{self, HooksThread};
 use crate::daemon::monitors::key_rotation::KeyMonitor;
 use crate::daemon::monitors::ping::PingMonitor;
@@ -495,6 +496,12 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.settings,
             &node.board,
             &node.peers,
+        )),
+        Box::new(GuestStateMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.peers,
+            &node.history,
         )),
         Box::new(ProblemMonitor::new(&node.board, &node.reporter)),
     ];

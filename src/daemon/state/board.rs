@@ -15,6 +15,7 @@ use replicator::types::{
 };
 
 use super::counters::Tally;
+use super::guest_state::StateCopy;
 use super::hook_state::HookBoard;
 use super::lease_margin::LeaseMargin;
 use super::outcomes::Outcomes;
@@ -207,6 +208,8 @@ pub struct GuestBoard {
     pub awaited: usize,
     /// The live migration to this node, while there is one.
     pub incoming: Option<Incoming>,
+    /// Whether both hosts have its definition, UEFI variables and TPM state.
+    pub(crate) state_copy: StateCopy,
 }
 
 /// A live migration of a guest to this node.

@@ -30,6 +30,7 @@ mod manual_migration;
 mod node_drain;
 mod pause;
 pub(crate) mod plain;
+mod replicated_state;
 pub(crate) mod stopped;
 mod unmanaged;
 

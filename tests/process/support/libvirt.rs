@@ -16,7 +16,7 @@ use crate::support::programs::{Ran, command_behind, run, wait_until};
 /// How long libvirt may take to start.
 const START_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Binds private directories over the five that are compiled into Debian's libvirt. The user that its QEMU driver
+/// Binds private directories over the five that are compiled into Debian's libvirt, and two of swtpm. The user that its QEMU driver
 /// needs comes with a package that starts system services, so it is made up here.
 const START: &str = r#"
 set -e
@@ -24,6 +24,11 @@ mount --make-rprivate /
 for name in /run /var/lib /var/cache /var/log /etc; do
   mkdir -p "$name/libvirt" "$0$name/libvirt"
   mount --bind "$0$name/libvirt" "$name/libvirt"
+done
+for name in /var/log/swtpm /var/lib/swtpm-localca; do
+  mkdir -p "$name" "$0$name"
+  chmod 777 "$0$name"
+  mount --bind "$0$name" "$name"
 done
 for file in passwd group; do cp "/etc/$file" "$0/$file"; done
 id libvirt-qemu > /dev/null 2>&1 || echo 'libvirt-qemu:x:64055:64055::/:/bin/false' >> "$0/passwd"

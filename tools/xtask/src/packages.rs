@@ -52,6 +52,9 @@ const PACKAGES: &[Package] = &[
         Probe::File("/usr/share/doc/libvirt-daemon-driver-qemu/copyright"),
     ),
     plain("libvirt-clients", Probe::Program("virsh")),
+    plain("ovmf", Probe::File("/usr/share/OVMF/OVMF_CODE_4M.fd")),
+    plain("swtpm", Probe::Program("swtpm")),
+    plain("swtpm-tools", Probe::Program("swtpm_setup")),
     plain(
         "python3-prometheus-client",
         Probe::File("/usr/lib/python3/dist-packages/prometheus_client/parser.py"),

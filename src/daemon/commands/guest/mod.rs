@@ -3,5 +3,6 @@
 pub(crate) mod arrival;
 pub(crate) mod migrate;
 pub(crate) mod receive;
+pub(crate) mod state;
 pub(crate) mod stop;
 mod vhost_disks;

@@ -14,6 +14,7 @@ use replicator::io::clock;
 use replicator::types::{DiskState, Instant, NodeId, ResourceId, Role, ViewNumber};
 
 use super::migrate::tell_of_migration;
+use super::state::GuestState;
 use crate::config::ResourceConfig;
 use crate::controller::Automation;
 use crate::daemon::commands::checks::find_resource;
@@ -77,6 +78,12 @@ pub(crate) fn receive_guest(
         Ok(reception) => reception,
         Err(why) => return answers.send(&Response::Error(not_received(settings, name, why))),
     };
+    // QEMU must not open a file that is about to be replaced. No further installation begins now.
+    let guest = resource.guest.as_ref();
+    if let Some(Err(error)) = guest.map(|it| GuestState::new(settings, name, &it.domain).settle()) {
+        let report = not_received(settings, name, error.to_string());
+        return answers.send(&Response::Error(report));
+    }
     let message = format!("{} awaits the guest of {name}", settings.name());
     answers.send(&Response::Progress { message })?;
     let mut watch = Watch {

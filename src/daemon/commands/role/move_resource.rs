@@ -24,6 +24,7 @@ use crate::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
 use crate::daemon::commands::checks::{check_running, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::daemon::commands::guest::migrate::Migrate;
+use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::guest::stop::{had_guest, has_guest, stop_guest};
 use crate::daemon::commands::node::drain::peer_is_drained;
 use crate::daemon::commands::progress::Voice;
@@ -233,6 +234,11 @@ impl Mover {
         )?;
         let timeout = timeout.saturating_sub(clock::now().since(begun));
         check_peer_agrees(&self.settings, &self.board, &self.peers, resource, voice)?;
+        let transfer = Transfer::of(&self.settings, &self.board, &self.peers, resource);
+        let send_state = |voice: &mut Voice<'_>| {
+            (transfer.as_ref()).map_or(Ok(()), |it| it.before_move(stop, voice))
+        };
+        send_state(voice)?;
         if stop == Stop::Migrates {
             return Migrate {
                 settings: &self.settings,
@@ -246,6 +252,8 @@ impl Mover {
         }
         // Dropped at the end of this function: if the order failed, the guest then starts again.
         let _stopped = stop_guest(&self.settings, &self.board, resource, stop, voice)?;
+        // Again, for what the guest wrote while it shut down. A migration carries that itself.
+        send_state(voice)?;
         still()?;
         let handed = hand_over(
             &self.settings,
@@ -681,6 +689,7 @@ mod tests {
             start_on_failover: false,
             on_demote: Vec::new(),
             migration: None,
+            replicate_state: false,
         };
         let qemu = QemuConfig {
             program: "/etc/twinblk/guests/db".into(),

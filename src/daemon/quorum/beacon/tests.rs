@@ -442,6 +442,7 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         start_on_failover: false,
         on_demote: vec![DemoteStep::Destroy],
         migration: None,
+        replicate_state: false,
     };
     let with = ResourceConfig {
         guest: Some(guest),

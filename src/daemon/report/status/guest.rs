@@ -1,6 +1,6 @@
 //! The status of a guest as one node sees it.
 
-use replicator::admin::GuestStatus;
+use replicator::admin::{GuestStateStatus, GuestStatus};
 use replicator::types::View;
 
 use super::StatusContext;
@@ -57,6 +57,15 @@ pub(super) fn guest_status(
         failed: known.guest.trial.as_ref().and_then(|it| it.failed.clone()),
         takes_back: elsewhere.and_then(|_| takes_back(guest, &known.guest, automation)),
         goes_back: way_back.map(|it| it.goes),
+        state_copy: guest.replicate_state.then(|| {
+            let copy = &known.guest.state_copy;
+            GuestStateStatus {
+                current: copy.is_current,
+                why: copy.error.clone(),
+                overdue: copy.is_overdue,
+                replaced: copy.replaced.as_ref().map(|it| it.display().to_string()),
+            }
+        }),
     }
 }
 

@@ -1,0 +1,369 @@
+//! Transfers a guest's definition, UEFI variables and TPM state from the Primary to its peer.
+//!
+//! ```text
+//! Primary ── pull ──▶ peer
+//!         ◀── fetch ──          the answer is the state
+//!         ◀── done ───          it is installed, durably
+//! ```
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, GuestStateReport, GuestStateStep, Response, Verb};
+use replicator::types::ViewNumber;
+
+use super::stop::has_guest;
+use crate::config::{ResourceConfig, is_no_domain_name};
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::{Outcome, done};
+pub(crate) use crate::daemon::hypervisor::guest_state::{GuestState, Stamp};
+use crate::daemon::hypervisor::guest_state::{Installed, StateError};
+use crate::daemon::net::request::Asker;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::decisions::note_history;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_state::{is_heard, primary_of};
+use crate::daemon::state::history::History;
+use crate::daemon::state::settings::Settings;
+use crate::guests::definition::{check_disk, escaped};
+use crate::guests::{Fault, Stop};
+use crate::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
+
+/// Time for the Primary to read the state, and for a whole transfer. libvirt may be slow on both hosts.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(12);
+const SEND_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// The transfer of one guest's state.
+pub(crate) struct Transfer<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) peers: &'a PeerClient,
+    pub(crate) resource: &'a ResourceConfig,
+    pub(crate) domain: &'a str,
+}
+
+/// Carries out a step of `guest-state`.
+pub(crate) fn guest_state(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    history: &History,
+    resource: &ResourceConfig,
+    step: &GuestStateStep,
+    asker: Asker,
+) -> Outcome {
+    let (GuestStateStep::Send { domain }
+    | GuestStateStep::Pull { domain }
+    | GuestStateStep::Fetch { domain }
+    | GuestStateStep::Forget { domain }) = step;
+    let transfer = Transfer {
+        settings,
+        board,
+        peers,
+        resource,
+        domain,
+    };
+    if is_no_domain_name(domain) || domain.contains('/') {
+        return Err(transfer.refusal("that is not the name of a domain"));
+    }
+    let is_peer = settings.node().is_data() && asker.relayed_by == Some(settings.peer());
+    match step {
+        GuestStateStep::Send { .. } => transfer.send(),
+        GuestStateStep::Forget { .. } => transfer.forget(),
+        GuestStateStep::Pull { .. } if is_peer => transfer.pull(history),
+        GuestStateStep::Fetch { .. } if is_peer => transfer.read(),
+        _ => Err(transfer.refusal("only the other data node may request this step")),
+    }
+}
+
+impl<'a> Transfer<'a> {
+    /// `None` unless the resource has a guest with `replicate-state`.
+    pub(crate) fn of(
+        settings: &'a Settings,
+        board: &'a Board,
+        peers: &'a PeerClient,
+        resource: &'a ResourceConfig,
+    ) -> Option<Self> {
+        let guest = resource.guest.as_ref().filter(|it| it.replicate_state)?;
+        Some(Self {
+            settings,
+            board,
+            peers,
+            resource,
+            domain: &guest.domain,
+        })
+    }
+
+    pub(crate) fn local(&self) -> GuestState {
+        GuestState::new(self.settings, &self.resource.name, self.domain)
+    }
+
+    /// Returns once the peer has the present state.
+    pub(crate) fn send(&self) -> Outcome {
+        self.view_as_primary()?;
+        let domain = self.domain.to_owned();
+        match self.ask(GuestStateStep::Pull { domain }, SEND_TIMEOUT)? {
+            done @ Response::Done { .. } => Ok(done),
+            _ => Err(self.failure(&StateError::Malformed)),
+        }
+    }
+
+    /// Refuses a move unless the peer has the present state. `stop`: what happens to the guest here.
+    pub(crate) fn before_move(&self, stop: Stop, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
+        let id = self.resource.id();
+        let (is_here, is_primary) = self.board.read(|board| {
+            let primary = primary_of(board, id).map(|(_, node)| node);
+            (has_guest(board, id), primary == Some(self.settings.node()))
+        });
+        // A guest that does not start here has nothing newer, and one that is forwarded may be on the peer already.
+        if stop == Stop::KeptOff || !is_primary || self.resource.forward && !is_here {
+            return Ok(());
+        }
+        let (name, domain, peer) = (&self.resource.name, self.domain, self.settings.peer_name());
+        voice.remind_after(Duration::from_secs(1), || {
+            format!("sending the state of {domain} to {peer}")
+        });
+        self.send().map(drop).map_err(|report| {
+            let node = self.settings.name();
+            let what = format!("{name} stays on {node}: {}", report.what);
+            ErrorReport::new(ErrorId::GuestStateRefused, what, report.why)
+                .next("fix that, then run the command again")
+                .next(format!(
+                    "or go on with the state that {peer} has: twinadm secondary {name} --node {node}; twinadm \
+                     primary {name} --node {peer}"
+                ))
+        })
+    }
+
+    /// Sends what the guest wrote while it shut down, if that is possible.
+    pub(crate) fn after_demotion(&self) {
+        if self.board.read(|it| is_heard(it, self.settings.peer())) {
+            // The monitor reports a failure, and tries again.
+            self.send().ok();
+        }
+    }
+
+    fn read(&self) -> Outcome {
+        self.check_private()?;
+        let view = self.view_as_primary()?;
+        let local = self.local();
+        let state = local.settle().and_then(|()| local.capture());
+        let state = state.map_err(|error| self.failure(&error))?;
+        let runs = self.board.read(|it| has_guest(it, self.resource.id()));
+        let is_unused = !runs && local.has_received_files(&state);
+        let definition = state.definition.unwrap_or_default();
+        let uses_volume = self.check_disk(&definition);
+        uses_volume.map_err(|fault| self.failure(&StateError::Libvirt(fault)))?;
+        let [nbd_socket, vhost_socket] = self.sockets();
+        Ok(Response::GuestState(Box::new(GuestStateReport {
+            view: view.0,
+            definition,
+            nvram: state.nvram,
+            tpm: state.tpm,
+            is_unused,
+            nbd_socket,
+            vhost_socket,
+        })))
+    }
+
+    /// Fetches the Primary's state, and installs it here.
+    pub(crate) fn pull(&self, history: &History) -> Outcome {
+        self.check_private()?;
+        let table = self.resource.guest.as_ref();
+        if table.is_some_and(|it| it.domain != self.domain || !it.replicate_state) {
+            let node = self.settings.name();
+            let why = format!("the guest table on {node} does not have `replicate-state` for it");
+            return Err(self.refusal(why));
+        }
+        let failure = |error| self.failure(&error);
+        let local = self.local();
+        let _order = local.lock_transfer().map_err(failure)?;
+        let before = self.receiver();
+        let domain = self.domain.to_owned();
+        let answer = self.ask(GuestStateStep::Fetch { domain }, FETCH_TIMEOUT)?;
+        let Response::GuestState(report) = answer else {
+            return Err(failure(StateError::Malformed));
+        };
+        let theirs = [report.nbd_socket, report.vhost_socket];
+        let definition = with_sockets(&report.definition, &theirs, &self.sockets());
+        self.check_disk(&definition)
+            .map_err(|_| failure(StateError::Malformed))?;
+        // From here on, a takeover waits with the start of the guest, and a migration with its beginning.
+        let lock = local.lock().map_err(failure)?;
+        let (peer, view) = (self.settings.peer(), ViewNumber(report.view));
+        if !may_install(peer, view, before, self.receiver()) {
+            return Err(self.refusal("the resource is changing hosts"));
+        }
+        let own = local.definition().map_err(failure)?;
+        // Only this definition knows of a file with data that the volume lacks.
+        if let Some(Err(fault @ Fault::PastMirror { .. })) =
+            own.as_ref().map(|it| self.check_disk(it))
+        {
+            return Err(failure(StateError::Libvirt(fault)));
+        }
+        let incoming = Parts {
+            definition: Some(definition),
+            nvram: report.nvram,
+            tpm: report.tpm,
+        };
+        let installed = local.install(&lock, own, &incoming, report.is_unused);
+        Ok(self.announce(history, installed.map_err(failure)?))
+    }
+
+    fn announce(&self, history: &History, Installed { plan, backup }: Installed) -> Response {
+        let (id, domain, node) = (self.resource.id(), self.domain, self.settings.name());
+        let mut message =
+            format!("{node} has the definition, UEFI variables and TPM state of {domain}");
+        if let Some(backup) = &backup {
+            message += &format!("; its own differed, and are kept in {}", backup.display());
+            tracing::warn!(resource = self.resource.name, "{message}");
+            note_history(
+                self.settings,
+                history,
+                id,
+                "guest",
+                None,
+                None,
+                message.clone(),
+            );
+        }
+        self.board.update(|board| {
+            let guest = &mut board.resource(id).guest;
+            guest.recheck |= plan.definition != Step::Keep;
+            if plan.definition == Step::BackUpAndInstall {
+                guest.state_copy.replaced = backup;
+            }
+        });
+        let changed = plan != Plan::default();
+        Response::Done { changed, message }
+    }
+
+    fn forget(&self) -> Outcome {
+        let (domain, node) = (self.domain, self.settings.name());
+        let refusal = |why: String| {
+            let what = format!("{domain} stays defined on {node}");
+            ErrorReport::new(ErrorId::GuestStateRefused, what, why)
+        };
+        let failure = |error: StateError| refusal(error.to_string());
+        if self.resource.guest.iter().any(|it| it.domain == domain) {
+            return Err(refusal("its guest table is still in force".to_owned()));
+        }
+        if self.view_as_primary().is_ok() {
+            return Err(refusal(format!("{node} is its Primary")));
+        }
+        let local = self.local();
+        let lock = local.lock().map_err(failure)?;
+        let Some(definition) = local.definition().map_err(failure)? else {
+            return done(false, format!("{domain} is not defined on {node}"));
+        };
+        let uses_volume = self.check_disk(&definition);
+        uses_volume.map_err(|fault| failure(StateError::Libvirt(fault)))?;
+        let backup = local.forget(&lock).map_err(failure)?;
+        let backup = backup.display();
+        done(
+            true,
+            format!("{domain} is undefined on {node}; a copy of its state is in {backup}"),
+        )
+    }
+
+    fn ask(&self, step: GuestStateStep, timeout: Duration) -> Outcome {
+        let peer = self.settings.peer_name();
+        let resource = self.resource.name.clone();
+        let verb = Verb::GuestState { resource, step };
+        let answer = (self.peers).ask_for(Asker::DAEMON, self.settings.peer(), verb, timeout);
+        match answer {
+            None => Err(self.refusal(format!("{peer} does not answer"))),
+            Some(Response::Error(it)) if it.id == ErrorId::GuestStateRefused.code() => Err(it),
+            Some(Response::Error(it)) if it.id == ErrorId::BadRequest.code() => {
+                Err(self.refusal(format!("{peer} runs an older version: upgrade it")))
+            }
+            Some(Response::Error(it)) => Err(self.refusal(format!("{}: {}", it.what, it.why))),
+            Some(answer) => Ok(answer),
+        }
+    }
+
+    fn view_as_primary(&self) -> Result<ViewNumber, ErrorReport> {
+        match self.board.read(|it| primary_of(it, self.resource.id())) {
+            Some((view, primary)) if primary == self.settings.node() => Ok(view),
+            _ => Err(self.refusal(format!("{} is not Primary", self.settings.name()))),
+        }
+    }
+
+    fn receiver(&self) -> Receiver {
+        self.board.read(|board| {
+            let guest = board.resources.get(&self.resource.id()).map(|it| &it.guest);
+            Receiver {
+                view: primary_of(board, self.resource.id()),
+                activations: guest.and_then(|it| it.activation).map_or(0, |it| it.number),
+                awaits_guest: guest.is_some_and(|it| it.incoming.is_some()),
+            }
+        })
+    }
+
+    fn check_private(&self) -> Result<(), ErrorReport> {
+        match self.settings.config().is_insecure() {
+            true => Err(self.refusal("they contain secrets, and [net] tls is \"off\"")),
+            false => Ok(()),
+        }
+    }
+
+    /// The resource's NBD socket and first vhost-user socket on this node.
+    fn sockets(&self) -> [String; 2] {
+        let (node, run_dir) = (self.settings.node(), self.settings.run_dir());
+        let nbd = (self.settings.config()).nbd_socket(node, run_dir, &self.resource.name);
+        let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
+        [nbd, self.resource.vhost_path(run_dir)].map(|it| absolute(it).display().to_string())
+    }
+
+    fn check_disk(&self, definition: &str) -> Result<(), Fault> {
+        let [nbd, vhost] = self.sockets();
+        match check_disk(definition, &nbd) {
+            Err(Fault::OtherDisk) => check_disk(definition, &vhost),
+            checked => checked,
+        }
+    }
+
+    fn failure(&self, error: &StateError) -> ErrorReport {
+        self.refusal(format!("on {}: {error}", self.settings.name()))
+    }
+
+    fn refusal(&self, why: impl Into<String>) -> ErrorReport {
+        let what = format!(
+            "the definition, UEFI variables and TPM state of {} are not replicated",
+            self.domain
+        );
+        ErrorReport::new(ErrorId::GuestStateRefused, what, why)
+    }
+}
+
+/// `definition` with the sockets `to` in place of `from`: `socket-dir` and the run directory may differ by node.
+fn with_sockets(definition: &str, from: &[String; 2], to: &[String; 2]) -> String {
+    let mut definition = definition.to_owned();
+    for (from, to) in from.iter().zip(to) {
+        // The sockets of further volumes have their number before the ending.
+        let stem = |it: &str| escaped(it.strip_suffix("sock").unwrap_or(it));
+        if from.starts_with('/') && from.ends_with(".sock") {
+            definition = definition.replace(&stem(from), &stem(to));
+        }
+    }
+    definition
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_definition_gets_this_nodes_sockets() {
+        let of = |node: &str| ["nbd", "vhost"].map(|kind| format!("/{node}/{kind}/web.sock"));
+        let text = |node: &str| {
+            format!("'/{node}/nbd/web.sock' '/{node}/vhost/web.1.sock' '/a/nbd/web2.sock'")
+        };
+        assert_eq!(
+            with_sockets(&text("a"), &of("a"), &of("b&")),
+            text("b&amp;")
+        );
+        let nothing = [String::new(), String::new()];
+        assert_eq!(with_sockets(&text("a"), &nothing, &of("b")), text("a"));
+    }
+}

@@ -1,0 +1,154 @@
+//! Reads and replaces files with secrets, in directories that QEMU or swtpm may write to.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::OFlag;
+use rustix::fs::{FlockOperation, fcntl_lock};
+
+use super::StateError;
+
+/// Names the path in an error.
+pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> StateError {
+    move |error| StateError::File(path.to_owned(), error)
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Opens neither the target of a link, nor waits for a pipe.
+fn options() -> fs::OpenOptions {
+    let mut options = File::options();
+    let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
+    options.custom_flags(flags.bits()).mode(0o600);
+    options
+}
+
+/// The content of a file; `None` if it is missing or empty.
+pub(super) fn read(path: &Path, len_max: usize) -> Result<Option<Vec<u8>>, StateError> {
+    let Some(file) = unless_missing(options().read(true).open(path)).map_err(at(path))? else {
+        return Ok(None);
+    };
+    let mut content = Vec::new();
+    let read = file.take(len_max as u64 + 1).read_to_end(&mut content);
+    match read.map_err(at(path))? {
+        0 => Ok(None),
+        len if len > len_max => Err(StateError::TooLarge),
+        _ => Ok(Some(content)),
+    }
+}
+
+/// Creates a directory, and those above it, durably.
+pub(super) fn create_dir(path: &Path, mode: u32, mode_above: u32) -> Result<(), StateError> {
+    let Some(above) = path.parent().filter(|_| !path.is_dir()) else {
+        return Ok(());
+    };
+    create_dir(above, mode_above, mode_above)?;
+    let created = DirBuilder::new().recursive(true).mode(mode).create(path);
+    created.map_err(at(path))?;
+    sync_parent(path)
+}
+
+/// Replaces a file atomically and durably. Only its owner can read it: the previous one, or that of the directory.
+pub(super) fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
+    let mut fresh = path.as_os_str().to_owned();
+    fresh.push(".twinblk-new");
+    let fresh = PathBuf::from(fresh);
+    let write = || {
+        let directory = path.parent().unwrap_or(path);
+        let owner = fs::symlink_metadata(path).or_else(|_| fs::metadata(directory))?;
+        unless_missing(fs::remove_file(&fresh))?;
+        let mut file = options().write(true).create_new(true).open(&fresh)?;
+        // libvirt sets the owner, too, when it starts the guest.
+        fchown(&file, Some(owner.uid()), Some(owner.gid())).ok();
+        file.write_all(content)?;
+        file.sync_all()?;
+        fs::rename(&fresh, path)
+    };
+    write().map_err(at(path))?;
+    sync_parent(path)
+}
+
+/// Removes a file durably, if it exists.
+pub(super) fn remove(path: &Path) -> Result<(), StateError> {
+    match unless_missing(fs::remove_file(path)).map_err(at(path))? {
+        Some(()) => sync_parent(path),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn sync_parent(path: &Path) -> Result<(), StateError> {
+    let directory = path.parent().unwrap_or(path);
+    let synced = File::open(directory).and_then(|it| it.sync_all());
+    synced.map_err(at(directory))
+}
+
+/// Takes the lock that swtpm holds while it uses the state `file`, if swtpm has ever run here.
+pub(super) fn lock_out_swtpm(file: &Path) -> Result<Option<File>, StateError> {
+    let path = file.with_file_name(".lock");
+    let Some(lock) = unless_missing(options().write(true).open(&path)).map_err(at(&path))? else {
+        return Ok(None);
+    };
+    fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|_| StateError::Active)?;
+    Ok(Some(lock))
+}
+
+/// Changes whenever a file does, except within one tick of the kernel's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    inode: u64,
+    changed_unix_nanos: i128,
+}
+
+impl Stamp {
+    /// Far longer than a tick.
+    const SETTLES_NANOS: u128 = 50_000_000;
+
+    pub(super) fn of(path: &Path) -> Option<Self> {
+        let file = fs::symlink_metadata(path).ok()?;
+        Some(Self {
+            inode: file.ino(),
+            changed_unix_nanos: i128::from(file.ctime()) * 1_000_000_000
+                + i128::from(file.ctime_nsec()),
+        })
+    }
+
+    /// Whether each change after this time gives another stamp.
+    pub(crate) fn is_settled(self, unix_millis: u64) -> bool {
+        let now = i128::from(unix_millis) * 1_000_000;
+        now.abs_diff(self.changed_unix_nanos) > Self::SETTLES_NANOS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+    use test_common::TestDir;
+
+    #[test]
+    fn a_file_is_private_bounded_and_never_reached_through_a_link() {
+        let dir = TestDir::new("guest-state-files");
+        let (path, other) = (dir.join("a/b/vars"), dir.join("other"));
+        assert_eq!(read(&path, 3).unwrap(), None);
+        create_dir(&dir.join("a/b"), 0o700, 0o711).unwrap();
+        fs::write(&other, "own").unwrap();
+        symlink(&other, &path).unwrap();
+        symlink(&other, dir.join("a/b/vars.twinblk-new")).unwrap();
+        assert!(matches!(read(&path, 3), Err(StateError::File(..))));
+        let before = Stamp::of(&path);
+        replace(&path, b"new").unwrap();
+        assert_ne!(Stamp::of(&path), before);
+        assert_eq!(fs::read(&other).unwrap(), b"own");
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(read(&path, 3).unwrap().unwrap(), b"new");
+        assert!(matches!(read(&path, 2), Err(StateError::TooLarge)));
+    }
+}

@@ -1,0 +1,388 @@
+//! Reads and installs a guest's libvirt definition, UEFI variables and TPM state on this host.
+//!
+//! Invariant: what is read existed as a whole at one instant, so it is no worse than what a power cut leaves, which
+//! firmware and TPM are made for. An installation is journalled, and completed before the guest is started.
+
+mod files;
+mod store;
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::{env, io};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use nix::fcntl::Flock;
+use replicator::io::clock;
+use ring::digest::{SHA256, digest};
+use thiserror::Error;
+
+pub(crate) use self::files::Stamp;
+use self::store::{Receipt, Store};
+use super::virsh::{ANSWER_PATIENCE, Hypervisor, Virsh};
+use crate::daemon::report::errors::guest_fault;
+use crate::daemon::state::settings::Settings;
+use crate::guests::definition::{StateFiles, UnsupportedState, escaped, state_files};
+use crate::guests::{DomainState, Fault};
+use crate::policy::guest_state::{Parts, Plan, Step, Versions};
+
+/// Most bytes of all parts together, encoded: they travel in one line of an answer. OVMF's variables need 0.7 MiB.
+const STATE_LEN_MAX: usize = 3 << 20;
+
+/// How often the files are read in search of two equal results in a row.
+const READS_MAX: usize = 8;
+
+/// libvirt's directory of definitions. Only file times and references to NVRAM files are taken from there.
+const DEFINITIONS: &str = "/etc/libvirt/qemu";
+
+/// Environment variable by which a test names the root of a libvirt's mount namespace, without the node's index.
+const ROOT_OF_TEST: &str = "TWINBLK_TEST_LIBVIRT_ROOT";
+
+/// Why a guest's state cannot be read or installed on this host.
+#[derive(Debug, Error)]
+pub(crate) enum StateError {
+    #[error("{}", guest_fault(.0))]
+    Libvirt(Fault),
+    #[error(transparent)]
+    Unsupported(#[from] UnsupportedState),
+    #[error("{}: {}", .0.display(), .1)]
+    File(PathBuf, io::Error),
+    #[error("only the system instance of the host's own libvirt is supported")]
+    OtherLibvirt,
+    #[error("its state is larger than {} MiB when encoded", STATE_LEN_MAX >> 20)]
+    TooLarge,
+    #[error("the guest keeps writing to it")]
+    Unstable,
+    #[error("the domain or its swtpm is running")]
+    Active,
+    #[error("another domain has its name, with the UUID {0}: undefine or rename that one")]
+    OtherUuid(String),
+    #[error("another domain uses its NVRAM file {0}")]
+    NvramInUse(String),
+    #[error("what was received is not the state of this domain")]
+    Malformed,
+}
+
+/// What an installation did.
+#[derive(Debug, Default)]
+pub(crate) struct Installed {
+    pub(crate) plan: Plan,
+    /// Directory with the state that was replaced, if only this host had it.
+    pub(crate) backup: Option<PathBuf>,
+}
+
+/// While this value lives, nobody else installs the guest's state.
+pub(crate) struct InstallLock {
+    _file: Flock<File>,
+}
+
+/// The state of one libvirt domain on this host. [`Parts`] have the files in base64.
+#[derive(Clone, Debug)]
+pub(crate) struct GuestState {
+    virsh: Virsh,
+    root: PathBuf,
+    store: Store,
+}
+
+impl GuestState {
+    pub(crate) fn new(settings: &Settings, resource: &str, domain: &str) -> Self {
+        let own = settings.config().node(settings.node());
+        let root = env::var(ROOT_OF_TEST).map(|it| format!("{it}{}", settings.node().index()));
+        Self {
+            virsh: Virsh {
+                domain: domain.to_owned(),
+                ..Virsh::of_host(own.map_or("", |it| &it.libvirt))
+            },
+            root: root.as_deref().unwrap_or("/").into(),
+            store: Store::new(settings.state_dir(), resource),
+        }
+    }
+
+    fn path(&self, absolute: &str) -> PathBuf {
+        self.root.join(absolute.trim_start_matches('/'))
+    }
+
+    fn definition_file(&self) -> PathBuf {
+        self.path(&format!("{DEFINITIONS}/{}.xml", self.virsh.domain))
+    }
+
+    fn run(&self, words: &[&str]) -> Result<String, StateError> {
+        let said = self.virsh.run(words, ANSWER_PATIENCE);
+        said.map_err(StateError::Libvirt)
+    }
+
+    /// The definition for the next start, with its secrets; `None` if the domain is not defined.
+    pub(crate) fn definition(&self) -> Result<Option<String>, StateError> {
+        let (transport, place) = self.virsh.uri.split_once("://").unwrap_or_default();
+        if !["qemu", "qemu+unix"].contains(&transport) || !place.starts_with("/system") {
+            return Err(StateError::OtherLibvirt);
+        }
+        let domain = &self.virsh.domain;
+        match self.run(&["dumpxml", "--inactive", "--security-info", domain]) {
+            Err(StateError::Libvirt(Fault::NoDomain)) => Ok(None),
+            said => said.map(Some),
+        }
+    }
+
+    /// Changes with the definition. `None` if libvirt has no file for it in the usual place.
+    pub(crate) fn definition_stamp(&self) -> Option<Stamp> {
+        Stamp::of(&self.definition_file())
+    }
+
+    pub(crate) fn file_stamps(&self, files: &StateFiles) -> [Option<Stamp>; 2] {
+        [&files.nvram, &files.tpm].map(|it| Stamp::of(&self.path(it.as_ref()?)))
+    }
+
+    /// The present state. The guest may run.
+    pub(crate) fn capture(&self) -> Result<Parts, StateError> {
+        let definition = self.definition()?;
+        let definition = definition.ok_or(StateError::Libvirt(Fault::NoDomain))?;
+        self.with_files(&state_files(&definition)?, Some(definition))
+    }
+
+    /// swtpm renames its file into place, but QEMU writes in place: a read counts if the next one gives the same.
+    fn with_files(
+        &self,
+        files: &StateFiles,
+        definition: Option<String>,
+    ) -> Result<Parts, StateError> {
+        let read = |path: &Option<String>| match path {
+            Some(path) => files::read(&self.path(path), STATE_LEN_MAX),
+            None => Ok(None),
+        };
+        let mut last = None;
+        for _ in 0..READS_MAX {
+            let contents = Some([read(&files.nvram)?, read(&files.tpm)?]);
+            match (contents == last, contents) {
+                (true, Some(contents)) => {
+                    let [nvram, tpm] = contents.map(|it| it.map(|it| BASE64.encode(it)));
+                    let parts = [&definition, &nvram, &tpm].into_iter().flatten();
+                    if parts.map(String::len).sum::<usize>() > STATE_LEN_MAX {
+                        return Err(StateError::TooLarge);
+                    }
+                    return Ok(Parts {
+                        definition,
+                        nvram,
+                        tpm,
+                    });
+                }
+                (_, contents) => last = contents,
+            }
+        }
+        Err(StateError::Unstable)
+    }
+
+    /// Whether `state` is what the last installation has left.
+    pub(crate) fn is_as_installed(&self, state: &Parts) -> bool {
+        let is_whole = matches!(self.store.pending(), Ok(None));
+        is_whole && (self.store.receipt()).is_some_and(|it| it.installed == digests(state))
+    }
+
+    /// Whether the files of `state` are those that were received last.
+    pub(crate) fn has_received_files(&self, state: &Parts) -> bool {
+        (self.store.receipt()).is_some_and(|it| it.received.has_files_of(&digests(state)))
+    }
+
+    /// When state was last received, in milliseconds since 1970-01-01 UTC.
+    pub(crate) fn received_at(&self) -> Option<u64> {
+        Some(self.store.receipt()?.unix_millis)
+    }
+
+    /// Keeps transfers in order, so that an older one is not installed last. A start does not wait for this lock.
+    pub(crate) fn lock_transfer(&self) -> Result<Flock<File>, StateError> {
+        self.store.lock("transfer")
+    }
+
+    pub(crate) fn lock(&self) -> Result<InstallLock, StateError> {
+        let file = self.store.lock("install")?;
+        Ok(InstallLock { _file: file })
+    }
+
+    /// Waits for an installation that is under way, and completes one that a crash has interrupted.
+    pub(crate) fn settle(&self) -> Result<(), StateError> {
+        if !self.store.exists() {
+            return Ok(());
+        }
+        let _lock = self.lock()?;
+        let Some(pending) = self.store.pending()? else {
+            return Ok(());
+        };
+        match self.check_inactive() {
+            // Somebody has started the guest: from then on its own state is the newer one.
+            Err(StateError::Active) => self.store.set_pending(None),
+            inactive => inactive.and_then(|()| self.apply(&pending, false)),
+        }
+    }
+
+    fn check_inactive(&self) -> Result<(), StateError> {
+        match self.virsh.state() {
+            Ok(DomainState::Off(_)) | Err(Fault::NoDomain) => Ok(()),
+            Ok(_) => Err(StateError::Active),
+            Err(fault) => Err(StateError::Libvirt(fault)),
+        }
+    }
+
+    /// Makes `incoming` the state here. `definition` is the present one; for `is_unused` see [`Versions`].
+    pub(crate) fn install(
+        &self,
+        _lock: &InstallLock,
+        definition: Option<String>,
+        incoming: &Parts,
+        is_unused: bool,
+    ) -> Result<Installed, StateError> {
+        let files = self.files_of(incoming)?;
+        self.check_own(&files, definition.as_deref())?;
+        let local = self.with_files(&files, definition)?;
+        let (before, received) = (self.store.receipt().unwrap_or_default(), digests(incoming));
+        let mut installed = digests(&local);
+        let plan = Plan::of(Versions {
+            local: &installed,
+            incoming: &received,
+            received: &before.received,
+            installed: &before.installed,
+            is_unused,
+        });
+        let mut backup = None;
+        if plan == Plan::default() {
+            self.store.set_pending(None)?;
+        } else {
+            self.check_inactive()?;
+            if plan.backs_up() {
+                backup = Some(self.store.back_up(&local)?);
+            }
+            let changed = |step, part: &Option<String>| part.clone().filter(|_| step != Step::Keep);
+            let pending = Parts {
+                definition: incoming.definition.clone(),
+                nvram: changed(plan.nvram, &incoming.nvram),
+                tpm: changed(plan.tpm, &incoming.tpm),
+            };
+            self.store.set_pending(Some(&pending))?;
+            let is_defined = plan.definition == Step::Keep;
+            self.apply(&pending, is_defined)?;
+            let definition = match is_defined {
+                true => local.definition,
+                false => self.definition()?,
+            };
+            installed = digests(&self.with_files(&files, definition)?);
+        }
+        // A file that was kept although it differs is still this host's own, and is backed up before it is replaced.
+        let own = |digest: &mut Option<String>, received: &Option<String>| {
+            digest.take_if(|it| Some(&*it) != received.as_ref());
+        };
+        own(&mut installed.nvram, &received.nvram);
+        own(&mut installed.tpm, &received.tpm);
+        self.store.set_receipt(Some(&Receipt {
+            received,
+            installed,
+            unix_millis: clock::unix_millis(),
+        }))?;
+        Ok(Installed { plan, backup })
+    }
+
+    fn files_of(&self, state: &Parts) -> Result<StateFiles, StateError> {
+        let files = state_files(state.definition.as_deref().unwrap_or_default())?;
+        match files.name == self.virsh.domain {
+            true => Ok(files),
+            false => Err(StateError::Malformed),
+        }
+    }
+
+    /// Refuses to touch what belongs to another domain of this host.
+    fn check_own(&self, files: &StateFiles, definition: Option<&str>) -> Result<(), StateError> {
+        let local = definition.and_then(|it| state_files(it).ok());
+        if let Some(other) = local.as_ref().filter(|it| it.uuid != files.uuid) {
+            return Err(StateError::OtherUuid(other.uuid.clone()));
+        }
+        let known = local.and_then(|it| it.nvram);
+        let Some(nvram) = files.nvram.as_ref().filter(|_| files.nvram != known) else {
+            return Ok(());
+        };
+        let others = fs::read_dir(self.path(DEFINITIONS)).into_iter().flatten();
+        let mut others = others.flatten().map(|it| it.path());
+        let names_it = |path: PathBuf| {
+            path != self.definition_file()
+                && fs::read_to_string(path).is_ok_and(|it| it.contains(&escaped(nvram)))
+        };
+        match others.any(names_it) {
+            true => Err(StateError::NvramInUse(nvram.clone())),
+            false => Ok(()),
+        }
+    }
+
+    /// Carries out the journal, and removes it. Each step can be repeated.
+    fn apply(&self, pending: &Parts, is_defined: bool) -> Result<(), StateError> {
+        let files = self.files_of(pending)?;
+        let target = |path: &Option<String>, content: &Option<String>| {
+            let path = path.as_deref().map(|it| self.path(it));
+            Ok::<_, StateError>(path.zip(decode(content.as_deref())?))
+        };
+        let nvram = target(&files.nvram, &pending.nvram)?;
+        let tpm = target(&files.tpm, &pending.tpm)?;
+        let _swtpm = tpm.as_ref().map(|(path, _)| files::lock_out_swtpm(path));
+        let _swtpm = _swtpm.transpose()?;
+        // First, since libvirt may refuse it. Then nothing has changed, and the old state remains usable.
+        if !is_defined && let Err(error) = self.define(pending) {
+            if matches!(error, StateError::Libvirt(Fault::Said(_))) {
+                self.store.set_pending(None)?;
+            }
+            return Err(error);
+        }
+        let directory = |file: &Path| file.parent().unwrap_or(file).to_owned();
+        if let Some((path, content)) = nvram {
+            files::create_dir(&directory(&path), 0o755, 0o755)?;
+            files::replace(&path, &content)?;
+        }
+        if let Some((path, content)) = tpm {
+            // The modes are libvirt's, which gives the directory to swtpm's user at each start.
+            files::create_dir(&directory(&path), 0o700, 0o711)?;
+            // swtpm would resume from these, and they belong to the old state.
+            for volatile in ["volatilestate", "savestate"] {
+                files::remove(&path.with_extension(volatile))?;
+            }
+            files::replace(&path, &content)?;
+        }
+        self.store.set_pending(None)
+    }
+
+    fn define(&self, state: &Parts) -> Result<(), StateError> {
+        let definition = state.definition.as_deref().unwrap_or_default();
+        let file = self.store.scratch_file();
+        files::replace(&file, definition.as_bytes())?;
+        let defined = self.run(&["define", &file.to_string_lossy()]);
+        files::remove(&file)?;
+        defined?;
+        // libvirt syncs the file, but not its name.
+        files::sync_parent(&self.definition_file()).ok();
+        // What is left of this is harmless: a guest cannot start on a host that does not serve its disk.
+        self.run(&["autostart", "--disable", &self.virsh.domain])
+            .ok();
+        Ok(())
+    }
+
+    /// Undefines the domain with its files, and returns the directory of their copy.
+    pub(crate) fn forget(&self, _lock: &InstallLock) -> Result<PathBuf, StateError> {
+        self.check_inactive()?;
+        let state = self.capture()?;
+        let backup = self.store.back_up(&state)?;
+        self.store.set_pending(None)?;
+        self.store.set_receipt(None)?;
+        // libvirt removes the TPM state by default.
+        self.run(&["undefine", "--nvram", "--managed-save", &self.virsh.domain])?;
+        Ok(backup)
+    }
+}
+
+fn digests(state: &Parts) -> Parts {
+    let of =
+        |part: &Option<String>| Some(BASE64.encode(digest(&SHA256, part.as_ref()?.as_bytes())));
+    Parts {
+        definition: of(&state.definition),
+        nvram: of(&state.nvram),
+        tpm: of(&state.tpm),
+    }
+}
+
+fn decode(part: Option<&str>) -> Result<Option<Vec<u8>>, StateError> {
+    let content = part.map(|it| BASE64.decode(it)).transpose();
+    content.map_err(|_| StateError::Malformed)
+}

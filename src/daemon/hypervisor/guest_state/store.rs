@@ -1,0 +1,127 @@
+//! What this node keeps about the state of one guest, in `guests/RES/` of the state directory.
+//!
+//! | file | content |
+//! |---|---|
+//! | `received` | the [`Receipt`] |
+//! | `pending` | the parts of an installation that has begun and not ended |
+//! | `replaced/TIME/` | copies of state that only this host had |
+//! | `*.lock` | nothing |
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{Flock, FlockArg};
+use replicator::admin::rfc3339_millis;
+use replicator::io::clock;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::files::{self, at};
+use super::{STATE_LEN_MAX, StateError, decode};
+use crate::policy::guest_state::Parts;
+
+/// How many copies of replaced state are kept. The oldest always stays: it is the host's own, from before the first
+/// transfer.
+const COPIES_MAX: usize = 20;
+
+/// Digests of the last state that was installed here.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Receipt {
+    pub(super) received: Parts,
+    pub(super) installed: Parts,
+    /// When the Primary's state was last known to be this one.
+    pub(super) unix_millis: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Store {
+    dir: PathBuf,
+}
+
+impl Store {
+    pub(super) fn new(state_dir: &Path, resource: &str) -> Self {
+        let dir = state_dir.join("guests").join(resource);
+        Self { dir }
+    }
+
+    /// Whether state was ever received.
+    pub(super) fn exists(&self) -> bool {
+        self.dir.join("install.lock").exists()
+    }
+
+    /// Waits for the lock `name`. All who hold one wait only with timeouts.
+    pub(super) fn lock(&self, name: &str) -> Result<Flock<File>, StateError> {
+        files::create_dir(&self.dir, 0o700, 0o700)?;
+        let path = self.dir.join(format!("{name}.lock"));
+        let file = File::create(&path).map_err(at(&path))?;
+        Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| at(&path)(errno.into()))
+    }
+
+    /// A private file for what virsh has to read.
+    pub(super) fn scratch_file(&self) -> PathBuf {
+        self.dir.join("domain.xml")
+    }
+
+    /// Without a readable receipt, all state here counts as this host's own.
+    pub(super) fn receipt(&self) -> Option<Receipt> {
+        self.read("received").ok()?
+    }
+
+    pub(super) fn set_receipt(&self, receipt: Option<&Receipt>) -> Result<(), StateError> {
+        self.write("received", receipt)
+    }
+
+    pub(super) fn pending(&self) -> Result<Option<Parts>, StateError> {
+        self.read("pending")
+    }
+
+    pub(super) fn set_pending(&self, parts: Option<&Parts>) -> Result<(), StateError> {
+        self.write("pending", parts)
+    }
+
+    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
+        let content = files::read(&self.dir.join(name), 2 * STATE_LEN_MAX)?;
+        Ok(content.and_then(|it| serde_json::from_slice(&it).ok()))
+    }
+
+    fn write(&self, name: &str, value: Option<&impl Serialize>) -> Result<(), StateError> {
+        let path = self.dir.join(name);
+        match value.map(serde_json::to_vec) {
+            Some(json) => files::replace(&path, &json.map_err(|it| at(&path)(it.into()))?),
+            None => files::remove(&path),
+        }
+    }
+
+    /// Keeps a copy of `state`, and returns its directory. An installation that fails again and again leaves one.
+    pub(super) fn back_up(&self, state: &Parts) -> Result<PathBuf, StateError> {
+        let all = self.dir.join("replaced");
+        let entries = fs::read_dir(&all).into_iter().flatten().flatten();
+        let mut copies: Vec<_> = entries.map(|it| it.path()).collect();
+        copies.sort();
+        let definition = state.definition.clone().map(String::into_bytes);
+        let parts = [
+            ("domain.xml", definition),
+            ("nvram", decode(state.nvram.as_deref())?),
+            ("tpm", decode(state.tpm.as_deref())?),
+        ];
+        let has_it = |copy: &&PathBuf| {
+            let read = |name| files::read(&copy.join(name), STATE_LEN_MAX);
+            (parts.iter()).all(|(name, content)| read(name).is_ok_and(|it| it == *content))
+        };
+        if let Some(copy) = copies.last().filter(has_it) {
+            return Ok(copy.clone());
+        }
+        let copy = all.join(rfc3339_millis(clock::unix_millis()).replace(':', ""));
+        files::create_dir(&copy, 0o700, 0o700)?;
+        for (name, content) in &parts {
+            if let Some(content) = content {
+                files::replace(&copy.join(name), content)?;
+            }
+        }
+        let surplus = (copies.len() + 1).saturating_sub(COPIES_MAX);
+        for old in copies.iter().skip(1).take(surplus) {
+            fs::remove_dir_all(old).ok();
+        }
+        Ok(copy)
+    }
+}

@@ -1,0 +1,206 @@
+//! Notices changes of guests' definitions, UEFI variables and TPM states, and has them transferred.
+//!
+//! An idle guest costs three `stat` calls a second. The Primary sends what has changed; the Secondary fetches the
+//! Primary's state again if its own has changed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::rfc3339_seconds;
+use replicator::io::clock;
+use replicator::types::{Instant, ResourceId};
+
+use super::scheduler::Monitor;
+use crate::daemon::commands::guest::state::{GuestState, Stamp, Transfer};
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::decisions::note_history;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_state::{StateCopy, is_heard, primary_of};
+use crate::daemon::state::history::History;
+use crate::daemon::state::settings::Settings;
+use crate::guests::definition::{StateFiles, state_files};
+use crate::guests::{PrimaryChange, Stop};
+use crate::policy::guest_state::Schedule;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long transfers may fail before that is a problem.
+const OVERDUE_AFTER: Duration = Duration::from_secs(10);
+
+/// How often a definition is transferred whose file is not in libvirt's usual place.
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Keeps the state of guests with `replicate-state` equal on both hosts.
+pub(crate) struct GuestStateMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    peers: Arc<PeerClient>,
+    history: Arc<History>,
+    watches: BTreeMap<(ResourceId, String), Watch>,
+}
+
+/// Changes whenever a guest's state may have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Stamps {
+    definition: Option<Stamp>,
+    files: [Option<Stamp>; 2],
+    /// Counts [`POLL_INTERVAL`]s while the definition has no stamp.
+    round: u64,
+}
+
+#[derive(Default)]
+struct Watch {
+    schedule: Schedule<Stamps>,
+    /// The files that the definition named before the last transfer.
+    files: Option<StateFiles>,
+    failing_since: Option<Instant>,
+    /// Number of the newest activation that was seen.
+    activation: u64,
+}
+
+impl GuestStateMonitor {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        peers: &Arc<PeerClient>,
+        history: &Arc<History>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            peers: Arc::clone(peers),
+            history: Arc::clone(history),
+            watches: BTreeMap::new(),
+        }
+    }
+}
+
+impl Monitor for GuestStateMonitor {
+    fn name(&self) -> &'static str {
+        "guest-state"
+    }
+
+    fn interval(&self) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    fn run(&mut self) {
+        let mut known = core::mem::take(&mut self.watches);
+        for resource in self.settings.resources().all() {
+            if let Some(transfer) =
+                Transfer::of(&self.settings, &self.board, &self.peers, &resource)
+            {
+                let key = (resource.id(), transfer.domain.to_owned());
+                let mut watch = known.remove(&key).unwrap_or_default();
+                watch.report_failover(&transfer, &self.history);
+                watch.check(&transfer, &self.history);
+                self.watches.insert(key, watch);
+            }
+        }
+    }
+}
+
+impl Watch {
+    fn check(&mut self, transfer: &Transfer<'_>, history: &History) {
+        let (settings, id) = (transfer.settings, transfer.resource.id());
+        let (view, is_heard, is_migrating, mut copy) = transfer.board.read(|board| {
+            let guest = board.resources.get(&id).map(|it| &it.guest);
+            (
+                primary_of(board, id),
+                is_heard(board, settings.peer()),
+                guest.is_some_and(|it| it.incoming.is_some() || it.stop == Stop::Migrates),
+                guest.map(|it| it.state_copy.clone()).unwrap_or_default(),
+            )
+        });
+        // A migration carries the files itself.
+        let Some((view, primary)) = view.filter(|_| !is_migrating) else {
+            return;
+        };
+        let (local, shown) = (transfer.local(), copy.clone());
+        if !is_heard {
+            // The peer's absence is a problem of its own.
+            (self.schedule, self.failing_since) = (Schedule::default(), None);
+            copy.is_current = false;
+            copy.error = Some(format!("{} is not heard", settings.peer_name()));
+        } else if self
+            .schedule
+            .is_due(clock::now(), view, &self.stamps(&local))
+        {
+            let before = self.stamps_before_transfer(&local);
+            let result = match primary == settings.node() {
+                true => transfer.send().map(drop),
+                false if local.capture().is_ok_and(|it| local.is_as_installed(&it)) => Ok(()),
+                false => transfer.pull(history).map(drop),
+            };
+            copy.error = result.err().map(|report| report.why);
+            copy.is_current = copy.error.is_none();
+            if copy.is_current {
+                self.schedule.succeeded(view, before);
+                self.failing_since = None;
+            } else {
+                self.schedule.failed(clock::now(), view);
+                self.failing_since.get_or_insert(clock::now());
+            }
+        }
+        copy.is_overdue =
+            (self.failing_since).is_some_and(|it| clock::now().since(it) >= OVERDUE_AFTER);
+        let is_removed = copy.replaced.as_ref().is_some_and(|it| !it.exists());
+        if copy != shown || is_removed {
+            transfer.board.update(|board| {
+                let known = &mut board.resource(id).guest.state_copy;
+                // A transfer may just have set it.
+                let replaced = known.replaced.take();
+                let replaced =
+                    replaced.filter(|it| !is_removed || Some(it) != shown.replaced.as_ref());
+                *known = StateCopy { replaced, ..copy };
+            });
+        }
+    }
+
+    fn stamps(&self, local: &GuestState) -> Stamps {
+        let definition = local.definition_stamp();
+        let seconds = clock::now().since(Instant::ZERO).as_secs();
+        Stamps {
+            definition,
+            files: (self.files.as_ref()).map_or([None; 2], |it| local.file_stamps(it)),
+            round: definition.map_or(seconds / POLL_INTERVAL.as_secs(), |_| 0),
+        }
+    }
+
+    /// `None` if a later change might not show in them.
+    fn stamps_before_transfer(&mut self, local: &GuestState) -> Option<Stamps> {
+        let (now, definition) = (clock::unix_millis(), local.definition_stamp());
+        self.files = state_files(&local.definition().ok()??).ok();
+        let stamps = self.stamps(local);
+        let mut all = stamps.files.into_iter().chain([definition]).flatten();
+        (all.all(|it| it.is_settled(now)) && stamps.definition == definition).then_some(stamps)
+    }
+
+    /// Says how old the state is with which the guest starts after a failover.
+    fn report_failover(&mut self, transfer: &Transfer<'_>, history: &History) {
+        let (settings, resource) = (transfer.settings, transfer.resource);
+        let activation =
+            (transfer.board).read(|it| it.resources.get(&resource.id())?.guest.activation);
+        let Some(activation) = activation else {
+            return;
+        };
+        let is_new =
+            core::mem::replace(&mut self.activation, activation.number) != activation.number;
+        if !is_new || activation.change != PrimaryChange::Unplanned {
+            return;
+        }
+        let (domain, peer) = (transfer.domain, settings.peer_name());
+        let age = match transfer.local().received_at() {
+            Some(at) => format!(
+                "received from {peer} at {}, {} s ago; later changes there are lost",
+                rfc3339_seconds(at),
+                clock::unix_millis().saturating_sub(at) / 1000
+            ),
+            None => format!("of this host; none were received from {peer}"),
+        };
+        let text = format!("{domain} uses the definition, UEFI variables and TPM state {age}");
+        tracing::warn!(resource = resource.name, "{text}");
+        note_history(settings, history, resource.id(), "guest", None, None, text);
+    }
+}

@@ -1,0 +1,185 @@
+//! Where libvirt keeps a domain's UEFI variables and TPM state, by its definition.
+
+use roxmltree::Node;
+use thiserror::Error;
+
+use super::xml::{Tree, XmlError, child, read};
+
+/// libvirt's directory of UEFI variables.
+const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram/";
+
+/// libvirt's directory of TPM states, with one directory for each UUID.
+const TPM_DIR: &str = "/var/lib/libvirt/swtpm/";
+
+/// A domain's identity and its state files. The paths are always within libvirt's directories; the files need not
+/// exist before the first start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StateFiles {
+    /// Name of the domain.
+    pub name: String,
+    /// Its UUID.
+    pub uuid: String,
+    /// The file with its UEFI variables.
+    pub nvram: Option<String>,
+    /// The file with the permanent state of its TPM.
+    pub tpm: Option<String>,
+}
+
+/// Why a domain's state cannot be replicated.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum UnsupportedState {
+    /// The definition cannot be parsed.
+    #[error("its definition cannot be read: {0}")]
+    Xml(#[from] XmlError),
+    /// It is not a definition as libvirt prints it.
+    #[error("its definition has no name or no valid UUID")]
+    NoIdentity,
+    /// The place of its UEFI variables.
+    #[error("its UEFI variables are not a file in {NVRAM_DIR}")]
+    NvramElsewhere,
+    /// Its TPM is a device of the host, or run by another program.
+    #[error("its TPM is not emulated by libvirt")]
+    TpmNotEmulated,
+    /// The other host would need the secret.
+    #[error("its TPM state is encrypted with a secret of this host")]
+    TpmEncrypted,
+    /// The place of its TPM state.
+    #[error("its TPM state is not in {TPM_DIR}")]
+    TpmElsewhere,
+}
+
+/// Reads [`StateFiles`] from a whole definition.
+///
+/// # Errors
+/// If the domain has state that cannot be replicated.
+pub fn state_files(domain: &str) -> Result<StateFiles, UnsupportedState> {
+    let files = |tree: &Tree<'_>| {
+        let domain = child(tree.top, "domain").ok_or(UnsupportedState::NoIdentity)?;
+        let text = |name| child(domain, name).and_then(|it| it.text());
+        let is_uuid =
+            |it: &&str| it.len() == 36 && it.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-');
+        let identity = text("name").zip(text("uuid").filter(is_uuid));
+        let (name, uuid) = identity.ok_or(UnsupportedState::NoIdentity)?;
+        let nvram = child(domain, "os").map(|os| nvram_of(os, name));
+        let mut tpm = None;
+        for device in tree.elements("tpm") {
+            tpm = Some(tpm_of(device, uuid)?);
+        }
+        Ok(StateFiles {
+            name: name.to_owned(),
+            uuid: uuid.to_owned(),
+            nvram: nvram.transpose()?.flatten(),
+            tpm,
+        })
+    };
+    read(domain, files)?
+}
+
+fn nvram_of(os: Node<'_, '_>, name: &str) -> Result<Option<String>, UnsupportedState> {
+    let loader = |key| child(os, "loader").and_then(|it| it.attribute(key));
+    let nvram = child(os, "nvram");
+    let is_uefi = os.attribute("firmware") == Some("efi") || loader("type") == Some("pflash");
+    if nvram.is_none() && (!is_uefi || loader("stateless") == Some("yes")) {
+        return Ok(None);
+    }
+    let written = match nvram.and_then(|it| child(it, "source")) {
+        Some(source) => Some(source.attribute("file").unwrap_or_default()),
+        None => nvram
+            .and_then(|it| it.text())
+            .filter(|it| !it.trim().is_empty()),
+    };
+    // Before 9.2, libvirt may choose the path only when it starts the guest.
+    let path = written.map_or_else(|| format!("{NVRAM_DIR}{name}_VARS.fd"), str::to_owned);
+    match path.strip_prefix(NVRAM_DIR) {
+        Some(file) if !file.contains('/') && !["", ".", ".."].contains(&file) => Ok(Some(path)),
+        _ => Err(UnsupportedState::NvramElsewhere),
+    }
+}
+
+fn tpm_of(device: Node<'_, '_>, uuid: &str) -> Result<String, UnsupportedState> {
+    let backend = child(device, "backend").filter(|it| it.attribute("type") == Some("emulator"));
+    let backend = backend.ok_or(UnsupportedState::TpmNotEmulated)?;
+    if child(backend, "encryption").is_some() {
+        return Err(UnsupportedState::TpmEncrypted);
+    }
+    if child(backend, "source").is_some() {
+        return Err(UnsupportedState::TpmElsewhere);
+    }
+    Ok(match backend.attribute("version") {
+        Some("1.2") => format!("{TPM_DIR}{uuid}/tpm1.2/tpm-00.permall"),
+        _ => format!("{TPM_DIR}{uuid}/tpm2/tpm2-00.permall"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const UUID: &str = "6ba7b810-9dad-41d1-80b4-00c04fd430c8";
+
+    fn files(inner: &str) -> Result<StateFiles, UnsupportedState> {
+        state_files(&format!(
+            "<domain><name>web</name><uuid>{UUID}</uuid>{inner}</domain>"
+        ))
+    }
+
+    #[test]
+    fn uefi_variables_are_a_file_in_libvirts_directory() {
+        let inside = |file: &str| Ok(Some(format!("{NVRAM_DIR}{file}")));
+        let written = |path: &str| format!("<os><nvram template='/t'>{path}</nvram></os>");
+        let source =
+            |source: &str| format!("<os><nvram type='file'>\n<source {source}/></nvram></os>");
+        let elsewhere = || Err(UnsupportedState::NvramElsewhere);
+        for (os, wanted) in [
+            ("<os><type>hvm</type></os>".to_owned(), Ok(None)),
+            ("<os firmware='efi'/>".to_owned(), inside("web_VARS.fd")),
+            (
+                "<os firmware='efi'><loader stateless='yes'/></os>".to_owned(),
+                Ok(None),
+            ),
+            (written(""), inside("web_VARS.fd")),
+            (written(&format!("{NVRAM_DIR}a&amp;b.fd")), inside("a&b.fd")),
+            (source(&format!("file='{NVRAM_DIR}x'")), inside("x")),
+            (source("protocol='iscsi'"), elsewhere()),
+            (written("/srv/web.fd"), elsewhere()),
+            (written(&format!("{NVRAM_DIR}../web.fd")), elsewhere()),
+            (written(&format!("{NVRAM_DIR}..")), elsewhere()),
+        ] {
+            assert_eq!(files(&os).map(|it| it.nvram), wanted, "{os}");
+        }
+    }
+
+    #[test]
+    fn only_a_plain_emulated_tpm_is_replicated() {
+        let inside = |file: &str| Ok(Some(format!("{TPM_DIR}{UUID}/{file}")));
+        for (attributes, inner, wanted) in [
+            ("type='emulator'", "", inside("tpm2/tpm2-00.permall")),
+            (
+                "type='emulator' version='1.2'",
+                "",
+                inside("tpm1.2/tpm-00.permall"),
+            ),
+            (
+                "type='passthrough'",
+                "",
+                Err(UnsupportedState::TpmNotEmulated),
+            ),
+            (
+                "type='emulator'",
+                "<encryption secret='s'/>",
+                Err(UnsupportedState::TpmEncrypted),
+            ),
+            (
+                "type='emulator'",
+                "<source type='dir' path='/srv'/>",
+                Err(UnsupportedState::TpmElsewhere),
+            ),
+        ] {
+            let tpm =
+                format!("<devices><tpm><backend {attributes}>{inner}</backend></tpm></devices>");
+            assert_eq!(files(&tpm).map(|it| it.tpm), wanted, "{tpm}");
+        }
+        let no_uuid = "<domain><name>web</name><uuid>../web</uuid></domain>";
+        assert_eq!(state_files(no_uuid), Err(UnsupportedState::NoIdentity));
+    }
+}
