@@ -127,7 +127,10 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
     });
     let old = fs::read_to_string(kept.join("domain.xml")).unwrap();
     assert!(old.contains("<title>standby<") && has_edit(&hosts), "{old}");
-    assert_contains!(hosts.cluster.adm(B, &["status"]).stdout, "W0286");
+    assert_contains!(
+        hosts.cluster.adm(B, &["status"]).stdout,
+        "was changed on kvm-b"
+    );
 
     // The journal of an installation that a crash has interrupted is completed before the guest starts.
     let before = state(&hosts, B);
