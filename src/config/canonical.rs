@@ -466,6 +466,11 @@ fn guest_entries(guest: &GuestConfig) -> Vec<Entry> {
         let options = text(&migration.options.join(" "));
         entries.push(optional("migrate-options", options, &text("")));
     }
+    for (key, names) in [("after", &guest.after), ("apart-from", &guest.apart_from)] {
+        if !names.is_empty() {
+            entries.push(required(key, Value::List(names.clone())));
+        }
+    }
     let replicates = Value::Truth(guest.replicate_state);
     entries.push(optional(
         "replicate-state",

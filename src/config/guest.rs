@@ -120,6 +120,13 @@ pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Opti
         let label = "remove this key, or `qemu` and `qmp`";
         found.at(ErrorId::BadValue, at, message, label);
     }
+    let [after, apart_from] = ["after", "apart-from"].map(|key| {
+        let names = section.strings(key, found).unwrap_or_default();
+        names
+            .iter()
+            .map(|it| it.value.to_owned())
+            .collect::<Vec<_>>()
+    });
     section.finish(found);
     Some(GuestConfig {
         domain: domain?,
@@ -129,6 +136,8 @@ pub(super) fn read_guest(mut section: Section<'_>, found: &mut Findings) -> Opti
         on_demote: on_demote.map_or_else(|| ON_DEMOTE.to_vec(), |steps| steps.value),
         migration,
         replicate_state,
+        after,
+        apart_from,
     })
 }
 

@@ -87,7 +87,15 @@ pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> 
                 .map(|it| (FileKind::Resources, it)),
         );
     }
+    let is_unknown = |it: &Diagnostic| it.id == ErrorId::UnknownGuest;
     match load_files(&paths) {
+        // All files were read, so no other one can define the guest.
+        Ok(Checked { mut warnings, .. }) if warnings.iter().any(is_unknown) => {
+            for unknown in warnings.iter_mut().filter(|it| is_unknown(it)) {
+                unknown.id = ErrorId::BadValue;
+            }
+            Err([warnings, ignored].concat())
+        }
         Ok(mut checked) => {
             checked.warnings.extend(ignored);
             Ok(checked)

@@ -35,6 +35,7 @@ mod units;
 mod usable;
 mod vhost;
 mod volumes;
+mod workloads;
 
 use replicator::admin::ErrorId;
 use toml::de::DeTable;
@@ -65,6 +66,8 @@ pub use units::{NAME_LEN_MAX, duration_text, name_fault, size_text};
 pub use usable::{Earlier, RefusedFile, Usable};
 #[cfg(feature = "daemon")]
 pub(crate) use vhost::vhost_socket_of;
+#[cfg(feature = "daemon")]
+pub(crate) use workloads::Workloads;
 
 /// A valid configuration and the warnings about it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -43,6 +43,7 @@ pub(super) fn check(draft: Draft<'_>, found: &mut Findings) -> Option<Config> {
         })
         .collect();
     check_guests(&resources, found);
+    super::workloads::check(&resources, found);
     let mut resources: Vec<_> = resources.into_iter().map(|it| it.value).collect();
     resources.sort_by(|a, b| a.name.cmp(&b.name));
     devices.check(&nodes, found);

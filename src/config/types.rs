@@ -354,6 +354,10 @@ pub struct GuestConfig {
     pub migration: Option<MigrationConfig>,
     /// Its definition, UEFI variables and TPM state on the Primary replace those on the other host.
     pub replicate_state: bool,
+    /// Domains of the guests that are started before it.
+    pub after: Vec<String>,
+    /// Domains of the guests that run on the other host while both hosts are healthy.
+    pub apart_from: Vec<String>,
 }
 
 impl GuestConfig {

@@ -67,6 +67,8 @@ struct Conditions {
     used: bool,
     /// Other guests of this host have to be started first.
     waits: bool,
+    /// Guests that it depends on do not run yet.
+    held: bool,
     /// Automation is frozen: a guest that ended stays off.
     still: bool,
     /// This node is in standby.
@@ -293,6 +295,12 @@ impl Guest {
     /// [`Self::handle_role`].
     pub fn set_waits(&mut self, waits: bool) {
         self.conditions.waits = waits;
+    }
+
+    /// Sets whether it has to wait for guests that it depends on. Takes effect with the next [`Self::handle_role`].
+    #[cfg(feature = "daemon")]
+    pub(crate) fn set_held(&mut self, held: bool) {
+        self.conditions.held = held;
     }
 
     /// Sets what is known about the guest on the other host. Takes effect with the next [`Self::handle_role`], and
@@ -603,6 +611,7 @@ impl Guest {
             && !self.may_have_incoming()
             && !self.authority.is_fence_owed()
             && is_its_turn
+            && !self.conditions.held
             && (self.starts.blocked().is_none() || self.is_tried_on());
         // Somebody may have switched it off before this daemon started, which only the hypervisor knows.
         let known = self.probe.has_answer() || activation.change != PrimaryChange::None;

@@ -7,3 +7,5 @@ pub(crate) mod guest_state;
 pub mod newer_data;
 pub mod ownership;
 pub mod succession;
+#[cfg(feature = "daemon")]
+pub(crate) mod workloads;

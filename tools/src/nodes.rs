@@ -27,6 +27,22 @@ pub(crate) fn drain(context: &Context, arguments: &cli::WhichNode) -> Result<u8,
     order(&there, &arguments.which, Verb::NodeDrain)
 }
 
+/// `node evacuate`.
+///
+/// # Errors
+/// If the node cannot be reached, or a guest stays on it.
+pub(crate) fn evacuate(context: &Context) -> Result<u8, Failure> {
+    let mut status = snapshot(context, None)?;
+    if !context.dry_run {
+        return order(context, &status.node, Verb::NodeEvacuate);
+    }
+    if status.cluster.maintenance || status.cluster.frozen {
+        return put_plan(context, &[]);
+    }
+    (status.resources).retain(|it| it.guest.iter().any(|it| it.phase().is_running()));
+    put_plan(context, &drain_plan(&status))
+}
+
 fn drain_plan(status: &Status) -> Vec<String> {
     let mut steps = Vec::new();
     if !status.cluster.standby {

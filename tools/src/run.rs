@@ -146,6 +146,7 @@ fn run(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         }),
         Verb::Node(cli::NodeVerb::Drain(arguments)) => nodes::drain(context, arguments),
         Verb::Node(cli::NodeVerb::Resume(arguments)) => nodes::resume(context, arguments),
+        Verb::Node(cli::NodeVerb::Evacuate) => nodes::evacuate(context),
         Verb::Maintenance(arguments) => nodes::switch(context, arguments, &nodes::MAINTENANCE),
         Verb::FreezeAutomation(arguments) => nodes::switch(context, arguments, &nodes::FREEZE),
         Verb::Reexec => reexec::reexec(context),

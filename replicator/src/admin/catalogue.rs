@@ -309,6 +309,8 @@ catalogue! {
     GuestStateStale = "W0285", exit::DEGRADED, ["fix what the message names; the transfer is repeated automatically"];
     /// A guest's definition was changed on the Secondary, and the Primary's has replaced it.
     DefinitionReplaced = "W0286", exit::OK, ["repeat the change on the Primary"];
+    /// `after` or `apart-from` names a guest that is not configured. The daemon ignores the name; `check` refuses it.
+    UnknownGuest = "W0287", exit::OK, ["write the `domain` of a guest, or remove the name"];
     /// QEMU has no permission to open the socket of a resource.
     SocketNotForQemu = "W0223", exit::DEGRADED, [
         "give the nbd directory QEMU's group and the set-group-ID bit, then twinadm reexec \

@@ -116,6 +116,9 @@ pub enum Verb {
     /// Move everything that the node serves to the other one, and take nothing over automatically until
     /// `node-resume`.
     NodeDrain,
+    /// Before a shutdown: be in standby until the daemon ends, move the running guests to the other node, and ask for
+    /// them back afterwards.
+    NodeEvacuate,
     /// End `node-drain`: the node may take over again.
     NodeResume,
     /// While this is `on`, the node takes nothing over automatically, and hands nothing over when it stops.
@@ -316,6 +319,7 @@ impl Verb {
             | Self::End { resource }
             | Self::RemovePart { resource, .. } => Some(resource),
             Self::NodeDrain
+            | Self::NodeEvacuate
             | Self::NodeResume
             | Self::Maintenance { .. }
             | Self::FreezeAutomation { .. }
@@ -366,6 +370,7 @@ impl Verb {
             Self::Verify { .. } => "verify",
             Self::Move { to, .. } => return Some(format!("move to {to}")),
             Self::NodeDrain => "node drain",
+            Self::NodeEvacuate => "node evacuate",
             Self::NodeResume => "node resume",
             Self::Maintenance { on: true } => "maintenance on",
             Self::Maintenance { on: false } => "maintenance off",

@@ -382,6 +382,15 @@ pub struct GuestStatus {
     /// On the node that serves, after it failed to start the guest: whether the resource goes back automatically.
     #[serde(default)]
     pub goes_back: Option<bool>,
+    /// It ran on this node before a shutdown, and has not come back yet.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub wanted_back: bool,
+    /// An operator has moved it from this node to a guest that it is to be apart from.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub moved_by_hand: bool,
+    /// What `after` and `apart-from` mean for it now, in sentences.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<String>,
     /// Whether both hosts have its definition, UEFI variables and TPM state. Absent without `replicate-state`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_copy: Option<super::GuestStateStatus>,

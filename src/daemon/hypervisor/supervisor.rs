@@ -40,6 +40,7 @@ use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::report::errors;
 use crate::daemon::state::board::{Board, BoardState, GuestShown};
 use crate::daemon::state::guardian_links::{GuardLinks, guests_in};
+use crate::daemon::state::guest_rules::is_held;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
@@ -355,10 +356,13 @@ impl Guests {
             one.guest.recheck();
         }
         let until = one.links.until();
+        let config = self.settings.resources().with_id(resource);
         let me = self.settings.node();
         let (role, (stop, wish), arrival, elsewhere, clients) = self.board.read(|board| {
             one.guest.set_still(board.automation.frozen);
             one.guest.set_standby(board.automation.standby);
+            one.guest
+                .set_held(is_held(board, resource, config.as_deref()));
             one.guest.set_moves(board.moves.is_some());
             if let Some(known) = board.resources.get(&one.resource) {
                 one.guest.set_fence(&known.guest.fence);

@@ -14,3 +14,4 @@ pub(crate) mod problems;
 pub(crate) mod resync;
 pub(crate) mod scheduler;
 pub(crate) mod snapshots;
+pub(crate) mod start_order;

@@ -23,6 +23,7 @@ use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::node::bench_net::{answer_net, bench_net};
 use crate::daemon::commands::node::drain::Drain;
 use crate::daemon::commands::node::drill::drill_isolate;
+use crate::daemon::commands::node::evacuate::evacuate;
 use crate::daemon::commands::node::maintenance::{
     confirm_fenced, freeze_automation, maintenance, node_resume,
 };
@@ -518,6 +519,17 @@ impl Dispatcher {
                 automation_file,
             }
             .run(timeout, answers),
+            Verb::NodeEvacuate => evacuate(
+                &Drain {
+                    settings,
+                    board,
+                    quorum,
+                    peers,
+                    mover,
+                    automation_file,
+                },
+                answers,
+            ),
             Verb::NodeResume => node_resume(settings, board, quorum, automation_file),
             Verb::Maintenance { on } => maintenance(settings, board, quorum, automation_file, on),
             Verb::FreezeAutomation { on } => {

@@ -44,6 +44,7 @@ use crate::daemon::monitors::problems::self_check::SelfCheck;
 use crate::daemon::monitors::resync::{self, ResyncMonitor};
 use crate::daemon::monitors::scheduler::{self, Monitor};
 use crate::daemon::monitors::snapshots::SnapshotMonitor;
+use crate::daemon::monitors::start_order::StartOrderMonitor;
 use crate::daemon::net::certificates::Certificates;
 use crate::daemon::net::forward::Caller;
 use crate::daemon::net::security::Security;
@@ -502,6 +503,11 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.board,
             &node.peers,
             &node.history,
+        )),
+        Box::new(StartOrderMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.peers,
         )),
         Box::new(ProblemMonitor::new(&node.board, &node.reporter)),
     ];

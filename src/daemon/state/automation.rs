@@ -11,6 +11,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::controller::Automation;
@@ -32,6 +33,8 @@ pub(crate) struct AutomationFile {
     /// Directory of the file; `None`: the state is kept in memory only.
     dir: Option<PathBuf>,
     now: Mutex<Automation>,
+    /// A standby that ends with this process. Changed only while `now` is locked.
+    transient_standby: AtomicBool,
 }
 
 impl AutomationFile {
@@ -46,6 +49,7 @@ impl AutomationFile {
         Self {
             dir: Some(dir.to_owned()),
             now: Mutex::new(now),
+            transient_standby: AtomicBool::new(false),
         }
     }
 
@@ -54,11 +58,27 @@ impl AutomationFile {
         Self {
             dir: None,
             now: Mutex::default(),
+            transient_standby: AtomicBool::new(false),
         }
     }
 
     pub(crate) fn now(&self) -> Automation {
-        *self.now.lock().unwrap_or_else(PoisonError::into_inner)
+        self.in_effect(*self.now.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn in_effect(&self, mut stored: Automation) -> Automation {
+        stored.standby |= self.transient_standby.load(Ordering::Relaxed);
+        stored
+    }
+
+    /// Like [`Self::change`], for a standby that is not written to the file.
+    pub(crate) fn set_transient_standby(&self, on: bool, told: impl FnOnce(Automation)) -> bool {
+        let stored = self.now.lock().unwrap_or_else(PoisonError::into_inner);
+        let changed = self.transient_standby.swap(on, Ordering::Relaxed) != on;
+        if changed {
+            told(self.in_effect(*stored));
+        }
+        changed
     }
 
     /// Makes the change durable, then calls `told` with the new state. Returns whether anything changed.
@@ -81,7 +101,7 @@ impl AutomationFile {
         }
         *now = next;
         // The lock is still held, so that two changes are reported in the order in which they were made.
-        told(next);
+        told(self.in_effect(next));
         Ok(true)
     }
 }

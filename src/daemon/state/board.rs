@@ -15,6 +15,7 @@ use replicator::types::{
 };
 
 use super::counters::Tally;
+use super::guest_rules::RulesBoard;
 use super::guest_state::StateCopy;
 use super::hook_state::HookBoard;
 use super::lease_margin::LeaseMargin;
@@ -210,6 +211,8 @@ pub struct GuestBoard {
     pub incoming: Option<Incoming>,
     /// Whether both hosts have its definition, UEFI variables and TPM state.
     pub(crate) state_copy: StateCopy,
+    /// How it stands to other guests, and why it has left this host.
+    pub(crate) rules: RulesBoard,
 }
 
 /// A live migration of a guest to this node.

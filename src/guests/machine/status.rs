@@ -234,7 +234,8 @@ impl Guest {
         let is_wanted =
             self.settings.starts && !self.is_left_off() && self.stopping.stop() == Stop::No;
         let is_due = is_ours && is_wanted && self.process.is_none() && self.starts.tries() == 0;
-        is_due && self.now < self.turn_at() || is_made && self.starts.tries() == 1
+        is_due && !self.conditions.held && self.now < self.turn_at()
+            || is_made && self.starts.tries() == 1
     }
 
     /// Whether libvirt is creating it. QEMU has its disks open then, even if the start fails later.

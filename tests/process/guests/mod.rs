@@ -31,6 +31,7 @@ mod node_drain;
 mod pause;
 pub(crate) mod plain;
 mod replicated_state;
+mod rules;
 pub(crate) mod stopped;
 mod unmanaged;
 

@@ -59,6 +59,11 @@ pub enum NodeVerb {
     Drain(WhichNode),
     /// End the standby of NODE; resources that were moved away stay where they are
     Resume(WhichNode),
+    /// Move this host's running guests to the other one before a shutdown; twinblk-drain.service runs this
+    ///
+    /// The host is in standby until its daemon restarts, or until `node resume`; then the guests come back.
+    /// If a guest stays, the exit code is 4.
+    Evacuate,
 }
 
 /// A node.

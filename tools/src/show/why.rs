@@ -39,6 +39,8 @@ pub fn why_text(report: &WhyReport, every: bool) -> String {
     ));
     lines.extend(report.placement.as_ref().map(|it| label("place", &it.text)));
     lines.extend(guest_words(report).map(|words| label("guest", &words)));
+    let rules = report.guest.iter().flat_map(|it| &it.rules);
+    lines.extend(labelled("rules", rules.cloned()));
     for (name, value) in [
         ("order", &report.order),
         ("deciding", &report.proposal),

@@ -75,6 +75,12 @@ const SETTINGS: &[(&str, &str, &str)] = &[(
 const FILES: &[(&str, &str, &str, u32)] = &[
     (
         "twinblk",
+        "systemd/twinblk-drain.service",
+        "lib/systemd/system/twinblk-drain.service",
+        0o644,
+    ),
+    (
+        "twinblk",
         "ocf/twinblk",
         "usr/lib/ocf/resource.d/twinblk/twinblk",
         0o755,

@@ -102,6 +102,8 @@ pub(crate) fn node_resume(
     let changed = change_automation(settings, board, quorum, automation_file, |now| {
         now.standby = false
     })?;
+    let told = |automation| tell_automation(board, quorum, automation);
+    let changed = automation_file.set_transient_standby(false, told) || changed;
     let node = settings.name();
     match changed {
         true => done(true, format!("{node} can take over resources again")),

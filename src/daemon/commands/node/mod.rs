@@ -5,6 +5,7 @@ pub(crate) mod bench_net;
 pub(crate) mod bench_stream;
 pub(crate) mod drain;
 pub(crate) mod drill;
+pub(crate) mod evacuate;
 pub(crate) mod hung_disk;
 pub(crate) mod maintenance;
 pub(crate) mod reexec;

@@ -19,7 +19,7 @@ use super::catch_up::let_peer_catch_up;
 use super::change_role::client_names;
 use super::manual_placement::note_left;
 use super::pre_promote::check_peer_agrees;
-use crate::config::{GuestConfig, QemuConfig, ResourceConfig};
+use crate::config::{GuestConfig, QemuConfig, ResourceConfig, Workloads};
 use crate::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
 use crate::daemon::commands::checks::{check_running, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
@@ -39,6 +39,7 @@ use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_rules::{Departure, set_departure};
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas;
 use crate::daemon::state::settings::{Settings, timing};
@@ -119,6 +120,13 @@ impl Mover {
     ) -> Outcome {
         let awaited = await_guest(&self.settings, &self.board, stop, resource);
         let mut outcome = self.move_volume(stop, resource, to, timeout, voice, || Ok(()));
+        if let (Ok(Response::Done { changed: true, .. }), Some(guest)) = (&outcome, &resource.guest)
+        {
+            let all = self.settings.resources().all();
+            let partners = Workloads::of(all.iter().map(|it| &**it)).partners(&guest.domain);
+            let departure = (!partners.is_empty()).then_some(Departure::ByHand);
+            set_departure(&self.settings, &self.board, resource, departure);
+        }
         if let (Ok(Response::Done { changed, message }), Some(awaited)) = (&mut outcome, awaited)
             && *changed
         {
@@ -690,6 +698,8 @@ mod tests {
             on_demote: Vec::new(),
             migration: None,
             replicate_state: false,
+            after: Vec::new(),
+            apart_from: Vec::new(),
         };
         let qemu = QemuConfig {
             program: "/etc/twinblk/guests/db".into(),

@@ -7,6 +7,7 @@ mod failback;
 mod failed_start;
 mod network_loss;
 pub(crate) mod newer_there;
+mod relocation;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,7 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::placement;
 use crate::daemon::state::board::{Board, BoardState, GuestShown, PlacementShown, ResourceBoard};
+use crate::daemon::state::guest_rules::recall_departures;
 use crate::daemon::state::history::History;
 use crate::daemon::state::placement::{Chosen, PlacementFile};
 use crate::daemon::state::replicas::{self, serves};
@@ -39,6 +41,7 @@ use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::guests::Stop;
 use failed_start::Trials;
 use network_loss::Loss;
+use relocation::Relocation;
 
 /// How often to check whether a resource may go back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -60,6 +63,7 @@ pub(crate) struct PlacementMonitor {
     placement: Placement,
     loss: Loss,
     trials: Trials,
+    relocation: Relocation,
 }
 
 impl PlacementMonitor {
@@ -71,6 +75,7 @@ impl PlacementMonitor {
         history: &Arc<History>,
         placement_file: &Arc<PlacementFile>,
     ) -> Self {
+        recall_departures(settings, board);
         let mut placement = Placement::default();
         for resource in settings.resources().all() {
             mend_clock(placement_file, &resource, &mut placement, clocks());
@@ -88,6 +93,7 @@ impl PlacementMonitor {
             placement,
             loss: Loss::default(),
             trials: Trials::default(),
+            relocation: Relocation::default(),
         }
     }
 }
@@ -122,6 +128,8 @@ impl Monitor for PlacementMonitor {
         // only have to start on the other node, must not wait for that.
         if let Some(resource) = next.filter(|_| !self.loss.is_leaving()) {
             placer.go_back(&resource, &mut self.placement);
+        } else if !self.loss.is_leaving() {
+            placer.relocate(&mut self.placement, &mut self.relocation);
         }
     }
 }

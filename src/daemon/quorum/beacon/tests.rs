@@ -443,6 +443,8 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         on_demote: vec![DemoteStep::Destroy],
         migration: None,
         replicate_state: false,
+        after: Vec::new(),
+        apart_from: Vec::new(),
     };
     let with = ResourceConfig {
         guest: Some(guest),

@@ -4,11 +4,13 @@ use replicator::admin::{GuestStateStatus, GuestStatus};
 use replicator::types::View;
 
 use super::StatusContext;
-use crate::config::GuestConfig;
+use crate::config::{GuestConfig, Workloads};
 use crate::controller::Automation;
 use crate::daemon::report::errors;
 use crate::daemon::state::board::{GuestBoard, ResourceBoard};
+use crate::daemon::state::guest_rules::{Departure, RulesBoard};
 use crate::guests::Fault;
+use crate::policy::workloads::Separation;
 
 /// The status of a guest. A node knows only its own side: if the guest is on the other one, that is taken from the
 /// view.
@@ -57,6 +59,9 @@ pub(super) fn guest_status(
         failed: known.guest.trial.as_ref().and_then(|it| it.failed.clone()),
         takes_back: elsewhere.and_then(|_| takes_back(guest, &known.guest, automation)),
         goes_back: way_back.map(|it| it.goes),
+        wanted_back: known.guest.rules.departure == Some(Departure::Shutdown),
+        moved_by_hand: known.guest.rules.departure == Some(Departure::ByHand),
+        rules: rule_words(context, guest, &known.guest.rules, elsewhere.is_none()),
         state_copy: guest.replicate_state.then(|| {
             let copy = &known.guest.state_copy;
             GuestStateStatus {
@@ -67,6 +72,53 @@ pub(super) fn guest_status(
             }
         }),
     }
+}
+
+fn rule_words(
+    context: StatusContext<'_>,
+    guest: &GuestConfig,
+    rules: &RulesBoard,
+    is_here: bool,
+) -> Vec<String> {
+    let (domain, mut words) = (&guest.domain, Vec::new());
+    if !guest.after.is_empty() {
+        let mut text = format!("{domain} starts after {}", guest.after.join(", "));
+        if is_here && !rules.waits_for.is_empty() {
+            text += &format!(
+                "; it waits for {}, for about four minutes at most",
+                rules.waits_for.join(", ")
+            );
+        }
+        words.push(text);
+    }
+    // Most clusters have no such rule, and a status of hundreds of guests is made often.
+    let mut guests = context.resources.iter().filter_map(|it| it.guest.as_ref());
+    if guests.all(|it| it.apart_from.is_empty()) {
+        return words;
+    }
+    let partners = Workloads::of(context.resources.iter().map(|it| &**it)).partners(domain);
+    let peer = context.config.node_name(context.node.peer());
+    let now = match rules.separation {
+        None => String::new(),
+        Some(Separation::Stays) => {
+            format!("; they share this host until the other one has moved to {peer}")
+        }
+        Some(Separation::Moves) => format!("; it moves to {peer} when a failback could"),
+        Some(Separation::GoesHome) => {
+            format!("; they share this host until it has gone back to {peer}")
+        }
+        Some(Separation::Overruled) => {
+            "; they share this host by an operator's choice, until one is moved".to_owned()
+        }
+        Some(Separation::AwaitsPeer) => format!("; they share this host until {peer} is ready"),
+    };
+    if !partners.is_empty() {
+        words.push(format!(
+            "{domain} is kept apart from {}{now}",
+            partners.join(", ")
+        ));
+    }
+    words
 }
 
 /// Whether this node takes back a guest that does not start on the other node. A drained node does so only while

@@ -1,0 +1,117 @@
+//! `node evacuate`: moves the running guests away from a host that shuts down, and asks for them back afterwards.
+//!
+//! Its standby ends with the process, so a boot has nothing to undo, and the standby of `node drain` is untouched.
+//!
+//! Invariant: if both hosts shut down at once, no guest goes to and fro. Each is in standby before it asks the other,
+//! and moves nothing to a host in standby.
+
+use std::sync::Arc;
+
+use replicator::admin::{ErrorId, ErrorReport};
+
+use super::drain::{Drain, peer_is_drained};
+use super::maintenance::tell_automation;
+use crate::config::ResourceConfig;
+use crate::daemon::commands::guest::migrate::migrate_or;
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::role::manual_placement::wish_of;
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::net::request::Answers;
+use crate::daemon::state::guest_rules::{Departure, set_departure};
+use crate::daemon::state::replicas::serves;
+use crate::guests::Stop;
+
+pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
+    let (name, peer) = (node.settings.name(), node.settings.peer_name());
+    if node.automation_file.now().keeps_places() {
+        let why = "maintenance is on, or automation is frozen";
+        return done(false, format!("{name} keeps its guests: {why}"));
+    }
+    let told = |automation| tell_automation(node.board, node.quorum, automation);
+    node.automation_file.set_transient_standby(true, told);
+    let mut voice = Voice::new(answers);
+    let (guests, mut moved, mut stay) = (guests_to_move(node), 0, Vec::new());
+    // Also those that stay: they may fail over when the host is off.
+    for resource in &guests {
+        set_departure(
+            node.settings,
+            node.board,
+            resource,
+            Some(Departure::Shutdown),
+        );
+    }
+    for (index, resource) in guests.iter().enumerate() {
+        if let Err(report) = check_peer_stays_up(node) {
+            stay.push(report.why);
+            break;
+        }
+        let place = format!("{} of {}", index + 1, guests.len());
+        voice.tell(format!("{place}: moving {} to {peer}", resource.name));
+        match move_guest(node, resource, &mut voice) {
+            Ok(_) => moved += 1,
+            Err(report) => stay.push(format!("{}: {}", report.what, report.why)),
+        }
+    }
+    let count = format!("{moved} of {} guests moved to {peer}", guests.len());
+    match stay.is_empty() {
+        true => done(
+            true,
+            format!("{name} is in standby until its daemon restarts: {count}"),
+        ),
+        false => Err(
+            ErrorReport::new(ErrorId::NotDrained, count, stay.join("; "))
+                .next("the others are shut down with the host")
+                .next(format!("if the host stays up: twinadm node resume {name}")),
+        ),
+    }
+}
+
+/// The guests that run here, and would run on the peer. With `failover = "manual"`, people decide where that is.
+fn guests_to_move(node: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
+    let mut all = node.settings.resources().all();
+    all.retain(|resource| {
+        let runs = node.board.read(|board| {
+            let known = board.resources.get(&resource.id());
+            serves(board, resource) && known.is_some_and(|it| it.guest.is_wanted())
+        });
+        let mut guest = resource.guest.iter();
+        let follows = guest.any(|it| it.start_on_failover || it.migration.is_some());
+        runs && follows && !wish_of(node.settings, resource).manual
+    });
+    all.sort_by_key(|it| it.priority);
+    all
+}
+
+/// Migrates the guest, or else restarts it on the peer: here it would be shut down anyway.
+fn move_guest(node: &Drain<'_>, resource: &ResourceConfig, voice: &mut Voice<'_>) -> Outcome {
+    let attempt = |stop, voice: &mut Voice<'_>| {
+        let (peer, still) = (node.settings.peer_name(), || check_peer_stays_up(node));
+        (node.mover).move_volume(stop, resource, peer, None, voice, still)
+    };
+    let stop = migrate_or(node.board, Stop::Asked, resource);
+    match attempt(stop, voice) {
+        Err(report) if stop == Stop::Migrates && node.board.read(|it| serves(it, resource)) => {
+            voice.tell(format!("{}: {}", report.what, report.why));
+            check_peer_stays_up(node)?;
+            attempt(Stop::Asked, voice)
+        }
+        outcome => outcome,
+    }
+}
+
+fn check_peer_stays_up(node: &Drain<'_>) -> Result<(), ErrorReport> {
+    let peer = node.settings.peer_name();
+    let why = match peer_is_drained(node.peers) {
+        _ if !node.automation_file.now().standby => {
+            "`node resume` has ended the standby".to_owned()
+        }
+        Some(false) => return Ok(()),
+        Some(true) => format!("{peer} is in standby, or shuts down, too"),
+        None => format!("{peer} does not answer"),
+    };
+    Err(ErrorReport::new(
+        ErrorId::NotDrained,
+        "the guest stays",
+        why,
+    ))
+}

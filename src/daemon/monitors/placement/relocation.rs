@@ -1,0 +1,271 @@
+//! Moves a running guest to a healthy peer: back after that host's reboot, or away from a guest of `apart-from`.
+//!
+//! Both are moves like a failback: they never kill a guest, and keep to its window and its daily limit.
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Response, Status};
+use replicator::io::clock;
+use replicator::types::{Failback, Instant, ResourceId, Role};
+
+use super::{Placer, clocks, facts};
+use crate::config::{ResourceConfig, Workloads};
+use crate::controller::placement::Placement;
+use crate::controller::placement::reach::may_go_back;
+use crate::daemon::commands::guest::migrate::migrate_or;
+use crate::daemon::commands::guest::stop::has_guest;
+use crate::daemon::commands::role::manual_placement::{reached, wish_of};
+use crate::daemon::monitors::ping;
+use crate::daemon::report::decisions::note_history;
+use crate::daemon::state::guest_rules::{Departure, RulesBoard, set_departure};
+use crate::daemon::state::replicas::serves;
+use crate::guests::Stop;
+use crate::policy::workloads::{Member, Separation, separate};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Longest hold-down for a host that has shut down in order.
+const RETURN_HOLD_DOWN: Duration = Duration::from_secs(30);
+
+/// How long after its start a daemon asks for its guests back. Later, a move would surprise.
+const RETURN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
+
+#[derive(Default)]
+pub(super) struct Relocation {
+    started: Option<Instant>,
+    next_at: Option<Instant>,
+    /// For each resource that the peer does not want back: since when it was ready when it said so.
+    unwanted: BTreeMap<ResourceId, Instant>,
+}
+
+impl Placer<'_> {
+    pub(super) fn relocate(&self, placement: &mut Placement, state: &mut Relocation) {
+        let now = clock::now();
+        if state.next_at.is_some_and(|at| now < at) {
+            return;
+        }
+        state.next_at = Some(now.plus(CHECK_INTERVAL));
+        let is_late = now.since(*state.started.get_or_insert(now)) > RETURN_WITHIN;
+        let all = self.settings.resources().all();
+        let workloads = Workloads::of(all.iter().map(|it| &**it));
+        let peer = LazyCell::new(|| self.peers.peer_status(None));
+        for resource in &all {
+            let Some(guest) = &resource.guest else {
+                continue;
+            };
+            let (id, partners) = (resource.id(), workloads.partners(&guest.domain));
+            let partners: Vec<_> = partners.iter().filter_map(|it| named(&all, it)).collect();
+            self.end_departure(resource, &partners, is_late);
+            let since = self
+                .board
+                .read(|it| it.controller_state(id)?.peer_well_since);
+            let is_crowded =
+                self.runs_here(resource) && partners.iter().any(|it| self.runs_here(it));
+            let separation = is_crowded.then(|| {
+                let plan = since.and_then(|_| {
+                    self.separation(
+                        &all,
+                        &workloads.sides(&guest.domain)?,
+                        resource,
+                        peer.as_deref()?,
+                    )
+                });
+                plan.unwrap_or(Separation::AwaitsPeer)
+            });
+            if self.rules(resource).separation != separation {
+                self.board
+                    .update(|it| it.resource(id).guest.rules.separation = separation);
+            }
+            let Some(since) = since.filter(|_| self.runs_here(resource)) else {
+                continue;
+            };
+            if separation != Some(Separation::Moves) && state.unwanted.get(&id) == Some(&since) {
+                continue;
+            }
+            let Some(status) = peer.as_deref() else {
+                continue;
+            };
+            let (reason, hold_down) = if self.is_wanted_back(resource, status) {
+                (
+                    "it ran there before a shutdown",
+                    resource.hold_down.min(RETURN_HOLD_DOWN),
+                )
+            } else if separation == Some(Separation::Moves) {
+                (
+                    "`apart-from` separates it from a guest here",
+                    resource.hold_down,
+                )
+            } else {
+                state.unwanted.insert(id, since);
+                continue;
+            };
+            let is_ready = now.since(since) >= hold_down && self.takes(resource, status, hold_down);
+            if is_ready && self.may_relocate(resource, placement) {
+                // What is known about the others is old after a move.
+                return self.send_over(resource, placement, reason, hold_down);
+            }
+        }
+    }
+
+    fn rules(&self, resource: &ResourceConfig) -> RulesBoard {
+        let rules = self
+            .board
+            .read(|it| Some(it.resources.get(&resource.id())?.guest.rules.clone()));
+        rules.unwrap_or_default()
+    }
+
+    fn runs_here(&self, resource: &ResourceConfig) -> bool {
+        self.board
+            .read(|it| serves(it, resource) && has_guest(it, resource.id()))
+    }
+
+    /// Forgets why a guest has left, once it is back, or the operator's choice no longer breaks a rule.
+    fn end_departure(
+        &self,
+        resource: &ResourceConfig,
+        partners: &[&ResourceConfig],
+        is_late: bool,
+    ) {
+        let is_served = |resource: &ResourceConfig| self.board.read(|it| serves(it, resource));
+        let is_over = match self.rules(resource).departure {
+            None => false,
+            Some(Departure::Shutdown) => {
+                (is_late || is_served(resource)) && !self.board.read(|it| it.automation.standby)
+            }
+            Some(Departure::ByHand) => {
+                is_served(resource) || partners.iter().all(|it| is_served(it))
+            }
+        };
+        if is_over {
+            set_departure(self.settings, self.board, resource, None);
+        }
+    }
+
+    fn is_wanted_back(&self, resource: &ResourceConfig, peer: &Status) -> bool {
+        let guest = shown(peer, resource).and_then(|it| it.guest.as_ref());
+        guest.is_some_and(|it| it.wanted_back)
+            && resource.prefer != Some(self.settings.node())
+            && resource.failback != Failback::Never
+    }
+
+    fn separation(
+        &self,
+        all: &[Arc<ResourceConfig>],
+        sides: &BTreeMap<&str, bool>,
+        resource: &ResourceConfig,
+        peer: &Status,
+    ) -> Option<Separation> {
+        let mut group = Vec::new();
+        for (name, side) in sides {
+            let other = named(all, name)?;
+            let there = shown(peer, other)?;
+            let guest = there.guest.as_ref()?;
+            if guest.moved_by_hand || self.rules(other).departure == Some(Departure::ByHand) {
+                return Some(Separation::Overruled);
+            }
+            let node = match there.role == Some(Role::Primary) && guest.phase().is_running() {
+                true => self.settings.peer(),
+                false if self.runs_here(other) => self.settings.node(),
+                false => continue,
+            };
+            let is_pinned = wish_of(self.settings, other).manual
+                || self.placement_file.mark(&other.name).is_some()
+                || there
+                    .placement
+                    .as_ref()
+                    .is_some_and(|it| it.word == "by-hand");
+            let home = match other.prefer {
+                _ if is_pinned => Some(node),
+                _ if self.is_wanted_back(other, peer) => Some(self.settings.peer()),
+                prefer => prefer.filter(|it| *it == node || other.failback != Failback::Never),
+            };
+            group.push((
+                other,
+                Member {
+                    side: *side,
+                    node,
+                    home,
+                },
+            ));
+        }
+        group.sort_by_key(|(it, _)| it.priority);
+        let at = group.iter().position(|(it, _)| it.name == resource.name)?;
+        let members: Vec<_> = group.iter().map(|(_, member)| *member).collect();
+        separate(&members).get(at).copied()
+    }
+
+    /// Whether the peer says that it can run the guest.
+    fn takes(&self, resource: &ResourceConfig, peer: &Status, hold_down: Duration) -> bool {
+        let cluster = &peer.cluster;
+        let guest = shown(peer, resource).and_then(|it| it.guest.as_ref());
+        !(cluster.standby || cluster.maintenance || cluster.frozen)
+            && guest.is_some_and(|it| it.can_start == Some(true) && it.failed.is_none())
+            && may_go_back(&reached(self.board), &ping::heard(&cluster.ping), hold_down)
+    }
+
+    fn may_relocate(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
+        let (id, wish, clocks) = (resource.id(), wish_of(self.settings, resource), clocks());
+        let facts = self
+            .board
+            .read(|board| facts(board, resource, false, false));
+        let is_closed = matches!(wish.failback, Failback::Window(it) if !it.opens_in(clocks.unix_seconds).is_zero());
+        !is_closed
+            && facts.busy.is_none()
+            && placement.may_leave(id, &wish, &facts, clocks)
+            && placement.may_return(id, &wish, &facts, clocks.now)
+    }
+
+    fn send_over(
+        &self,
+        resource: &ResourceConfig,
+        placement: &mut Placement,
+        reason: &str,
+        hold_down: Duration,
+    ) {
+        let (name, peer) = (&resource.name, self.settings.peer_name());
+        let stop = migrate_or(self.board, Stop::Wished, resource);
+        let outcome = self.move_over(stop, resource, placement, |_| {
+            let takes = (self.peers.peer_status(Some(name)))
+                .is_some_and(|it| self.takes(resource, &it, hold_down));
+            match takes && !self.board.read(|it| it.automation.keeps_places()) {
+                true => Ok(()),
+                false => Err(ErrorReport::new(
+                    ErrorId::Busy,
+                    "it stays",
+                    "the situation has changed",
+                )),
+            }
+        });
+        let text = match outcome {
+            Ok(Response::Done { message, .. }) => format!("{message}, since {reason}"),
+            Ok(_) => return,
+            Err(report) => format!(
+                "did not go to {peer} although {reason}, {}: {}",
+                report.id, report.why
+            ),
+        };
+        tracing::info!(resource = name, "{text}");
+        let by = Some(self.settings.name().to_owned());
+        note_history(
+            self.settings,
+            self.history,
+            resource.id(),
+            "guest",
+            None,
+            by,
+            text,
+        );
+    }
+}
+
+fn named<'a>(all: &'a [Arc<ResourceConfig>], domain: &str) -> Option<&'a ResourceConfig> {
+    let mut all = all.iter().map(|it| &**it);
+    all.find(|it| it.guest.iter().any(|it| it.domain == domain))
+}
+
+fn shown<'a>(status: &'a Status, resource: &ResourceConfig) -> Option<&'a ResourceStatus> {
+    status.resources.iter().find(|it| it.name == resource.name)
+}

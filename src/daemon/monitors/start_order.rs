@@ -1,0 +1,131 @@
+//! Lets a guest with `after` start once its predecessors run, on either host, or will not.
+
+use std::cell::LazyCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::Status;
+use replicator::io::clock;
+use replicator::types::{GuestPhase, Instant, ResourceId};
+
+use super::scheduler::Monitor;
+use crate::config::{ResourceConfig, Workloads};
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::guest_rules::is_held;
+use crate::daemon::state::replicas::serves;
+use crate::daemon::state::settings::Settings;
+use crate::policy::workloads::{Progress, waits};
+
+pub(crate) struct StartOrderMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    peers: Arc<PeerClient>,
+    /// Since when each guest waits.
+    waiting: BTreeMap<ResourceId, Instant>,
+}
+
+impl StartOrderMonitor {
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, peers: &Arc<PeerClient>) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            peers: Arc::clone(peers),
+            waiting: BTreeMap::new(),
+        }
+    }
+}
+
+impl Monitor for StartOrderMonitor {
+    fn name(&self) -> &'static str {
+        "start-order"
+    }
+
+    fn interval(&self) -> Duration {
+        Duration::from_millis(500)
+    }
+
+    fn run(&mut self) {
+        let all = self.settings.resources().all();
+        let peer = LazyCell::new(|| self.peers.peer_status(None));
+        let earlier = core::mem::take(&mut self.waiting);
+        for resource in &all {
+            let id = resource.id();
+            let held = self.board.read(|board| {
+                let is_held = is_held(board, id, Some(resource)) && serves(board, resource);
+                let guest = &board.resources.get(&id).filter(|_| is_held)?.guest;
+                let is_here = guest.shown.as_ref().is_some_and(|it| it.here);
+                Some((
+                    guest.activation?.number,
+                    is_here,
+                    guest.rules.waits_for.clone(),
+                ))
+            });
+            let Some(((activation, is_here, shown), guest)) = held.zip(resource.guest.as_ref())
+            else {
+                continue;
+            };
+            let since = earlier.get(&id).copied().unwrap_or_else(clock::now);
+            let count = Workloads::of(all.iter().map(|it| &**it))
+                .predecessors(&guest.domain)
+                .len();
+            let mut waits_for = guest.after.clone();
+            waits_for.retain(|name| {
+                let other = all
+                    .iter()
+                    .find(|it| it.guest.iter().any(|it| it.domain == *name));
+                other.filter(|_| !is_here).is_some_and(|other| {
+                    let known = self.board.read(|board| progress_here(board, other));
+                    let progress = known.unwrap_or_else(|| progress_there(peer.as_deref(), other));
+                    waits(progress, clock::now().since(since), count)
+                })
+            });
+            if !waits_for.is_empty() {
+                self.waiting.insert(id, since);
+            }
+            if waits_for.is_empty() || waits_for != shown {
+                self.board.update(|board| {
+                    let rules = &mut board.resource(id).guest.rules;
+                    if waits_for.is_empty() {
+                        rules.released = activation;
+                    }
+                    rules.waits_for = waits_for;
+                });
+            }
+        }
+    }
+}
+
+/// `None` if the peer serves the resource.
+fn progress_here(board: &BoardState, resource: &ResourceConfig) -> Option<Progress> {
+    let controller = board.controller_state(resource.id());
+    if serves(board, resource) {
+        let guest = &board.resources.get(&resource.id())?.guest;
+        let activation = guest.activation.map(|it| it.number);
+        let shown = guest
+            .shown
+            .as_ref()
+            .filter(|it| Some(it.activation) == activation);
+        return Some(shown.map_or(Progress::Expected, |it| progress_of(it.phase())));
+    }
+    match controller {
+        Some(it) if it.peer.is_some_and(|it| it.active) => None,
+        Some(it) if it.view.is_some_and(|it| it.held) => Some(Progress::NotComing),
+        _ => Some(Progress::Expected),
+    }
+}
+
+fn progress_there(status: Option<&Status>, resource: &ResourceConfig) -> Progress {
+    let shown = status.and_then(|it| it.resources.iter().find(|it| it.name == resource.name));
+    let guest = shown.and_then(|it| it.guest.as_ref());
+    guest.map_or(Progress::Expected, |it| progress_of(it.phase()))
+}
+
+fn progress_of(phase: GuestPhase) -> Progress {
+    match phase {
+        _ if phase.is_running() => Progress::Running,
+        GuestPhase::Off | GuestPhase::Blocked => Progress::NotComing,
+        _ => Progress::Expected,
+    }
+}

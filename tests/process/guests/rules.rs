@@ -1,0 +1,73 @@
+//! A host's shutdown, `after` and `apart-from`, with two guests.
+
+use serde_json::Value;
+
+use super::{BOOT, Hosts, LIMIT};
+use crate::admin::adjust::write_resource;
+use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use crate::support::programs::wait_until;
+
+const SHOP: &str = "shop";
+const ON_DEMOTE: &str = "on-demote = \"destroy\"\n";
+
+fn why(hosts: &Hosts, node: usize) -> String {
+    hosts.cluster.adm(node, &["why", SHOP]).stdout
+}
+
+/// Story: a host is rebooted. The other one is told to shut down meanwhile, too, and then stays up.
+#[test]
+fn guests_leave_a_host_that_shuts_down_start_in_order_and_end_up_apart() {
+    let setup = Setup::default()
+        .timing("default")
+        .resource("hold-down = \"500ms\"\n");
+    let Some(mut hosts) = Hosts::running(&setup, ON_DEMOTE) else {
+        return;
+    };
+    write_resource(&hosts.cluster, SHOP);
+    let rules = format!("{ON_DEMOTE}after = [\"web\"]\napart-from = [\"web\"]\n");
+    hosts.serve(A, SHOP, &rules, Some(BOOT));
+    let runs = |hosts: &Hosts, node| !hosts.processes(node, SHOP).is_empty();
+    // web has the shorter hold-down, and the later name.
+    hosts.wait_guest_within(3 * LIMIT, B, "running");
+    assert!(runs(&hosts, A));
+    assert_contains!(hosts.cluster.adm(A, &["history", RES]).ok(), "apart-from");
+    assert_contains!(why(&hosts, A), "starts after web", "kept apart from web");
+
+    hosts.cluster.wait_both_up_to_date(B);
+    assert_contains!(
+        hosts.cluster.adm(B, &["node", "evacuate"]).exits(0),
+        "1 of 1 guests moved"
+    );
+    hosts.wait_guest(A, "running");
+    assert_contains!(
+        hosts.cluster.adm(A, &["node", "evacuate"]).exits(4),
+        "0 of 2",
+        "shuts down, too"
+    );
+    hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+    hosts.cluster.restart(B);
+    hosts.wait_guest_within(3 * LIMIT, B, "running");
+    assert_contains!(
+        hosts.cluster.adm(A, &["history", RES]).ok(),
+        "before a shutdown"
+    );
+
+    hosts.cluster.wait_both_up_to_date(B);
+    hosts.cluster.adm(B, &["move", RES, NAMES[A]]).ok();
+    wait_until("the operator's choice holds", LIMIT, || {
+        why(&hosts, A).contains("operator's choice")
+    });
+
+    // After a failover shop waits while web fails to start, and starts once that is given up.
+    hosts.cluster.adm(A, &["wait-sync", "all"]).ok();
+    let disk = hosts.cluster.adm(B, &["guest", "xml", RES]).ok();
+    let bridge = "<interface type='bridge'><source bridge='br7'/></interface>";
+    hosts.libvirt(B).define("web", &(disk + bridge));
+    hosts.lose(A);
+    wait_until("shop waits", LIMIT, || {
+        why(&hosts, B).contains("waits for web")
+    });
+    wait_until("shop starts without web", 6 * LIMIT, || runs(&hosts, B));
+    let state = hosts.guest(B).map(|mut it| it["state"].take());
+    assert_eq!(state, Some(Value::from("blocked")));
+}
