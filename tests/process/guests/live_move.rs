@@ -15,14 +15,14 @@ use crate::support::cluster::{A, B, NAMES, RES, Setup};
 use crate::support::programs::{Ran, have, hold_for, occupy, program, run, wait_for, wait_until};
 
 /// Options with which the guest's memory goes straight to the target.
-const DIRECT: &str = "--migrateuri unix://{dir}/{node}.memory";
+pub(super) const DIRECT: &str = "--migrateuri unix://{dir}/{node}.memory";
 
 /// Options with which it goes to the test instead: see [`Halted`].
 const SWALLOWED: &str = "--migrateuri tcp://{address}:{port} --listen-address 127.0.0.200";
 
 impl Hosts {
     /// Two hosts, and a guest on `kvm-a` that is migrated when it is moved.
-    fn live(setup: &Setup, options: &str) -> Option<Self> {
+    pub(super) fn live(setup: &Setup, options: &str) -> Option<Self> {
         // The nodes of one machine have different paths, unlike two hosts.
         let table = format!(
             "migrate-to = \"qemu+unix:///system?socket={{dir}}/{{node}}.libvirt\"\n\

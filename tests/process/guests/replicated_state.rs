@@ -153,7 +153,7 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
     let newer = state(&hosts, B);
     // It ends with its QEMU, and holds the lock on the state until then.
     wait_until("the first swtpm has ended", LIMIT, || {
-        processes_with(&["swtpm", UUID]).len() == 1
+        processes_with(&["--tpmstate", UUID]).len() == 1
     });
     hosts.regain(A);
     wait_replicated(&hosts, B);

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::live_move::DIRECT;
 use super::{BOOT, Hosts, LIMIT};
 use crate::admin::adjust::write_resource;
 use crate::support::cluster::{A, B, NAMES, RES, Setup};
@@ -14,13 +15,22 @@ fn why(hosts: &Hosts, node: usize) -> String {
     hosts.cluster.adm(node, &["why", SHOP]).stdout
 }
 
+/// Waits until kvm-a has recorded a move for this reason.
+#[track_caller]
+fn wait_history(hosts: &Hosts, reason: &str) {
+    wait_until(reason, LIMIT, || {
+        let history = hosts.cluster.adm(A, &["history", RES]).stdout;
+        history.contains(reason)
+    });
+}
+
 /// Story: a host is rebooted. The other one is told to shut down meanwhile, too, and then stays up.
 #[test]
 fn guests_leave_a_host_that_shuts_down_start_in_order_and_end_up_apart() {
     let setup = Setup::default()
         .timing("default")
         .resource("hold-down = \"500ms\"\n");
-    let Some(mut hosts) = Hosts::running(&setup, ON_DEMOTE) else {
+    let Some(mut hosts) = Hosts::live(&setup, DIRECT) else {
         return;
     };
     write_resource(&hosts.cluster, SHOP);
@@ -30,7 +40,7 @@ fn guests_leave_a_host_that_shuts_down_start_in_order_and_end_up_apart() {
     // web has the shorter hold-down, and the later name.
     hosts.wait_guest_within(3 * LIMIT, B, "running");
     assert!(runs(&hosts, A));
-    assert_contains!(hosts.cluster.adm(A, &["history", RES]).ok(), "apart-from");
+    wait_history(&hosts, "apart-from");
     assert_contains!(why(&hosts, A), "starts after web", "kept apart from web");
 
     hosts.cluster.wait_both_up_to_date(B);
@@ -47,10 +57,8 @@ fn guests_leave_a_host_that_shuts_down_start_in_order_and_end_up_apart() {
     hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
     hosts.cluster.restart(B);
     hosts.wait_guest_within(3 * LIMIT, B, "running");
-    assert_contains!(
-        hosts.cluster.adm(A, &["history", RES]).ok(),
-        "before a shutdown"
-    );
+    wait_history(&hosts, "before a shutdown");
+    hosts.wait_boots(B, 1);
 
     hosts.cluster.wait_both_up_to_date(B);
     hosts.cluster.adm(B, &["move", RES, NAMES[A]]).ok();
