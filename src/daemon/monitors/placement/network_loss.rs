@@ -370,6 +370,7 @@ mod tests {
             failed: failed.map(str::to_owned),
             takes_back: None,
             goes_back: None,
+            ..GuestStatus::default()
         };
         let failed = there(true, Some("no br7"));
         assert!(may_start(&failed, false), "that was weeks ago");
