@@ -11,11 +11,11 @@ use replicator::admin::rfc3339_seconds;
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
-use super::scheduler::Monitor;
+use super::scheduler::{IDLE, Monitor};
 use crate::daemon::commands::guest::state::{GuestState, Stamp, Transfer};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_state::{StateCopy, is_heard, primary_of};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
@@ -38,6 +38,8 @@ pub(crate) struct GuestStateMonitor {
     peers: Arc<PeerClient>,
     history: Arc<History>,
     watches: BTreeMap<(ResourceId, String), Watch>,
+    /// The version of the configured resources at the last pass.
+    followed: Option<u64>,
 }
 
 /// Changes whenever a guest's state may have.
@@ -72,6 +74,7 @@ impl GuestStateMonitor {
             peers: Arc::clone(peers),
             history: Arc::clone(history),
             watches: BTreeMap::new(),
+            followed: None,
         }
     }
 }
@@ -82,10 +85,19 @@ impl Monitor for GuestStateMonitor {
     }
 
     fn interval(&self) -> Duration {
-        CHECK_INTERVAL
+        match self.watches.is_empty() {
+            true => IDLE,
+            false => CHECK_INTERVAL,
+        }
+    }
+
+    fn has_news(&self, _board: &BoardState) -> bool {
+        self.followed != Some(self.settings.resources().version())
     }
 
     fn run(&mut self) {
+        // Before the resources, so that a change in between is followed next time.
+        self.followed = Some(self.settings.resources().version());
         let mut known = core::mem::take(&mut self.watches);
         for resource in self.settings.resources().all() {
             if let Some(transfer) =

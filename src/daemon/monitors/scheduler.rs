@@ -15,7 +15,7 @@ use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::{Board, BoardState};
 
 /// Longest sleep of the loop. It is woken for everything that it waits for.
-const IDLE: Duration = Duration::from_secs(3600);
+pub(super) const IDLE: Duration = Duration::from_secs(3600);
 
 /// Something that is checked from time to time.
 pub(crate) trait Monitor: Send + 'static {

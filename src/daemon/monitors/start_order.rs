@@ -9,7 +9,7 @@ use replicator::admin::Status;
 use replicator::io::clock;
 use replicator::types::{GuestPhase, Instant, ResourceId};
 
-use super::scheduler::Monitor;
+use super::scheduler::{IDLE, Monitor};
 use crate::config::{ResourceConfig, Workloads};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState};
@@ -24,6 +24,8 @@ pub(crate) struct StartOrderMonitor {
     peers: Arc<PeerClient>,
     /// Since when each guest waits.
     waiting: BTreeMap<ResourceId, Instant>,
+    /// The version of the configured resources at the last pass.
+    followed: Option<u64>,
 }
 
 impl StartOrderMonitor {
@@ -33,6 +35,7 @@ impl StartOrderMonitor {
             board: board.clone(),
             peers: Arc::clone(peers),
             waiting: BTreeMap::new(),
+            followed: None,
         }
     }
 }
@@ -43,10 +46,21 @@ impl Monitor for StartOrderMonitor {
     }
 
     fn interval(&self) -> Duration {
-        Duration::from_millis(500)
+        let all = self.settings.resources().all();
+        let mut guests = all.iter().filter_map(|it| it.guest.as_ref());
+        match guests.all(|it| it.after.is_empty()) {
+            true => IDLE,
+            false => Duration::from_millis(500),
+        }
+    }
+
+    fn has_news(&self, _board: &BoardState) -> bool {
+        self.followed != Some(self.settings.resources().version())
     }
 
     fn run(&mut self) {
+        // Before the resources, so that a change in between is followed next time.
+        self.followed = Some(self.settings.resources().version());
         let all = self.settings.resources().all();
         let peer = LazyCell::new(|| self.peers.peer_status(None));
         let earlier = core::mem::take(&mut self.waiting);
