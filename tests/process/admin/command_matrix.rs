@@ -114,6 +114,8 @@ const ORDERS: &[&str] = &[
     "maintenance off",
     "node drain kvm-a",
     "node resume kvm-a",
+    "node evacuate",
+    "node resume SELF",
 ];
 
 /// Verbs that are not tried, and why.
@@ -278,6 +280,7 @@ fn seen(cluster: &Cluster) -> [(Value, Value, bool, bool); 2] {
 fn ask(cluster: &Cluster, state: &str, asked: usize, line: &str) {
     let dir = cluster.dir.display().to_string();
     let words = line.replace("DIR", &dir).replace("PEER", NAMES[1 - asked]);
+    let words = words.replace("SELF", NAMES[asked]);
     let begun = now();
     let ran = run(Command::new(twinadm())
         .arg("--config")
