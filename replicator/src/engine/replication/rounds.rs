@@ -21,6 +21,18 @@ pub(crate) struct FlushRounds {
     switches: u64,
     /// A write waits for a slot of the activity log: the next round must free some.
     starved: bool,
+    coverage: Coverage,
+}
+
+/// What the newest round does for a FLUSH that arrives now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Coverage {
+    /// Nothing: a write, the end of the session or a failure of the disk came after its start (interleavings F23).
+    None,
+    /// It is making every write durable on both replicas.
+    Flushing,
+    /// It has done so.
+    Durable,
 }
 
 impl FlushRounds {
@@ -33,6 +45,7 @@ impl FlushRounds {
             peer_round_began: Instant::ZERO,
             switches: 0,
             starved: false,
+            coverage: Coverage::None,
         }
     }
 
@@ -48,6 +61,7 @@ impl FlushRounds {
 
     /// Counts a write that is submitted now, and returns its epoch.
     pub(crate) fn begin_write(&mut self) -> WriteEpoch {
+        self.coverage = Coverage::None;
         self.open_writes += 1;
         self.epoch
     }
@@ -66,6 +80,16 @@ impl FlushRounds {
 
     pub(crate) fn peer_round_began(&self) -> Instant {
         self.peer_round_began
+    }
+
+    pub(crate) fn coverage(&self) -> Coverage {
+        self.coverage
+    }
+
+    /// Lets the round in progress answer a guest's FLUSH. Only with [`Coverage::Flushing`].
+    pub(crate) fn join_running(&mut self, request: Key) {
+        let round = self.running.as_mut().expect("a round is flushing");
+        round.guests.push(request);
     }
 
     // --- What waits for the next round -------------------------------------------------------
@@ -192,6 +216,10 @@ impl FlushRounds {
         if terms.replicating {
             self.peer_round_began = now;
         }
+        self.coverage = match terms.is_mirrored {
+            true => Coverage::Flushing,
+            false => Coverage::None,
+        };
         epoch
     }
 
@@ -247,6 +275,7 @@ impl FlushRounds {
 
     /// The session ended: it is unknown what the peer has made durable.
     pub(super) fn lose_session(&mut self) {
+        self.coverage = Coverage::None;
         if let Some(round) = &mut self.running
             && matches!(round.peer, Leg::Pending | Leg::Done)
         {
@@ -256,6 +285,7 @@ impl FlushRounds {
 
     /// The local disk failed: a round that has not begun its flush never will.
     pub(crate) fn fail_local(&mut self, error: DiskError) {
+        self.coverage = Coverage::None;
         if let Some(round) = &mut self.running
             && round.local == Leg::Pending
             && !round.local_started
@@ -289,9 +319,14 @@ impl FlushRounds {
 
     /// Ends the round if both replicas are done with it.
     pub(crate) fn take_finished(&mut self) -> Option<Round> {
-        self.running.take_if(|round| {
+        let round = self.running.take_if(|round| {
             round.local != Leg::Pending && round.peer != Leg::Pending && round.writes == 0
-        })
+        })?;
+        self.coverage = match (self.coverage, round.local, round.peer) {
+            (Coverage::Flushing, Leg::Done, Leg::Done) => Coverage::Durable,
+            _ => Coverage::None,
+        };
+        Some(round)
     }
 
     pub(crate) fn check_invariants(&self, writes: &WriteTotals) {
@@ -300,6 +335,7 @@ impl FlushRounds {
     }
 
     pub(crate) fn check_safety(&self) {
+        assert!(self.coverage != Coverage::Flushing || self.is_running());
         if let Some(round) = &self.running {
             assert!(round.epoch < self.epoch);
             assert!(
@@ -322,6 +358,8 @@ pub(crate) struct RoundTerms {
     pub(crate) resyncs_own: bool,
     pub(crate) replicating: bool,
     pub(crate) peer_is_equal: bool,
+    /// Both replicas count, work, and are equal.
+    pub(crate) is_mirrored: bool,
 }
 
 /// A round in progress.

@@ -6,6 +6,9 @@
 //! rounds: all that come while one runs wait for the next (group commit). A flush covers the device, not the session
 //! (interleavings F23).
 //!
+//! A FLUSH needs no round of its own if nothing was written since the newest one began. So a round that starts together
+//! with a write (`flush_prediction.rs`) makes that write and its FLUSH cost one round trip.
+//!
 //! One exception: while this is the only replica in sync, a guest's FLUSH needs this disk alone, and does not wait
 //! for a peer that is being resynced. The promise is *durable on every replica in sync*. If an Add began meanwhile
 //! (`strict`), the FLUSH joins a round after all, with a barrier (R19, interleavings F5b).
@@ -13,7 +16,7 @@
 use super::admission::Asks;
 use super::pending_write::Leg;
 use crate::engine::disk::ops::DiskOp;
-use crate::engine::replication::rounds::RoundTerms;
+use crate::engine::replication::rounds::{Coverage, RoundTerms};
 use crate::engine::{DiskCommand, Engine, Outbox};
 use crate::protocol::Message;
 use crate::types::slab::Key;
@@ -22,14 +25,50 @@ use crate::types::{DiskError, Instant, RequestId, WriteEpoch};
 impl Engine {
     pub(super) fn begin_flush(&mut self, id: RequestId, out: &mut Outbox) {
         self.counters.flushes += 1;
+        self.guests.flush_predictor.note_flush();
         let request = self.guests.begin_request(self.now, id, Asks::Flush, 1);
         if self.flushes_here_only() || (self.peer.is_replicating() && self.needs_no_peer()) {
             // Every acknowledged write has completed on this disk.
             self.submit_io(DiskOp::GuestFlush(request), DiskCommand::Flush, out);
             return;
         }
-        self.rounds.queue_guest(request);
-        self.pump_round(out);
+        let may_share = self.is_mirrored() && self.may_reply();
+        match self.rounds.coverage() {
+            Coverage::Durable if may_share => {
+                crate::rare!("a flush finds everything durable");
+                self.end_part(request, Ok(None), out);
+            }
+            Coverage::Flushing if may_share => {
+                crate::rare!("a flush joins the round in progress");
+                self.rounds.join_running(request);
+            }
+            _ => {
+                self.rounds.queue_guest(request);
+                self.pump_round(out);
+            }
+        }
+    }
+
+    /// Starts a round behind the write that was just submitted, if its guest is expected to flush next.
+    pub(super) fn flush_ahead(&mut self, out: &mut Outbox) {
+        // Allowed: a guest's FLUSH ends an epoch at any time, too.
+        let is_expected =
+            self.guests.flush_predictor.note_write() || crate::buggify!("a flush is expected");
+        if is_expected
+            && !self.rounds.is_running()
+            && self.is_mirrored()
+            && !self.flushes_here_only()
+        {
+            self.want_round(out);
+        }
+    }
+
+    /// Whether both replicas count, work, and are equal. Then only the writes of an epoch change their disks.
+    fn is_mirrored(&self) -> bool {
+        self.strict()
+            && self.authority.own_in_sync()
+            && self.local_usable()
+            && self.peer.is_mirroring()
     }
 
     /// Whether only this replica counts, and no Add may have changed that.
@@ -91,6 +130,7 @@ impl Engine {
             resyncs_own: self.own_resync.is_running(),
             replicating: self.peer.is_replicating(),
             peer_is_equal: self.peer.is_equal(),
+            is_mirrored: self.is_mirrored(),
         };
         if terms.replicating {
             self.note_debt();

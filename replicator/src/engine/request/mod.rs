@@ -7,6 +7,7 @@
 pub(super) mod admission;
 pub(super) mod alignment;
 pub(super) mod flush;
+pub(super) mod flush_prediction;
 pub(super) mod gate;
 pub(super) mod latency;
 pub(super) mod no_quorum;
@@ -20,6 +21,7 @@ pub(super) mod write;
 pub(super) mod zeroing;
 
 use self::admission::{Request, place_of};
+use self::flush_prediction::FlushPredictor;
 use self::no_quorum::NoQuorum;
 use self::pending_write::{Write, WriteTotals};
 use self::queues::Queues;
@@ -43,6 +45,7 @@ pub(crate) struct GuestIo {
     remote_reads: Slab<RemoteRead>,
     unmapping: Unmapping,
     no_quorum: NoQuorum,
+    flush_predictor: FlushPredictor,
 }
 
 impl GuestIo {

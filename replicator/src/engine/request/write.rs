@@ -201,6 +201,7 @@ impl Engine {
             return;
         };
         let kind = data_kind(&write.content);
+        let needs_flush = !write.fua && write.repair.is_none();
         let (range, epoch) = (write.range, self.rounds.begin_write());
         let (turn, after_earlier) = self.write_log.begin_write(self.now, replicating);
         let terms = WriteTerms {
@@ -249,6 +250,9 @@ impl Engine {
             // peer returns (`resend_forwarded`).
             crate::rare!("a write finds neither a disk nor a peer");
             self.settle_write(key, out);
+        }
+        if needs_flush {
+            self.flush_ahead(out);
         }
     }
 

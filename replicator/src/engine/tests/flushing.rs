@@ -500,3 +500,53 @@ fn a_resync_target_that_trails_holds_a_bounded_amount_of_memory() {
         assert_eq!(pair.answer(write), Some(Ok(GuestReply::Done)));
     }
 }
+
+/// A pair whose guest has flushed after each of many writes.
+fn committing() -> Pair {
+    let mut pair = Pair::in_sync();
+    for _ in 0..12 {
+        pair.written(A, 1, 0x11);
+        pair.flushed(A);
+    }
+    pair
+}
+
+#[test]
+fn a_regular_commit_takes_one_round_trip() {
+    let mut pair = committing();
+    pair.written(A, 1, 0x22);
+    assert_eq!(
+        (pair.durable(A, 1), pair.durable(B, 1)),
+        (block(0x22), block(0x22))
+    );
+    pair.hold_inbox(B, true);
+    let flush = pair.flush(A);
+    assert_eq!(pair.answer(flush), Some(Ok(GuestReply::Done)));
+}
+
+#[test]
+fn a_flush_that_joins_a_round_waits_for_both_disks() {
+    let mut pair = committing();
+    pair.hold_disk(B, true);
+    pair.write(A, 1, 0x22);
+    pair.run();
+    let flush = pair.flush(A);
+    pair.run();
+    assert_eq!(pair.answer(flush), None);
+    pair.release_disk(B);
+    pair.run();
+    assert_eq!(pair.answer(flush), Some(Ok(GuestReply::Done)));
+    assert_eq!(pair.durable(B, 1), block(0x22));
+}
+
+#[test]
+fn a_write_behind_a_predicted_flush_gets_a_round_of_its_own() {
+    let mut pair = committing();
+    pair.write(A, 1, 0x22);
+    pair.written(A, 2, 0x33);
+    pair.flushed(A);
+    assert_eq!(
+        (pair.durable(A, 2), pair.durable(B, 2)),
+        (block(0x33), block(0x33))
+    );
+}
