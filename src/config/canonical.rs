@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use replicator::meta::Granularity;
-use replicator::meta::activity_log::SLOTS_DEFAULT;
+use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::types::{Failback, Failover, NodeId};
 
 use super::ahead::{congestion_entries, flush_entry};
@@ -399,7 +399,7 @@ impl Config {
         entries.push(optional(
             "al-extents",
             slots(volume.options.al_slots),
-            &slots(SLOTS_DEFAULT),
+            &slots(SLOTS_ELASTIC),
         ));
         let bit = |granularity: Granularity| text(&size_text(granularity.bytes().0));
         entries.push(optional(

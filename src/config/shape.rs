@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use replicator::admin::ErrorId;
-use replicator::meta::activity_log::{SLOTS_DEFAULT, SLOTS_MAX, SLOTS_MIN};
+use replicator::meta::activity_log::{SLOTS_ELASTIC, SLOTS_MAX, SLOTS_MIN};
 use replicator::meta::{Granularity, MetaOptions};
 use replicator::types::{ByteLen, Failback, Failover, ReplicationProtocol};
 use toml::de::DeTable;
@@ -710,7 +710,7 @@ fn read_meta_options(section: &mut Section<'_>, found: &mut Findings) -> MetaOpt
     );
     let integrity = section.word("integrity", INTEGRITY, found);
     MetaOptions {
-        al_slots: (slots.and_then(|it| u16::try_from(it.value).ok())).unwrap_or(SLOTS_DEFAULT),
+        al_slots: (slots.and_then(|it| u16::try_from(it.value).ok())).unwrap_or(SLOTS_ELASTIC),
         granularity: granularity.map_or(Granularity::BLOCK, |it| it.value),
         integrity: integrity.is_some_and(|it| it.value),
     }

@@ -48,7 +48,9 @@ pub(crate) fn place(
 /// Bytes that the metadata take; `size` is that of all volumes together.
 pub(crate) fn metadata_len(size: Option<u64>, options: MetaOptions) -> u64 {
     let blocks = size.map(|size| BlockCount::whole_blocks_in(ByteLen(size)));
-    let layout = blocks.and_then(|blocks| Layout::for_volume(blocks, options));
+    let layout = blocks.and_then(|blocks| {
+        Layout::for_volume(blocks, options.for_new_area(blocks, ByteLen(u64::MAX)))
+    });
     layout.map_or(LEN_UNKNOWN, |layout| layout.total().0)
 }
 

@@ -2,11 +2,11 @@
 //!
 //! Each replica has its own options: nothing that the peer is told depends on them.
 
-use super::activity_log::{ActivityLog, SLOTS_DEFAULT};
+use super::activity_log::{ActivityLog, SLOTS_DEFAULT, SLOTS_ELASTIC};
 use super::layout::Layout;
 use super::page::{MetaPage, ZERO_PAGE};
 use super::recovery::Recovered;
-use crate::types::{BLOCK_LEN, BlockCount, ByteLen};
+use crate::types::{BLOCK_LEN, BlockCount, ByteLen, EXTENT_BLOCKS};
 
 /// The options of a metadata area.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -27,6 +27,35 @@ impl MetaOptions {
             al_slots,
             granularity: Granularity::BLOCK,
             integrity: false,
+        }
+    }
+
+    /// The options of new metadata for `size` blocks, in an area of at most `room` bytes. They get no elastic log that
+    /// the volume could not fill, or that does not fit.
+    #[must_use]
+    pub fn for_new_area(self, size: BlockCount, room: ByteLen) -> Self {
+        let is_large = size.0.div_ceil(EXTENT_BLOCKS) > SLOTS_DEFAULT.into();
+        let fits = Layout::for_volume(size, self).is_some_and(|it| it.total() <= room);
+        match self.al_slots {
+            SLOTS_ELASTIC if !(is_large && fits) => self.with_short_log(),
+            _ => self,
+        }
+    }
+
+    /// The options that metadata with the options `found` are to have. A log of [`SLOTS_DEFAULT`] is not made elastic, so
+    /// that metadata stay as they are unless an administrator changes an option.
+    #[must_use]
+    pub fn for_area_with(self, found: Self) -> Self {
+        match (self.al_slots, found.al_slots) {
+            (SLOTS_ELASTIC, SLOTS_DEFAULT) => self.with_short_log(),
+            _ => self,
+        }
+    }
+
+    fn with_short_log(self) -> Self {
+        Self {
+            al_slots: SLOTS_DEFAULT,
+            ..self
         }
     }
 }
@@ -150,5 +179,29 @@ impl Conversion {
             superblock.options = self.to;
             superblock.full_sync_needed = self.was_all_marked;
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_metadata_of_a_large_volume_get_an_elastic_log() {
+        let (elastic, short) = (
+            MetaOptions::with_slots(SLOTS_ELASTIC),
+            MetaOptions::default(),
+        );
+        let (small, large) = (BlockCount(1 << 20), BlockCount((1 << 20) + 1));
+        let room = Layout::for_volume(large, elastic).unwrap().total();
+        assert_eq!(elastic.for_new_area(large, room), elastic);
+        assert_eq!(elastic.for_new_area(large, ByteLen(room.0 - 1)), short);
+        assert_eq!(elastic.for_new_area(small, room), short);
+        assert_eq!(elastic.for_area_with(short), short);
+
+        let fixed = MetaOptions::with_slots(16_384);
+        assert_eq!(fixed.for_new_area(small, ByteLen(0)), fixed);
+        assert_eq!(fixed.for_area_with(short), fixed);
+        assert_eq!(elastic.for_area_with(fixed), elastic);
     }
 }

@@ -119,10 +119,14 @@ pub(crate) enum Forget {
     Any,
 }
 
+/// The room of a metadata file that does not exist yet.
+const ANY_ROOM: ByteLen = ByteLen(u64::MAX);
+
 /// What `create-md` will do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Recipe {
     pub(super) size: BlockCount,
+    pub(super) options: MetaOptions,
     /// Length of the metadata.
     pub(super) needed: ByteLen,
     pub(super) zero_proven: bool,
@@ -164,7 +168,7 @@ pub(super) fn sizes(wanted: &Wanted, disks: &[DiskFacts]) -> Result<Sizes, Error
         let own = volume_size(wanted, volume, disk)?;
         volumes = BlockCount(volumes.0.saturating_add(own.0));
     }
-    match Layout::for_volume(volumes, wanted.options) {
+    match Layout::for_volume(volumes, wanted.options.for_new_area(volumes, ANY_ROOM)) {
         Some(layout) => Ok(Sizes {
             volumes,
             meta: layout.total(),
@@ -240,13 +244,19 @@ pub(super) fn decide(
     meta: &MetaFacts,
     may_forget: Forget,
 ) -> Result<Recipe, ErrorReport> {
+    let room = match *meta {
+        MetaFacts::Missing => ANY_ROOM,
+        MetaFacts::Existing { len, .. } => len,
+    };
+    let options = wanted.options.for_new_area(sizes.volumes, room);
+    let needed = Layout::for_volume(sizes.volumes, options).map_or(sizes.meta, |it| it.total());
     let forget = match *meta {
         MetaFacts::Missing => false,
         MetaFacts::Existing { len, content } => {
             // The content is checked first: "too small" would suggest enlarging a device that belongs to something
             // else.
             let forget = check_content(wanted, content, may_forget)?;
-            if len < sizes.meta {
+            if len < needed {
                 return Err(area_too_small(wanted, len, sizes.meta));
             }
             forget
@@ -255,7 +265,8 @@ pub(super) fn decide(
     let zero_proven = disks.iter().all(|disk| disk.zero);
     Ok(Recipe {
         size: sizes.volumes,
-        needed: sizes.meta,
+        options,
+        needed,
         zero_proven,
         same: None,
         protects: false,

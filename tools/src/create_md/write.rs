@@ -55,7 +55,7 @@ fn superblock(wanted: &Wanted, recipe: &Recipe, replica: ReplicaId) -> Superbloc
         node: wanted.node,
         replica,
         size: recipe.size,
-        options: wanted.options,
+        options: recipe.options,
         zero_proven: recipe.zero_proven,
     });
     match recipe.same {

@@ -1,7 +1,7 @@
 //! Writes the file of one resource. Pure.
 
 use replicator::meta::MetaOptions;
-use replicator::meta::activity_log::SLOTS_DEFAULT;
+use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::types::ReplicationProtocol;
 use twinblk::config::canonical::{Value, key_text, toml_text};
 use twinblk::config::{duration_text, name_fault, size_text};
@@ -286,7 +286,7 @@ impl<'d> Draft<'d> {
             is_mapped || !is_plain || DRIVERS.contains(&group.as_str())
         });
         if !is_doubtful {
-            let slots = self.wishes.al_slots.unwrap_or(SLOTS_DEFAULT);
+            let slots = self.wishes.al_slots.unwrap_or(SLOTS_ELASTIC);
             return place(name, disk, size, MetaOptions::with_slots(slots));
         }
         let path = format!("/var/lib/twinblk/{name}.md");

@@ -182,7 +182,7 @@ fn the_configuration_page_is_what_the_schema_says() {
     for row in [
         "| `timing` | `\"fast\"`, `\"default\"`, `\"relaxed\"` | `\"default\"` | restart |",
         "| `hold-down` | duration | `\"10m\"` | adjust |",
-        "| `al-extents` | 0 or 67 to 65534 | `1024` | restart |",
+        "| `al-extents` | 0 or 67 to 65534 | `16416` | restart |",
         "| `address` | list of strings | required |",
     ] {
         assert!(wanted.contains(row), "{row}");

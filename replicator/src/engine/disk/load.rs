@@ -312,7 +312,10 @@ impl LocalDisk {
 
 /// The change of the metadata to the configured options; `None` if they have them, or have no room for them.
 fn conversion(found: &Recovered, request: &AttachRequest, out: &mut Outbox) -> Option<Conversion> {
-    let conversion = Conversion::of(found, request.options)?;
+    let options = request
+        .options
+        .for_area_with(found.superblock.current().options);
+    let conversion = Conversion::of(found, options)?;
     let needs = conversion.needs();
     if needs > request.meta_len {
         // No reason to do without the replica.

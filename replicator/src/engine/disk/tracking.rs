@@ -7,6 +7,7 @@ use super::LocalDisk;
 use super::ops::MetaThen;
 use super::replica::Replica;
 use crate::engine::{Engine, Outbox};
+use crate::meta::activity_log::Ageing;
 use crate::meta::{Acquire, Begin};
 use crate::types::{
     BlockCount, BlockIndex, BlockRange, EXTENT_BLOCKS, ExtentNr, Instant, WriteEpoch,
@@ -142,8 +143,9 @@ impl LocalDisk {
         false
     }
 
-    pub(crate) fn release_extents(&mut self, range: BlockRange, epoch: WriteEpoch) {
+    pub(crate) fn release_extents(&mut self, now: Instant, range: BlockRange, epoch: WriteEpoch) {
         if let Some(replica) = &mut self.replica {
+            replica.activity_log.set_time(now);
             replica.activity_log.release(range, epoch);
         }
     }
@@ -154,7 +156,8 @@ impl LocalDisk {
         replica.is_none_or(|it| it.activity_log.acquire(range) == Acquire::Hot)
     }
 
-    /// Begins a transaction for the writes that wait, unless one runs. Returns whether no slot is free for them.
+    /// Begins a transaction for the writes that wait, or to drop old extents, unless one runs. Returns whether no slot is
+    /// free for the writes.
     pub(crate) fn log_extents(
         &mut self,
         now: Instant,
@@ -164,7 +167,9 @@ impl LocalDisk {
         let Some(replica) = &mut self.replica else {
             return false;
         };
-        match replica.activity_log.begin_transaction(waiting) {
+        let log = &mut replica.activity_log;
+        log.set_time(now);
+        match log.begin_ageing(waiting, Ageing::of(log.slots(), now)) {
             Begin::Transaction(transaction) => {
                 self.write_leaving(now, &transaction.leaving, out);
                 self.counters.activity_log_writes += 1;

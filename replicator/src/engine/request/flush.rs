@@ -294,6 +294,11 @@ impl Engine {
             self.disk.reset_activity_log(self.now, out);
         }
         self.pump_activity_log(out);
+        if self.local_usable() && self.authority.is_serving() && self.guests.queues.cold.is_empty()
+        {
+            // An elastic log also has to shrink while no write needs a new extent.
+            self.disk.log_extents(self.now, core::iter::empty(), out);
+        }
     }
 
     /// Whether the activity log must be emptied in the next idle moment. After a crash guests wait until every

@@ -439,7 +439,7 @@ impl Engine {
         let (ticket, range, repair) = (write.ticket, write.range, write.repair);
         let payload_len = write.content.payload_len();
         if submitted.logged {
-            self.disk.release_extents(range, submitted.epoch);
+            self.disk.release_extents(self.now, range, submitted.epoch);
         }
         let len = range.len().0;
         match submitted.answered_early {

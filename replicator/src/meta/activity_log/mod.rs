@@ -15,8 +15,12 @@
 //!                                                    ─► commit_done ─► acquire again, in order
 //! ```
 //!
+//! An *elastic* log ([`SLOTS_ELASTIC`]) uses most of its slots only while guests write to that many extents within
+//! seconds: see `ageing.rs`.
+//!
 //! The activity log knows nothing of requests, sessions or the peer; the engine gives it the numbers of epochs.
 
+mod ageing;
 mod page;
 mod replay;
 mod slots;
@@ -24,23 +28,26 @@ mod slots;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use ageing::Ageing;
 pub(crate) use page::RawTransaction;
 pub(crate) use page::has_magic;
 pub use replay::{ReplayError, replay};
 
 use page::{Change, Content};
-use slots::SlotTable;
+use slots::{Evictable, SlotTable};
 
 use super::layout::Layout;
 use super::page::MetaPage;
-use crate::types::{BlockRange, ExtentNr, ReplicaId, WriteEpoch};
+use crate::types::{BlockRange, ExtentNr, Instant, ReplicaId, WriteEpoch};
 
 /// Slot changes in one transaction. Also the most extents one request may cover.
 pub const CHANGES_MAX: usize = 64;
 /// Slots of the table repeated in each transaction: what fits beside the changes.
 pub const CONTEXT_SLOTS: u16 = 912;
-/// Slots unless configured otherwise: at most 4 GiB to resync after a crash.
+/// Slots that are used under any load unless configured otherwise: 4 GiB to compare after a crash.
 pub const SLOTS_DEFAULT: u16 = 1024;
+/// Slots of an elastic log, for 64 GiB: whole windows, and a number that nobody would choose for a fixed size.
+pub const SLOTS_ELASTIC: u16 = 18 * CONTEXT_SLOTS;
 /// Most slots: a slot number and "none" must fit in 16 bits.
 pub const SLOTS_MAX: u16 = 65_534;
 /// Fewest slots a configuration may ask for, other than 0: DRBD's minimum, and enough for the
@@ -95,6 +102,8 @@ pub struct ActivityLog {
     retired: WriteEpoch,
     /// The changes of the transaction under way.
     in_flight: Option<Vec<Change>>,
+    /// Extents that leave with the transaction under way, and whose slots stay empty.
+    vacated: Vec<ExtentNr>,
     /// Extents that the durable ring lists and the table does not: from before a crash, or about
     /// to go with a reset under way. They leave with the next transaction.
     stale: Vec<ExtentNr>,
@@ -113,6 +122,7 @@ impl ActivityLog {
             next_context: 0,
             retired: WriteEpoch(0),
             in_flight: None,
+            vacated: Vec::new(),
             stale: Vec::new(),
         }
     }
@@ -124,6 +134,11 @@ impl ActivityLog {
     pub fn grow(&mut self, layout: Layout) {
         self.table.grow(layout.size());
         self.layout = layout;
+    }
+
+    /// Sets the time at which extents count as used from now on.
+    pub(crate) fn set_time(&mut self, now: Instant) {
+        self.table.set_time(now);
     }
 
     /// Takes a reference on every extent of `range`, or on none.
@@ -174,6 +189,16 @@ impl ActivityLog {
     ///
     /// Slots that a waiting request needs and that are already hot are not given to another request.
     pub fn begin_transaction(&mut self, waiting: impl IntoIterator<Item = BlockRange>) -> Begin {
+        self.begin_ageing(waiting, Ageing::NEVER)
+    }
+
+    /// Like [`Self::begin_transaction`], but old extents also leave a table that has room. A transaction may begin for
+    /// that alone.
+    pub(crate) fn begin_ageing(
+        &mut self,
+        waiting: impl IntoIterator<Item = BlockRange>,
+        ageing: Ageing,
+    ) -> Begin {
         if self.table.is_disabled() {
             return Begin::NotNeeded;
         }
@@ -198,12 +223,41 @@ impl ActivityLog {
                 starved = true;
                 break;
             }
-            changes.extend(cold.into_iter().map(|extent| self.table.replace(extent)));
+            for extent in cold {
+                let is_cool = self.has_surplus(ageing.resident, ageing.replace_until);
+                crate::rare!("an extent is replaced in a log that has room", if is_cool);
+                changes.push(self.table.replace(extent, is_cool));
+            }
         }
-        match (changes.is_empty(), starved) {
-            (true, true) => Begin::Starved,
-            (true, false) => Begin::NotNeeded,
-            (false, _) => Begin::Transaction(self.write_changes(changes)),
+        let shrinks = self.has_surplus(ageing.resident + 1, ageing.vacate_until);
+        if changes.is_empty() && (starved || !shrinks) {
+            return if starved {
+                Begin::Starved
+            } else {
+                Begin::NotNeeded
+            };
+        }
+        if shrinks {
+            // The window states every slot in it, so emptying some needs no room in the transaction.
+            let evictable = self.evictable(ageing.vacate_until);
+            self.vacated = self
+                .table
+                .vacate(self.next_context, ageing.resident, evictable);
+            crate::rare!("an activity log shrinks", if !self.vacated.is_empty());
+        }
+        Begin::Transaction(self.write_changes(changes))
+    }
+
+    /// Whether at least `count` slots are used, and the least recently used extent may leave.
+    fn has_surplus(&self, count: usize, used_until: Instant) -> bool {
+        self.table.used() >= count && self.table.oldest_is(self.evictable(used_until))
+    }
+
+    fn evictable(&self, used_until: Instant) -> Evictable {
+        Evictable {
+            retired: self.retired,
+            sequence: self.sequence + 1,
+            used_until,
         }
     }
 
@@ -243,6 +297,7 @@ impl ActivityLog {
         };
         let bytes = page::encode(self.sequence, self.replica, self.table.len(), &content);
         let replaced = changes.iter().filter_map(|change| change.leaving);
+        let replaced = replaced.chain(self.vacated.iter().copied());
         let transaction = Transaction {
             page: MetaPage::new(self.layout.activity_log_page(self.sequence), &bytes),
             leaving: self.stale.iter().copied().chain(replaced).collect(),
@@ -263,6 +318,7 @@ impl ActivityLog {
             self.table.activate(change.slot);
         }
         self.stale.clear();
+        self.vacated.clear();
     }
 
     /// Whether a transaction is under way.
@@ -283,7 +339,7 @@ impl ActivityLog {
     /// extent that left and came back may be named twice.
     pub fn listed(&self) -> impl Iterator<Item = ExtentNr> + '_ {
         let replaced = self.in_flight.iter().flatten().filter_map(|c| c.leaving);
-        let stale = self.stale.iter().copied();
+        let stale = self.stale.iter().chain(&self.vacated).copied();
         self.table.extents().chain(replaced).chain(stale)
     }
 

@@ -5,8 +5,9 @@
 //! linked through the slots themselves, in the order of last use. Since epochs never decrease, that is also the
 //! order of their last epochs: if the oldest slot cannot be replaced, none can.
 
+use super::CONTEXT_SLOTS;
 use super::page::Change;
-use crate::types::{BlockCount, BlockRange, EXTENT_BLOCKS, ExtentNr, WriteEpoch};
+use crate::types::{BlockCount, BlockRange, EXTENT_BLOCKS, ExtentNr, Instant, WriteEpoch};
 
 /// Number of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,10 +24,27 @@ struct Slot {
     extent: Option<ExtentNr>,
     refs: u32,
     last_epoch: WriteEpoch,
+    last_used: Instant,
     /// Sequence of the last transaction for which a waiting request needs this slot to stay.
     protected_for: u64,
     older: Option<SlotNr>,
     newer: Option<SlotNr>,
+}
+
+/// Which extents without references may leave the table with transaction `sequence`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Evictable {
+    pub(super) retired: WriteEpoch,
+    pub(super) sequence: u64,
+    pub(super) used_until: Instant,
+}
+
+impl Evictable {
+    fn includes(self, slot: &Slot) -> bool {
+        slot.last_epoch <= self.retired
+            && slot.protected_for != self.sequence
+            && slot.last_used <= self.used_until
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -40,6 +58,7 @@ pub(super) struct SlotTable {
     /// Ends of the list of hot slots without references.
     oldest: Option<SlotNr>,
     newest: Option<SlotNr>,
+    now: Instant,
 }
 
 impl SlotTable {
@@ -56,7 +75,12 @@ impl SlotTable {
             free: (0..slots).rev().map(SlotNr).collect(),
             oldest: None,
             newest: None,
+            now: Instant::ZERO,
         }
+    }
+
+    pub(super) fn set_time(&mut self, now: Instant) {
+        self.now = now;
     }
 
     /// Enlarges the volume; its new extents are cold.
@@ -155,10 +179,40 @@ impl SlotTable {
         evictable.take(wanted).count() == wanted
     }
 
-    /// Puts `extent` into a free slot or in place of the least recently used. It is not hot before
-    /// [`SlotTable::activate`]; what it replaces is cold at once.
-    pub(super) fn replace(&mut self, extent: ExtentNr) -> Change {
-        let slot = self.free.pop().or(self.oldest);
+    /// Whether there is an extent without references, and the least recently used one is `evictable`.
+    pub(super) fn oldest_is(&self, evictable: Evictable) -> bool {
+        self.oldest
+            .is_some_and(|nr| evictable.includes(&self.slots[nr.index()]))
+    }
+
+    /// Empties the `evictable` slots of the window that begins at `first`, as long as more than `resident` are used.
+    /// Returns their extents, which are cold at once.
+    pub(super) fn vacate(
+        &mut self,
+        first: u16,
+        resident: usize,
+        evictable: Evictable,
+    ) -> Vec<ExtentNr> {
+        let mut leaving = Vec::new();
+        for nr in (first..self.len()).take(CONTEXT_SLOTS.into()).map(SlotNr) {
+            let slot = &self.slots[nr.index()];
+            let may_leave = self.used() > resident && slot.refs == 0 && evictable.includes(slot);
+            // An arriving extent is not hot yet.
+            if let Some(extent) = slot.extent.filter(|it| may_leave && self.is_hot(*it)) {
+                self.unlink(nr);
+                self.index[Self::position(extent)] = 0;
+                self.slots[nr.index()] = Slot::default();
+                self.free.push(nr);
+                leaving.push(extent);
+            }
+        }
+        leaving
+    }
+
+    /// Puts `extent` in place of the least recently used one if `evicts` or if no slot is free, else into a free slot.
+    /// It is not hot before [`SlotTable::activate`]; what it replaces is cold at once.
+    pub(super) fn replace(&mut self, extent: ExtentNr, evicts: bool) -> Change {
+        let slot = if evicts { None } else { self.free.pop() }.or(self.oldest);
         let slot = slot.expect("can_free said that there is one");
         let leaving = self.slots[slot.index()].extent;
         if let Some(old) = leaving {
@@ -221,6 +275,7 @@ impl SlotTable {
 
     fn link_newest(&mut self, nr: SlotNr) {
         let before = self.newest.replace(nr);
+        self.slots[nr.index()].last_used = self.now;
         self.slots[nr.index()].older = before;
         self.slots[nr.index()].newer = None;
         match before {

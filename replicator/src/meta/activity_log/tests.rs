@@ -480,3 +480,100 @@ fn another_replicas_ring_is_not_believed() {
     commit(&mut log, &mut ring, &[extents(1, 1)]);
     assert!(replay(ring.layout, 4, REPLICA, &ring.bytes).is_err());
 }
+
+/// An elastic log over 64 GiB, whose guest writes to one extent after the other.
+struct Elastic {
+    log: ActivityLog,
+    ring: Ring,
+    now: Instant,
+    epoch: WriteEpoch,
+}
+
+impl Elastic {
+    fn new() -> Self {
+        let options = MetaOptions::with_slots(SLOTS_ELASTIC);
+        let layout = Layout::for_volume(BlockCount(16_384 * EXTENT_BLOCKS), options).unwrap();
+        Self {
+            log: ActivityLog::new(layout, SLOTS_ELASTIC, REPLICA),
+            ring: Ring::new(layout),
+            now: Instant::ZERO.plus(core::time::Duration::from_secs(100)),
+            epoch: WriteEpoch(1),
+        }
+    }
+
+    /// Lets time pass and the log do what it wants. Returns the extents that have left.
+    fn step(&mut self, micros: u64, waiting: &[BlockRange]) -> Vec<ExtentNr> {
+        self.now = self.now.plus(core::time::Duration::from_micros(micros));
+        self.log.set_time(self.now);
+        let ageing = Ageing::of(SLOTS_ELASTIC, self.now);
+        let Begin::Transaction(begun) = self.log.begin_ageing(waiting.iter().copied(), ageing)
+        else {
+            return Vec::new();
+        };
+        self.ring.write(&begun.page);
+        self.log.commit_done();
+        begun.leaving
+    }
+
+    /// Writes to 16 extents at a time, with a pause before each batch.
+    fn write(&mut self, extents: core::ops::Range<u64>, micros: u64, flushes: bool) {
+        for first in extents.step_by(16) {
+            let range = BlockRange::new(
+                BlockIndex(first * EXTENT_BLOCKS),
+                BlockCount(16 * EXTENT_BLOCKS),
+            );
+            self.step(micros, &[range]);
+            assert_eq!(self.log.acquire(range), Acquire::Hot);
+            self.log.release(range, self.epoch);
+            if flushes {
+                self.log.retire(self.epoch);
+                self.epoch.0 += 1;
+            }
+        }
+    }
+
+    fn assert_durable(&self) {
+        assert_eq!(
+            self.ring.replay(SLOTS_ELASTIC).1,
+            self.log.listed().collect()
+        );
+    }
+}
+
+#[test]
+fn an_elastic_log_grows_only_for_fast_disks_and_shrinks_again() {
+    let mut it = Elastic::new();
+    it.write(0..2048, 80_000, true);
+    assert_eq!(it.log.slots_used(), 1024, "200 writes a second");
+    it.write(2048..10_240, 1_000, true);
+    assert!(it.log.slots_used() >= 8192, "16,000 writes a second");
+    it.assert_durable();
+
+    let before = it.log.slots_used();
+    assert_eq!(it.step(3_000_000, &[]).len() + it.log.slots_used(), before);
+    it.step(10_000_000, &[]);
+    for _ in 0..18 {
+        it.step(1, &[]);
+        it.assert_durable();
+    }
+    assert_eq!(it.log.slots_used(), 1024);
+    let sequence = it.log.sequence();
+    it.step(1, &[]);
+    assert_eq!(
+        it.log.sequence(),
+        sequence,
+        "a short log is not written for nothing"
+    );
+}
+
+#[test]
+fn old_extents_stay_in_an_elastic_log_until_their_writes_are_retired() {
+    let mut it = Elastic::new();
+    it.write(0..2048, 80_000, false);
+    assert_eq!(it.step(60_000_000, &[]), []);
+    assert_eq!(it.log.slots_used(), 2048);
+    it.log.retire(it.epoch);
+    let left: usize = (0..18).map(|_| it.step(1, &[]).len()).sum();
+    assert_eq!(left, 1024, "their marks are written first");
+    it.assert_durable();
+}

@@ -1,9 +1,10 @@
 //! `version`, with a digest by which nodes compare their configurations.
 
 use replicator::admin::{ConfigDigest, VersionInfo};
+use replicator::meta::activity_log::SLOTS_DEFAULT;
 use ring::digest::{Context, SHA256};
 
-use crate::config::Config;
+use crate::config::{Config, Value};
 use crate::daemon::commands::node::adjust::config_in_force;
 use crate::daemon::state::settings::Settings;
 
@@ -31,6 +32,10 @@ fn digest_of(config: &Config, is_data: bool) -> ConfigDigest {
             if wanted(table.path.first().map_or("", String::as_str)) {
                 // Leaves out defaults: another version may not know those keys yet.
                 let said = table.entries.iter().filter(|entry| !entry.is_default);
+                // That is the default of version 0.1.0.
+                let said = said.filter(|it| {
+                    (it.key, &it.value) != ("al-extents", &Value::Number(SLOTS_DEFAULT.into()))
+                });
                 let said: Vec<_> = said.map(|entry| (entry.key, &entry.value)).collect();
                 context.update(format!("{:?} {said:?}\n", table.path).as_bytes());
             }

@@ -90,7 +90,7 @@ impl Opening {
         if let Some(own) = &own {
             self.expected
                 .note_past_writes(own, (disks, meta), &devices, &self.socket)?;
-            make_room(&mut devices.1, own, self.options);
+            make_room(&mut devices.1, own, self.options.for_area_with(own.options));
         }
         identified.filled = own.is_some_and(|own| {
             is_filled(&own, &devices.0) || may_be_written(&self.socket, &own, &devices.0)
