@@ -37,7 +37,16 @@ pub enum PeerTlsError {
 }
 
 /// The algorithms, which are the same for all clusters.
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| ring::default_provider().into());
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    let provider = ring::default_provider();
+    // The same suites, so the other node may use either library.
+    #[cfg(feature = "aws-lc")]
+    let provider = CryptoProvider {
+        cipher_suites: rustls::crypto::aws_lc_rs::DEFAULT_CIPHER_SUITES.to_vec(),
+        ..provider
+    };
+    provider.into()
+});
 
 /// The keys of a node for connections with the other nodes. The settings of rustls are made for each connection:
 /// those are rare, and an arbitrator would keep the settings of hundreds of clusters.

@@ -145,8 +145,7 @@ pub(crate) fn deb(arguments: &[String]) -> Outcome {
 /// Makes the packages of [`PACKAGES`], which need no Node.js.
 pub(crate) fn programs(profile: Profile) -> Outcome {
     let debug = profile == Profile::Debug;
-    let build = "build --release --locked -p twinblk -p twinblk-tools --bins";
-    if !debug && !run::passes(&mut run::cargo(build))? {
+    if !debug && !crate::plan::build_release()? {
         return Ok(false);
     }
     let programs = run::target_dir().join(if debug { "debug" } else { "release" });

@@ -90,7 +90,7 @@ pub(crate) fn bench_sizes(arguments: &[String]) -> Outcome {
 
 pub(crate) fn build_release() -> Outcome {
     run::passes(&mut run::cargo(
-        "build --release --locked -p twinblk -p twinblk-tools --bins",
+        "build --release --locked -p twinblk -p twinblk-tools --bins --features twinblk/aws-lc",
     ))
 }
 
