@@ -27,7 +27,8 @@ pub(crate) struct FlushRounds {
 /// What the newest round does for a FLUSH that arrives now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Coverage {
-    /// Nothing: a write, the end of the session or a failure of the disk came after its start (interleavings F23).
+    /// Nothing: it was not begun for a predicted flush, or a write, the end of the session or a failure of the disk came
+    /// after its start (interleavings F23).
     None,
     /// It is making every write durable on both replicas.
     Flushing,
@@ -84,6 +85,13 @@ impl FlushRounds {
 
     pub(crate) fn coverage(&self) -> Coverage {
         self.coverage
+    }
+
+    /// Lets later FLUSH requests share the round that has just begun, on two replicas that count and are equal.
+    pub(crate) fn offer_running(&mut self) {
+        if self.is_running() {
+            self.coverage = Coverage::Flushing;
+        }
     }
 
     /// Lets the round in progress answer a guest's FLUSH. Only with [`Coverage::Flushing`].
@@ -216,10 +224,7 @@ impl FlushRounds {
         if terms.replicating {
             self.peer_round_began = now;
         }
-        self.coverage = match terms.is_mirrored {
-            true => Coverage::Flushing,
-            false => Coverage::None,
-        };
+        self.coverage = Coverage::None;
         epoch
     }
 
@@ -358,8 +363,6 @@ pub(crate) struct RoundTerms {
     pub(crate) resyncs_own: bool,
     pub(crate) replicating: bool,
     pub(crate) peer_is_equal: bool,
-    /// Both replicas count, work, and are equal.
-    pub(crate) is_mirrored: bool,
 }
 
 /// A round in progress.

@@ -6,8 +6,8 @@
 //! rounds: all that come while one runs wait for the next (group commit). A flush covers the device, not the session
 //! (interleavings F23).
 //!
-//! A FLUSH needs no round of its own if nothing was written since the newest one began. So a round that starts together
-//! with a write (`flush_prediction.rs`) makes that write and its FLUSH cost one round trip.
+//! A round may start together with a write whose FLUSH is predicted (`flush_prediction.rs`). That FLUSH then needs no
+//! round of its own, unless more was written meanwhile, and the two cost one round trip.
 //!
 //! One exception: while this is the only replica in sync, a guest's FLUSH needs this disk alone, and does not wait
 //! for a peer that is being resynced. The promise is *durable on every replica in sync*. If an Add began meanwhile
@@ -60,6 +60,7 @@ impl Engine {
             && !self.flushes_here_only()
         {
             self.want_round(out);
+            self.rounds.offer_running();
         }
     }
 
@@ -130,7 +131,6 @@ impl Engine {
             resyncs_own: self.own_resync.is_running(),
             replicating: self.peer.is_replicating(),
             peer_is_equal: self.peer.is_equal(),
-            is_mirrored: self.is_mirrored(),
         };
         if terms.replicating {
             self.note_debt();

@@ -4,7 +4,8 @@ use replicator::admin::{ConfigDigest, VersionInfo};
 use replicator::meta::activity_log::SLOTS_DEFAULT;
 use ring::digest::{Context, SHA256};
 
-use crate::config::{Config, Value};
+use crate::config::Config;
+use crate::config::canonical::Value;
 use crate::daemon::commands::node::adjust::config_in_force;
 use crate::daemon::state::settings::Settings;
 
