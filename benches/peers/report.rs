@@ -145,7 +145,8 @@ pub(crate) fn markdown(results: &Results, options: &Options) -> String {
     };
     format!(
         "# Benchmarks\n{}{}{}{}\n## Conditions\n\n{}. Client and both replicas share the machine. Sparse volumes of \
-         32 GiB on {disks} in {}; loads stay within 128 MiB unless they say otherwise. {} passes of at least {} s, each \
+         32 GiB on {disks} in {}; loads stay within 128 MiB unless they say otherwise; scattered writes hit \
+         holes, and metadata are files in the same directory. {} passes of at least {} s, each \
          in a new order. Afterwards every disk was compared with what was written. Other programs used {:.0} % of the \
          machine.{warning}\n",
         targets(results, &builds),

@@ -257,7 +257,7 @@ pub(super) fn decide(
             // else.
             let forget = check_content(wanted, content, may_forget)?;
             if len < needed {
-                return Err(area_too_small(wanted, len, sizes.meta));
+                return Err(area_too_small(wanted, len, needed));
             }
             forget
         }

@@ -21,6 +21,7 @@ use replicator::admin::{
 };
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
+use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::types::{BlockCount, ByteLen, NodeId};
 use twinblk::config::{Config, size_text};
 
@@ -445,7 +446,8 @@ fn check_raw(path: &Path) -> Result<(), ErrorReport> {
 /// Length in bytes of the metadata for a volume of `size` bytes.
 pub(super) fn meta_len(size: u64) -> Result<u64, ErrorReport> {
     let blocks = BlockCount::whole_blocks_in(ByteLen(size));
-    let layout = Layout::for_volume(blocks, MetaOptions::default());
+    let options = MetaOptions::with_slots(SLOTS_ELASTIC).for_new_area(blocks, ByteLen(u64::MAX));
+    let layout = Layout::for_volume(blocks, options);
     match layout.filter(|_| blocks.bytes().0 == size && size > 0) {
         Some(layout) => Ok(layout.total().0),
         None => {

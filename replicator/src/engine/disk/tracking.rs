@@ -156,8 +156,8 @@ impl LocalDisk {
         replica.is_none_or(|it| it.activity_log.acquire(range) == Acquire::Hot)
     }
 
-    /// Begins a transaction for the writes that wait, or to drop old extents, unless one runs. Returns whether no slot is
-    /// free for the writes.
+    /// Begins a transaction for the writes that wait, or to drop old extents, unless one runs. Returns whether a flush
+    /// round has to free slots.
     pub(crate) fn log_extents(
         &mut self,
         now: Instant,
@@ -169,12 +169,14 @@ impl LocalDisk {
         };
         let log = &mut replica.activity_log;
         log.set_time(now);
-        match log.begin_ageing(waiting, Ageing::of(log.slots(), now)) {
+        let ageing = Ageing::of(log.slots(), now);
+        let needs_round = log.awaits_retirement(ageing);
+        match log.begin_ageing(waiting, ageing) {
             Begin::Transaction(transaction) => {
                 self.write_leaving(now, &transaction.leaving, out);
                 self.counters.activity_log_writes += 1;
                 self.meta_write(now, vec![transaction.page], MetaThen::ActivityLog, out);
-                false
+                needs_round
             }
             Begin::Starved => true,
             Begin::NotNeeded | Begin::InFlight => false,

@@ -248,6 +248,17 @@ impl ActivityLog {
         Begin::Transaction(self.write_changes(changes))
     }
 
+    /// Whether an old extent has to stay only because its epoch is not retired.
+    pub(crate) fn awaits_retirement(&self, ageing: Ageing) -> bool {
+        let once_retired = Evictable {
+            retired: WriteEpoch(u64::MAX),
+            ..self.evictable(ageing.replace_until)
+        };
+        self.table.used() > ageing.resident
+            && self.table.oldest_is(once_retired)
+            && !self.has_surplus(ageing.resident, ageing.replace_until)
+    }
+
     /// Whether at least `count` slots are used, and the least recently used extent may leave.
     fn has_surplus(&self, count: usize, used_until: Instant) -> bool {
         self.table.used() >= count && self.table.oldest_is(self.evictable(used_until))

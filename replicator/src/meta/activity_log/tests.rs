@@ -572,7 +572,13 @@ fn old_extents_stay_in_an_elastic_log_until_their_writes_are_retired() {
     it.write(0..2048, 80_000, false);
     assert_eq!(it.step(60_000_000, &[]), []);
     assert_eq!(it.log.slots_used(), 2048);
+    let ageing = Ageing::of(SLOTS_ELASTIC, it.now);
+    assert!(
+        it.log.awaits_retirement(ageing),
+        "the engine starts a round"
+    );
     it.log.retire(it.epoch);
+    assert!(!it.log.awaits_retirement(ageing));
     let left: usize = (0..18).map(|_| it.step(1, &[]).len()).sum();
     assert_eq!(left, 1024, "their marks are written first");
     it.assert_durable();

@@ -222,7 +222,8 @@ fn report(tables: &str, options: &Options) -> String {
     format!(
         "# twinblk and DRBD\n\n{tables}\n\n## Conditions\n\n\
          Two emulated hosts with one processor each, and a disk for each system. Emulation makes the rates low and \
-         noisy, and overstates checksums and system calls. Both systems use protocol C, without TLS. twinblk always \
+         noisy, and overstates checksums and system calls. The disks end a flush at once. \
+         Both systems use protocol C, without TLS. twinblk always \
          has checksums on the wire; DRBD has them in the column with crc32c (`data-integrity-alg`).\n\n\
          One vhost-user client drives all systems, in place of a guest's driver. It reaches twinblk directly for \
          vhost-user. For DRBD and for NBD it goes through qemu-storage-daemon, as a guest goes through its QEMU. \
