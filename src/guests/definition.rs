@@ -4,12 +4,14 @@
 //! function says otherwise; [`check_xml`] tells why.
 
 mod edit;
+mod inventory;
 mod state_files;
 mod xml;
 
 use roxmltree::Node;
 
-pub use self::edit::{with_backing, without_encryption};
+pub use self::edit::{with_backing, with_volume_path, without_encryption};
+pub use self::inventory::{Inventory, LocalDevice, Mirror, WritableDisk};
 pub use self::state_files::{StateFiles, UnsupportedState, state_files};
 pub use self::xml::{LEN_MAX, XmlError, escaped};
 use self::xml::{Tree, child, is, read, target_of};

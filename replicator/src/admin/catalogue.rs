@@ -540,6 +540,10 @@ catalogue! {
     ];
     /// The guest's disk cannot be changed as requested.
     GuestDiskUnfit = "E0484", exit::REFUSED, ["fix what the message names; the guest and its disk were not changed"];
+    /// A guest cannot be protected or released as it is.
+    GuestUnfit = "E0476", exit::REFUSED, ["fix what the message names, then run the command again; the guest was not changed"];
+    /// The other host lacks something that the guest needs.
+    PeerCannotRunGuest = "E0477", exit::REFUSED, ["provide it there, or take it out of the guest: virsh edit DOMAIN"];
     /// Commands from another node may not use this disk.
     NotFromElsewhere = "E0481", exit::REFUSED, ["run the command on the node that has the disk"];
     /// The resource exists already, but differs from what this command would create.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::{ApplyReport, FileState};
 use super::event::Event;
+use super::guest_check::GuestCheckReport;
 use super::guest_state::{GuestStateReport, GuestStateStep};
 use super::history::HistoryReport;
 use super::host::HostReport;
@@ -16,6 +17,7 @@ use super::report::ErrorReport;
 use super::status::Status;
 use super::what_if::WhatIfReport;
 use super::why::{QuorumReport, WhyReport};
+use crate::types::HostRequirement;
 
 /// One request: one line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -242,6 +244,8 @@ pub enum Verb {
     Quorum,
     /// Describe the node's machine; answered by [`Response::Host`].
     Host,
+    /// Whether the node's machine has what a guest needs; answered by [`Response::GuestCheck`].
+    GuestCheck { requirements: Vec<HostRequirement> },
     /// What would happen to the resources if the node `kill` died now. Answered by [`Response::WhatIf`], from a
     /// data node that would survive, whichever node is asked.
     WhatIf { kill: String },
@@ -331,6 +335,7 @@ impl Verb {
             | Self::FetchFiles
             | Self::Quorum
             | Self::Host
+            | Self::GuestCheck { .. }
             | Self::WhatIf { .. }
             | Self::BenchNet { .. }
             | Self::AnswerNet { .. }
@@ -465,6 +470,8 @@ pub enum Response {
     Quorum(Box<QuorumReport>),
     /// Final: the answer to [`Verb::Host`].
     Host(Box<HostReport>),
+    /// Final: the answer to [`Verb::GuestCheck`].
+    GuestCheck(Box<GuestCheckReport>),
     /// Final: the answer to [`Verb::WhatIf`].
     WhatIf(Box<WhatIfReport>),
     /// Final: the decisions about a resource.

@@ -24,6 +24,7 @@ mod driver;
 mod freezer;
 pub(super) mod guardian;
 pub(crate) mod guest_state;
+pub(crate) mod host_check;
 mod memo;
 pub(crate) mod memory;
 mod migration;

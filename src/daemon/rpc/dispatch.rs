@@ -16,6 +16,7 @@ use crate::daemon::commands::apply::receive::{fetch_files, list_files};
 use crate::daemon::commands::apply::send::Apply;
 use crate::daemon::commands::checks::{asker_words, check_known, check_peer, find_resource};
 use crate::daemon::commands::disk::attach::{attach, detach};
+use crate::daemon::commands::guest::check::check_guest;
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::guest::receive::{receive_guest, release_guest};
 use crate::daemon::commands::guest::state::{Transfer, guest_state};
@@ -316,6 +317,7 @@ impl Dispatcher {
             ),
             Verb::Quorum => show_quorum(settings, board, quorum),
             Verb::Host => describe_host(settings, board, reporter),
+            Verb::GuestCheck { requirements } => check_guest(settings, requirements, asker),
             Verb::WhatIf { kill } => what_if(settings, board, quorum, reporter, &kill),
             Verb::History { resource, count } => {
                 show_history(settings, history, &*find(&resource)?, count)

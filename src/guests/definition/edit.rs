@@ -37,6 +37,28 @@ pub fn with_backing(domain: &str, target: &str, backing: &Backing) -> Option<Str
     })
 }
 
+/// The domain with the disk `target`, which is a volume of a storage pool, named by its `path` instead; `None` if it has
+/// no such disk.
+#[must_use]
+pub fn with_volume_path(domain: &str, target: &str, path: &str, is_device: bool) -> Option<String> {
+    let (kind, attribute) = match is_device {
+        true => ("block", "dev"),
+        false => ("file", "file"),
+    };
+    edited(domain, |tree| {
+        let disk = tree.disk(target)?;
+        let source = child(disk, "source")?;
+        let old = ["pool", "volume", "mode"].map(|it| source.attribute_node(it));
+        let old = old.into_iter().flatten();
+        let mut edits: Vec<_> = old
+            .map(|it| (tree.locate(it.range()), String::new()))
+            .collect();
+        edits.push(set_attribute(tree, disk, "type", kind));
+        edits.push(set_attribute(tree, source, attribute, path));
+        Some(edits)
+    })
+}
+
 /// The domain without the `<encryption>` of the disk `target`; `None` if it has no such disk.
 #[must_use]
 pub fn without_encryption(domain: &str, target: &str) -> Option<String> {
