@@ -8,11 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use replicator::admin::PIVOTED_EXTENSION;
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 use replicator::types::Instant;
 
 use crate::daemon::os::process_stat::ProcessStat;
+use crate::daemon::os::state_file;
 use crate::guests::definition::check_disk;
 use crate::guests::{Fault, ProcessId};
 
@@ -23,7 +25,8 @@ const ACCESS_LIST: &str = "system.posix_acl_access";
 /// libvirt reports the guests that it starts.
 const SCAN_EVERY: Duration = Duration::from_secs(30);
 
-/// How a guest's process is recognised: its command line names the domain and the socket of its disk.
+/// How a guest's process is recognised: its command line names the domain and the socket of its disk. A guest
+/// that was switched to the resource while it ran lacks the socket there, and is listed in a file beside the socket.
 #[derive(Clone, Debug)]
 pub(super) struct Mark {
     name: Vec<u8>,
@@ -72,14 +75,23 @@ impl Mark {
         &self.path
     }
 
-    fn is_on(&self, command_line: &[u8]) -> bool {
-        let named = command_line.split(|byte| *byte == 0).any(|argument| {
+    fn is_named_in(&self, command_line: &[u8]) -> bool {
+        command_line.split(|byte| *byte == 0).any(|argument| {
             let rest = argument.strip_prefix(&self.name[..]);
             rest.is_some_and(|rest| rest.first().is_none_or(|next| *next == b','))
-        });
+        })
+    }
+
+    fn pivoted(&self) -> Vec<i32> {
+        let list = state_file::read(&self.path.with_extension(PIVOTED_EXTENSION));
+        let list = list.unwrap_or_default();
+        list.lines().filter_map(|it| it.parse().ok()).collect()
+    }
+
+    fn is_on(&self, command_line: &[u8]) -> bool {
         let has = |socket: &[u8]| command_line.windows(socket.len()).any(|it| it == socket);
         let has_disk = has(&self.socket) || self.vhost_socket.iter().any(|it| has(it.as_bytes()));
-        named && has_disk
+        self.is_named_in(command_line) && has_disk
     }
 
     /// Finds the process, if there is one. It is opened first and then checked again, so that a process id that was
@@ -98,16 +110,19 @@ impl Mark {
 
     fn find_among(&mut self, qemus: &[ProcessId]) -> Option<(ProcessId, PidFd)> {
         let mut others = BTreeSet::new();
+        let pivoted = self.pivoted();
         for id in qemus.iter().copied() {
             let pid = id.pid;
-            if self.others.contains(&id) {
+            let is_pivoted = pivoted.contains(&pid);
+            let is_it = |line: &[u8]| self.is_on(line) || is_pivoted && self.is_named_in(line);
+            if self.others.contains(&id) && !is_pivoted {
                 others.insert(id);
                 continue;
             }
             let Ok(line) = command_line(pid) else {
                 continue;
             };
-            if !self.is_on(&line) {
+            if !is_it(&line) {
                 // Only guests are remembered. Any other process may still become this guest: libvirt's own does, once
                 // the disks are labelled.
                 others.extend(Some(id).filter(|_| is_guest(&line)));
@@ -118,7 +133,7 @@ impl Mark {
             }
             let Ok(held) = PidFd::open(pid) else { continue };
             let start = start_of(pid);
-            let still = command_line(pid).is_ok_and(|line| self.is_on(&line));
+            let still = command_line(pid).is_ok_and(|line| is_it(&line));
             if let (Ok(start), true, false) = (start, still, held.has_ended()) {
                 self.others.extend(others);
                 let id = ProcessId { pid, start };
@@ -266,6 +281,18 @@ mod tests {
         assert!(mark.is_on(&line("guest=web", SOCKET)));
         assert!(!mark.is_on(&line("guest=web2", SOCKET)));
         assert!(!mark.is_on(&line("guest=web", "/run/other.sock")));
+    }
+
+    #[test]
+    fn a_guest_that_got_its_disk_while_it_ran_is_its_name_and_a_listed_process() {
+        let dir = TestDir::new("pivoted");
+        let socket = dir.join("vm-web.sock");
+        let guest = StandIn::start(&dir, "qemu-system-x86_64", &["guest=pivoted", "/old.img"]);
+        let mut mark = Mark::new("pivoted", &socket);
+        assert!(mark.find().unwrap().is_none());
+        fs::write(dir.join("vm-web.pivoted"), format!("1\n{}\n", guest.pid())).unwrap();
+        assert_eq!(mark.find().unwrap().unwrap().0.pid, guest.pid());
+        assert!(Mark::new("other", &socket).find().unwrap().is_none());
     }
 
     #[test]
