@@ -51,6 +51,8 @@ const LOOKS: &[&str] = &[
     "bench disk DIR/spare.img --time 10ms",
     "bench compare DIR/bench.json DIR/bench.json",
     "guest xml vm-web",
+    "guest protect no-guest",
+    "guest release no-guest",
     "guest migrate-in no-guest vda --into vm-web",
     "guest migrate-out no-guest vda --to DIR/spare.img",
     "guest bind no-guest vda --into vm-web",

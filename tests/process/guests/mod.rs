@@ -30,6 +30,7 @@ mod manual_migration;
 mod node_drain;
 mod pause;
 pub(crate) mod plain;
+mod protection;
 mod replicated_state;
 mod rules;
 pub(crate) mod stopped;

@@ -4,11 +4,24 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::OneResource;
+use super::migrating::{new_name, pool};
+use super::{OneResource, Pool};
 
 /// `guest`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Guest {
+    /// Make a libvirt guest of this host fail over: replicate its disks, definition, UEFI variables and TPM state
+    ///
+    /// Checks that the other host could run the guest, creates a resource with a volume for each disk, and lets
+    /// QEMU copy the disks. A guest that runs keeps running; one that is off stays off. Its old disks are only
+    /// read, and are kept. Live migration is turned on if the hosts' libvirts reach each other. After Ctrl-C or
+    /// a failure, run the command again to continue, or `guest release` to take it back.
+    Protect(Protect),
+    /// The way back: copy a protected guest's disks to files of this host, and stop managing it
+    ///
+    /// The guest keeps running, and is undefined on the other host. Its resource is kept until `twinadm remove`.
+    /// After Ctrl-C or a failure, run the command again to continue.
+    Release(Release),
     /// Print the XML that gives the resource to a libvirt domain as its disk; needs no daemon
     #[command(name = "xml")]
     XmlOver(Over<OneResource>),
@@ -30,6 +43,36 @@ pub enum Guest {
     Bind(IntoResource),
     /// The way back: give a guest that is shut off a device or file as its disk; copies no data
     Unbind(ToPath),
+}
+
+/// `guest protect`.
+#[derive(Clone, Debug, Args)]
+pub struct Protect {
+    /// The libvirt domain
+    #[arg(value_name = "DOMAIN")]
+    pub domain: String,
+    /// Name of the new resource [default: vm-DOMAIN]
+    #[arg(long, value_name = "RES", value_parser = new_name)]
+    pub resource: Option<String>,
+    /// Where to create its volumes, as for `create` [default: the volume group or directory of the guest's first
+    /// disk, on both hosts]
+    #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool)]
+    pub pools: Vec<Pool>,
+}
+
+/// `guest release`.
+#[derive(Clone, Debug, Args)]
+pub struct Release {
+    /// The libvirt domain
+    #[arg(value_name = "DOMAIN")]
+    pub domain: String,
+    /// The directory for its new disks, which are raw files
+    #[arg(
+        long = "to",
+        value_name = "DIR",
+        default_value = "/var/lib/libvirt/images"
+    )]
+    pub directory: PathBuf,
 }
 
 /// How a guest reaches its volumes.

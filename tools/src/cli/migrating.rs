@@ -78,7 +78,7 @@ pub struct Pool {
     pub place: String,
 }
 
-fn new_name(text: &str) -> Result<String, String> {
+pub(super) fn new_name(text: &str) -> Result<String, String> {
     match twinblk::config::name_fault(text) {
         None => Ok(text.to_owned()),
         Some(fault) => Err(fault.to_owned()),

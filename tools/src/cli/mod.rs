@@ -9,7 +9,9 @@ pub use self::configuring::{Adjust, Apply, Check, Dump, DumpFormat};
 pub use self::drill::{Drill, DrillIsolate};
 pub use self::explaining::{History, Quorum, WhatIf, WhatIfKill, Why};
 pub use self::globals::{ColorChoice, Globals, OutputForm};
-pub use self::guest::{CopyInto, CopyTo, Guest, GuestDisk, IntoResource, Over, ToPath, Transport};
+pub use self::guest::{
+    CopyInto, CopyTo, Guest, GuestDisk, IntoResource, Over, Protect, Release, ToPath, Transport,
+};
 pub use self::help::Help;
 pub use self::identity::{IdentityVerb, Init, Join, Leave, StateDir};
 pub use self::looking::{

@@ -271,7 +271,7 @@ pub enum Verb {
     /// Measure performance, and compare results
     #[command(subcommand)]
     Bench(Bench),
-    /// Move disks of libvirt guests into resources, and back
+    /// Protect a libvirt guest, or release it; move single disks into resources, and back
     #[command(subcommand)]
     Guest(Guest),
     /// Check all hosts for problems that are not visible yet, and say how to fix them

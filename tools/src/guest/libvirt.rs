@@ -1,11 +1,14 @@
 //! Runs `virsh` to talk to libvirt.
 
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, exit};
 use twinblk::config::NodeConfig;
 use twinblk::guests::definition::{LEN_MAX, Source, pool_path};
@@ -24,6 +27,13 @@ const USUAL_URI: &str = "qemu:///system";
 
 /// The first libvirt whose schema has `<reconnect>` for NBD. Older ones drop the element, or refuse it if they validate.
 const RECONNECT_SINCE: (u32, u32) = (9, 2);
+
+/// Runs the commands `$2` with the libvirt at `$1`, then `$3` whatever became of them. libvirt replaces a definition by a
+/// rename, which it does not make durable.
+const PIVOT_SCRIPT: &str = r#"virsh --quiet --connect "$1" "$2"; status=$?
+sync /etc/libvirt/qemu 2> /dev/null
+[ -z "$3" ] || virsh --quiet --connect "$1" "$3"
+exit $status"#;
 
 /// One host's libvirt.
 pub(crate) struct Libvirt {
@@ -53,12 +63,34 @@ impl Libvirt {
 
     /// The output of a verb with its options. `words` are never taken for options, whatever they look like.
     pub(super) fn ask(&self, verb: &[&str], words: &[&str]) -> Result<String, ErrorReport> {
-        let said = self.said(verb, words).map_err(|error| no_virsh(&error))?;
+        let name = verb.first().copied().unwrap_or_default();
+        self.output_of(name, self.said(verb, words))
+    }
+
+    /// Like [`Self::ask`] for several verbs about one domain, in one process. Only a failure of the last one is an error.
+    pub(super) fn ask_each<const N: usize>(
+        &self,
+        verbs: [&str; N],
+        domain: &str,
+    ) -> Result<[String; N], ErrorReport> {
+        /// XML cannot contain it.
+        const SEPARATOR: char = '\u{1e}';
+        // virsh splits a list of commands like a shell.
+        let commands = verbs.map(|verb| format!("{verb} -- {}", quoted(domain)));
+        let mut command = self.virsh();
+        command.arg(commands.join(&format!("; echo '{SEPARATOR}'; ")));
+        let said = capture_at_most(command, self.patience * 2, (N * LEN_MAX) as u64 + 1);
+        let said = self.output_of(verbs[N - 1], said)?;
+        let mut answers = said.split(SEPARATOR);
+        Ok(verbs.map(|_| answers.next().unwrap_or_default().trim_start().to_owned()))
+    }
+
+    fn output_of(&self, verb: &str, said: io::Result<Said>) -> Result<String, ErrorReport> {
+        let said = said.map_err(|error| no_virsh(&error))?;
         // What is cut off is refused by whoever parses it.
         if said.code == Some(0) || said.stdout.len() > LEN_MAX {
             return Ok(String::from_utf8_lossy(&said.stdout).into_owned());
         }
-        let verb = verb.first().copied().unwrap_or_default();
         Err(match said.code {
             None => {
                 let seconds = self.patience.as_secs();
@@ -105,6 +137,48 @@ impl Libvirt {
         let mut command = self.virsh();
         command.args(["define", "/dev/stdin"]);
         self.run(command, definition, "define", Command::spawn)
+    }
+
+    /// Runs a verb that changes something, for as long as that takes, with `input` as its standard input.
+    pub(super) fn change(
+        &self,
+        verb: &[&str],
+        words: &[&str],
+        input: &str,
+    ) -> Result<(), ErrorReport> {
+        let mut command = self.virsh();
+        command.args(verb).arg("--").args(words);
+        let verb = verb.first().copied().unwrap_or_default();
+        self.run(command, input, verb, Command::spawn)
+    }
+
+    /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to no
+    /// new disk before its definition durably names that, and leaves all old disks at one point in time.
+    ///
+    /// This goes on if the program is killed, and keeps `lock` open until it has ended.
+    pub(super) fn pivot(
+        &self,
+        uuid: &str,
+        targets: &[String],
+        pauses: bool,
+        lock: Option<File>,
+    ) -> Result<(), ErrorReport> {
+        let domain = quoted(uuid);
+        let around = |verb: &str| pauses.then(|| format!("{verb} {domain}"));
+        let pivots = targets
+            .iter()
+            .map(|it| format!("blockjob --pivot -- {domain} {}", quoted(it)));
+        let commands: Vec<_> = around("suspend").into_iter().chain(pivots).collect();
+        let mut script = in_c_locale("sh");
+        script.args(["-c", PIVOT_SCRIPT, "pivot", &self.uri, &commands.join("; ")]);
+        script.arg(around("resume").unwrap_or_default());
+        script.stdin(lock.map_or_else(Stdio::null, Stdio::from));
+        let output = script.stdout(Stdio::null()).process_group(0).output();
+        let output = output.map_err(|error| no_virsh(&error))?;
+        match output.status.success() {
+            true => Ok(()),
+            false => Err(failed("blockjob", &reason(&output.stderr))),
+        }
     }
 
     /// Copies the disk of a running guest to `disk`, then lets the guest go on with that. Ctrl-C makes `virsh` give up

@@ -7,6 +7,7 @@ mod format;
 mod libvirt;
 mod moving;
 mod overlay;
+mod protection;
 mod saved;
 mod vhost_user;
 
@@ -46,6 +47,8 @@ const TARGET: &str = "vda";
 /// See each verb.
 pub(crate) fn guest(context: &Context, verb: &Guest) -> Result<u8, Failure> {
     match verb {
+        Guest::Protect(arguments) => protection::protect(context, arguments),
+        Guest::Release(arguments) => protection::release(context, arguments),
         Guest::Xml(arguments) => xml(context, arguments, Transport::Nbd),
         Guest::XmlOver(over) => xml(context, &over.arguments, over.transport),
         Guest::MigrateIn(arguments) => moving::migrate_in(context, arguments),
@@ -151,6 +154,29 @@ fn disk(export: &str, socket: &Path, target: &str, reconnects: bool) -> String {
         "<disk type='network' device='disk'>\n  {driver}\n  {source}\n  \
            <target dev='{target}' bus='{bus}'/>\n\
          </disk>\n"
+    )
+}
+
+/// The value of `virt-install --disk` for an export.
+pub(crate) fn virt_install_disk(export: &str, socket: &Path) -> String {
+    let socket = std::path::absolute(socket).unwrap_or_else(|_| socket.to_owned());
+    virt_install_options(export, &socket, reconnects())
+}
+
+fn virt_install_options(export: &str, socket: &Path, reconnects: bool) -> String {
+    // virt-install splits at commas, and takes quotes and backslashes like a shell.
+    let mut path = String::new();
+    for character in socket.to_string_lossy().chars() {
+        path.extend(",\\'\"".contains(character).then_some('\\'));
+        path.push(character);
+    }
+    let reconnect = match reconnects {
+        true => format!(",xpath1.set=./source/reconnect/@delay={RECONNECT_DELAY}"),
+        false => String::new(),
+    };
+    format!(
+        "source.protocol=nbd,source.name={export},source.host.transport=unix,source.host.socket={path},\
+         driver.name=qemu,driver.type=raw,cache=none,discard=unmap,error_policy=stop,bus=virtio{reconnect}"
     )
 }
 

@@ -211,6 +211,10 @@ fn tell_how_to_use(context: &Context, name: &str, socket: &Path) {
         "{name}: to print the disk for its guest: twinadm guest xml {name}"
     ));
     context.tell_result(&format!(
+        "{name}: to install a new guest on it: virt-install ... --disk {}",
+        quoted(&crate::guest::virt_install_disk(name, socket))
+    ));
+    context.tell_result(&format!(
         "{name}: to copy an image into it, write to its NBD socket, never to its disk: qemu-img convert -n -O raw \
          IMAGE {}",
         quoted(&format!("nbd+unix:///{name}?socket={}", socket.display()))

@@ -46,7 +46,6 @@ pub(crate) use add_volume::add_volume;
 pub(crate) use adopt::adopt;
 pub(crate) use create::create;
 pub(crate) use disks::run_disks_part;
-#[allow(unused_imports, reason = "for `guest protect`")]
 pub(crate) use new_resource::{NewResource, check_resource, ensure_resource};
 pub(crate) use part::run_part;
 pub(crate) use remove::{remove, run_remove_part};

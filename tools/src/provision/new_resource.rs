@@ -1,7 +1,5 @@
 //! A new resource with several volumes: `create`, and then `volume add` for each further one.
 
-#![allow(dead_code, reason = "for `guest protect`")]
-
 use replicator::admin::{DiskOrder, ErrorId, ErrorReport, PartStep, SizedDisk};
 use replicator::types::VolumeRow;
 

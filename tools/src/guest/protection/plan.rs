@@ -1,0 +1,408 @@
+//! The steps of `protect` and `release`, from facts alone. Pure.
+//!
+//! Invariant: the guest has a `[guest]` table, and so fails over, only while all its disks, its definition and its state
+//! are on the peer. The table is the last step of `protect`, and the first one of `release`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use replicator::admin::UnmetRequirement;
+use replicator::types::BLOCK_LEN;
+use twinblk::config::{GuestConfig, MigrationConfig};
+use twinblk::guests::definition::{Source, WritableDisk, state_files};
+
+use super::domain::Domain;
+use super::journal::{Journal, Task};
+use super::refusal::Refusal;
+use super::switchover::{Transfer, next_action};
+use crate::guest::defined::is_export_of;
+
+/// Longest part of a domain's name in that of its resource. The path of the socket has to fit into 107 bytes.
+const NAME_LEN_MAX: usize = 48;
+
+/// A configured resource, as this host has it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Resource {
+    pub(super) name: String,
+    pub(super) guest: Option<GuestConfig>,
+    pub(super) is_primary: bool,
+    pub(super) generation: String,
+    /// Bytes of its volumes.
+    pub(super) sizes: Vec<u64>,
+    /// Another domain of this host that is defined with it. Known only for the guest's own resource.
+    pub(super) other_user: Option<String>,
+}
+
+/// What both commands decide by.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Facts {
+    pub(super) domain: Domain,
+    pub(super) journal: Option<Journal>,
+    pub(super) resources: Vec<Resource>,
+    /// Directory of the NBD sockets.
+    pub(super) socket_dir: PathBuf,
+    /// Bytes of the disks that have to be copied, by their names in the guest.
+    pub(super) capacities: BTreeMap<String, u64>,
+    pub(super) has_snapshots: bool,
+    pub(super) has_checkpoints: bool,
+}
+
+/// What only `protect` decides by.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ProtectFacts {
+    /// `--resource`.
+    pub(super) name: Option<String>,
+    /// As in the journal; `--pool` replaces those.
+    pub(super) pools: Vec<(Option<String>, String)>,
+    /// Where the guest's first disk is, in the form of `--pool`.
+    pub(super) default_pool: Option<String>,
+    pub(super) accepts_clear_text: bool,
+    /// A disk by its name in the guest, and another domain that uses it.
+    pub(super) shared: Option<(String, String)>,
+    pub(super) peer: String,
+    pub(super) unmet: Vec<UnmetRequirement>,
+    /// How it can be migrated live.
+    pub(super) migration: Option<MigrationConfig>,
+}
+
+/// What only `release` decides by.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReleaseFacts {
+    pub(super) directory: PathBuf,
+    pub(super) files: Vec<PathBuf>,
+    pub(super) free_bytes: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// With volumes of so many bytes.
+    CreateResource(Vec<u64>),
+    /// Also ends a hold of the guest, so it may have no transfers.
+    Switch(Vec<Transfer>),
+    WaitForSync,
+    DisableAutostart,
+    SendState,
+    /// Write the table, with `migrate-to` if that is given.
+    Manage(Option<MigrationConfig>),
+    Unmanage,
+    /// End the mirror of this disk, which `protect` has begun.
+    CancelCopy(String),
+    ForgetOnPeer,
+}
+
+/// The journal is written before the first step, and removed after the last.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Plan {
+    pub(super) journal: Journal,
+    /// Empty if there is nothing to do.
+    pub(super) steps: Vec<Step>,
+}
+
+impl Facts {
+    /// Name of the resource that the guest has, or is getting.
+    pub(super) fn own_name(&self) -> Option<&str> {
+        let manages = |it: &&Resource| self.table_in(it).is_some();
+        let has_disk =
+            |it: &&Resource| self.domain.disks().iter().any(|disk| is_on(disk, &it.name));
+        let all = || self.resources.iter();
+        let found = all().find(manages).or_else(|| all().find(has_disk));
+        let begun = self.journal.as_ref().map(|it| it.resource.as_str());
+        begun.or(found.map(|it| it.name.as_str()))
+    }
+
+    fn resource(&self, name: &str) -> Option<&Resource> {
+        self.resources.iter().find(|it| it.name == name)
+    }
+
+    fn table_in<'a>(&self, resource: &'a Resource) -> Option<&'a GuestConfig> {
+        let table = resource.guest.as_ref();
+        table.filter(|it| it.domain == self.domain.name() && it.qemu.is_none())
+    }
+
+    /// Refuses now what the switch would refuse later, and what a copy would lose.
+    fn check_copy(&self, transfers: &[Transfer]) -> Result<(), Refusal> {
+        if transfers.iter().all(|it| it.is_done(&self.domain)) {
+            return Ok(());
+        }
+        refuse_if(self.has_snapshots, || Refusal::Snapshots)?;
+        refuse_if(self.has_checkpoints, || Refusal::Checkpoints)?;
+        next_action(&self.domain, transfers, None, true).map(drop)
+    }
+}
+
+/// Whether the disk is a volume of the resource.
+pub(super) fn is_on(disk: &WritableDisk, resource: &str) -> bool {
+    is_local_export(disk.source.as_ref(), resource)
+}
+
+fn is_local_export(source: Option<&Source>, resource: &str) -> bool {
+    let is_local = |it: &&Source| {
+        matches!(
+            it,
+            Source::Export {
+                socket: Some(_),
+                ..
+            }
+        )
+    };
+    source
+        .filter(is_local)
+        .is_some_and(|it| is_export_of(it, resource))
+}
+
+pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusal> {
+    let domain = &facts.domain;
+    let mut journal = protect_journal(facts, more)?;
+    let Task::Protect { pools, generation } = &mut journal.task else {
+        return Err(Refusal::ReleaseUnderWay);
+    };
+    if !more.pools.is_empty() {
+        pools.clone_from(&more.pools);
+    }
+    let generation = generation.clone();
+    let name = journal.resource.clone();
+    let resource = facts.resource(&name);
+    let table = resource.and_then(|it| facts.table_in(it));
+    let is_primary = resource.is_some_and(|it| it.is_primary);
+    let is_complete = facts.journal.is_none() && table.is_some_and(|it| it.replicate_state);
+    let migration = more.migration.clone();
+    let migration = migration.filter(|_| table.is_none_or(|it| it.migration.is_none()));
+    if is_complete && !is_primary {
+        let steps = Vec::new();
+        return Ok(Plan { journal, steps });
+    }
+    check_guest(domain, &journal)?;
+    let must_create = generation.is_none() && !journal.disks.is_empty();
+    if !must_create {
+        let is_same = |made: &String| resource.is_some_and(|it| it.generation == *made);
+        let is_away = resource.is_some() && !is_primary;
+        refuse_if(is_away, || Refusal::NotPrimary(name.clone()))?;
+        refuse_if(!generation.as_ref().is_none_or(is_same), || {
+            Refusal::Replaced(name.clone())
+        })?;
+    }
+    let named = resource
+        .and_then(|it| it.guest.as_ref())
+        .filter(|_| table.is_none());
+    let other = named
+        .map(|it| &it.domain)
+        .or(resource.and_then(|it| it.other_user.as_ref()));
+    if let Some(other) = other.cloned() {
+        return Err(Refusal::OtherGuest {
+            resource: name,
+            other,
+        });
+    }
+    let transfers = transfers_to_volumes(facts, &journal);
+    facts.check_copy(&transfers)?;
+    let sizes = volume_sizes(facts, more, &transfers, resource.filter(|_| !must_create))?;
+    if let Some((target, other)) = more.shared.clone() {
+        return Err(Refusal::Shared { target, other });
+    }
+    refuse_if(!more.unmet.is_empty(), || Refusal::PeerLacks {
+        peer: more.peer.clone(),
+        unmet: more.unmet.clone(),
+    })?;
+    let is_needed = !is_complete || migration.is_some() || domain.autostarts;
+    let steps = [
+        must_create.then_some(Step::CreateResource(sizes)),
+        (!transfers.is_empty()).then_some(Step::Switch(transfers)),
+        Some(Step::WaitForSync),
+        domain.autostarts.then_some(Step::DisableAutostart),
+        Some(Step::SendState),
+        Some(Step::Manage(migration)),
+    ];
+    let steps = steps.into_iter().flatten().filter(|_| is_needed).collect();
+    Ok(Plan { journal, steps })
+}
+
+/// That of the interrupted command, or a new one. A guest that has a resource keeps it, and nothing is copied.
+fn protect_journal(facts: &Facts, more: &ProtectFacts) -> Result<Journal, Refusal> {
+    let own = facts.own_name();
+    if let Some(own) = own.filter(|own| more.name.as_ref().is_some_and(|it| it != own)) {
+        return Err(Refusal::OtherResource(own.to_owned()));
+    }
+    if let Some(journal) = &facts.journal {
+        return Ok(journal.clone());
+    }
+    let name = own.map(str::to_owned).or(more.name.clone());
+    let resource = name.unwrap_or_else(|| format!("vm-{}", plain(facts.domain.name())));
+    let is_taken = own.is_none() && facts.resource(&resource).is_some();
+    refuse_if(is_taken, || Refusal::NameTaken(resource.clone()))?;
+    let disks = facts.domain.disks().iter().filter(|_| own.is_none());
+    Ok(Journal {
+        resource,
+        disks: disks.map(|it| it.target.clone()).collect(),
+        task: Task::Protect {
+            pools: more
+                .default_pool
+                .iter()
+                .map(|it| (None, it.clone()))
+                .collect(),
+            generation: None,
+        },
+        hold: None,
+    })
+}
+
+/// Refuses a guest of which a part would stay behind in a failover.
+fn check_guest(domain: &Domain, journal: &Journal) -> Result<(), Refusal> {
+    refuse_if(!domain.is_persistent, || Refusal::Transient)?;
+    refuse_if(domain.has_saved_state, || Refusal::SavedState)?;
+    let inventories = || domain.live.iter().chain([&domain.defined]);
+    if let Some(device) = inventories().flat_map(|it| &it.local_devices).next() {
+        return Err(Refusal::LocalDevice(device.clone()));
+    }
+    state_files(&domain.definition).map_err(Refusal::State)?;
+    refuse_if(domain.disks().is_empty(), || Refusal::NoDisk)?;
+    for disk in inventories().flat_map(|it| &it.disks) {
+        let target = &disk.target;
+        let is_in_both = inventories().all(|it| it.disk(target).is_some());
+        refuse_if(!is_in_both, || Refusal::Edited(target.clone()))?;
+        let is_covered = journal.disks.contains(target) || is_on(disk, &journal.resource);
+        refuse_if(!is_covered, || Refusal::OutsideResource {
+            target: target.clone(),
+            resource: journal.resource.clone(),
+        })?;
+    }
+    Ok(())
+}
+
+fn transfers_to_volumes(facts: &Facts, journal: &Journal) -> Vec<Transfer> {
+    let resource = &journal.resource;
+    let socket = facts.socket_dir.join(format!("{resource}.sock"));
+    let transfer = |(number, target): (usize, &String)| Transfer {
+        target: target.clone(),
+        to: Source::Export {
+            name: match number {
+                0 => resource.clone(),
+                _ => format!("{resource}/{number}"),
+            },
+            socket: Some(socket.display().to_string()),
+        },
+    };
+    journal.disks.iter().enumerate().map(transfer).collect()
+}
+
+/// The sizes that the disks which are still to be copied need. `made`: the resource, if it has its volumes.
+fn volume_sizes(
+    facts: &Facts,
+    more: &ProtectFacts,
+    transfers: &[Transfer],
+    made: Option<&Resource>,
+) -> Result<Vec<u64>, Refusal> {
+    let mut sizes = Vec::new();
+    let numbered = transfers.iter().enumerate();
+    for (number, transfer) in numbered.filter(|it| !it.1.is_done(&facts.domain)) {
+        let target = transfer.target.clone();
+        let bytes = facts.capacities.get(&target).copied().unwrap_or(0);
+        let is_encrypted = facts.domain.disk(&target).is_some_and(|it| it.is_encrypted);
+        if is_encrypted && !more.accepts_clear_text && facts.journal.is_none() {
+            return Err(Refusal::Encrypted(target));
+        }
+        if !bytes.is_multiple_of(u64::from(BLOCK_LEN)) {
+            return Err(Refusal::Unaligned { target, bytes });
+        }
+        if let Some(resource) = made.filter(|it| it.sizes.get(number) != Some(&bytes)) {
+            let volume = format!("{}/{number}", resource.name);
+            return Err(Refusal::Resized {
+                target,
+                volume,
+                bytes,
+            });
+        }
+        sizes.push(bytes);
+    }
+    Ok(sizes)
+}
+
+/// Also takes back a `protect` that was interrupted.
+pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusal> {
+    let domain = &facts.domain;
+    let name = facts.own_name().ok_or(Refusal::NotProtected)?.to_owned();
+    let resource = facts.resource(&name);
+    let begun = facts
+        .journal
+        .as_ref()
+        .and_then(|journal| match &journal.task {
+            Task::Release { directory } => Some((directory, &journal.disks)),
+            Task::Protect { .. } => None,
+        });
+    let directory = begun.map_or(&more.directory, |it| it.0);
+    let mut disks = begun.map(|it| it.1.clone()).unwrap_or_default();
+    disks.retain(|it| domain.disk(it).is_some());
+    let mut needed = 0;
+    let volumes: Vec<_> = domain
+        .disks()
+        .iter()
+        .filter(|it| is_on(it, &name))
+        .collect();
+    for WritableDisk { target, .. } in &volumes {
+        if !disks.contains(target) {
+            let file = file_of(directory, &name, target);
+            refuse_if(more.files.contains(&file), || {
+                Refusal::FileExists(file.clone())
+            })?;
+            needed += facts.capacities.get(target).copied().unwrap_or(0);
+            disks.push(target.clone());
+        }
+    }
+    let is_managed = resource.is_some_and(|it| facts.table_in(it).is_some());
+    let is_primary = resource.is_some_and(|it| it.is_primary);
+    let must_be_primary = is_managed || !volumes.is_empty();
+    refuse_if(must_be_primary && !is_primary, || {
+        Refusal::NotPrimary(name.clone())
+    })?;
+    refuse_if(needed > more.free_bytes, || Refusal::NoRoom {
+        directory: directory.clone(),
+        needed,
+        free: more.free_bytes,
+    })?;
+    let transfer = |target: &String| Transfer {
+        target: target.clone(),
+        to: Source::Path(file_of(directory, &name, target).display().to_string()),
+    };
+    let transfers: Vec<_> = disks.iter().map(transfer).collect();
+    facts.check_copy(&transfers)?;
+    // After an interruption the table may be out of the file here, and still in force.
+    let may_have_table =
+        is_managed || begun.is_some() && resource.is_some_and(|it| it.guest.is_none());
+    let mut steps = Vec::from_iter((may_have_table && is_primary).then_some(Step::Unmanage));
+    let is_copied_in = |disk: &&WritableDisk| {
+        let mirror = disk.mirror.as_ref();
+        mirror.is_some_and(|it| is_local_export(it.destination.as_ref(), &name))
+    };
+    let copies = domain.disks().iter().filter(is_copied_in);
+    steps.extend(copies.map(|it| Step::CancelCopy(it.target.clone())));
+    steps.push(Step::Switch(transfers));
+    steps.extend(is_primary.then_some(Step::ForgetOnPeer));
+    let journal = Journal {
+        task: Task::Release {
+            directory: directory.clone(),
+        },
+        hold: facts.journal.as_ref().and_then(|it| it.hold),
+        resource: name,
+        disks,
+    };
+    Ok(Plan { journal, steps })
+}
+
+fn file_of(directory: &Path, resource: &str, target: &str) -> PathBuf {
+    directory.join(format!("{resource}-{}.raw", plain(target)))
+}
+
+/// A name of libvirt as a part of that of a resource or a file.
+fn plain(name: &str) -> String {
+    let kept = |it: char| match it.is_ascii_alphanumeric() || it == '_' {
+        true => it,
+        false => '-',
+    };
+    name.chars().map(kept).take(NAME_LEN_MAX).collect()
+}
+
+fn refuse_if(holds: bool, refusal: impl FnOnce() -> Refusal) -> Result<(), Refusal> {
+    match holds {
+        true => Err(refusal()),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,252 @@
+//! Why a guest is left as it is, and the sentences for that.
+
+use std::path::PathBuf;
+
+use replicator::admin::text::{quoted, size};
+use replicator::admin::{ErrorId, ErrorReport, UnmetRequirement};
+use replicator::types::{BLOCK_LEN, HostRequirement};
+use twinblk::guests::definition::{LocalDevice, UnsupportedState};
+
+/// A `String` alone is the name of a disk in the guest, unless the variant says otherwise.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Refusal {
+    Transient,
+    NotSteady,
+    SavedState,
+    Snapshots,
+    Checkpoints,
+    NoDisk,
+    LocalDevice(LocalDevice),
+    State(UnsupportedState),
+    Encrypted(String),
+    VhostUser(String),
+    VolumeWithoutPath(String),
+    BlockJob(String),
+    /// The definition and the running guest differ in it.
+    Edited(String),
+    DiskGone(String),
+    Shared {
+        target: String,
+        other: String,
+    },
+    Unaligned {
+        target: String,
+        bytes: u64,
+    },
+    Resized {
+        target: String,
+        volume: String,
+        bytes: u64,
+    },
+    /// Its other disks are on the resource, or on their way there.
+    OutsideResource {
+        target: String,
+        resource: String,
+    },
+    /// A resource has the name that the new one would get.
+    NameTaken(String),
+    /// It has this resource, and another one was named.
+    OtherResource(String),
+    OtherGuest {
+        resource: String,
+        other: String,
+    },
+    /// The resource of this name is not the one that the interrupted command made.
+    Replaced(String),
+    /// The resource of this name is not served here.
+    NotPrimary(String),
+    PeerLacks {
+        peer: String,
+        unmet: Vec<UnmetRequirement>,
+    },
+    ReleaseUnderWay,
+    NotProtected,
+    FileExists(PathBuf),
+    NoRoom {
+        directory: PathBuf,
+        needed: u64,
+        free: u64,
+    },
+}
+
+impl Refusal {
+    pub(super) fn report(&self, domain: &str) -> ErrorReport {
+        let (id, what) = match self {
+            Self::PeerLacks { peer, .. } => (
+                ErrorId::PeerCannotRunGuest,
+                format!("{peer} could not run {domain}"),
+            ),
+            _ => (ErrorId::GuestUnfit, format!("{domain} stays as it is")),
+        };
+        ErrorReport::new(id, what, self.why()).next(self.remedy(&quoted(domain)))
+    }
+
+    fn why(&self) -> String {
+        match self {
+            Self::Transient => "it has no persistent definition".to_owned(),
+            Self::NotSteady => "it sleeps, has crashed, or is shutting down".to_owned(),
+            Self::SavedState => {
+                "its memory was saved, and belongs to the disks that it had then".to_owned()
+            }
+            Self::Snapshots => "it has snapshots, which a copy of its disks would lack".to_owned(),
+            Self::Checkpoints => {
+                "it has backup checkpoints, which a raw disk cannot hold".to_owned()
+            }
+            Self::NoDisk => "it has no disk that it writes to".to_owned(),
+            Self::LocalDevice(LocalDevice::PassedThrough(device)) => {
+                format!("a device of this host is passed through to it ({device})")
+            }
+            Self::LocalDevice(LocalDevice::PersistentMemory) => {
+                "a part of its memory is stored on this host".to_owned()
+            }
+            Self::LocalDevice(LocalDevice::ShareableDisk(target)) => {
+                format!("{target} is <shareable/>, and other guests would not see a copy")
+            }
+            Self::LocalDevice(LocalDevice::TransientDisk(target)) => {
+                format!("{target} is <transient/>: its writes stay on this host")
+            }
+            Self::State(unsupported) => unsupported.to_string(),
+            Self::Encrypted(target) => {
+                format!("QEMU encrypts {target}, and the copy would not be encrypted")
+            }
+            Self::VhostUser(target) => format!("QEMU cannot copy {target}, which uses vhost-user"),
+            Self::VolumeWithoutPath(target) => {
+                format!("{target} is a pool volume that is neither a file nor a device")
+            }
+            Self::BlockJob(target) => format!("{target} has a block job of another program"),
+            Self::Edited(target) => {
+                format!("{target} is not the same in the running guest and in its definition")
+            }
+            Self::DiskGone(target) => format!("{target} was detached after its copy was begun"),
+            Self::Shared { target, other } => format!("{other} uses its disk {target}, too"),
+            Self::Unaligned { target, bytes } => {
+                format!("{target} has {bytes} bytes, and a volume consists of blocks of 4 KiB")
+            }
+            Self::Resized { target, volume, .. } => {
+                format!("{target} no longer has the size of {volume}")
+            }
+            Self::OutsideResource { target, resource } => {
+                format!("{target} is not a volume of {resource}, as its other disks are or will be")
+            }
+            Self::NameTaken(resource) => format!("there is a resource {resource} already"),
+            Self::OtherResource(resource) => format!("its resource is {resource}"),
+            Self::OtherGuest { resource, other } => format!("{other} uses {resource}, too"),
+            Self::Replaced(resource) => {
+                format!("{resource} is no longer the resource that was made for it")
+            }
+            Self::NotPrimary(resource) => format!("{resource} is not served on this host"),
+            Self::PeerLacks { unmet, .. } => {
+                let lacks = unmet
+                    .iter()
+                    .map(|it| format!("{} ({})", named(&it.requirement), it.found));
+                format!("it lacks {}", lacks.collect::<Vec<_>>().join("; "))
+            }
+            Self::ReleaseUnderWay => "`guest release` was begun for it".to_owned(),
+            Self::NotProtected => {
+                "twinblk does not manage it, and none of its disks is a volume".to_owned()
+            }
+            Self::FileExists(path) => {
+                format!("{} exists already, and is not overwritten", path.display())
+            }
+            Self::NoRoom {
+                directory,
+                needed,
+                free,
+            } => {
+                format!(
+                    "its disks have {}, and {} has {} free",
+                    size(*needed),
+                    directory.display(),
+                    size(*free)
+                )
+            }
+        }
+    }
+
+    /// `domain` is quoted.
+    fn remedy(&self, domain: &str) -> String {
+        let begin_anew = format!("to go back to plain disks: twinadm guest release {domain}");
+        match self {
+            Self::Transient => {
+                format!("virsh dumpxml --security-info {domain} | virsh define /dev/stdin")
+            }
+            Self::NotSteady => {
+                format!("wake it up or shut it down: virsh domstate --reason {domain}")
+            }
+            Self::SavedState => format!(
+                "virsh start {domain}; or, to discard its memory: virsh managedsave-remove {domain}"
+            ),
+            Self::Snapshots => format!(
+                "delete them: virsh snapshot-list {domain}, virsh snapshot-delete {domain} NAME"
+            ),
+            Self::Checkpoints => format!(
+                "delete them: virsh checkpoint-list {domain}, virsh checkpoint-delete {domain} NAME"
+            ),
+            Self::NoDisk => format!("give it one: virsh edit {domain}"),
+            Self::LocalDevice(_)
+            | Self::State(_)
+            | Self::VolumeWithoutPath(_)
+            | Self::VhostUser(_) => {
+                format!("change that, then shut the guest down: virsh edit {domain}")
+            }
+            Self::Encrypted(_) => {
+                "if that is acceptable: run the same command with --yes".to_owned()
+            }
+            Self::BlockJob(target) => format!(
+                "wait until it has ended: virsh blockjob {domain} {}",
+                quoted(target)
+            ),
+            Self::Edited(_) => "shut the guest down and start it, or undo that change".to_owned(),
+            Self::DiskGone(_) | Self::Replaced(_) => begin_anew,
+            Self::Shared { other, .. } | Self::OtherGuest { other, .. } => {
+                format!("take it out of that guest: virsh edit {}", quoted(other))
+            }
+            Self::Unaligned { target, bytes } => format!(
+                "enlarge it a little, while the guest runs: virsh blockresize {domain} {} {}B",
+                quoted(target),
+                bytes.next_multiple_of(u64::from(BLOCK_LEN))
+            ),
+            Self::Resized { volume, bytes, .. } => {
+                format!("twinadm resize {volume} --size {bytes}B --extend")
+            }
+            Self::OutsideResource { .. } => {
+                format!("detach it; or, {begin_anew}, then protect it again")
+            }
+            Self::NameTaken(_) => "name another one: --resource NAME".to_owned(),
+            Self::OtherResource(_) => "run the command without --resource".to_owned(),
+            Self::NotPrimary(resource) => {
+                format!(
+                    "run the command where it is served, or move it here: twinadm status {resource}"
+                )
+            }
+            Self::PeerLacks { peer, .. } => {
+                format!("provide that on {peer}, or take it out of the guest: virsh edit {domain}")
+            }
+            Self::ReleaseUnderWay => format!("finish that first: twinadm guest release {domain}"),
+            Self::NotProtected => "twinadm status lists the guests that it manages".to_owned(),
+            Self::FileExists(_) | Self::NoRoom { .. } => {
+                "name another directory: --to DIR".to_owned()
+            }
+        }
+    }
+}
+
+fn named(requirement: &HostRequirement) -> String {
+    match requirement {
+        HostRequirement::Identity { name, .. } => format!("a place for the domain {name}"),
+        HostRequirement::Machine(platform) => {
+            let machine = platform.machine.as_deref().unwrap_or("that is the default");
+            let accelerator = platform.virt_type.as_deref().unwrap_or("qemu");
+            format!("the machine type {machine} with {accelerator}")
+        }
+        HostRequirement::Uefi(_) => "UEFI firmware".to_owned(),
+        HostRequirement::Cpu { .. } => "the guest's processor model".to_owned(),
+        HostRequirement::Memory(bytes) => format!("{} of memory", size(*bytes)),
+        HostRequirement::Interface(name) => format!("the bridge or interface {name}"),
+        HostRequirement::Network(name) => format!("the network {name}"),
+        HostRequirement::NetworkFilter(name) => format!("the network filter {name}"),
+        HostRequirement::Path(path) => path.clone(),
+        HostRequirement::PoolVolume { pool, volume } => format!("{volume} in the pool {pool}"),
+        HostRequirement::TpmEmulator => "a TPM emulator".to_owned(),
+    }
+}

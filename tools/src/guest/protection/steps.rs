@@ -1,0 +1,338 @@
+//! Carries out a plan, or words it for `--dry-run`. Each step may have been done before.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use replicator::admin::{
+    ErrorId, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION, Verb,
+};
+use replicator::types::GuestPhase;
+use twinblk::config::MigrationConfig;
+use twinblk::guests::definition::Source;
+
+use super::domain::{Domain, RunState};
+use super::journal::{Journal, JournalFile, Task};
+use super::mover::Mover;
+use super::plan::{Facts, Plan, Step};
+use super::survey::Hosts;
+use super::switchover::Transfer;
+use crate::apply::{self, apply_resource};
+use crate::cli::{Pool, Selected};
+use crate::clock::{Deadline, POLL, pause};
+use crate::config_edit::{ConfigFile, Table};
+use crate::context::{Context, Failure};
+use crate::create_md::failed;
+use crate::orders::snapshot;
+use crate::provision::{self, NewResource, ensure_resource};
+use crate::selector::Selector;
+use crate::wait::{Goal, wait};
+
+/// How long the daemons may take to follow a new table, or its removal.
+const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) struct Executor<'a> {
+    hosts: &'a Hosts<'a>,
+    file: &'a JournalFile,
+    /// As they were before the first step.
+    facts: &'a Facts,
+    journal: Journal,
+    steps: &'a [Step],
+}
+
+impl<'a> Executor<'a> {
+    pub(super) fn new(
+        hosts: &'a Hosts<'a>,
+        file: &'a JournalFile,
+        facts: &'a Facts,
+        plan: &'a Plan,
+    ) -> Self {
+        Self {
+            hosts,
+            file,
+            facts,
+            journal: plan.journal.clone(),
+            steps: &plan.steps,
+        }
+    }
+
+    /// Refuses what the nodes' pools and files do not allow, and returns the steps as sentences. Changes nothing.
+    pub(super) fn preview(&self) -> Result<Vec<String>, Failure> {
+        let context = self.hosts.context;
+        let (domain, resource) = (self.facts.domain.name(), &self.journal.resource);
+        let peer = &self.hosts.peer;
+        let exists = self.hosts.config.resource(resource).is_some();
+        let mut lines = Vec::new();
+        for step in self.steps {
+            if exists && matches!(step, Step::Manage(_) | Step::Unmanage) {
+                apply::check_resource(context, resource)?;
+            }
+            match step {
+                Step::CreateResource(sizes) => {
+                    let new = self.new_resource(sizes);
+                    let checked = provision::check_resource(context, &new);
+                    lines.extend(checked.map_err(with_pool_advice)?);
+                }
+                Step::Switch(transfers) => lines.extend(self.copies(transfers)),
+                Step::WaitForSync => {
+                    lines.push(format!("{resource}: wait until {peer} is in sync"))
+                }
+                Step::DisableAutostart => lines.push(format!("{domain}: turn autostart off")),
+                Step::SendState => lines.push(format!(
+                    "{domain}: define it on {peer}, with its UEFI variables and TPM state"
+                )),
+                Step::Manage(migration) => {
+                    let how = migration
+                        .iter()
+                        .map(|it| format!(", with live migration by {}", it.to));
+                    let how: String = how.collect();
+                    lines.push(format!(
+                        "{domain}: write [resource.{resource}.guest] on both hosts{how}"
+                    ));
+                }
+                Step::Unmanage => lines.push(format!(
+                    "{domain}: remove [resource.{resource}.guest] on both hosts"
+                )),
+                Step::CancelCopy(target) => {
+                    lines.push(format!("{domain}: cancel the copy of {target}"))
+                }
+                Step::ForgetOnPeer => lines.push(format!("{domain}: undefine it on {peer}")),
+            }
+        }
+        Ok(lines)
+    }
+
+    fn copies(&self, transfers: &[Transfer]) -> Vec<String> {
+        let domain = &self.facts.domain;
+        let pending = transfers.iter().filter(|it| !it.is_done(domain));
+        let line = |Transfer { target, to }: &Transfer| {
+            format!(
+                "{}: copy {target} to {}, and switch to that",
+                domain.name(),
+                place(to)
+            )
+        };
+        pending.map(line).collect()
+    }
+
+    pub(super) fn run(&mut self) -> Result<(), Failure> {
+        self.file.write(&self.journal)?;
+        for step in self.steps {
+            self.carry_out(step)?;
+        }
+        Ok(self.file.remove()?)
+    }
+
+    fn carry_out(&mut self, step: &Step) -> Result<(), Failure> {
+        let Hosts {
+            context,
+            libvirt,
+            here,
+            peer,
+            ..
+        } = self.hosts;
+        let (domain, uuid) = (
+            self.facts.domain.name().to_owned(),
+            self.facts.domain.uuid(),
+        );
+        let resource = self.journal.resource.clone();
+        match step {
+            Step::CreateResource(sizes) => self.create_resource(sizes)?,
+            Step::Switch(transfers) => {
+                for line in self.copies(transfers) {
+                    context.tell(&line);
+                }
+                let (file, journal) = (self.file, &mut self.journal);
+                Mover {
+                    context,
+                    libvirt,
+                    uuid,
+                    file,
+                    journal,
+                }
+                .run(transfers)?;
+            }
+            Step::WaitForSync => {
+                let selector = Selector {
+                    resource: Some(resource),
+                    volume: None,
+                    peer: None,
+                };
+                wait(context, &Selected { selector }, Goal::InSync)?;
+            }
+            Step::DisableAutostart => libvirt.change(&["autostart", "--disable"], &[uuid], "")?,
+            Step::SendState => {
+                context.tell(&format!("{domain}: defining it on {peer}"));
+                let step = GuestStateStep::Send { domain };
+                self.hosts
+                    .request(here, Verb::GuestState { resource, step })?;
+            }
+            Step::Manage(migration) => self.manage(migration.as_ref())?,
+            Step::Unmanage => self.unmanage()?,
+            Step::CancelCopy(target) => {
+                libvirt.change(&["blockjob", "--abort"], &[uuid, target], "")?
+            }
+            Step::ForgetOnPeer => {
+                let step = GuestStateStep::Forget { domain };
+                self.hosts
+                    .request(peer, Verb::GuestState { resource, step })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn new_resource(&self, sizes: &[u64]) -> NewResource {
+        let pools = match &self.journal.task {
+            Task::Protect { pools, .. } => pools.clone(),
+            Task::Release { .. } => Vec::new(),
+        };
+        NewResource {
+            name: self.journal.resource.clone(),
+            sizes: sizes.to_vec(),
+            pools: pools
+                .into_iter()
+                .map(|(node, place)| Pool { node, place })
+                .collect(),
+            prefer: None,
+        }
+    }
+
+    fn create_resource(&mut self, sizes: &[u64]) -> Result<(), Failure> {
+        let context = self.hosts.context;
+        ensure_resource(context, &self.new_resource(sizes))?;
+        let mut status = snapshot(context, Some(&self.journal.resource))?;
+        let made = status.resources.pop().and_then(|it| it.data_generation);
+        if let Task::Protect { generation, .. } = &mut self.journal.task {
+            *generation = Some(made.unwrap_or_default());
+        }
+        Ok(self.file.write(&self.journal)?)
+    }
+
+    fn manage(&self, migration: Option<&MigrationConfig>) -> Result<(), ErrorReport> {
+        let Hosts {
+            context,
+            libvirt,
+            here,
+            peer,
+            ..
+        } = self.hosts;
+        let (resource, uuid) = (&self.journal.resource, self.facts.domain.uuid());
+        let list = self.pivoted_file();
+        fs::write(&list, processes_of(uuid)).map_err(|error| failed(&list, &error))?;
+        let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
+        let table = Table::Guest(resource);
+        file.set(table, "domain", self.facts.domain.name())?;
+        file.set(table, "replicate-state", true)?;
+        if let Some(MigrationConfig { to, options }) = migration {
+            file.set(table, "migrate-to", to.as_str())?;
+            if !options.is_empty() {
+                file.set(table, "migrate-options", options.join(" "))?;
+            }
+        }
+        file.save()?;
+        apply_resource(context, resource)?;
+        self.wait_for_guest(peer, |guest| Ok(guest.is_some()))?;
+        self.wait_for_guest(here, |guest| match guest.filter(|it| !it.is_unknown()) {
+            None => Ok(false),
+            Some(guest) if guest.pid.is_some() => Ok(guest.phase() != GuestPhase::Unguarded),
+            Some(_) => Ok(Domain::read(libvirt, uuid)?.state == RunState::Off),
+        })
+    }
+
+    fn unmanage(&self) -> Result<(), ErrorReport> {
+        let Hosts {
+            context,
+            here,
+            peer,
+            ..
+        } = self.hosts;
+        let resource = &self.journal.resource;
+        let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
+        file.remove_table(Table::Guest(resource));
+        file.save()?;
+        apply_resource(context, resource)?;
+        for node in [peer, here] {
+            self.wait_for_guest(node, |guest| Ok(guest.is_none()))?;
+        }
+        // A guest that was started with the resource has none.
+        fs::remove_file(self.pivoted_file()).ok();
+        Ok(())
+    }
+
+    fn pivoted_file(&self) -> PathBuf {
+        let name = format!("{}.{PIVOTED_EXTENSION}", self.journal.resource);
+        self.facts.socket_dir.join(name)
+    }
+
+    /// Waits until what the daemon of `node` reports of the guest is as wanted.
+    fn wait_for_guest(
+        &self,
+        node: &str,
+        is_wanted: impl Fn(Option<&GuestStatus>) -> Result<bool, ErrorReport>,
+    ) -> Result<(), ErrorReport> {
+        let there = Context {
+            node: Some(node.to_owned()),
+            ..self.hosts.context.clone()
+        };
+        let resource = &self.journal.resource;
+        let deadline = Deadline::after(there.timeout.or(Some(TABLE_TIMEOUT)));
+        loop {
+            let guest = snapshot(&there, Some(resource))?
+                .resources
+                .pop()
+                .and_then(|it| it.guest);
+            if is_wanted(guest.as_ref())? {
+                return Ok(());
+            }
+            if deadline.is_over() {
+                let what =
+                    format!("{node} has not followed the change of [resource.{resource}.guest]");
+                let why = guest.map_or("it knows no guest".to_owned(), |it| {
+                    it.why
+                        .unwrap_or(format!("it reports the guest as {}", it.state))
+                });
+                return Err(ErrorReport::new(ErrorId::TimedOut, what, why));
+            }
+            pause(POLL);
+        }
+    }
+}
+
+/// A place of a disk, for people.
+pub(super) fn place(source: &Source) -> &str {
+    match source {
+        Source::Path(name) | Source::Export { name, .. } | Source::Volume { volume: name, .. } => {
+            name
+        }
+    }
+}
+
+fn with_pool_advice(failure: Failure) -> Failure {
+    match failure {
+        Failure::Report(mut report) => {
+            let advice = "for another place or name, add: --pool [NODE:]VG, --pool [NODE:]/DIR, or --resource NAME";
+            report.next.push(advice.to_owned());
+            Failure::Report(report)
+        }
+        other => other,
+    }
+}
+
+/// The ids of the processes that libvirt may have started for this domain, one a line. The daemon checks each.
+fn processes_of(uuid: &str) -> String {
+    let argument = format!("\0-uuid\0{uuid}\0");
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let found = entries.filter_map(|entry| {
+        let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
+        // Reading the command line of a process that hangs would hang, too.
+        let name = fs::read_to_string(entry.path().join("comm")).ok()?;
+        let is_qemu = name.contains("qemu") || name.contains("kvm");
+        let line = is_qemu
+            .then(|| fs::read(entry.path().join("cmdline")))?
+            .ok()?;
+        String::from_utf8_lossy(&line)
+            .contains(&argument)
+            .then(|| format!("{pid}\n"))
+    });
+    found.collect()
+}

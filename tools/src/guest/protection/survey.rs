@@ -1,0 +1,284 @@
+//! Collects the facts for [`super::plan`] from libvirt, the files and both daemons. Changes nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::statvfs::statvfs;
+use replicator::admin::{ErrorId, ErrorReport, GuestCheckReport, Request, Response, Verb};
+use replicator::types::{HostRequirement, NodeId, Role};
+use twinblk::config::{Config, MigrationConfig, is_no_domain_name};
+use twinblk::guests::definition::{Source, WritableDisk};
+
+use super::domain::Domain;
+use super::journal::{JournalFile, Task};
+use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
+use crate::cli::{Protect, Release};
+use crate::client::{CONNECT_PATIENCE, Conversation, ask};
+use crate::context::{Context, Failure};
+use crate::create_md::failed;
+use crate::guest::defined::{defined_with, defined_with_export};
+use crate::guest::disk::unfit;
+use crate::guest::libvirt::Libvirt;
+use crate::guest::socket_of;
+use crate::local;
+use crate::orders::{snapshot, unexpected};
+use crate::provision::lvm::Volume;
+
+/// How long a daemon may work on a request that makes it run `virsh` several times.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Why a guest is not migrated live.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NoMigration {
+    Unreachable,
+    /// It sees the host's processor, and the two hosts have different ones.
+    OtherCpu,
+}
+
+/// This host and its peer.
+pub(super) struct Hosts<'a> {
+    pub(super) context: &'a Context,
+    pub(super) config: Config,
+    pub(super) here: String,
+    pub(super) peer: String,
+    pub(super) libvirt: Libvirt,
+    node: NodeId,
+}
+
+impl<'a> Hosts<'a> {
+    pub(super) fn find(context: &'a Context) -> Result<Self, Failure> {
+        let config = context.load_config()?.config;
+        let here = local::node_name(context, "guest")?;
+        let node = local::data_node(&config, &here)?;
+        let peer = if node == NodeId::A {
+            NodeId::B
+        } else {
+            NodeId::A
+        };
+        Ok(Self {
+            context,
+            peer: config.node_name(peer).to_owned(),
+            libvirt: Libvirt::of(config.node(node)),
+            config,
+            here,
+            node,
+        })
+    }
+
+    /// Sends a request to the daemon of `node`.
+    pub(super) fn request(&self, node: &str, verb: Verb) -> Result<Response, ErrorReport> {
+        let request = Request {
+            node: Some(node.to_owned()),
+            ..verb.into()
+        };
+        let run_dir = &self.context.run_dir;
+        Conversation::begin(run_dir, CONNECT_PATIENCE, &request, Some(REPLY_TIMEOUT))?
+            .finish(|message| self.context.tell(message))
+    }
+
+    /// The domain's journal, locked unless this is a dry run.
+    pub(super) fn journal_of(&self, domain: &str) -> Result<JournalFile, ErrorReport> {
+        if is_no_domain_name(domain) {
+            let what = format!("{domain} is not accepted as the name of a domain");
+            return Err(unfit(
+                &what,
+                "virsh looks for a domain with that id or UUID first",
+            ));
+        }
+        let Response::Host(host) = ask(self.context, Verb::Host)? else {
+            return Err(unexpected());
+        };
+        let uuid = self.libvirt.ask(&["domuuid"], &[domain])?;
+        let mut file = JournalFile::of(Path::new(&host.state_dir), uuid.trim());
+        if !self.context.dry_run {
+            file.lock(domain)?;
+        }
+        Ok(file)
+    }
+
+    /// The facts, but for what depends on the disks that are copied.
+    pub(super) fn facts(&self, name: &str, file: &JournalFile) -> Result<Facts, ErrorReport> {
+        let status = snapshot(self.context, None)?;
+        let resources = self.config.resources.iter().map(|configured| {
+            let known = status
+                .resources
+                .iter()
+                .find(|it| it.name == configured.name);
+            let volumes = known.iter().flat_map(|it| &it.volumes);
+            Resource {
+                name: configured.name.clone(),
+                guest: configured.guest.clone(),
+                is_primary: known.is_some_and(|it| it.role == Some(Role::Primary)),
+                generation: known
+                    .and_then(|it| it.data_generation.clone())
+                    .unwrap_or_default(),
+                sizes: volumes.filter_map(|it| it.size_bytes).collect(),
+                other_user: None,
+            }
+        });
+        let mut socket_dir = socket_of(self.context, &self.config, "any")?;
+        socket_dir.pop();
+        let domain = Domain::read(&self.libvirt, name)?;
+        let lists = ["snapshot-list --name", "checkpoint-list --name"];
+        let [snapshots, checkpoints] = self.libvirt.ask_each(lists, name)?;
+        Ok(Facts {
+            domain,
+            journal: file.read()?,
+            resources: resources.collect(),
+            socket_dir,
+            has_snapshots: !snapshots.is_empty(),
+            has_checkpoints: !checkpoints.is_empty(),
+            ..Facts::default()
+        })
+    }
+
+    /// Adds the capacities of the disks that are (`are_volumes`) or are not volumes of the guest's resource, and returns
+    /// those disks.
+    fn measure(
+        &self,
+        facts: &mut Facts,
+        are_volumes: bool,
+    ) -> Result<Vec<WritableDisk>, ErrorReport> {
+        let own = facts.own_name();
+        let disks = facts.domain.disks().iter();
+        let disks = disks.filter(|disk| own.is_some_and(|it| is_on(disk, it)) == are_volumes);
+        let disks: Vec<_> = disks.cloned().collect();
+        for disk in disks.iter().filter(|it| !it.is_vhost_user) {
+            let bytes = match &disk.source {
+                // libvirt cannot measure the export of a guest that is off.
+                Some(Source::Export { name, .. }) if are_volumes => self.size_of_export(name)?,
+                _ => facts.domain.capacity(&self.libvirt, &disk.target)?,
+            };
+            facts.capacities.insert(disk.target.clone(), bytes);
+        }
+        Ok(disks)
+    }
+
+    fn size_of_export(&self, export: &str) -> Result<u64, ErrorReport> {
+        let (resource, number) = export.split_once('/').unwrap_or((export, ""));
+        let status = snapshot(self.context, Some(resource))?;
+        let mut volumes = status.resources.iter().flat_map(|it| &it.volumes);
+        let volume = volumes.find(|it| number.is_empty() || it.volume.to_string() == number);
+        Ok(volume.and_then(|it| it.size_bytes).unwrap_or(0))
+    }
+
+    pub(super) fn for_protect(
+        &self,
+        facts: &mut Facts,
+        arguments: &Protect,
+    ) -> Result<(ProtectFacts, Option<NoMigration>), ErrorReport> {
+        let node = self.config.node(self.node);
+        let copied = self.measure(facts, false)?;
+        let domain = arguments.domain.as_str();
+        let own = facts.own_name().map(str::to_owned);
+        if let Some(own) = facts
+            .resources
+            .iter_mut()
+            .find(|it| Some(&it.name) == own.as_ref())
+        {
+            own.other_user = defined_with_export(node, &own.name, domain);
+        }
+        let shared = copied.iter().find_map(|disk| {
+            let other = defined_with(node, path_of(disk)?, Some(domain))?;
+            Some((disk.target.clone(), other))
+        });
+        let there = self.check(&self.peer, facts.domain.defined.requirements.clone())?;
+        let migration = migration(&facts.domain, &self.check(&self.here, Vec::new())?, &there);
+        let pools = arguments.pools.iter();
+        let more = ProtectFacts {
+            name: arguments.resource.clone(),
+            pools: pools
+                .map(|it| (it.node.clone(), it.place.clone()))
+                .collect(),
+            default_pool: copied.first().and_then(path_of).and_then(pool_of),
+            accepts_clear_text: self.context.yes,
+            shared,
+            peer: self.peer.clone(),
+            unmet: there.unmet,
+            migration: migration.clone().ok(),
+        };
+        Ok((more, migration.err()))
+    }
+
+    fn check(
+        &self,
+        node: &str,
+        requirements: Vec<HostRequirement>,
+    ) -> Result<GuestCheckReport, ErrorReport> {
+        match self.request(node, Verb::GuestCheck { requirements }) {
+            Ok(Response::GuestCheck(report)) => Ok(*report),
+            Ok(_) => Err(unexpected()),
+            Err(report) if report.id == ErrorId::BadRequest.code() => Err(ErrorReport {
+                what: format!("the daemon of {node} cannot check a guest"),
+                why: "it does not know the request, so it is of an older version".to_owned(),
+                next: vec![format!(
+                    "upgrade twinblk on {node}, then there: twinadm reexec"
+                )],
+                ..report
+            }),
+            Err(report) => Err(report),
+        }
+    }
+
+    pub(super) fn for_release(
+        &self,
+        facts: &mut Facts,
+        arguments: &Release,
+    ) -> Result<ReleaseFacts, ErrorReport> {
+        let directory: PathBuf = match facts.journal.as_ref().map(|it| &it.task) {
+            Some(Task::Release { directory }) => directory.clone(),
+            _ => std::path::absolute(&arguments.directory).unwrap_or_default(),
+        };
+        if self.measure(facts, true)?.is_empty() {
+            return Ok(ReleaseFacts {
+                directory,
+                ..ReleaseFacts::default()
+            });
+        }
+        let unusable = |error| failed(&directory, &error);
+        let entries = fs::read_dir(&directory).map_err(unusable)?;
+        let room = statvfs(&directory).map_err(|errno| unusable(errno.into()))?;
+        Ok(ReleaseFacts {
+            files: entries.flatten().map(|it| it.path()).collect(),
+            free_bytes: room.blocks_available().saturating_mul(room.fragment_size()),
+            directory,
+        })
+    }
+}
+
+fn path_of(disk: &WritableDisk) -> Option<&Path> {
+    match &disk.source {
+        Some(Source::Path(path)) => Some(Path::new(path)),
+        _ => None,
+    }
+}
+
+/// The volume group or directory that has this disk.
+fn pool_of(disk: &Path) -> Option<String> {
+    match disk.starts_with("/dev") {
+        true => Some(Volume::of(disk)?.group),
+        false => Some(disk.parent()?.to_str()?.to_owned()),
+    }
+}
+
+/// Both hosts get the same `migrate-to`, so it has to work in both directions.
+fn migration(
+    domain: &Domain,
+    here: &GuestCheckReport,
+    there: &GuestCheckReport,
+) -> Result<MigrationConfig, NoMigration> {
+    if domain.defined.passes_host_cpu && here.cpu_model != there.cpu_model {
+        return Err(NoMigration::OtherCpu);
+    }
+    let mut uris = here.migration_uris.iter();
+    let to = uris.find(|it| there.migration_uris.contains(it));
+    let to = to.ok_or(NoMigration::Unreachable)?.clone();
+    // Without this the memory is sent to the target's host name, which may not resolve then.
+    let by_address = ["--migrateuri", "tcp://{address}"].map(str::to_owned);
+    let options = by_address
+        .into_iter()
+        .filter(|_| to.contains("{address}"))
+        .collect();
+    Ok(MigrationConfig { to, options })
+}

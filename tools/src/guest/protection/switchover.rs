@@ -1,0 +1,117 @@
+//! Decides the next action in moving the disks of a guest to other storage, from the guest's state alone. Pure.
+//!
+//! QEMU mirrors all disks while the guest writes. When every mirror is ready, the guest is paused and all are pivoted.
+//! A guest that is off is started paused for this, so that nobody can start it on a disk that is being left.
+//!
+//! Invariants: the definition names a new place only once the guest has been pivoted to it, and then at once, since
+//! libvirt rewrites it with the pivot. A mirror ends with its QEMU, so no copy that has missed writes is ever used.
+
+use twinblk::guests::definition::{Source, WritableDisk};
+
+use super::domain::{Domain, RunState};
+use super::journal::Hold;
+use super::refusal::Refusal;
+
+/// One disk, and where it goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Transfer {
+    pub(super) target: String,
+    pub(super) to: Source,
+}
+
+impl Transfer {
+    pub(super) fn is_done(&self, domain: &Domain) -> bool {
+        domain.disk(&self.target).is_some_and(|it| self.has(it))
+    }
+
+    fn has(&self, disk: &WritableDisk) -> bool {
+        disk.source.as_ref() == Some(&self.to)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Name a pool volume by its path: libvirt 9.0 leaves it in the definition after a pivot.
+    ResolveVolume {
+        target: String,
+        path: String,
+    },
+    StartPaused,
+    StartMirror(Transfer),
+    /// Wait until the mirrors of these disks are ready.
+    Wait(Vec<String>),
+    Pivot(Vec<String>),
+    /// Write the new places of these disks into the definition, with the settings that they need.
+    Define(Vec<Transfer>),
+    /// End the journal's [`Hold`].
+    EndHold(Hold),
+}
+
+/// `None` when the guest is on the new places, and as it was otherwise. `is_defined`: [`Action::Define`] was done for
+/// all transfers.
+pub(super) fn next_action(
+    domain: &Domain,
+    transfers: &[Transfer],
+    hold: Option<Hold>,
+    is_defined: bool,
+) -> Result<Option<Action>, Refusal> {
+    let (done, pending): (Vec<_>, Vec<_>) = transfers.iter().partition(|it| it.is_done(domain));
+    let is_stale = |it: &&Transfer| {
+        let defined = domain.defined.disk(&it.target);
+        defined.is_some_and(|disk| !it.has(disk))
+    };
+    let define = || Action::Define(done.iter().copied().cloned().collect());
+    Ok(if done.iter().any(is_stale) {
+        Some(define())
+    } else if hold == Some(Hold::Paused) {
+        Some(Action::EndHold(Hold::Paused))
+    } else if !pending.is_empty() {
+        Some(next_to_copy(domain, &pending)?)
+    } else if !is_defined && !done.is_empty() {
+        Some(define())
+    } else {
+        hold.map(Action::EndHold)
+    })
+}
+
+fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Refusal> {
+    let mut disks = Vec::new();
+    for transfer in pending {
+        let target = &transfer.target;
+        let (Some(disk), Some(defined)) = (domain.disk(target), domain.defined.disk(target)) else {
+            return Err(Refusal::DiskGone(target.clone()));
+        };
+        match &disk.mirror {
+            _ if disk.source != defined.source => return Err(Refusal::Edited(target.clone())),
+            _ if disk.is_vhost_user => return Err(Refusal::VhostUser(target.clone())),
+            Some(job) if job.destination.as_ref() != Some(&transfer.to) => {
+                return Err(Refusal::BlockJob(target.clone()));
+            }
+            _ => disks.push((*transfer, disk, defined)),
+        }
+    }
+    if domain.has_saved_state {
+        return Err(Refusal::SavedState);
+    }
+    if domain.state == RunState::Other {
+        return Err(Refusal::NotSteady);
+    }
+    let mut resolve = None;
+    for (.., defined) in disks.iter().filter(|it| it.2.is_pool_volume) {
+        let target = defined.target.clone();
+        let Some(Source::Path(path)) = defined.source.clone() else {
+            return Err(Refusal::VolumeWithoutPath(target));
+        };
+        resolve.get_or_insert(Action::ResolveVolume { target, path });
+    }
+    let unmirrored = disks.iter().find(|it| it.1.mirror.is_none());
+    let mut mirrors = disks.iter().filter_map(|it| it.1.mirror.as_ref());
+    let targets = pending.iter().map(|it| it.target.clone()).collect();
+    Ok(match (resolve, unmirrored) {
+        (Some(resolve), _) => resolve,
+        _ if domain.state == RunState::Off => Action::StartPaused,
+        (_, Some((transfer, ..))) => Action::StartMirror((*transfer).clone()),
+        _ if mirrors.all(|it| it.is_ready) => Action::Pivot(targets),
+        _ => Action::Wait(targets),
+    })
+}

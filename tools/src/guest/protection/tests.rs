@@ -1,0 +1,270 @@
+//! The decisions of `protect` and `release` in the states that an interruption can leave.
+
+use std::path::PathBuf;
+
+use twinblk::guests::definition::{Inventory, LocalDevice, Mirror, Source, WritableDisk};
+
+use super::domain::{Domain, RunState};
+use super::journal::{Hold, Task};
+use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, Step, protect, release};
+use super::refusal::Refusal;
+use super::switchover::{Action, Transfer, next_action};
+
+const SIZES: [u64; 2] = [8192, 4096];
+
+fn transfers() -> Vec<Transfer> {
+    let transfer = |(target, name): (&str, &str)| Transfer {
+        target: target.to_owned(),
+        to: Source::Export {
+            name: name.to_owned(),
+            socket: Some("/run/nbd/vm-it-s.sock".to_owned()),
+        },
+    };
+    [("vda", "vm-it-s"), ("vdb", "vm-it-s/1")]
+        .map(transfer)
+        .to_vec()
+}
+
+/// A running guest with two files as its disks.
+fn plain_guest() -> Facts {
+    let definition = "<domain><name>it's</name><uuid>6ba7b810-9dad-41d1-80b4-00c04fd43000</uuid><devices>\
+        <disk><source file='/a'/><target dev='vda'/></disk>\
+        <disk><source file='/b'/><target dev='vdb'/></disk></devices></domain>";
+    let defined = Inventory::of(definition).unwrap();
+    Facts {
+        domain: Domain {
+            state: RunState::Running,
+            is_persistent: true,
+            definition: definition.to_owned(),
+            live: Some(defined.clone()),
+            defined,
+            ..Domain::default()
+        },
+        socket_dir: "/run/nbd".into(),
+        capacities: [("vda".to_owned(), SIZES[0]), ("vdb".to_owned(), SIZES[1])].into(),
+        ..Facts::default()
+    }
+}
+
+/// The same, after `protect` has made its resource.
+fn begun() -> Facts {
+    let mut facts = plain_guest();
+    let mut journal = protect(&facts, &ProtectFacts::default()).unwrap().journal;
+    journal.task = Task::Protect {
+        pools: Vec::new(),
+        generation: Some("g1".to_owned()),
+    };
+    facts.resources.push(Resource {
+        name: journal.resource.clone(),
+        is_primary: true,
+        generation: "g1".to_owned(),
+        sizes: SIZES.to_vec(),
+        ..Resource::default()
+    });
+    facts.journal = Some(journal);
+    facts
+}
+
+fn live(facts: &mut Facts, disk: usize) -> &mut WritableDisk {
+    &mut facts.domain.live.as_mut().unwrap().disks[disk]
+}
+
+fn mirror(facts: &mut Facts, disk: usize, is_ready: bool) {
+    let destination = Some(transfers().remove(disk).to);
+    live(facts, disk).mirror = Some(Mirror {
+        destination,
+        is_ready,
+    });
+}
+
+fn pivot(facts: &mut Facts, disk: usize) {
+    let defined = &mut facts.domain.defined.disks[disk];
+    defined.source = Some(transfers().remove(disk).to);
+    *live(facts, disk) = defined.clone();
+}
+
+fn shut_down(facts: &mut Facts) {
+    (facts.domain.state, facts.domain.live) = (RunState::Off, None);
+}
+
+fn next(facts: &Facts, hold: Option<Hold>) -> Action {
+    let action = next_action(&facts.domain, &transfers(), hold, false);
+    action.unwrap().unwrap()
+}
+
+fn steps(facts: &Facts) -> Result<Vec<Step>, Refusal> {
+    protect(facts, &ProtectFacts::default()).map(|it| it.steps)
+}
+
+#[test]
+fn the_guest_fails_over_only_after_everything_else() {
+    let mut facts = plain_guest();
+    facts.domain.autostarts = true;
+    let all = [
+        Step::CreateResource(SIZES.to_vec()),
+        Step::Switch(transfers()),
+        Step::WaitForSync,
+        Step::DisableAutostart,
+        Step::SendState,
+        Step::Manage(None),
+    ];
+    assert_eq!(steps(&facts).unwrap(), all);
+    assert_eq!(steps(&begun()).unwrap()[0], all[1]);
+}
+
+#[test]
+fn no_disk_is_pivoted_before_all_are_ready() {
+    let mut facts = begun();
+    let both = vec!["vda".to_owned(), "vdb".to_owned()];
+    mirror(&mut facts, 0, true);
+    assert_eq!(
+        next(&facts, None),
+        Action::StartMirror(transfers().remove(1))
+    );
+    mirror(&mut facts, 1, false);
+    assert_eq!(next(&facts, None), Action::Wait(both.clone()));
+    mirror(&mut facts, 1, true);
+    assert_eq!(next(&facts, None), Action::Pivot(both));
+}
+
+#[test]
+fn after_a_crash_between_pivots_only_the_other_disk_is_copied_again() {
+    let mut facts = begun();
+    pivot(&mut facts, 0);
+    let held = Some(Hold::Paused);
+    assert_eq!(next(&facts, held), Action::EndHold(Hold::Paused));
+    assert_eq!(
+        next(&facts, None),
+        Action::StartMirror(transfers().remove(1))
+    );
+    shut_down(&mut facts);
+    assert_eq!(next(&facts, None), Action::StartPaused);
+}
+
+#[test]
+fn a_definition_that_missed_a_pivot_is_rewritten_before_the_guest_goes_on() {
+    let mut facts = begun();
+    live(&mut facts, 0).source = Some(transfers().remove(0).to);
+    let define = Action::Define(transfers()[..1].to_vec());
+    assert_eq!(next(&facts, Some(Hold::Paused)), define);
+}
+
+#[test]
+fn a_guest_whose_disks_are_volumes_keeps_them() {
+    let mut facts = begun();
+    facts.journal = None;
+    pivot(&mut facts, 0);
+    assert!(
+        matches!(steps(&facts), Err(Refusal::OutsideResource { target, .. }) if target == "vdb")
+    );
+    pivot(&mut facts, 1);
+    let rest = [Step::WaitForSync, Step::SendState, Step::Manage(None)];
+    assert_eq!(steps(&facts).unwrap(), rest);
+}
+
+#[test]
+fn what_would_be_lost_or_overwritten_is_refused() {
+    let refusal = |change: fn(&mut Facts)| {
+        let mut facts = begun();
+        change(&mut facts);
+        steps(&facts).unwrap_err()
+    };
+    let (resource, vdb) = (|| "vm-it-s".to_owned(), || "vdb".to_owned());
+    assert_eq!(
+        refusal(|it| it.journal = None),
+        Refusal::NameTaken(resource())
+    );
+    assert_eq!(
+        refusal(|it| it.resources.clear()),
+        Refusal::Replaced(resource())
+    );
+    assert_eq!(
+        refusal(|it| it.resources[0].generation.push('2')),
+        Refusal::Replaced(resource())
+    );
+    assert_eq!(
+        refusal(|it| it.resources[0].is_primary = false),
+        Refusal::NotPrimary(resource())
+    );
+    assert_eq!(refusal(|it| it.has_snapshots = true), Refusal::Snapshots);
+    assert_eq!(
+        refusal(|it| it.domain.has_saved_state = true),
+        Refusal::SavedState
+    );
+    assert_eq!(
+        refusal(|it| it.domain.is_persistent = false),
+        Refusal::Transient
+    );
+    assert_eq!(
+        refusal(|it| it.domain.defined.disks[1].source = None),
+        Refusal::Edited(vdb())
+    );
+    assert_eq!(
+        refusal(|it| it.domain.defined.disks.truncate(1)),
+        Refusal::Edited(vdb())
+    );
+    let foreign = |it: &mut Facts| {
+        live(it, 1).mirror = Some(Mirror {
+            destination: None,
+            is_ready: true,
+        });
+    };
+    assert_eq!(refusal(foreign), Refusal::BlockJob(vdb()));
+    let memory = |it: &mut Facts| {
+        it.domain
+            .defined
+            .local_devices
+            .push(LocalDevice::PersistentMemory)
+    };
+    assert!(matches!(refusal(memory), Refusal::LocalDevice(_)));
+    let other = |it: &mut Facts| it.resources[0].other_user = Some("db".to_owned());
+    assert!(matches!(refusal(other), Refusal::OtherGuest { .. }));
+    let odd = |it: &mut Facts| it.capacities.extend([("vdb".to_owned(), 512)]);
+    assert!(matches!(
+        refusal(odd),
+        Refusal::Unaligned { bytes: 512, .. }
+    ));
+    assert!(matches!(
+        refusal(|it| it.resources[0].sizes[1] = 0),
+        Refusal::Resized { .. }
+    ));
+}
+
+#[test]
+fn release_takes_back_half_a_protect() {
+    let mut more = ReleaseFacts {
+        directory: "/images".into(),
+        files: Vec::new(),
+        free_bytes: SIZES[0],
+    };
+    assert_eq!(release(&plain_guest(), &more), Err(Refusal::NotProtected));
+    let mut facts = begun();
+    pivot(&mut facts, 0);
+    mirror(&mut facts, 1, true);
+    let file = "/images/vm-it-s-vda.raw";
+    let back = Transfer {
+        target: "vda".to_owned(),
+        to: Source::Path(file.to_owned()),
+    };
+    let plan = release(&facts, &more).unwrap();
+    let cancel = Step::CancelCopy("vdb".to_owned());
+    assert_eq!(
+        plan.steps,
+        [cancel, Step::Switch(vec![back]), Step::ForgetOnPeer]
+    );
+
+    more.free_bytes -= 1;
+    assert!(matches!(
+        release(&facts, &more),
+        Err(Refusal::NoRoom { .. })
+    ));
+    more.files.push(PathBuf::from(file));
+    assert_eq!(
+        release(&facts, &more),
+        Err(Refusal::FileExists(file.into()))
+    );
+    // The file is its own once it has begun.
+    facts.journal = Some(plan.journal);
+    assert!(release(&facts, &more).is_ok());
+    assert_eq!(steps(&facts), Err(Refusal::ReleaseUnderWay));
+}
