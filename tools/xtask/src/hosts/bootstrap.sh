@@ -27,7 +27,8 @@ inside apt-get -q update
 inside apt-get -qy --no-install-recommends install \
     linux-image-cloud-amd64 systemd-sysv udev dbus kmod e2fsprogs procps iproute2 \
     apparmor lvm2 openssh-server openssh-client netcat-openbsd \
-    qemu-system-x86 qemu-utils libvirt-daemon-system libvirt-clients
+    qemu-system-x86 qemu-utils libvirt-daemon-system libvirt-clients \
+    ovmf swtpm swtpm-tools virtinst
 inside apt-get clean
 rm -rf "$tree"/var/lib/apt/lists/*_* "$tree/usr/sbin/policy-rc.d" \
     "$tree/etc/apt/apt.conf.d/bootstrap" "$tree/etc/dpkg/dpkg.cfg.d/bootstrap"

@@ -1,4 +1,4 @@
-//! The guest (`guest.s`): its definition, the records that it writes, and the journal that it prints.
+//! The guest (`guest.s`, and `uefi_guest.c` for UEFI): its definition, the records that it writes, and the journal that it prints.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,6 +14,13 @@ pub(super) const BLOCKS: u64 = 32_768;
 /// The distance in blocks between consecutive records. It is odd, so that each record has a block of its own, and
 /// large, so that each write touches another extent of the activity log.
 const STRIDE: u64 = 4099;
+
+/// The number of the boot entry that the UEFI guest makes. The firmware numbers its own from 0.
+pub(super) const BOOT_ENTRY: u16 = 0x100;
+
+/// For a program without a library, that calls the firmware and is loaded at any address.
+const UEFI_FLAGS: &str = "-c -O1 -ffreestanding -fpie -mabi=ms -mno-red-zone -mgeneral-regs-only -fno-stack-protector \
+    -fno-asynchronous-unwind-tables -fno-ident -fno-merge-constants";
 
 /// The domain up to its disk. Its serial port is the host's second one, so that the journal survives a power cut.
 pub(super) const DOMAIN_HEAD: &str = "<domain type='qemu'>
@@ -49,6 +56,27 @@ pub(super) fn assemble(dir: &Path) -> Result<()> {
     succeed(objcopy.arg(&object).arg(program(dir)))
 }
 
+/// Makes `disk`: a FAT filesystem with the UEFI guest where firmware looks for a program without a boot entry.
+pub(super) fn build_uefi_disk(dir: &Path, disk: &Path) -> Result<()> {
+    let (source, object) = (dir.join("uefi_guest.c"), dir.join("uefi_guest.o"));
+    let text = format!(
+        "enum {{ BLOCK_LEN = {BLOCK_LEN}, BLOCKS = {BLOCKS}, STRIDE = {STRIDE}, BOOT_ENTRY = {BOOT_ENTRY} }};\n{}",
+        include_str!("uefi_guest.c")
+    );
+    fs::write(&source, text).map_err(at(&source))?;
+    let mut compiler = Command::new("cc");
+    compiler.args(UEFI_FLAGS.split_whitespace());
+    succeed(compiler.arg("-o").arg(&object).arg(&source))?;
+    let programs = dir.join("esp/EFI/BOOT");
+    fs::create_dir_all(&programs).map_err(at(&programs))?;
+    let mut linker = Command::new("ld");
+    linker.args("-m i386pep --subsystem 10 -e start -s -o".split(' '));
+    succeed(linker.arg(programs.join("BOOTX64.EFI")).arg(&object))?;
+    let mut convert = Command::new("qemu-img");
+    convert.args("convert -O raw fat:floppy:esp".split(' '));
+    succeed(convert.arg(disk).current_dir(dir))
+}
+
 /// The byte offset of a record on the guest's disk.
 pub(super) fn record_offset(record: u16) -> u64 {
     u64::from(record) * STRIDE % BLOCKS * BLOCK_LEN
@@ -68,6 +96,8 @@ pub(super) struct Journal {
     pub(super) acknowledged: Vec<u16>,
     /// Records for which the disk returned an error.
     pub(super) failed: Vec<u16>,
+    /// What else the UEFI guest has reported, with the letter of each kind.
+    pub(super) reports: Vec<(char, u16)>,
 }
 
 impl Journal {
@@ -89,7 +119,7 @@ impl Journal {
                 "B" => journal.boots += 1,
                 "W" => journal.acknowledged.push(record),
                 "E" => journal.failed.push(record),
-                _ => {}
+                _ => journal.reports.extend(kind.chars().map(|it| (it, record))),
             }
         }
         journal
@@ -110,6 +140,7 @@ mod tests {
             boots: 2,
             acknowledged: vec![10],
             failed: vec![12],
+            reports: Vec::new(),
         };
         assert_eq!(journal, expected);
     }

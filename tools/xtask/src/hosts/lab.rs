@@ -94,9 +94,14 @@ impl Lab {
     }
 
     pub(super) fn reboot(&self, node: Node) -> Result<()> {
-        self.log(&format!("{node}: reboot"))?;
-        self.machine(node).shut_down("reboot")?;
+        self.shut_down(node)?;
         self.power_on(&[node])
+    }
+
+    /// The first half of a reboot.
+    pub(super) fn shut_down(&self, node: Node) -> Result<()> {
+        self.log(&format!("{node}: reboot"))?;
+        self.machine(node).shut_down("reboot")
     }
 
     /// Runs a script that may fail.
@@ -163,6 +168,23 @@ impl Lab {
         each(&HOSTS, |host| {
             let path = self.machine(host).guest_log();
             File::create(&path).map(drop).map_err(at(&path))
+        })
+    }
+
+    /// The numbers that the UEFI guest has reported on `host` with this letter.
+    pub(super) fn reports(&self, host: Node, kind: char) -> Result<Vec<u16>> {
+        let all = Journal::read(&self.machine(host).guest_log())?.reports;
+        Ok(all
+            .iter()
+            .filter(|it| it.0 == kind)
+            .map(|it| it.1)
+            .collect())
+    }
+
+    /// Waits for the report that follows the first `known` ones.
+    pub(super) fn wait_for_report(&self, host: Node, kind: char, known: usize) -> Result<u16> {
+        wait::until(&format!("the guest reports {kind} on {host}"), || {
+            Ok(self.reports(host, kind)?.get(known).copied())
         })
     }
 

@@ -17,6 +17,7 @@ mod machine;
 mod network;
 mod options;
 mod payload;
+mod protection;
 mod qemu;
 mod steps;
 mod verdict;
@@ -32,12 +33,13 @@ use options::{Action, Options};
 use steps::Step;
 
 /// The programs that are needed here, and their Debian packages.
-const PROGRAMS: [(&str, &str); 5] = [
+const PROGRAMS: [(&str, &str); 6] = [
     (qemu::PROGRAM, "qemu-system-x86"),
     ("qemu-img", "qemu-utils"),
     ("debootstrap", "debootstrap"),
     ("mke2fs", "e2fsprogs"),
     ("as", "binutils"),
+    ("cc", "gcc"),
 ];
 
 /// What the 107 bytes of a socket's path leave for the directory of a suite.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::image::SUITES;
 use super::network::{NODES, Node};
 use super::payload::Packages;
-use super::steps::{STEPS, Step, WHOLE_RUN};
+use super::steps::{STEPS, STORIES, Step};
 
 pub(super) struct Options {
     pub(super) suite: &'static str,
@@ -55,6 +55,7 @@ impl Options {
     pub(super) fn parse(arguments: &[String]) -> Result<Self, UsageError> {
         let (mut suite, mut dir, mut packages) = (SUITES[0], None, Packages::default());
         let (mut steps, mut keep, mut action) = (Vec::new(), false, None);
+        let mut stories = STORIES.to_vec();
         let mut words = arguments.iter();
         while let Some(word) = words.next() {
             let mut value = || {
@@ -67,6 +68,11 @@ impl Options {
                     let name = value()?;
                     let known = SUITES.into_iter().find(|it| it == name);
                     suite = known.ok_or_else(|| unknown("suite", name))?;
+                }
+                "--story" => {
+                    let name = value()?;
+                    let known = STORIES.into_iter().find(|it| it.0 == name);
+                    stories = vec![known.ok_or_else(|| unknown("story", name))?];
                 }
                 "--dir" => dir = Some(value()?.into()),
                 "--packages" => packages.current = Some(value()?.into()),
@@ -83,7 +89,8 @@ impl Options {
         }
         keep |= !steps.is_empty();
         if steps.is_empty() {
-            let all = WHOLE_RUN.split_whitespace().map(step);
+            let all = stories.iter().flat_map(|it| it.1.split_whitespace());
+            let all = all.map(step);
             steps = all.collect::<Result<_, _>>()?;
         }
         Ok(Self {
@@ -103,6 +110,7 @@ Tests the packages on three emulated Debian machines. Without steps it does a wh
 After named steps, or Ctrl-C, they stay up until the step `stop`.
 
   --suite SUITE        bookworm (Debian 12, the default) or trixie (Debian 13)
+  --story STORY        only this part of a whole run
   --packages DIR       the packages to test (default: those that `cargo xtask deb` builds); read by `boot`
   --released DIR       the packages to upgrade from (default: built from the released commit); read by `boot`
   --dir DIR            for images, disks and logs (default: target/hosts); short, since it holds Unix sockets
@@ -115,7 +123,11 @@ steps:
     for step in STEPS {
         text += &format!("  {:<20} {}\n", step.name, step.summary);
     }
-    text + &format!("\na whole run: {WHOLE_RUN}\n")
+    text += "\nstories:\n";
+    for (name, steps) in STORIES {
+        text += &format!("  {name:<20} {steps}\n");
+    }
+    text
 }
 
 #[cfg(test)]
@@ -140,6 +152,12 @@ mod tests {
         let left_out = STEPS.iter().map(|it| it.name);
         let left_out: Vec<_> = left_out.filter(|it| !names.contains(it)).collect();
         assert_eq!((left_out, keep), (vec!["image", "stop"], false));
+    }
+
+    #[test]
+    fn a_story_runs_alone_on_new_machines() {
+        let (names, keep) = plan("--story protect");
+        assert_eq!((&names[..2], keep), (&["boot", "uefi-guest"][..], false));
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub(super) const MOUNT: &str = "mount -r /dev/disk/by-id/virtio-payload /mnt";
 pub(super) const CURRENT: &str = "/mnt/current";
 pub(super) const RELEASED: &str = "/mnt/released";
 pub(super) const GUEST: &str = "/mnt/guest.img";
+pub(super) const UEFI_GUEST: &str = "/mnt/uefi-guest.img";
 
 /// Directories with packages. Those that are not given are built.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -40,6 +41,7 @@ pub(super) fn pack(dir: &Path, packages: &Packages) -> Result<()> {
     guest::assemble(dir)?;
     let program = guest::program(dir);
     fs::copy(&program, files.join("guest.img")).map_err(at(&program))?;
+    guest::build_uefi_disk(dir, &files.join("uefi-guest.img"))?;
     image::make_filesystem(&files, &disk(dir), "1G")?;
     image::remove(&files)
 }

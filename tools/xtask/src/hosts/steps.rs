@@ -1,6 +1,6 @@
 //! What is done to the machines, and what has to be true afterwards. The commands are those of the manual.
 //!
-//! A new step is a function, a line in [`STEPS`], and a place in [`WHOLE_RUN`]. A step that disturbs the cluster starts
+//! A new step is a function, a line in [`STEPS`], and a place in [`STORIES`]. A step that disturbs the cluster starts
 //! from whichever host runs the guest, and ends with [`settle`], so that such steps work in any order.
 
 use super::error::{Error, Result};
@@ -10,6 +10,7 @@ use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
+use super::protection;
 
 pub(super) struct Step {
     pub(super) name: &'static str,
@@ -51,28 +52,45 @@ pub(super) const STEPS: &[Step] = &[
     step("reboot", "reboot the Primary without a drain", reboot),
     step("cut-all", "cut the power of all three", cut_all),
     step("remove", "remove the packages, which is refused while the guest runs; erase the cluster", remove),
+    step("uefi-guest", "install a guest with UEFI, a TPM and two disks, without twinblk", protection::uefi_guest),
+    step("init", "make the cluster with `init` and two `join`s", protection::init),
+    step("relax", "`apply` the timing that emulated machines need", protection::relax),
+    step("protect", "`guest protect` the running guest", protection::protect),
+    step("cut-with-state", "set a boot entry and a TPM value, cut the power, find both on the peer", protection::cut_with_state),
+    step("grow", "`resize --extend` the first disk while the guest writes", protection::grow),
+    step("reboot-live", "reboot the guest's host, which moves it away and back", protection::reboot_live),
+    check("new-guest", "`create`, `virt-install`, `guest protect`, `guest release`", protection::new_guest),
     check("doctor", "`twinadm doctor` finds nothing", doctor),
     check("demo", "`twinadm demo` runs with the packages of a host", demo),
     step("stop", "power everything off", Lab::stop),
 ];
 
-/// The failures hit a cluster that was set up by the released version and then upgraded. The manual is then followed
-/// once more with the new packages, on the same machines, which saves three boots.
-pub(super) const WHOLE_RUN: &str = "boot install-released cluster guest upgrade \
-    migrate kill cut-primary reboot cut-all doctor remove \
-    install demo cluster guest doctor";
+/// The names of the stories, and their steps. Each begins with new machines, and a whole run has both.
+pub(super) const STORIES: [(&str, &str); 2] = [
+    // The failures hit a cluster that was set up by the released version and then upgraded. It is then set up by hand
+    // once more with the new packages, on the same machines, which saves three boots.
+    (
+        "failures",
+        "boot install-released cluster guest upgrade migrate kill cut-primary reboot cut-all doctor remove \
+         install demo cluster guest doctor",
+    ),
+    (
+        "protect",
+        "boot uefi-guest install init relax protect cut-with-state grow reboot-live doctor new-guest",
+    ),
+];
 
 const RESOURCE_FILE: &str = "/etc/twinblk/resources.d/vm-web.toml";
 
 /// The package and the unit of a node's daemon. Its program is named like the unit.
-fn daemon_of(node: Node) -> (&'static str, &'static str) {
+pub(super) fn daemon_of(node: Node) -> (&'static str, &'static str) {
     match node.is_host() {
         true => ("twinblk", "twinblkd"),
         false => ("twinblk-arbitrator", "twinblk-arbitrator"),
     }
 }
 
-fn expect(holds: bool, otherwise: &str) -> Result<()> {
+pub(super) fn expect(holds: bool, otherwise: &str) -> Result<()> {
     match holds {
         true => Ok(()),
         false => Err(Error::Unexpected(otherwise.to_owned())),
@@ -80,7 +98,7 @@ fn expect(holds: bool, otherwise: &str) -> Result<()> {
 }
 
 /// Waits until the guest writes and both hosts call the cluster healthy, then judges the disks.
-fn settle(lab: &Lab) -> Result<()> {
+pub(super) fn settle(lab: &Lab) -> Result<()> {
     lab.wait_for_writes(&HOSTS)?;
     each(&HOSTS, |host| {
         lab.retry(host, "twinadm wait-sync all; twinadm status --check")
@@ -90,7 +108,7 @@ fn settle(lab: &Lab) -> Result<()> {
 }
 
 /// Does something that the running guest has to survive.
-fn without_guest_boot(lab: &Lab, action: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(super) fn without_guest_boot(lab: &Lab, action: impl FnOnce() -> Result<()>) -> Result<()> {
     let boots = lab.guest_boots()?;
     action()?;
     lab.wait_for_writes(&HOSTS)?;
@@ -151,7 +169,7 @@ fn cluster(lab: &Lab) -> Result<()> {
     each(&HOSTS, |host| lab.retry(host, "twinadm status --check"))
 }
 
-/// docs/guests.md, with live migration. Copying the boot sector stands in for the guest's installer.
+/// A guest that is set up by hand, with live migration. Copying the boot sector stands in for the guest's installer.
 fn guest(lab: &Lab) -> Result<()> {
     lab.clear_journals()?;
     lab.run_on(&HOSTS, &format!("vgcreate vg0 {DATA_DISK}"))?;

@@ -63,7 +63,8 @@ pub(super) fn acknowledged(journals: &[Journal]) -> Result<BTreeSet<u16>> {
     Ok(records)
 }
 
-/// Checks that a host's data disk has these records, in the logical volume that begins with `boot_sector`.
+/// Checks that a host's data disk has these records, in the last logical volume that begins with `boot_sector`: an
+/// earlier one is the disk from which the guest was copied.
 pub(super) fn check_replica(
     host: Node,
     disk: &Path,
@@ -76,8 +77,8 @@ pub(super) fn check_replica(
         let mut bytes = vec![0; expected.len()];
         file.read_exact_at(&mut bytes, offset).is_ok() && bytes == expected
     };
-    let mut starts = (0..len).step_by(VOLUME_ALIGNMENT);
-    let start = starts.find(|&offset| holds(offset, boot_sector));
+    let starts = (0..len).step_by(VOLUME_ALIGNMENT);
+    let start = starts.filter(|&offset| holds(offset, boot_sector)).max();
     let start = start.ok_or(Error::Violation(Violation::NoVolume { host }))?;
     let is_missing = |&it: &u16| !holds(start + guest::record_offset(it), &guest::record_bytes(it));
     let records: Vec<u16> = records.iter().copied().filter(is_missing).collect();
