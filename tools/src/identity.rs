@@ -137,7 +137,9 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     refuse_existing(state_dir)?;
     let keys_dir = state_dir.join(KEYS_DIR);
     let others = place.others();
-    let unit = service::unit(context, &place, state_dir).filter(|_| !arguments.no_start);
+    // Whoever writes the files may have more to write, and starts the daemon afterwards.
+    let starts = describes && !arguments.no_start;
+    let unit = service::unit(context, &place, state_dir).filter(|_| starts);
     if context.dry_run {
         let step = format!(
             "create the authority of {cluster} and the keys of {} in {}, and {} tokens",
@@ -303,7 +305,8 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
         let place = Place::find(context, "join")?;
         return further::join(context, &token, &place, file, state_dir);
     }
-    let place = match first_file::is_missing(context) {
+    let fetches = first_file::is_missing(context);
+    let place = match fetches {
         true if context.dry_run => {
             let (issuer, file) = (&token.issuer, first_file::path(context));
             let step = format!("fetch {} from {issuer}, then join", file.display());
@@ -313,11 +316,13 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
         false => Place::find(context, "join")?,
     };
     // A node that only gets new keys may have been stopped on purpose.
-    let starts =
-        !arguments.no_start && !context.dry_run && !files_exist(&state_dir.join(KEYS_DIR))?;
+    let is_new = !context.dry_run && !files_exist(&state_dir.join(KEYS_DIR))?;
     let code = get_keys(context, &token, &place, state_dir)?;
-    let unit = service::unit(context, &place, state_dir).filter(|_| starts);
-    unit.map_or(Ok(()), |unit| service::start(context, unit))?;
+    match service::unit(context, &place, state_dir).filter(|_| is_new) {
+        Some(unit) if fetches && !arguments.no_start => service::start(context, unit)?,
+        Some(unit) => context.tell(&format!("next: systemctl enable --now {unit}")),
+        None => {}
+    }
     Ok(code)
 }
 
