@@ -61,7 +61,7 @@ impl Apply<'_> {
         files::check(settings, board, &texts, is_asked)?;
         let mut plans = Vec::new();
         for other in files::others(settings) {
-            plans.extend(self.plan(other, &texts, &is_asked, force)?);
+            plans.extend(self.plan(other, &texts, &is_asked, dry_run, force)?);
         }
         if !dry_run {
             self.record_offers(&plans)?;
@@ -111,6 +111,7 @@ impl Apply<'_> {
         other: NodeId,
         texts: &Texts,
         is_asked: &dyn Fn(&str) -> bool,
+        dry_run: bool,
         force: bool,
     ) -> Result<Option<Plan>, ErrorReport> {
         let settings = self.settings;
@@ -149,7 +150,9 @@ impl Apply<'_> {
         }
         if !conflicts.is_empty() {
             let report = conflict(settings, other, &conflicts);
-            publish_conflicts(self.board, conflicts);
+            if !dry_run {
+                publish_conflicts(self.board, conflicts);
+            }
             return Err(report);
         }
         Ok(Some(Plan {
