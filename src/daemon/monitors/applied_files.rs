@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
 
 use super::scheduler::Monitor;
@@ -74,12 +75,14 @@ impl Monitor for AppliedFilesMonitor {
         for other in others(settings).filter(|it| self.seen[it.index()]) {
             let files = ledger.of(other);
             let has_offers = files.values().any(|it| it.offer.is_some());
-            self.is_pending |= has_offers;
-            if !self.is_pending && files.values().all(|it| it.bases.len() <= 1) {
+            if !has_offers && !self.is_pending && files.values().all(|it| it.bases.len() <= 1) {
                 continue;
             }
             let refusal = deliver(settings, &self.board, &self.peers, other).err();
             let refusal = refusal.filter(|_| has_offers);
+            // A version that cannot receive files refuses them until it is upgraded.
+            let is_older = |it: &ErrorReport| it.id == ErrorId::BadRequest.code();
+            self.is_pending |= has_offers && !refusal.as_ref().is_some_and(is_older);
             let words = refusal.map(|it| format!("{} ({})", it.what, it.why));
             let logged = &mut self.logged[other.index()];
             if let Some(words) = words.as_ref().filter(|_| words != *logged) {
