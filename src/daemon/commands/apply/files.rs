@@ -7,7 +7,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, FileState, Response, Verb};
 use replicator::types::NodeId;
 
-use crate::config::{self, Diagnostic, FileKind, SourceFile};
+use crate::config::{self, Config, Diagnostic, FileKind, FurtherCluster, SourceFile};
 use crate::daemon::commands::node::adjust::{is_away, load_usable};
 use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
@@ -154,6 +154,11 @@ pub(super) fn check(
         let next = "restore the name, or copy the file by hand and restart the daemons";
         return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
     }
+    if concerns_other_clusters(settings, &new) {
+        let why = "it is the arbitrator of other clusters, too, and they change its addresses, [log] or [metrics]";
+        let next = "copy the file there by hand, and restart the arbitrator";
+        return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
+    }
     let lost = settings.resources().all().into_iter().find(|it| {
         let is_left_out = refused.iter().any(|file| file.resources.contains(&it.name));
         new.resource(&it.name).is_none() && !is_left_out && !is_away(board, it, true)
@@ -164,6 +169,23 @@ pub(super) fn check(
             .next("put its definition back, then run the command again")
             .next(format!("to end the resource: twinadm remove {}", it.name)))
     })
+}
+
+/// Whether `new` changes something that an arbitrator has once for all of its clusters.
+fn concerns_other_clusters(settings: &Settings, new: &Config) -> bool {
+    let (node, directory) = (settings.node(), settings.config_dir());
+    if node.is_data() {
+        return false;
+    }
+    let old = settings.config();
+    let addresses = |config: &Config| config.node(node).map(|it| it.written_addresses.clone());
+    let moves = addresses(old) != addresses(new);
+    let is_further = (directory.parent()).is_some_and(|it| it.ends_with("clusters.d"));
+    if is_further {
+        return moves;
+    }
+    let differs = moves || old.log != new.log || old.metrics_of(node) != new.metrics_of(node);
+    differs && !FurtherCluster::all(directory).is_ok_and(|it| it.is_empty())
 }
 
 fn invalid(settings: &Settings, found: &[Diagnostic]) -> ErrorReport {
