@@ -1,8 +1,8 @@
 //! Makes this node's part of a new resource: volumes, file, metadata, `up`. A separate `twinadm` process does it, so
 //! that an LVM that hangs cannot block a thread that the daemon needs. Its answers are passed on to the client.
 //!
-//! Invariant: another node can have new things created here, and nothing else. An attacker who controls that node
-//! must not reach this node's disks this way, nor write a file that has an effect here.
+//! Invariant: another node can have disks created or extended here, but these requests give it no existing data, and
+//! no file of its choice. That does not confine a data node: with `apply` it can replace this node's configuration.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::process::CommandExt;
