@@ -15,3 +15,4 @@ pub(crate) mod two_volumes;
 pub(crate) mod verify;
 pub(crate) mod volume_add;
 pub(crate) mod volume_del;
+mod volume_disks;
