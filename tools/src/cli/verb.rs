@@ -52,7 +52,7 @@ pub enum Verb {
     /// One node's part of `create` or `adopt`, run by its daemon
     #[command(hide = true)]
     MakeHalf,
-    /// One node's part of `volume add --size` or `resize --extend`, run by its daemon
+    /// One node's part of `volume add --size`, run by its daemon
     #[command(hide = true)]
     DisksHalf,
     /// Remove a resource permanently from both nodes: erase its metadata, take it out of the files, free its

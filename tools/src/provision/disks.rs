@@ -1,4 +1,4 @@
-//! One node's part of `volume add --size` and `resize --extend`: creates disks, and extends disks and metadata. Its
+//! One node's part of `volume add --size`: creates disks, and extends disks and metadata. Its
 //! daemon runs this with the order on standard input. Each step may have been done already.
 //!
 //! Invariant: no byte that existed before is changed, and no disk becomes shorter.
