@@ -169,6 +169,7 @@ impl World {
         let newest = self.node(node).take_image(image);
         let disks = &mut self.node(node).exchanged;
         (disks.drawer, disks.is_foreign) = (Some(Taken::Newest(newest)), true);
+        disks.is_reverted_since_force = true;
         self.trace
             .say(self.now, || format!("{node:?} is put back to a backup"));
         self.excuse_if_all_lost();

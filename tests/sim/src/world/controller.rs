@@ -424,6 +424,9 @@ impl World {
         process.orders += 1;
         let order = OrderId(process.orders);
         process.given.insert(order, what);
+        if what == Order::Force {
+            self.node(node).exchanged.is_reverted_since_force = false;
+        }
         self.tell_controller(
             node,
             Input::Order {

@@ -39,6 +39,8 @@ pub(super) struct Disks {
     pub(super) is_foreign: bool,
     /// The node has refused that disk.
     pub(super) is_refused: bool,
+    /// The disks were put back to a backup after the last order to serve by force.
+    pub(super) is_reverted_since_force: bool,
 }
 
 /// What was taken out, with everything that was written to it.
@@ -280,7 +282,9 @@ impl World {
     pub(super) fn excuse_exchanged(&mut self, node: NodeId) {
         // It was exchanged while the voters decided. The force is about the one in the drawer.
         let drawer = &self.nodes[node.index()].exchanged.drawer;
-        if !matches!(drawer, Some(Taken::Newest(_))) && self.is_remembered(node) {
+        let is_about_drawer = !matches!(drawer, Some(Taken::Newest(_)))
+            || self.nodes[node.index()].exchanged.is_reverted_since_force;
+        if is_about_drawer && self.is_remembered(node) {
             return;
         }
         let target = self.node(node);
