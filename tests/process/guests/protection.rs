@@ -65,7 +65,7 @@ impl Story {
             dir,
         };
         for name in ["old/boot.img", "old/base.img", "old/cd.iso"] {
-            sparse_file(&story.dir.join(name), DISK_LEN);
+            sparse_file(story.dir.join(name), DISK_LEN);
         }
         write_boot_sector(&story.dir.join("old/boot.img"), BOOT);
         let (base, top) = (story.path("old/base.img"), story.path("old/top.qcow2"));
@@ -410,6 +410,13 @@ fn a_guest_that_is_off_is_protected_and_fails_over(story: &mut Story) {
         "it has not run"
     );
     assert_contains!(ran(story.protect(&[])).exits(0), "protected already");
+
+    // A guest that was set up by hand has a table without the key.
+    let file = story.dir.join("etc/resources.d/again.toml");
+    edit(&file, |text| text.replace("replicate-state = true", ""));
+    story.hosts.cluster.adm_on_both(&["adjust"]);
+    assert_contains!(ran(story.protect(&[])).exits(0), "it starts on kvm-b");
+    assert_contains!(fs::read_to_string(&file).unwrap(), "replicate-state = true");
 
     story.hosts.lose(A);
     story.wait_for_writes("b/again.img", 3);

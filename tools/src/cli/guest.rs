@@ -66,13 +66,9 @@ pub struct Release {
     /// The libvirt domain
     #[arg(value_name = "DOMAIN")]
     pub domain: String,
-    /// The directory for its new disks, which are raw files
-    #[arg(
-        long = "to",
-        value_name = "DIR",
-        default_value = "/var/lib/libvirt/images"
-    )]
-    pub directory: PathBuf,
+    /// The directory for its new disks, which are raw files [default: /var/lib/libvirt/images]
+    #[arg(long = "to", value_name = "DIR")]
+    pub directory: Option<PathBuf>,
 }
 
 /// How a guest reaches its volumes.

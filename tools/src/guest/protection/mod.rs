@@ -22,6 +22,8 @@ mod tests;
 
 use replicator::admin::exit;
 use replicator::admin::text::quoted;
+use replicator::types::Failover;
+use twinblk::config::Config;
 
 use self::domain::Domain;
 use self::plan::{Facts, Plan, is_on};
@@ -45,10 +47,15 @@ pub(super) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
     let plan = plan::protect(&facts, &more).map_err(|it| it.report(name))?;
     let mut executor = Executor::new(&hosts, &file, &facts, &plan);
     let preview = executor.preview()?;
+    let resource = &plan.journal.resource;
+    if let Some(why) = why_no_failover(&hosts.config, resource) {
+        context.tell_result(&format!(
+            "{name}: it will not fail over automatically: {why}"
+        ));
+    }
     if context.dry_run {
         return put_plan(context, &preview);
     }
-    let resource = &plan.journal.resource;
     if plan.steps.is_empty() {
         context.tell_result(&format!(
             "{name} is protected already: twinadm status {resource}"
@@ -106,6 +113,23 @@ pub(super) fn release(context: &Context, arguments: &Release) -> Result<u8, Fail
     Ok(exit::OK)
 }
 
+/// What in the configuration leaves a failover to the administrator, for people.
+fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
+    let resource = config.resource(resource);
+    let guest = resource.and_then(|it| it.guest.as_ref());
+    if config.arbitrator().is_none() {
+        Some(
+            "the cluster has no arbitrator, so its disks also wait for you if the other host fails",
+        )
+    } else if resource.is_some_and(|it| it.failover == Failover::Manual) {
+        Some("its resource has failover = \"manual\"")
+    } else if guest.is_some_and(|it| !it.start_on_failover) {
+        Some("its table has on-failover = \"leave\"")
+    } else {
+        None
+    }
+}
+
 fn with_next(failure: Failure, step: String) -> Failure {
     match failure {
         Failure::Report(report) => report.next(step).into(),
@@ -121,8 +145,12 @@ fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) -> Result<(), 
         ..
     } = hosts;
     let (name, resource) = (before.domain.name(), &plan.journal.resource);
+    let promise = match why_no_failover(&hosts.config, resource) {
+        None => format!("if {here} fails, it starts on {peer}"),
+        Some(_) => format!("it can be started on {peer}, but not automatically"),
+    };
     context.tell_result(&format!(
-        "{name} is protected: if {here} fails, it starts on {peer}; to try it: twinadm move {resource} {peer}"
+        "{name} is protected: {promise}; to try it: twinadm move {resource} {peer}"
     ));
     let left = before
         .domain

@@ -1,7 +1,7 @@
 //! The steps of `protect` and `release`, from facts alone. Pure.
 //!
 //! Invariant: the guest has a `[guest]` table, and so fails over, only while all its disks, its definition and its state
-//! are on the peer. The table is the last step of `protect`, and the first one of `release`.
+//! are on the peer. A new table is the last step of `protect`, and its removal the first one of `release`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use replicator::admin::UnmetRequirement;
 use replicator::types::BLOCK_LEN;
 use twinblk::config::{GuestConfig, MigrationConfig};
-use twinblk::guests::definition::{Source, WritableDisk, state_files};
+use twinblk::guests::definition::{Source, WritableDisk, sources, state_files};
 
 use super::domain::Domain;
 use super::journal::{Journal, Task};
@@ -57,6 +57,8 @@ pub(super) struct ProtectFacts {
     /// Where the guest's first disk is, in the form of `--pool`.
     pub(super) default_pool: Option<String>,
     pub(super) accepts_clear_text: bool,
+    /// The hosts talk in clear text, so the daemons do not exchange the guest's state.
+    pub(super) is_insecure: bool,
     /// A disk by its name in the guest, and another domain that uses it.
     pub(super) shared: Option<(String, String)>,
     pub(super) peer: String,
@@ -171,6 +173,7 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusa
         let steps = Vec::new();
         return Ok(Plan { journal, steps });
     }
+    refuse_if(more.is_insecure, || Refusal::Insecure)?;
     check_guest(domain, &journal)?;
     let must_create = generation.is_none() && !journal.disks.is_empty();
     if !must_create {
@@ -204,13 +207,18 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusa
         unmet: more.unmet.clone(),
     })?;
     let is_needed = !is_complete || migration.is_some() || domain.autostarts;
+    // The peer takes no state against a table that it has.
+    let [first, last] = match table {
+        Some(_) => [Step::Manage(migration), Step::SendState],
+        None => [Step::SendState, Step::Manage(migration)],
+    };
     let steps = [
         must_create.then_some(Step::CreateResource(sizes)),
         (!transfers.is_empty()).then_some(Step::Switch(transfers)),
         Some(Step::WaitForSync),
         domain.autostarts.then_some(Step::DisableAutostart),
-        Some(Step::SendState),
-        Some(Step::Manage(migration)),
+        Some(first),
+        Some(last),
     ];
     let steps = steps.into_iter().flatten().filter(|_| is_needed).collect();
     Ok(Plan { journal, steps })
@@ -246,7 +254,7 @@ fn protect_journal(facts: &Facts, more: &ProtectFacts) -> Result<Journal, Refusa
 }
 
 /// Refuses a guest of which a part would stay behind in a failover.
-fn check_guest(domain: &Domain, journal: &Journal) -> Result<(), Refusal> {
+pub(super) fn check_guest(domain: &Domain, journal: &Journal) -> Result<(), Refusal> {
     refuse_if(!domain.is_persistent, || Refusal::Transient)?;
     refuse_if(domain.has_saved_state, || Refusal::SavedState)?;
     let inventories = || domain.live.iter().chain([&domain.defined]);
@@ -300,16 +308,12 @@ fn volume_sizes(
         if is_encrypted && !more.accepts_clear_text && facts.journal.is_none() {
             return Err(Refusal::Encrypted(target));
         }
-        if !bytes.is_multiple_of(u64::from(BLOCK_LEN)) {
+        if !bytes.is_multiple_of(BLOCK_LEN) {
             return Err(Refusal::Unaligned { target, bytes });
         }
         if let Some(resource) = made.filter(|it| it.sizes.get(number) != Some(&bytes)) {
             let volume = format!("{}/{number}", resource.name);
-            return Err(Refusal::Resized {
-                target,
-                volume,
-                bytes,
-            });
+            return Err(Refusal::Resized { target, volume });
         }
         sizes.push(bytes);
     }
@@ -328,9 +332,19 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusa
             Task::Release { directory } => Some((directory, &journal.disks)),
             Task::Protect { .. } => None,
         });
-    let directory = begun.map_or(&more.directory, |it| it.0);
+    let directory = &more.directory;
     let mut disks = begun.map(|it| it.1.clone()).unwrap_or_default();
     disks.retain(|it| domain.disk(it).is_some());
+    // The files of an earlier attempt in another directory, such as one that ran out of space.
+    let mut abandoned = Vec::new();
+    if let Some((earlier, _)) = begun.filter(|it| it.0 != directory) {
+        let has_left = |it: &String| domain.disk(it).is_some_and(|disk| !is_on(disk, &name));
+        refuse_if(disks.iter().any(has_left), || {
+            Refusal::OtherDirectory(earlier.clone())
+        })?;
+        let place = |it: String| Source::Path(file_of(earlier, &name, &it).display().to_string());
+        abandoned.extend(disks.drain(..).map(place));
+    }
     let mut needed = 0;
     let volumes: Vec<_> = domain
         .disks()
@@ -347,6 +361,13 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusa
             disks.push(target.clone());
         }
     }
+    let copied = disks.iter().filter_map(|it| domain.defined.disk(it));
+    let copied: Vec<_> = copied.filter_map(|it| it.source.as_ref()).collect();
+    let defined = sources(&domain.definition).unwrap_or_default();
+    let stays = |it: &Source| is_local_export(Some(it), &name) && !copied.contains(&it);
+    refuse_if(defined.iter().any(stays), || {
+        Refusal::VolumeStays(name.clone())
+    })?;
     let is_managed = resource.is_some_and(|it| facts.table_in(it).is_some());
     let is_primary = resource.is_some_and(|it| it.is_primary);
     let must_be_primary = is_managed || !volumes.is_empty();
@@ -363,17 +384,24 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusa
         to: Source::Path(file_of(directory, &name, target).display().to_string()),
     };
     let transfers: Vec<_> = disks.iter().map(transfer).collect();
-    facts.check_copy(&transfers)?;
-    // After an interruption the table may be out of the file here, and still in force.
-    let may_have_table =
-        is_managed || begun.is_some() && resource.is_some_and(|it| it.guest.is_none());
-    let mut steps = Vec::from_iter((may_have_table && is_primary).then_some(Step::Unmanage));
-    let is_copied_in = |disk: &&WritableDisk| {
-        let mirror = disk.mirror.as_ref();
-        mirror.is_some_and(|it| is_local_export(it.destination.as_ref(), &name))
+    let is_cancelled = |disk: &WritableDisk| {
+        let destination = disk.mirror.as_ref().and_then(|it| it.destination.as_ref());
+        is_local_export(destination, &name) || destination.is_some_and(|it| abandoned.contains(it))
     };
-    let copies = domain.disks().iter().filter(is_copied_in);
-    steps.extend(copies.map(|it| Step::CancelCopy(it.target.clone())));
+    let mut after = facts.clone();
+    let mut cancels = Vec::new();
+    for disk in after.domain.live.iter_mut().flat_map(|it| &mut it.disks) {
+        if is_cancelled(disk) {
+            disk.mirror = None;
+            cancels.push(Step::CancelCopy(disk.target.clone()));
+        }
+    }
+    after.check_copy(&transfers)?;
+    // A table may be out of the file here, and still in force.
+    let may_have_table =
+        is_managed || !volumes.is_empty() && resource.is_some_and(|it| it.guest.is_none());
+    let mut steps = Vec::from_iter(may_have_table.then_some(Step::Unmanage));
+    steps.extend(cancels);
     steps.push(Step::Switch(transfers));
     steps.extend(is_primary.then_some(Step::ForgetOnPeer));
     let journal = Journal {

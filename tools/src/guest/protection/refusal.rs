@@ -36,7 +36,6 @@ pub(super) enum Refusal {
     Resized {
         target: String,
         volume: String,
-        bytes: u64,
     },
     /// Its other disks are on the resource, or on their way there.
     OutsideResource {
@@ -59,7 +58,12 @@ pub(super) enum Refusal {
         peer: String,
         unmet: Vec<UnmetRequirement>,
     },
+    Insecure,
     ReleaseUnderWay,
+    /// A disk has been released to this directory, and another one was named.
+    OtherDirectory(PathBuf),
+    /// Its definition has a volume of this resource that would not be copied.
+    VolumeStays(String),
     NotProtected,
     FileExists(PathBuf),
     NoRoom {
@@ -122,7 +126,7 @@ impl Refusal {
             Self::Unaligned { target, bytes } => {
                 format!("{target} has {bytes} bytes, and a volume consists of blocks of 4 KiB")
             }
-            Self::Resized { target, volume, .. } => {
+            Self::Resized { target, volume } => {
                 format!("{target} no longer has the size of {volume}")
             }
             Self::OutsideResource { target, resource } => {
@@ -140,6 +144,15 @@ impl Refusal {
                     .iter()
                     .map(|it| format!("{} ({})", named(&it.requirement), it.found));
                 format!("it lacks {}", lacks.collect::<Vec<_>>().join("; "))
+            }
+            Self::Insecure => {
+                "its definition and TPM state contain secrets, and [net] tls is \"off\"".to_owned()
+            }
+            Self::OtherDirectory(earlier) => {
+                format!("one of its disks is in {} already", earlier.display())
+            }
+            Self::VolumeStays(resource) => {
+                format!("it is defined with a volume of {resource} that it does not write to now")
             }
             Self::ReleaseUnderWay => "`guest release` was begun for it".to_owned(),
             Self::NotProtected => {
@@ -204,10 +217,10 @@ impl Refusal {
             Self::Unaligned { target, bytes } => format!(
                 "enlarge it a little, while the guest runs: virsh blockresize {domain} {} {}B",
                 quoted(target),
-                bytes.next_multiple_of(u64::from(BLOCK_LEN))
+                bytes.next_multiple_of(BLOCK_LEN)
             ),
-            Self::Resized { volume, bytes, .. } => {
-                format!("twinadm resize {volume} --size {bytes}B --extend")
+            Self::Resized { .. } => {
+                format!("{begin_anew}; then remove the resource, and protect it again")
             }
             Self::OutsideResource { .. } => {
                 format!("detach it; or, {begin_anew}, then protect it again")
@@ -222,6 +235,13 @@ impl Refusal {
             Self::PeerLacks { peer, .. } => {
                 format!("provide that on {peer}, or take it out of the guest: virsh edit {domain}")
             }
+            Self::Insecure => "turn TLS on: /usr/share/doc/twinblk/security.md".to_owned(),
+            Self::OtherDirectory(_) => {
+                "make room there, and run the command without --to".to_owned()
+            }
+            Self::VolumeStays(_) => format!(
+                "detach it, or restart the guest with it as a writable disk: virsh edit {domain}"
+            ),
             Self::ReleaseUnderWay => format!("finish that first: twinadm guest release {domain}"),
             Self::NotProtected => "twinadm status lists the guests that it manages".to_owned(),
             Self::FileExists(_) | Self::NoRoom { .. } => {

@@ -14,7 +14,7 @@ use twinblk::guests::definition::Source;
 use super::domain::{Domain, RunState};
 use super::journal::{Journal, JournalFile, Task};
 use super::mover::Mover;
-use super::plan::{Facts, Plan, Step};
+use super::plan::{Facts, Plan, Step, check_guest};
 use super::survey::Hosts;
 use super::switchover::Transfer;
 use crate::apply::{self, apply_resource};
@@ -136,6 +136,11 @@ impl<'a> Executor<'a> {
             self.facts.domain.uuid(),
         );
         let resource = self.journal.resource.clone();
+        if matches!(step, Step::SendState | Step::Manage(_)) {
+            // The copy may have taken hours, in which the guest may have got another disk.
+            let checked = check_guest(&Domain::read(libvirt, uuid)?, &self.journal);
+            checked.map_err(|it| it.report(&domain))?;
+        }
         match step {
             Step::CreateResource(sizes) => self.create_resource(sizes)?,
             Step::Switch(transfers) => {

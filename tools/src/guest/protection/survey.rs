@@ -28,6 +28,9 @@ use crate::provision::lvm::Volume;
 /// How long a daemon may work on a request that makes it run `virsh` several times.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// Where `release` puts disks by default.
+const IMAGES: &str = "/var/lib/libvirt/images";
+
 /// Why a guest is not migrated live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoMigration {
@@ -193,6 +196,7 @@ impl<'a> Hosts<'a> {
                 .collect(),
             default_pool: copied.first().and_then(path_of).and_then(pool_of),
             accepts_clear_text: self.context.yes,
+            is_insecure: self.config.is_insecure(),
             shared,
             peer: self.peer.clone(),
             unmet: there.unmet,
@@ -226,9 +230,13 @@ impl<'a> Hosts<'a> {
         facts: &mut Facts,
         arguments: &Release,
     ) -> Result<ReleaseFacts, ErrorReport> {
-        let directory: PathBuf = match facts.journal.as_ref().map(|it| &it.task) {
-            Some(Task::Release { directory }) => directory.clone(),
-            _ => std::path::absolute(&arguments.directory).unwrap_or_default(),
+        let directory: PathBuf = match (
+            &arguments.directory,
+            facts.journal.as_ref().map(|it| &it.task),
+        ) {
+            (Some(named), _) => std::path::absolute(named).unwrap_or_default(),
+            (None, Some(Task::Release { directory })) => directory.clone(),
+            (None, _) => IMAGES.into(),
         };
         if self.measure(facts, true)?.is_empty() {
             return Ok(ReleaseFacts {

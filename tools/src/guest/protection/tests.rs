@@ -250,7 +250,12 @@ fn release_takes_back_half_a_protect() {
     let cancel = Step::CancelCopy("vdb".to_owned());
     assert_eq!(
         plan.steps,
-        [cancel, Step::Switch(vec![back]), Step::ForgetOnPeer]
+        [
+            Step::Unmanage,
+            cancel,
+            Step::Switch(vec![back]),
+            Step::ForgetOnPeer
+        ]
     );
 
     more.free_bytes -= 1;
@@ -267,4 +272,50 @@ fn release_takes_back_half_a_protect() {
     facts.journal = Some(plan.journal);
     assert!(release(&facts, &more).is_ok());
     assert_eq!(steps(&facts), Err(Refusal::ReleaseUnderWay));
+}
+
+#[test]
+fn a_release_can_go_to_another_directory_until_a_disk_has_left() {
+    let to = |directory: &str| ReleaseFacts {
+        directory: directory.into(),
+        files: Vec::new(),
+        free_bytes: u64::MAX,
+    };
+    let mut facts = begun();
+    (0..2).for_each(|disk| pivot(&mut facts, disk));
+    facts.journal = Some(release(&facts, &to("/full")).unwrap().journal);
+    let destination = Some(Source::Path("/full/vm-it-s-vda.raw".to_owned()));
+    live(&mut facts, 0).mirror = Some(Mirror {
+        destination: destination.clone(),
+        is_ready: false,
+    });
+    let steps = release(&facts, &to("/large")).unwrap().steps;
+    assert_eq!(
+        steps[..2],
+        [Step::Unmanage, Step::CancelCopy("vda".to_owned())]
+    );
+    live(&mut facts, 0).source = destination;
+    assert_eq!(
+        release(&facts, &to("/large")),
+        Err(Refusal::OtherDirectory("/full".into()))
+    );
+}
+
+#[test]
+fn a_volume_that_release_would_not_copy_is_refused() {
+    let mut facts = begun();
+    facts.domain.definition = "<disk><source protocol='nbd' name='vm-it-s/2'>\
+        <host socket='/run/nbd/vm-it-s.sock'/></source><readonly/></disk>"
+        .to_owned();
+    let refusal = release(&facts, &ReleaseFacts::default());
+    assert_eq!(refusal, Err(Refusal::VolumeStays("vm-it-s".to_owned())));
+}
+
+#[test]
+fn nothing_is_copied_if_the_state_could_not_follow() {
+    let more = ProtectFacts {
+        is_insecure: true,
+        ..ProtectFacts::default()
+    };
+    assert_eq!(protect(&plain_guest(), &more), Err(Refusal::Insecure));
 }
