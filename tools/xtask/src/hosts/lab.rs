@@ -183,7 +183,8 @@ impl Lab {
 
     /// Waits for the report that follows the first `known` ones.
     pub(super) fn wait_for_report(&self, host: Node, kind: char, known: usize) -> Result<u16> {
-        wait::until(&format!("the guest reports {kind} on {host}"), || {
+        let what = format!("the guest reports {kind} on {host}");
+        wait::within(wait::FIRMWARE_TIMEOUT, &what, || {
             Ok(self.reports(host, kind)?.get(known).copied())
         })
     }

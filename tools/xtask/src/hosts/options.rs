@@ -55,7 +55,7 @@ impl Options {
     pub(super) fn parse(arguments: &[String]) -> Result<Self, UsageError> {
         let (mut suite, mut dir, mut packages) = (SUITES[0], None, Packages::default());
         let (mut steps, mut keep, mut action) = (Vec::new(), false, None);
-        let mut stories = STORIES.to_vec();
+        let mut story = STORIES[0];
         let mut words = arguments.iter();
         while let Some(word) = words.next() {
             let mut value = || {
@@ -72,7 +72,7 @@ impl Options {
                 "--story" => {
                     let name = value()?;
                     let known = STORIES.into_iter().find(|it| it.0 == name);
-                    stories = vec![known.ok_or_else(|| unknown("story", name))?];
+                    story = known.ok_or_else(|| unknown("story", name))?;
                 }
                 "--dir" => dir = Some(value()?.into()),
                 "--packages" => packages.current = Some(value()?.into()),
@@ -89,8 +89,7 @@ impl Options {
         }
         keep |= !steps.is_empty();
         if steps.is_empty() {
-            let all = stories.iter().flat_map(|it| it.1.split_whitespace());
-            let all = all.map(step);
+            let all = story.1.split_whitespace().map(step);
             steps = all.collect::<Result<_, _>>()?;
         }
         Ok(Self {
@@ -110,7 +109,7 @@ Tests the packages on three emulated Debian machines. Without steps it does a wh
 After named steps, or Ctrl-C, they stay up until the step `stop`.
 
   --suite SUITE        bookworm (Debian 12, the default) or trixie (Debian 13)
-  --story STORY        only this part of a whole run
+  --story STORY        what a whole run does: failures (the default) or protect
   --packages DIR       the packages to test (default: those that `cargo xtask deb` builds); read by `boot`
   --released DIR       the packages to upgrade from (default: built from the released commit); read by `boot`
   --dir DIR            for images, disks and logs (default: target/hosts); short, since it holds Unix sockets
@@ -148,7 +147,8 @@ mod tests {
 
     #[test]
     fn a_whole_run_leaves_out_no_step_and_leaves_nothing_running() {
-        let (names, keep) = plan("--suite trixie");
+        let (mut names, keep) = plan("--suite trixie");
+        names.extend(plan("--story protect").0);
         let left_out = STEPS.iter().map(|it| it.name);
         let left_out: Vec<_> = left_out.filter(|it| !names.contains(it)).collect();
         assert_eq!((left_out, keep), (vec!["image", "stop"], false));

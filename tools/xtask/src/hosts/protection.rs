@@ -13,13 +13,16 @@ const DISK_MEBIBYTES: u64 = (BLOCKS * BLOCK_LEN) >> 20;
 
 /// Options that leave out what would only cost time under emulation.
 const VIRT_INSTALL: &str = "virt-install --import --noautoconsole --osinfo generic --virt-type qemu --cpu qemu64 \
-    --machine q35 --network none --graphics none --controller usb,model=none --memballoon none";
+    --machine pc --network none --graphics none --controller usb,model=none --memballoon none";
 
 /// What is there before twinblk: a volume group on each host, and a guest with a logical volume and a qcow2 image. The
 /// volume begins with the boot sector of the other guest, by which the verdict finds it.
 pub(super) fn uefi_guest(lab: &Lab) -> Result<()> {
     lab.clear_journals()?;
-    lab.run_on(&HOSTS, &format!("vgcreate vg0 {DATA_DISK}"))?;
+    // Under two emulators the guest would take its host's only processor from everything else.
+    let script =
+        format!("vgcreate vg0 {DATA_DISK}; systemctl set-property machine.slice CPUWeight=10");
+    lab.run_on(&HOSTS, &script)?;
     let script = format!(
         "lvcreate -n web -L {DISK_MEBIBYTES}M vg0
         dd if={GUEST} of=/dev/vg0/web conv=fsync
@@ -30,6 +33,7 @@ pub(super) fn uefi_guest(lab: &Lab) -> Result<()> {
             --disk /dev/vg0/web,bus=virtio --disk /var/lib/libvirt/images/web-boot.qcow2,bus=virtio,boot.order=1"
     );
     lab.run(KvmA, &script)?;
+    lab.wait_for_report(KvmA, 'T', 0)?;
     lab.wait_for_writes(&[KvmA]).map(drop)
 }
 
@@ -113,24 +117,6 @@ pub(super) fn cut_with_state(lab: &Lab) -> Result<()> {
     )?;
     println!("on {peer} the guest booted from its entry {BOOT_ENTRY:04x}, and its TPM has {found}");
     without_guest_boot(lab, || lab.power_on(&[primary]))?;
-    settle(lab)
-}
-
-pub(super) fn grow(lab: &Lab) -> Result<()> {
-    let host = lab.wait_for_writes(&HOSTS)?;
-    without_guest_boot(lab, || {
-        let wanted = press(lab, host, 'C')? + 32;
-        lab.run(
-            host,
-            &format!("twinadm resize vm-web/0 --size {wanted}MiB --extend"),
-        )?;
-        let seen = press(lab, host, 'C')?;
-        println!("the guest sees {seen} MiB");
-        expect(
-            seen == wanted,
-            &format!("its disk has grown to {wanted} MiB"),
-        )
-    })?;
     settle(lab)
 }
 

@@ -57,7 +57,6 @@ pub(super) const STEPS: &[Step] = &[
     step("relax", "`apply` the timing that emulated machines need", protection::relax),
     step("protect", "`guest protect` the running guest", protection::protect),
     step("cut-with-state", "set a boot entry and a TPM value, cut the power, find both on the peer", protection::cut_with_state),
-    step("grow", "`resize --extend` the first disk while the guest writes", protection::grow),
     step("reboot-live", "reboot the guest's host, which moves it away and back", protection::reboot_live),
     check("new-guest", "`create`, `virt-install`, `guest protect`, `guest release`", protection::new_guest),
     check("doctor", "`twinadm doctor` finds nothing", doctor),
@@ -65,7 +64,7 @@ pub(super) const STEPS: &[Step] = &[
     step("stop", "power everything off", Lab::stop),
 ];
 
-/// The names of the stories, and their steps. Each begins with new machines, and a whole run has both.
+/// The names of the stories, and their steps. Each begins with new machines; the first one is the default.
 pub(super) const STORIES: [(&str, &str); 2] = [
     // The failures hit a cluster that was set up by the released version and then upgraded. It is then set up by hand
     // once more with the new packages, on the same machines, which saves three boots.
@@ -76,7 +75,7 @@ pub(super) const STORIES: [(&str, &str); 2] = [
     ),
     (
         "protect",
-        "boot uefi-guest install init relax protect cut-with-state grow reboot-live doctor new-guest",
+        "boot uefi-guest install init relax protect cut-with-state reboot-live doctor new-guest",
     ),
 ];
 

@@ -20,10 +20,11 @@ typedef struct { u32 a; u16 b, c; u8 d[8]; } guid;
 
 enum { CONSOLE_IN = 6, RUNTIME_SERVICES = 11, BOOT_SERVICES = 12 };
 enum { GET_VARIABLE = 9, SET_VARIABLE = 11 };
-enum { CREATE_EVENT = 10, SET_TIMER = 11, WAIT_FOR_EVENT = 12, HANDLE_PROTOCOL = 19, LOCATE_HANDLE = 22,
-       SET_WATCHDOG = 32, CONNECT = 33, DISCONNECT = 34, LOCATE_PROTOCOL = 40 };
+enum { HANDLE_PROTOCOL = 19, LOCATE_HANDLE = 22, SET_WATCHDOG = 32, CONNECT = 33, DISCONNECT = 34, LOCATE_PROTOCOL = 40 };
 enum { READ_KEY = 1, MEDIA = 1, READ_BLOCKS = 3, WRITE_BLOCKS = 4, FLUSH_BLOCKS = 5, SUBMIT_COMMAND = 3 };
 enum { SERIAL_DATA = 0x3f8, SERIAL_STATUS = 0x3fd };
+/* Timer interrupts between two writes; there are 100 a second. */
+enum { TICKS = 50 };
 
 typedef struct { u32 id; u8 flags[8]; u32 block_len, alignment; word last_block; } media;
 
@@ -120,13 +121,10 @@ static void transfer(word *disk, int member, u16 record, u16 *block) {
 }
 
 word start(word image, word *system) {
-    const word timer_event = 0x80000000, periodic = 1, half_a_second = 5000000;
     word *boot = (word *)system[BOOT_SERVICES], *runtime = (word *)system[RUNTIME_SERVICES];
-    word *keyboard = (word *)system[CONSOLE_IN], handle, *disk = find_disk(boot, &handle), timer, len = 2, ignored;
+    word *keyboard = (word *)system[CONSOLE_IN], handle, *disk = find_disk(boot, &handle), len = 2;
     u16 block[BLOCK_LEN / 2], record = 0, entry = 0, value = 0, key[2];
     CALL(boot, SET_WATCHDOG, 0, 0, 0, 0, 0);
-    CALL(boot, CREATE_EVENT, timer_event, 0, 0, 0, &timer);
-    CALL(boot, SET_TIMER, timer, periodic, half_a_second, 0, 0);
     CALL(runtime, GET_VARIABLE, u"BootCurrent", &GLOBAL, 0, &len, &entry);
     tpm(boot, NV_READ, &value);
     report('O', entry);
@@ -141,7 +139,7 @@ word start(word image, word *system) {
         transfer(disk, WRITE_BLOCKS, record, block);
         if (CALL(disk, FLUSH_BLOCKS, disk, 0, 0, 0, 0)) report('E', record);
         report('W', record);
-        CALL(boot, WAIT_FOR_EVENT, 1, &timer, &ignored, 0, 0);
+        for (int i = 0; i < TICKS; i++) __asm__ volatile("hlt");
         if (CALL(keyboard, READ_KEY, keyboard, key, 0, 0, 0)) continue;
         if (key[1] == 's') {
             tpm(boot, NV_DEFINE, &record);

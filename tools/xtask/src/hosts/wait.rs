@@ -8,11 +8,22 @@ use crate::report::now;
 /// The limit for anything that a machine does. It only ends a run that hangs, so it allows for a loaded host.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(420);
 
+/// The same for UEFI firmware, which boots under two emulators.
+pub(super) const FIRMWARE_TIMEOUT: Duration = Duration::from_secs(1200);
+
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Calls `poll` until it returns a value. `what` completes "waiting until".
-pub(super) fn until<T>(what: &str, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let deadline = now() + TIMEOUT;
+pub(super) fn until<T>(what: &str, poll: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    within(TIMEOUT, what, poll)
+}
+
+pub(super) fn within<T>(
+    timeout: Duration,
+    what: &str,
+    mut poll: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    let deadline = now() + timeout;
     loop {
         let begun = now();
         if let Some(value) = poll()? {
