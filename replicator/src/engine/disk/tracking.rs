@@ -169,7 +169,11 @@ impl LocalDisk {
         };
         let log = &mut replica.activity_log;
         log.set_time(now);
-        let ageing = Ageing::of(log.slots(), now);
+        // Allowed: an extent may leave as soon as its writes are retired.
+        let ageing = match crate::buggify!("extents age at once") {
+            true => Ageing::at_once(now),
+            false => Ageing::of(log.slots(), now),
+        };
         let needs_round = log.awaits_retirement(ageing);
         match log.begin_ageing(waiting, ageing) {
             Begin::Transaction(transaction) => {

@@ -33,16 +33,17 @@ impl Ageing {
         vacate_until: Instant::ZERO,
     };
 
+    /// Every extent leaves as soon as it may.
+    pub(crate) fn at_once(now: Instant) -> Self {
+        Self {
+            resident: 0,
+            replace_until: now,
+            vacate_until: now,
+        }
+    }
+
     /// The ageing of a log with this many slots.
     pub(crate) fn of(slots: u16, now: Instant) -> Self {
-        // Allowed: an extent may leave as soon as its writes are retired.
-        if crate::buggify!("extents age at once") {
-            return Self {
-                resident: 0,
-                replace_until: now,
-                vacate_until: now,
-            };
-        }
         if slots != SLOTS_ELASTIC {
             return Self::NEVER;
         }
