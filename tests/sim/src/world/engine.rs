@@ -17,8 +17,8 @@ use crate::draws::Whose;
 use crate::rng::{Rng, Stream};
 use crate::trace::code_of;
 
-use super::World;
 use super::node::Arrival;
+use super::{Event, World};
 
 /// How long a snapshot of a disk takes.
 const SNAPSHOT_TAKES: [u64; 2] = [MILLIS, 300 * MILLIS];
@@ -91,6 +91,15 @@ impl World {
     }
 
     pub(super) fn attach(&mut self, node: NodeId) {
+        // In the daemon an attach takes the same queue as the `down` before it, and cannot overtake that.
+        let target = &self.nodes[node.index()];
+        if let Some(process) = &target.process
+            && process.engine.as_ref().is_some_and(|side| side.has_left)
+            && process.to_engine_at > self.now
+        {
+            let (at, life, what) = (process.to_engine_at, target.life, Arrival::AttachNow);
+            return self.schedule_at(at, Event::Arrive { node, life, what });
+        }
         self.look_for_record(node);
         let target = self.node(node);
         let record = target.record();

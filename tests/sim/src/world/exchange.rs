@@ -212,9 +212,14 @@ impl World {
             Some(Taken::Newest(image)) => return !self.is_outdated(node, image),
             Some(Taken::Replica { id, .. }) => {
                 // While another copy counts, too, this one would come back as one that failed.
-                let is_it = |view: &View| view.replicas[node.index()] == Some(*id);
-                let newest = self.writer.newest();
-                return newest.is_some_and(|it| it.in_sync == InSync::only(node) && is_it(it));
+                let is_only_copy = |view: &View| {
+                    view.in_sync == InSync::only(node) && view.replicas[node.index()] == Some(*id)
+                };
+                // The node also goes by a view that only it has accepted, and asks for its old disk then.
+                let target = &self.nodes[node.index()];
+                let asks = target.exchanged.is_refused
+                    && target.record().newest().is_some_and(is_only_copy);
+                return asks || self.writer.newest().is_some_and(is_only_copy);
             }
             None => return false,
         };
