@@ -255,7 +255,7 @@ pub(super) fn refusals(lab: &Lab) -> Result<()> {
             "printf 'sif <2> mode {mode}\\nssv state 2\\n' | debugfs -w -f - {disk}"
         ))
     };
-    let squatter = |verb| format!("ssh arb \"ip address {verb} {ip}/24 dev $({LAN})\"");
+    let squatter = |verb| format!("ssh arb <<'END'\nip address {verb} {ip}/24 dev $({LAN})\nEND\n");
     let faults = [
         (
             "systemctl enable smbd".to_owned(),
