@@ -30,7 +30,7 @@ inside apt-get -qy --no-install-recommends install \
     qemu-system-x86 qemu-utils libvirt-daemon-system libvirt-clients \
     ovmf swtpm swtpm-tools virtinst \
     samba smbclient postgresql pacemaker pacemaker-cli-utils corosync pcs resource-agents psmisc \
-    rsync fdisk nbd-client fio iputils-arping thin-provisioning-tools
+    rsync fdisk nbd-client fio iputils-arping thin-provisioning-tools systemd-container xfsprogs
 # A story starts those that it needs.
 inside systemctl disable smbd nmbd postgresql pacemaker corosync pcsd pcsd-ruby fio
 inside apt-get clean

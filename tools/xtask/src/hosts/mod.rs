@@ -10,6 +10,7 @@
 
 mod backups;
 mod console;
+mod container;
 mod conversion;
 mod error;
 mod guest;

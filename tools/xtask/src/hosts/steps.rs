@@ -10,7 +10,7 @@ use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
-use super::{backups, conversion, pacemaker, protection, recovery, services};
+use super::{backups, container, conversion, pacemaker, protection, recovery, services};
 
 pub(super) struct Step {
     pub(super) name: &'static str,
@@ -65,6 +65,7 @@ pub(super) const STEPS: &[Step] = &[
     step("services-fence", "cut a host off, then stop its daemon: only one host answers for the address", services::fence),
     step("services-reboot", "reboot a host with a service", services::reboot),
     step("services-refusals", "a service does not start on a busy mount point, a damaged filesystem, and more", services::refusals),
+    step("container", "a systemd-nspawn container on XFS moves off a busy filesystem, and fails over", container::run),
     step("services-backup", "back a running service up, and restore it", services::back_up),
     check("new-guest", "`create`, `virt-install`, `guest protect`, `guest release`", protection::new_guest),
     check("import", "map a volume, fill its partition by rsync, boot a guest from it", pacemaker::import),
@@ -121,7 +122,7 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     (
         "services",
         "boot install cluster services doctor services-restart services-fence services-cut services-reboot \
-         services-refusals services-backup",
+         services-refusals container services-backup",
     ),
     (
         "backup",
