@@ -66,23 +66,30 @@ measure() { # DEVICE 'PATTERN BLOCK DEPTH': KiB/s
   # shellcheck disable=SC2086
   set -- "$1" $2
   fio --name=job --filename="$1" --rw="$2" --bs="$3" --iodepth="$4" --ioengine=libaio --direct=1 --size=64M --time_based \
-    --runtime=3 --minimal | awk -F ';' '{ print $7 + $48 }'
+    --runtime=2 --minimal | awk -F ';' '{ print $7 + $48 }'
 }
 measure_all() { # NAME DEVICE
   for job in 'randwrite 4k 1' 'randwrite 4k 32' 'randread 4k 32' 'write 1M 4' 'read 1M 4'; do
     echo "$job $1 $(measure "$2" "$job")" >> /run/fio
   done
 }
-for _ in 1 2 3; do
-  try a map data
-  measure_all map $disk
-  try a unmap data
-  try nbd-client -unix /run/kvm-a/nbd/data.sock -name data -block-size 512 /dev/nbd9
-  measure_all nbd-client /dev/nbd9
-  try nbd-client -d /dev/nbd9
+# Each goes first equally often, since the machine's speed drifts.
+for _ in 1 2 3 4; do
+  for way in map nbd-client nbd-client map; do
+    if [ $way = map ]; then
+      try a map data
+      measure_all $way $disk
+      try a unmap data
+    else
+      try nbd-client -unix /run/kvm-a/nbd/data.sock -name data -block-size 512 /dev/nbd9
+      measure_all $way /dev/nbd9
+      try nbd-client -d /dev/nbd9
+    fi
+  done
 done
-echo "pattern, block, depth, device: KiB/s in each round"
-awk '{ key = $1 " " $2 " " $3 " " $4; all[key] = all[key] " " $5 } END { for (key in all) print key ":" all[key] }' /run/fio | sort
+echo "pattern, block, depth, device: mean KiB/s, and each round"
+awk '{ key = $1 " " $2 " " $3 " " $4; all[key] = all[key] " " $5; sum[key] += $5; count[key]++ }
+  END { for (key in all) print key ": " int(sum[key] / count[key]) ";" all[key] }' /run/fio | sort
 awk '!($5 > 0) { exit 1 }' /run/fio || fail "fio has measured nothing"
 
 chapter udev activates nothing that is inside
