@@ -34,17 +34,16 @@ pub(super) const READY: &str = "waits";
 pub(super) const START: Signal = Signal::SIGUSR1;
 pub(super) const STOP: Signal = Signal::SIGTERM;
 
-/// The first pause between two questions about a unit that starts. Each one takes processor time from that start, so
-/// the pauses grow.
+/// How often systemd is asked about a unit that starts.
 const START_POLL: Duration = Duration::from_millis(200);
 
 /// How often a running service is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-const CHECKS_PER_MINUTE: u64 = 60 / CHECK_INTERVAL.as_secs();
 
 /// The addresses are announced again at the first checks, in case a frame was lost, and then once a minute: replies
 /// leave with the host's MAC address, so switches would forget that of the service.
 const EARLY_ANNOUNCEMENTS: u64 = 3;
+const CHECKS_PER_ANNOUNCEMENT: u64 = 30;
 
 /// The `main` function of a keeper.
 pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
@@ -157,13 +156,7 @@ impl Keeper {
         let unit = StartedUnit { name, cgroup };
         self.note(|it| it.units.push(unit.clone()))?;
         units::start(&unit.name)?;
-        let mut pause = START_POLL;
-        while self.check_units()? && self.pause(pause) {
-            // Until its cgroup is known, a fence cannot freeze it.
-            if self.record.units.iter().all(|it| it.cgroup.is_some()) {
-                pause = (pause * 5 / 4).min(CHECK_INTERVAL);
-            }
-        }
+        while self.check_units()? && self.pause(START_POLL) {}
         Ok(())
     }
 
@@ -188,17 +181,12 @@ impl Keeper {
     fn watch(&mut self) -> Result<(), ServiceError> {
         let config = self.record.config.clone();
         let mut checks = 0;
-        let mut steady = None;
         while self.pause(CHECK_INTERVAL) {
-            let invocations = units::invocations(&config.units);
-            if steady.is_none() || steady != invocations || checks % CHECKS_PER_MINUTE == 0 {
-                let has_job = self.check_units()?;
-                steady = invocations.filter(|_| !has_job);
-            }
+            self.check_units()?;
             mounts::check_mounted(&config.mounts, &self.record.devices)?;
             // A network manager removes the addresses that it does not know when it configures an interface.
             addresses::add_missing(&config.addresses)?;
-            if checks < EARLY_ANNOUNCEMENTS || checks % CHECKS_PER_MINUTE == 0 {
+            if checks < EARLY_ANNOUNCEMENTS || checks % CHECKS_PER_ANNOUNCEMENT == 0 {
                 addresses::announce(&config.addresses);
             }
             checks += 1;

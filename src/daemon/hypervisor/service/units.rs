@@ -110,14 +110,6 @@ fn states_in(said: &str, units: &[String]) -> Vec<UnitState> {
     each.collect()
 }
 
-/// The invocation ids of `units`, if all have one. systemd removes an id when its unit ends, and makes another at each
-/// start, so while they stay the same, nobody needs to run `systemctl`. It promises these links only to its journal:
-/// they are a hint.
-pub(super) fn invocations(units: &[String]) -> Option<Vec<PathBuf>> {
-    let id = |unit| fs::read_link(format!("/run/systemd/units/invocation:{unit}")).ok();
-    units.iter().map(id).collect()
-}
-
 /// Checks that the units exist, and that nobody else starts them.
 pub(super) fn check(units: &[String]) -> Result<(), ServiceError> {
     let has_systemd = || Path::new(SYSTEMD).exists() && cgroup::unified_dir("/".as_ref()).is_some();
