@@ -2,10 +2,10 @@
 
 use super::error::Result;
 use super::lab::Lab;
-use super::machine::DATA_DISK;
 use super::network::HOSTS;
 use super::network::Node::{self, KvmA, KvmB};
 use super::pages::Page;
+use super::services::{make_volume_group, signal_daemon};
 
 const MANUAL: Page = Page {
     text: include_str!("../../../../docs/services.md"),
@@ -43,18 +43,18 @@ pub(super) fn run(lab: &Lab) -> Result<()> {
     let is_gone = format!("test -z \"$(pgrep -f 'sh /count-u[p]')$(findmnt {ROOT})\"");
     lab.run(KvmA, &format!("{is_gone}; systemctl stop squatter"))?;
 
-    let signal = |name| format!("kill -{name} $(systemctl show -P MainPID twinblkd)");
-    lab.run(KvmB, &format!("twinadm wait-sync all; {}", signal("STOP")))?;
+    lab.run(KvmB, "twinadm wait-sync all")?;
+    lab.run(KvmB, &signal_daemon("STOP"))?;
     has_passed_to(lab, KvmA)?;
     lab.retry(KvmB, &is_gone)?;
-    lab.run(KvmB, &signal("CONT"))?;
+    lab.run(KvmB, &signal_daemon("CONT"))?;
     lab.retry(KvmB, "twinadm wait-sync all; twinadm status --check")
 }
 
 fn set_up(lab: &Lab) -> Result<()> {
+    make_volume_group(lab)?;
     let on_both = format!(
-        "vgs vg0 || vgcreate vg0 {DATA_DISK}
-        mkdir -p /etc/systemd/nspawn /var/tmp/box
+        "mkdir -p /etc/systemd/nspawn /var/tmp/box
         cat > /etc/systemd/nspawn/box.nspawn <<'END'\n{SETTINGS}END"
     );
     lab.run_on(&HOSTS, &on_both)?;

@@ -63,7 +63,7 @@ const SERVICES: [Service; 2] = [
 
 /// Runs the manual's commands with this lab's sizes, interface and version of PostgreSQL, and starts the client.
 pub(super) fn set_up(lab: &Lab) -> Result<()> {
-    lab.run_on(&HOSTS, &format!("vgcreate vg0 {DATA_DISK}"))?;
+    make_volume_group(lab)?;
     let interface = lab.run(KvmA, LAN)?;
     let version = lab.run(KvmA, "ls /usr/lib/postgresql")?;
     let typist = r#"smbpasswd() { printf 'secret\nsecret\n' | command smbpasswd -s "$@"; }"#;
@@ -92,6 +92,16 @@ pub(super) fn set_up(lab: &Lab) -> Result<()> {
     // An administrator's edits are on disk long before the first power cut.
     lab.run_on(&NODES, "sync")?;
     settle(lab)
+}
+
+/// Makes the manual's `vg0`, unless an earlier step has.
+pub(super) fn make_volume_group(lab: &Lab) -> Result<()> {
+    lab.run_on(&HOSTS, &format!("vgs vg0 || vgcreate vg0 {DATA_DISK}"))
+}
+
+/// The command that sends a signal to a host's daemon.
+pub(super) fn signal_daemon(name: &str) -> String {
+    format!("kill -{name} $(systemctl show -P MainPID twinblkd)")
 }
 
 impl Service {
@@ -168,10 +178,7 @@ pub(super) fn restart_daemon(lab: &Lab) -> Result<()> {
     let Service { home, unit, .. } = SERVICES[1];
     let invocation = || lab.run(home, &format!("systemctl show -P InvocationID '{unit}'"));
     let before = invocation()?;
-    for restart in [
-        "twinadm reexec",
-        "kill -9 $(systemctl show -P MainPID twinblkd)",
-    ] {
+    for restart in ["twinadm reexec", &signal_daemon("KILL")] {
         lab.run(home, restart)?;
         settle(lab)?;
         expect(invocation()? == before, "PostgreSQL was restarted")?;
@@ -210,10 +217,9 @@ pub(super) fn fence(lab: &Lab) -> Result<()> {
             done; done"
         )
     };
-    let signal = |name| format!("kill -{name} $(systemctl show -P MainPID twinblkd)");
     for (fault, repair) in [
         (filter("-I"), filter("-D")),
-        (signal("STOP"), signal("CONT")),
+        (signal_daemon("STOP"), signal_daemon("CONT")),
     ] {
         let start = format!("systemd-run --unit echoes bash ~/client echoes {ip}");
         lab.run(

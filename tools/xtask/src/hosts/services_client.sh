@@ -7,21 +7,26 @@ export PGPASSWORD=secret
 PATH=$(echo /usr/lib/postgresql/*/bin):$PATH
 
 sql() {
-    psql -qAt -c "$1" \
-        'host=192.168.1.51 port=5433 user=office dbname=postgres sslmode=disable connect_timeout=2 tcp_user_timeout=2000'
+    psql -qAt -v ON_ERROR_STOP=1 "$@" 'host=192.168.1.51 port=5433 user=office dbname=postgres sslmode=disable
+        connect_timeout=2 tcp_user_timeout=2000 keepalives_idle=1 keepalives_interval=1'
 }
 
 smb() {
     smbclient //192.168.1.50/files -U office%secret -p 445 -t 3 -c "$1"
 }
 
+# Each writer makes one connection, and prints the numbers that were acknowledged on it.
+# This one keeps it, as applications do.
 rows() {
-    sql "insert into rows values ($1)"
+    for nr in $(seq "$1"0000 "$1"9999); do
+        echo "insert into rows values ($nr) returning nr;" || break
+        sleep 0.5
+    done | sql
 }
 
 files() {
     yes "$1" | head -c 4096 > record || true
-    smb "put record $1"
+    smb "put record $1" >&2 && echo "$1"
 }
 
 # Compares the numbers on standard input with those that were acknowledged before it was made.
@@ -34,10 +39,10 @@ has_all() {
 
 case $1 in
 rows | files)
-    for nr in $(seq 100000); do
-        if "$1" "$nr"; then echo "$nr $EPOCHREALTIME" >> "$1.journal"; fi
+    for connection in $(seq 100000); do
+        "$1" "$connection" || true
         sleep 0.5
-    done
+    done | while read -r nr; do echo "$nr $EPOCHREALTIME" >> "$1.journal"; done
     ;;
 echoes)
     # Pings ten times a second. The LAN is a hub, so two hosts with the address would both answer.
@@ -65,7 +70,7 @@ continues)
     ;;
 check-rows)
     cp rows.journal acknowledged
-    sql 'select nr from rows' | has_all rows
+    sql -c 'select nr from rows' | has_all rows
     ;;
 check-files)
     cp files.journal acknowledged
