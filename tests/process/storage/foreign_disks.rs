@@ -286,6 +286,7 @@ fn a_disk_with_a_partition_table_is_copied_over_only_once_it_is_named() {
     for wanted in ["E0449", "repair-md vm-web --yes", "--yes-overwrite="] {
         assert!(refused.contains(wanted), "{wanted}: {refused}");
     }
+    cluster.wait_connected(B);
     let target = format!("{}:{}", NAMES[B], disk.display());
     let refused = cluster.adm(B, &["replace-disk", RES, &target]).exits(4);
     let word = format!("--yes-overwrite={}", disk.display());
