@@ -77,6 +77,8 @@ struct Conditions {
     moves: bool,
     /// Its table was added while another node served.
     added_elsewhere: bool,
+    /// It is a service.
+    is_service: bool,
 }
 
 /// The state machine of one guest on one node.
@@ -248,6 +250,12 @@ impl Guest {
     #[cfg(feature = "daemon")]
     pub(crate) fn note_added_elsewhere(&mut self) {
         self.conditions.added_elsewhere = true;
+    }
+
+    /// Notes that it is a service. Until that is resumed it has no address and runs nothing, so it is created while it
+    /// waits for κ. To be called before any other input.
+    pub fn note_service(&mut self) {
+        self.conditions.is_service = true;
     }
 
     /// Sets whether a guest here may use the resource although the other node serves it.
@@ -593,6 +601,9 @@ impl Guest {
             return;
         };
         let (now, may_run) = (self.now, self.authority.may_run(self.now));
+        // Not a guest: libvirt's hooks and devices are at work as soon as it is created.
+        let may_create = may_run || self.conditions.is_service && self.authority.gate_is_open(now);
+        let may_resume = may_run && !self.is_created_early();
         match &mut self.process {
             Some(process) if !process.takes_orders(now) => {}
             Some(process) if !process.is_guarded() => {
@@ -603,25 +614,24 @@ impl Guest {
             Some(_) if self.stopping.stop() == Stop::Migrates => {}
             Some(process) => {
                 let (starts, departs) = (self.settings.starts, self.migration.departs());
-                if may_run && process.begin_resume(now, starts, departs) {
+                if may_resume && process.begin_resume(now, starts, departs) {
                     self.probe.end_doubts();
                     self.orders.ask(Order::Resume, out);
                 }
             }
-            None if may_run => self.drive_start(activation, out),
+            None if may_create => self.drive_start(activation, out),
             None => {}
         }
     }
 
-    /// Starts a guest that is off on the Primary and may run, if that is due.
+    /// Starts a guest that is off on the Primary and may be created, if that is due.
     fn drive_start(&mut self, activation: ActivationFacts, out: &mut Vec<(OrderId, Order)>) {
         let waits = self.starts.pauses(self.now) || self.downtime.holds_back(self.now);
-        let is_its_turn = !self.conditions.waits || self.now >= self.turn_at();
         let wanted = self.settings.starts
             && !self.is_left_off()
             && !self.may_have_incoming()
             && !self.authority.is_fence_owed()
-            && is_its_turn
+            && self.is_its_turn()
             && !self.conditions.held
             && (self.starts.blocked().is_none() || self.is_tried_on());
         // Somebody may have switched it off before this daemon started, which only the hypervisor knows.

@@ -627,8 +627,10 @@ impl Watched {
             let serves = view.primary == all.settings.node() && !view.held;
             known.guest.activation.filter(|_| serves)
         });
-        // No keeper is a stranger: only twinblk starts one.
-        if since == Since::Adjust && added_in.is_none() && service.is_none() {
+        if service.is_some() {
+            machine.note_service();
+        } else if since == Since::Adjust && added_in.is_none() {
+            // No keeper is a stranger: only twinblk starts one.
             machine.note_added_elsewhere();
         }
         Ok(Self {

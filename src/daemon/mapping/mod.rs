@@ -47,6 +47,8 @@ pub(crate) enum MapError {
     NotPermitted,
     #[error(transparent)]
     Refused(#[from] DeviceRefusal),
+    #[error("its service has it")]
+    Service,
     #[error("{0}")]
     InUse(String),
     #[error(transparent)]

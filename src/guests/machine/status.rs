@@ -85,6 +85,7 @@ impl Guest {
     }
 
     fn state_alive(&self, process: &Process) -> State {
+        let until = self.authority.fence_until();
         match (process.killed(), self.stopping.stop()) {
             (Some(why), _) => State::Killing(why),
             _ if process.is_incoming() => State::Incoming,
@@ -98,6 +99,7 @@ impl Guest {
                     false => State::Stopping,
                 }
             }
+            _ if self.is_created_early() && self.now < until => State::WaitingForFence { until },
             _ => process.state(self.now, self.probe.astray()),
         }
     }
@@ -235,7 +237,21 @@ impl Guest {
             self.settings.starts && !self.is_left_off() && self.stopping.stop() == Stop::No;
         let is_due = is_ours && is_wanted && self.process.is_none() && self.starts.tries() == 0;
         is_due && !self.conditions.held && self.now < self.turn_at()
-            || is_made && self.starts.tries() == 1
+            || (is_made || self.is_created_early()) && self.starts.tries() == 1
+    }
+
+    /// Whether it is a service that was created in this activation, and waits for κ or for its turn.
+    pub(super) fn is_created_early(&self) -> bool {
+        let is_ready = |it: &Process| {
+            it.born() == Some(self.authority.newest())
+                && it.state(self.now, None) == State::Starting
+        };
+        let waits = self.now < self.authority.fence_until() || !self.is_its_turn();
+        self.conditions.is_service && waits && self.process.as_ref().is_some_and(is_ready)
+    }
+
+    pub(super) fn is_its_turn(&self) -> bool {
+        !self.conditions.waits || self.now >= self.turn_at()
     }
 
     /// Whether libvirt is creating it. QEMU has its disks open then, even if the start fails later.

@@ -70,3 +70,74 @@ fn only_a_guest_that_would_be_started_awaits_the_fence() {
     learns(&mut left, &OWED);
     assert!(!left.guest.awaits_fence());
 }
+
+fn service_taken_over(fence: &Fence) -> Host {
+    let mut host = Host::new(true);
+    host.guest.note_service();
+    host.answers(Order::Look);
+    learns(&mut host, fence);
+    host
+}
+
+/// A service that has its keeper and its guardian, and all of κ before it.
+fn created_service() -> Host {
+    let mut host = service_taken_over(&Fence::Bound);
+    host.answers(Order::Create);
+    host.answers(Order::Guard(host.vm.unwrap()));
+    host
+}
+
+#[test]
+fn a_service_is_created_during_kappa_and_runs_after_it() {
+    let mut host = created_service();
+    host.wait(SECOND);
+    host.answers(Order::Look);
+    assert_eq!(host.asked, None);
+    assert_eq!(host.guest.state().word(), "waiting-for-fence");
+    let until = host.guest.next_deadline().unwrap();
+    assert_eq!(host.guest.state(), State::WaitingForFence { until });
+    host.wait(until.since(host.now));
+    host.answers(Order::Resume);
+    assert_eq!(host.guest.state(), State::Running { unguarded: None });
+}
+
+/// Once it is there, nothing but κ would keep it from running.
+#[test]
+fn a_service_is_not_created_while_a_fence_is_owed() {
+    let mut host = service_taken_over(&OWED);
+    assert!(host.guest.awaits_fence() && host.asked.is_none());
+    learns(&mut host, &Fence::Bound);
+    host.answers(Order::Create);
+}
+
+#[test]
+fn a_service_that_waits_for_kappa_is_killed_when_its_volume_is_taken() {
+    let mut host = created_service();
+    host.becomes(SUPERSEDED);
+    assert!(host.took_signals().contains(&Order::Kill(host.vm.unwrap())));
+}
+
+/// The activation of the guest that goes first may come a moment after that of the service.
+#[test]
+fn a_service_that_was_created_early_keeps_its_place_in_the_order() {
+    let mut host = created_service();
+    assert!(host.guest.goes_first());
+    host.guest.set_waits(true);
+    host.wait(2 * SECOND);
+    host.answers(Order::Look);
+    assert_eq!(host.asked, None);
+    assert!(host.guest.goes_first());
+    host.guest.set_waits(false);
+    host.wait(Duration::ZERO);
+    assert!(!host.guest.goes_first());
+    host.answers(Order::Resume);
+}
+
+/// Its keeper may be checking a filesystem, or starting the units.
+#[test]
+fn a_service_of_an_earlier_activation_is_not_said_to_wait_for_the_other_host() {
+    let mut host = created_service();
+    host.becomes(activation(2, PrimaryChange::None, None));
+    assert_eq!(host.guest.state(), State::Starting);
+    assert_eq!(host.asked, None);
+}

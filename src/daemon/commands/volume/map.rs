@@ -33,11 +33,7 @@ pub(crate) fn map(
     }
     let (mut created, mut lines) = (Vec::new(), Vec::new());
     for id in selected(resource, volume) {
-        let mapped = match service::has_volume(settings.run_dir(), name, id) {
-            true => Err(DeviceRefusal::Taken("its service has it".to_owned()).into()),
-            false => mapper.map(name, id),
-        };
-        match mapped {
+        match check_no_service(settings, name, id).and_then(|()| mapper.map(name, id)) {
             Ok((device, is_new)) => {
                 created.extend(is_new.then_some(id));
                 let (path, node) = (stable_path(name, id), device.node());
@@ -68,7 +64,12 @@ pub(crate) fn unmap(
     let mut removed = Vec::new();
     for id in selected(resource, volume) {
         let label = format!("{name}/{}", id.0);
-        let was_mapped = mapper.unmap(name, id, force).map_err(|error| {
+        // The kernel does not refuse it while the service waits for its start.
+        let unmapped = match check_no_service(settings, name, id) {
+            Err(taken) if !force => Err(taken),
+            _ => mapper.unmap(name, id, force),
+        };
+        let was_mapped = unmapped.map_err(|error| {
             let what = format!("{label} stays mapped on {}", settings.name());
             report(settings, &label, what, &error)
         })?;
@@ -77,6 +78,13 @@ pub(crate) fn unmap(
     match removed.is_empty() {
         true => done(false, "not mapped"),
         false => done(true, removed.join("; ")),
+    }
+}
+
+fn check_no_service(settings: &Settings, name: &str, volume: VolumeId) -> Result<(), MapError> {
+    match service::has_volume(settings.run_dir(), name, volume) {
+        true => Err(MapError::Service),
+        false => Ok(()),
     }
 }
 
@@ -149,6 +157,9 @@ fn report(settings: &Settings, selector: &str, what: String, error: &MapError) -
         MapError::NoDriver | MapError::OldDriver => report(ErrorId::NoNbdDriver),
         MapError::NotPermitted => report(ErrorId::NoNbdDriver).next("run twinblkd as root"),
         MapError::Refused(DeviceRefusal::Taken(_)) => report(ErrorId::VolumeTaken),
+        MapError::Service => report(ErrorId::VolumeTaken).next(
+            "the service maps and unmaps it itself; more: /usr/share/doc/twinblk/services.md",
+        ),
         MapError::Refused(DeviceRefusal::NoSuchVolume) => report(ErrorId::NoSuchPart),
         MapError::Refused(DeviceRefusal::NotServed | DeviceRefusal::NotClaimed) => {
             report(ErrorId::NotServedHere)

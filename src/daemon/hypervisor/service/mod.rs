@@ -152,6 +152,8 @@ impl Hypervisor for Service {
     }
 
     fn resume(&self) -> Result<(), Fault> {
+        // This ends a keeper that has lost a device while it waited: the number may be another volume's by now.
+        self.state()?;
         let Some(keeper) = self.signal(keeper::START)? else {
             return Ok(());
         };

@@ -128,6 +128,9 @@ impl World {
         for (tenant, id) in self.stage.guests.iter_mut().zip(&self.stage.resources) {
             let old = tenant.watches[node.index()].take().filter(|_| !has_booted);
             let mut machine = Guest::new(settings.clone(), now);
+            if self.stage.setup.service {
+                machine.note_service();
+            }
             machine.recall(old.map_or_else(Memo::default, |it| it.machine.memo()));
             tenant.domains[node.index()].forget_job();
             tenant.watches[node.index()] = Some(Watch {
