@@ -152,13 +152,15 @@ impl Service {
         let last = "grep waiting-for-fence | tail -1 | cut -d' ' -f1";
         let takeover = number(host, &format!("{log} | {last}"))? - ahead;
         let first = format!("awk '$2 > {takeover} {{ print $2; exit }}' {records}.journal");
+        let first = number(Arbitrator, &first)?;
+        let uptime = "awk -v now=$EPOCHREALTIME '{ printf \"%.2f\", now - $1 }' /proc/uptime";
+        let booted = number(host, uptime)? - ahead;
         let [began, ended] = ["InactiveExit", "ActiveEnter"].map(|event| {
-            number(
-                host,
-                &format!("systemctl show -P {event}TimestampMonotonic '{unit}'"),
-            )
+            let show = format!("systemctl show -P {event}TimestampMonotonic '{unit}'");
+            number(host, &show).map(|micros| booted + micros / 1e6)
         });
-        Ok(number(Arbitrator, &first)? - takeover - (ended? - began?) / 1e6)
+        // PostgreSQL answers before systemd takes it for started.
+        Ok(first - takeover - (ended?.min(first) - began?))
     }
 }
 
@@ -277,6 +279,10 @@ pub(super) fn refusals(lab: &Lab) -> Result<()> {
         (root_mode("0100644"), "check of the", root_mode("040755")),
         (squatter("add"), "in use on the network", squatter("del")),
     ];
+    lab.run(
+        host,
+        "{ twinadm unmap files 2>&1 || true; } | grep 'its service has it'",
+    )?;
     // Otherwise the service would move there.
     lab.run(host.peer(), "twinadm down files")?;
     let is_off = format!(
