@@ -30,6 +30,7 @@ mod report;
 mod run;
 mod share;
 mod shellcheck;
+mod targets;
 mod unpacked;
 mod watchdog;
 mod zoo;

@@ -1,13 +1,17 @@
 //! What each verb does, as a list of steps that a newcomer can read.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use crate::Outcome;
+use crate::counts::Counts;
 use crate::evidence::FIRST_LOAD_SEED;
+use crate::failures::Failures;
 use crate::report::Report;
 use crate::share::Share;
-use crate::{beside, cockpit, deb, deny, kernel, next, packages as debian, run, shellcheck};
+use crate::{
+    beside, cockpit, deb, deny, kernel, next, packages as debian, run, shellcheck, targets,
+};
 
 /// The profile of the simulator and the explorer: optimised, with assertions.
 const SIM_PROFILE: &str = "--profile sim";
@@ -32,10 +36,6 @@ const ROW_SEEDS: &str = "3";
 
 /// How many planted bugs each test run looks for: others with each commit.
 const ZOO_SAMPLE: &str = "10";
-
-/// All programs and tests, for `cargo build` and for `cargo test`. If these were told of different targets, cargo would
-/// build some of them twice. No documentation has examples that run; they would need `--doc`.
-const EVERYTHING: &str = "--locked --workspace --bins --tests";
 
 /// What the names of the tests of the engine and of the controller contain. These are state machines that need no disk,
 /// process or clock.
@@ -157,7 +157,7 @@ fn trials(name: &str, profile: &str, features: &str, arguments: &[String]) -> Ou
 pub(crate) fn test(_arguments: &[String]) -> Outcome {
     let mut report = Report::new();
     // Begins while packages are downloaded. The step `build` waits for it, and says what is wrong.
-    let early = everything("build")
+    let early = targets::build_for_process_tests()
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
@@ -173,29 +173,21 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
     report.check("shellcheck", shellcheck::check);
     report.check(if is_ci() { "build and clippy" } else { "build" }, || {
         early.and_then(|mut build| build.wait()).ok();
-        run::passes(&mut everything("build"))
+        run::passes(&mut targets::build_for_process_tests())
     });
     report.check("packages made", || deb::deb(&["--debug".into()]));
     let proofs = beside::start(proofs());
     let skipped = skip_list();
     let mut share = Share::new();
-    report.tests("test", |failures| {
-        // What was just built is written to disk first, or the syncs of the tests would wait for it.
-        run::passes(&mut std::process::Command::new("sync"))?;
-        let mut command = everything("test");
-        command.args(["--no-fail-fast", "--"]);
-        // Exactly these run beside, see `proofs`.
-        command.args(PURE.into_iter().flat_map(|name| ["--skip", name]));
-        command.env("RUST_TEST_THREADS", TEST_THREADS);
-        command.env("TWINBLK_TEST_SKIPS", &skipped);
-        command.env("TWINBLK_TEST_PROOF_TIMES", &share.tests);
-        command.env("PROPTEST_RNG_SEED", proptest_seed());
-        command.env("TWINBLK_TEST_GUEST_KERNEL", kernel::SMALL.dir());
-        command.env("TWINBLK_TEST_PROGRAMS", run::target_dir().join("debug"));
-        run::counted(&mut command, failures)
+    // First, since they leave a third of the processors' time to what runs beside them.
+    report.tests("process", |failures| {
+        run_tests(targets::process_tests(), &skipped, &share, failures)
     });
     report.check("console", cockpit::check);
     report.check("browser", cockpit::browser_tests);
+    report.tests("test", |failures| {
+        run_tests(targets::other_tests()?, &skipped, &share, failures)
+    });
     for ended in proofs {
         share.note(&ended);
         report.beside(ended);
@@ -206,21 +198,24 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
     Ok(report.finish(&skipped))
 }
 
-/// Cargo with [`EVERYTHING`]. In CI clippy checks while it compiles: it is a compiler with more lints. On its own it
-/// would read all dependencies again first, a tenth of the work of a whole run. Elsewhere that was mostly done before,
-/// and a build by clippy would make the next `cargo build` begin from the start.
-pub(crate) fn everything(verb: &str) -> std::process::Command {
-    let command = run::cargo(&format!("{verb} {EVERYTHING}"));
-    match is_ci() {
-        true => compiled_by_clippy(command),
-        false => command,
-    }
-}
-
-fn compiled_by_clippy(mut cargo: std::process::Command) -> std::process::Command {
-    cargo.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
-    cargo.env("CLIPPY_ARGS", "-Dwarnings");
-    cargo
+/// Runs the tests of `command`, but for those of [`PURE`]: exactly these run beside, see [`proofs`].
+fn run_tests(
+    mut command: std::process::Command,
+    skipped: &Path,
+    share: &Share,
+    failures: &mut Failures,
+) -> Result<(bool, Counts), String> {
+    // What was just built is written to disk first, or the syncs of the tests would wait for it.
+    run::passes(&mut std::process::Command::new("sync"))?;
+    command.args(["--no-fail-fast", "--"]);
+    command.args(PURE.into_iter().flat_map(|name| ["--skip", name]));
+    command.env("RUST_TEST_THREADS", TEST_THREADS);
+    command.env("TWINBLK_TEST_SKIPS", skipped);
+    command.env("TWINBLK_TEST_PROOF_TIMES", &share.tests);
+    command.env("PROPTEST_RNG_SEED", proptest_seed());
+    command.env("TWINBLK_TEST_GUEST_KERNEL", kernel::SMALL.dir());
+    command.env("TWINBLK_TEST_PROGRAMS", run::target_dir().join("debug"));
+    run::counted(&mut command, failures)
 }
 
 /// What only needs processor time: the tests of the state machines, the explorer, the simulator and the planted bugs, to
@@ -233,14 +228,16 @@ fn compiled_by_clippy(mut cargo: std::process::Command) -> std::process::Command
 fn proofs() -> Vec<beside::Step> {
     let base = FRESH_FROM + run::tree_number();
     let words = |line: &str| line.split(' ').map(str::to_owned).collect();
-    // What `everything` leaves out, if clippy compiled that.
+    // What the tests leave out, if clippy compiled those.
     let clippy = match is_ci() {
         true => "clippy --rest",
         false => "clippy",
     };
     vec![
-        ("pure", words("pure --built")),
+        // First: `cargo test` starts only while no other cargo builds in the same profile, and this has another one.
         ("explore", words("zoo --healthy explore --small")),
+        // This builds all tests but the process tests, too.
+        ("pure", words("pure --built")),
         (
             "sim corpus",
             words(&format!("zoo --healthy sim --corpus {CORPUS}")),
@@ -268,7 +265,6 @@ fn proofs() -> Vec<beside::Step> {
             words(&format!("zoo --healthy sim --rows --seeds {ROW_SEEDS}")),
         ),
         ("zoo", words(&format!("zoo --sample {ZOO_SAMPLE}"))),
-        // Last, because `cargo test` starts only while no other cargo builds in the same profile.
         ("clippy", words(clippy)),
     ]
 }
@@ -277,18 +273,18 @@ fn proofs() -> Vec<beside::Step> {
 pub(crate) fn clippy(arguments: &[String]) -> Outcome {
     if arguments.iter().any(|it| it == "--rest") {
         let rest = run::cargo("build --locked --workspace --examples --benches");
-        return run::passes(&mut compiled_by_clippy(rest));
+        return run::passes(&mut targets::compiled_by_clippy(rest));
     }
     run::passes(&mut run::cargo(
         "clippy --locked --workspace --all-targets -- -D warnings",
     ))
 }
 
-/// The tests of [`PURE`], built without the features for disks, processes and clocks; with `--built` as [`test()`] has
-/// built them.
+/// The tests of [`PURE`], built without the features for disks, processes and clocks; with `--built` as [`test()`]
+/// builds them.
 pub(crate) fn pure(arguments: &[String]) -> Outcome {
     let mut command = match arguments.iter().any(|it| it == "--built") {
-        true => everything("test"),
+        true => targets::other_tests()?,
         false => run::cargo("test --locked -p replicator -p twinblk --no-default-features --lib"),
     };
     command.args(["--no-fail-fast", "--"]).args(PURE);

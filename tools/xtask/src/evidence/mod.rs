@@ -181,7 +181,7 @@ impl Begun<'_> {
     fn tiers(&self, parts: &mut Log) -> Outcome {
         let end = now() + self.time()?;
         loop {
-            let mut command = plan::everything("test");
+            let mut command = crate::targets::all("test");
             command.args(["--", "--show-output", "_survives_power_cuts"]);
             // A test that cannot run must not count as one that passed.
             command.env("CI", "true");
