@@ -79,7 +79,9 @@ impl Libvirt {
              log_outputs = \"3:file:{sockets}/libvirtd.log\"\n"
         );
         fs::write(dir.join("libvirtd.conf"), conf).unwrap();
-        let qemu = "security_driver = \"none\"\ncgroup_controllers = []\nnamespaces = []\n\
+        // Without the filter, libvirt asks each new QEMU for hundreds of its processor's features, one by one.
+        let qemu = "capability_filters = [\"cpu-unavailable-features\"]\n\
+                    security_driver = \"none\"\ncgroup_controllers = []\nnamespaces = []\n\
                     stdio_handler = \"file\"\nuser = \"root\"\ngroup = \"root\"\nremember_owner = 0\n";
         fs::write(dir.join("etc/libvirt/qemu.conf"), qemu).unwrap();
         let log = File::create(dir.join("out")).unwrap();
