@@ -562,7 +562,7 @@ catalogue! {
     GuestStateRefused = "E0540", exit::REFUSED, ["fix what the message names, then run the command again"];
     /// The daemon cannot use the kernel's NBD driver.
     NoNbdDriver = "E0560", exit::REFUSED, ["modprobe nbd says why; the driver must be that of Linux 5.14 or later"];
-    /// A volume cannot be mapped while a guest or another client can write to it.
+    /// A guest, a service or another client has the volume, so it cannot be mapped or unmapped.
     VolumeTaken = "E0561", exit::REFUSED, ["shut the guest down, or end the client; then run the command again"];
     /// The device of a mapped volume is mounted or open.
     MappedInUse = "E0562", exit::REFUSED, ["unmount it, or stop what uses it; then run the command again"];
