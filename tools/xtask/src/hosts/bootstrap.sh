@@ -28,11 +28,11 @@ inside apt-get -qy --no-install-recommends install \
     linux-image-cloud-amd64 systemd-sysv udev dbus kmod e2fsprogs procps iproute2 \
     apparmor lvm2 openssh-server openssh-client netcat-openbsd \
     qemu-system-x86 qemu-utils libvirt-daemon-system libvirt-clients \
-    ovmf swtpm swtpm-tools virtinst \
+    ovmf swtpm swtpm-tools virtinst dnsmasq-base nftables iptables nfs-kernel-server \
     samba smbclient postgresql pacemaker pacemaker-cli-utils corosync pcs resource-agents psmisc \
     rsync fdisk nbd-client fio iputils-arping thin-provisioning-tools systemd-container xfsprogs
 # A story starts those that it needs.
-inside systemctl disable smbd nmbd postgresql pacemaker corosync pcsd pcsd-ruby fio
+inside systemctl disable nfs-server nfs-blkmap rpcbind rpcbind.socket nfs-client.target smbd nmbd postgresql pacemaker corosync pcsd pcsd-ruby fio
 inside apt-get clean
 rm -rf "$tree"/var/lib/apt/lists/*_* "$tree/usr/sbin/policy-rc.d" \
     "$tree/etc/apt/apt.conf.d/bootstrap" "$tree/etc/dpkg/dpkg.cfg.d/bootstrap"
