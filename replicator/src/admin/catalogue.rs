@@ -5,14 +5,16 @@
 
 use super::report::exit;
 
-macro_rules! catalogue {
-    ($($(#[doc = $doc:literal])+ $variant:ident = $code:literal, $exit:expr, [$($next:literal),+ $(,)?];)+) => {
-        /// One kind of error or warning.
+macro_rules! entries {
+    ($(#[$meta:meta])* $name:ident {
+        $($(#[doc = $doc:literal])+ $variant:ident = $code:literal, $exit:expr, [$($next:literal),+ $(,)?];)+
+    }) => {
+        $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum ErrorId { $($(#[doc = $doc])+ $variant),+ }
+        pub enum $name { $($(#[doc = $doc])+ $variant),+ }
 
-        impl ErrorId {
-            /// All entries, ordered by id.
+        impl $name {
+            /// All entries.
             pub const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             /// The stable id: `E` (an error) or `W` (a warning) and four digits.
@@ -37,6 +39,38 @@ macro_rules! catalogue {
             #[must_use]
             pub fn next(self) -> &'static [&'static str] {
                 match self { $(Self::$variant => &[$($next),+]),+ }
+            }
+
+            /// The entry with this id.
+            #[must_use]
+            pub fn from_code(code: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|id| id.code() == code)
+            }
+
+            /// Whether it is a warning.
+            #[must_use]
+            pub fn is_warning(self) -> bool {
+                self.code().starts_with('W')
+            }
+        }
+    };
+}
+
+macro_rules! catalogue {
+    ($($(#[doc = $doc:literal])+ $variant:ident = $code:literal, $exit:expr, $next:tt;)+ @open $($later:tt)+) => {
+        entries! {
+            /// One kind of error or warning of version 0.2.0. This list is closed; [`Code`] has all kinds.
+            ErrorId { $($(#[doc = $doc])+ $variant = $code, $exit, $next;)+ }
+        }
+        entries! {
+            /// One kind of error or warning.
+            #[non_exhaustive]
+            Code { $($(#[doc = $doc])+ $variant = $code, $exit, $next;)+ $($later)+ }
+        }
+
+        impl From<ErrorId> for Code {
+            fn from(id: ErrorId) -> Self {
+                match id { $(ErrorId::$variant => Self::$variant),+ }
             }
         }
     };
@@ -722,20 +756,18 @@ catalogue! {
     VerifyUnfinished = "E1011", exit::FAILED, ["once both are up to date: twinadm verify RES"];
     /// The system refused something that needs no particular device: memory, a thread, a descriptor, an output.
     SystemRefused = "E1030", exit::FAILED, ["fix what the message names, then run the command again"];
-}
 
-impl ErrorId {
-    /// The entry with this id.
-    #[must_use]
-    pub fn from_code(code: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|id| id.code() == code)
-    }
+    // New entries go below: outside programs match `ErrorId` exhaustively.
+    @open
 
-    /// Whether it is a warning.
-    #[must_use]
-    pub fn is_warning(self) -> bool {
-        self.code().starts_with('W')
-    }
+    /// A host lacks something that a guest or service needs, now or after the host's next boot.
+    HostNotReady = "W0320", exit::DEGRADED, ["provide what the message names; it is checked again within 30 s"];
+    /// A guest has a writable disk that is not replicated, so a failover or a restore loses what is on it.
+    DiskNotReplicated = "W0321", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN"];
+    /// libvirt could start, save or restore a managed guest in a way that damages its disks.
+    LibvirtUnguarded = "W0322", exit::DEGRADED, ["twinadm doctor names the cause and the remedy"];
+    /// libvirt was about to start, restore or migrate a managed guest in a way that could damage its disks.
+    LibvirtActionRefused = "E0545", exit::REFUSED, ["use the command that the message names"];
 }
 
 #[cfg(test)]
@@ -747,7 +779,7 @@ mod tests {
     #[test]
     fn every_id_has_a_next_step_and_its_own_code() {
         let mut seen = BTreeSet::new();
-        for id in ErrorId::ALL {
+        for id in Code::ALL {
             assert!(!id.next().is_empty(), "{} has no next step", id.code());
             assert!(
                 id.next().iter().all(|step| !step.trim().is_empty()),
@@ -756,13 +788,13 @@ mod tests {
             );
             assert!(id.meaning().ends_with('.'), "{}", id.code());
             assert!(seen.insert(id.code()), "{} is given twice", id.code());
-            assert_eq!(ErrorId::from_code(id.code()), Some(*id));
+            assert_eq!(Code::from_code(id.code()), Some(*id));
         }
     }
 
     #[test]
     fn codes_are_a_letter_and_four_digits() {
-        for id in ErrorId::ALL {
+        for id in Code::ALL {
             let code = id.code();
             let digits = code.strip_prefix(['E', 'W']).expect(code);
             assert!(
@@ -774,7 +806,7 @@ mod tests {
 
     #[test]
     fn exit_codes_avoid_those_of_drbdadm() {
-        for id in ErrorId::ALL {
+        for id in Code::ALL {
             assert!(![10, 17, 20].contains(&id.exit()), "{}", id.code());
         }
     }

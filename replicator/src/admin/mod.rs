@@ -40,7 +40,7 @@ mod why;
 
 pub use advice::Trouble;
 pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApplied};
-pub use catalogue::ErrorId;
+pub use catalogue::{Code, ErrorId};
 pub use event::{Event, EventKind};
 pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};
 pub use guest_state::{GuestStateReport, GuestStateStatus, GuestStateStep};

@@ -6,7 +6,7 @@ mod node;
 
 use serde::{Deserialize, Serialize};
 
-use super::catalogue::ErrorId;
+use super::catalogue::Code;
 use super::report::exit;
 use super::status::{ResourceStatus, Status};
 
@@ -26,8 +26,8 @@ pub enum Severity {
 impl Severity {
     /// The usual severity of an id.
     #[must_use]
-    pub fn of(id: ErrorId) -> Self {
-        match id.exit() {
+    pub fn of(id: impl Into<Code>) -> Self {
+        match id.into().exit() {
             exit::OK => Self::Note,
             exit::UNAVAILABLE => Self::Critical,
             _ => Self::Warning,
@@ -86,7 +86,8 @@ pub struct Problem {
 impl Problem {
     /// A problem with the usual severity and the general next steps of its id.
     #[must_use]
-    pub fn new(id: ErrorId, what: impl Into<String>) -> Self {
+    pub fn new(id: impl Into<Code>, what: impl Into<String>) -> Self {
+        let id = id.into();
         Self {
             id: id.code().to_owned(),
             severity: Severity::of(id),
@@ -120,8 +121,8 @@ impl Problem {
 
     /// Whether it has this id.
     #[must_use]
-    pub fn is(&self, id: ErrorId) -> bool {
-        self.id == id.code()
+    pub fn is(&self, id: impl Into<Code>) -> bool {
+        self.id == id.into().code()
     }
 
     /// Whether it is more than a note.
@@ -152,8 +153,9 @@ impl Status {
         all.extend(resources.flat_map(|it| guest_state::of(&self.node, it)));
         // A newer daemon knows problems that this version cannot derive.
         let sent = self.cluster.node_problems.iter();
-        let unknown = sent.filter(|it| ErrorId::from_code(&it.id).is_none());
-        all.extend(unknown.cloned());
+        let unknown = sent.filter(|it| Code::from_code(&it.id).is_none());
+        let unknown: Vec<_> = unknown.filter(|it| !all.contains(it)).cloned().collect();
+        all.extend(unknown);
         all
     }
 
@@ -167,7 +169,7 @@ impl Status {
 
 fn of_resource(resource: &ResourceStatus) -> Option<Problem> {
     let id = resource.problem.as_deref()?;
-    let severity = match ErrorId::from_code(id) {
+    let severity = match Code::from_code(id) {
         _ if resource.suspended.is_some() => Severity::Critical,
         Some(id) => Severity::of(id).max(Severity::Warning),
         // The id comes from a newer daemon.

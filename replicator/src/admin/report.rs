@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::catalogue::ErrorId;
+use super::catalogue::Code;
 
 /// Exit codes of `twinadm` and of the daemons; documented in every man page.
 pub mod exit {
@@ -55,7 +55,8 @@ pub struct ErrorReport {
 impl ErrorReport {
     /// A report with the catalogue's next steps.
     #[must_use]
-    pub fn new(id: ErrorId, what: impl Into<String>, why: impl Into<String>) -> Self {
+    pub fn new(id: impl Into<Code>, what: impl Into<String>, why: impl Into<String>) -> Self {
+        let id = id.into();
         Self {
             id: id.code().to_owned(),
             what: what.into(),
@@ -93,7 +94,7 @@ impl ErrorReport {
     /// Adds a next step for this particular case. The first one replaces the catalogue's general steps.
     #[must_use]
     pub fn next(mut self, step: impl Into<String>) -> Self {
-        let general = ErrorId::from_code(&self.id).map_or(&[][..], ErrorId::next);
+        let general = Code::from_code(&self.id).map_or(&[][..], Code::next);
         if self
             .next
             .iter()
@@ -114,7 +115,7 @@ mod tests {
     /// Story: `move vm-web kvm-b` is typed on kvm-a while the resource is down, and kvm-b answers.
     #[test]
     fn commands_for_one_node_are_not_typed_on_the_other() {
-        let report = ErrorReport::new(ErrorId::NotUp, "vm-web is not up on kvm-b", "")
+        let report = ErrorReport::new(Code::NotUp, "vm-web is not up on kvm-b", "")
             .next("twinadm up vm-web")
             .next("then: twinadm primary vm-web")
             .next("or: twinadm primary vm-web --node kvm-a")

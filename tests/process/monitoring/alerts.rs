@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use replicator::admin::{ErrorId, Metric};
+use replicator::admin::{Code, Metric};
 
 use crate::support::programs::{have, program};
 
@@ -28,7 +28,7 @@ fn alerts_name_metrics_and_errors_that_there_are() {
     assert_eq!(books.len(), text.matches("- alert: ").count());
     // Some alerts take the id from the problem itself.
     for book in books.into_iter().filter(|it| !it.contains("$labels.id")) {
-        assert!(ErrorId::from_code(book).is_some(), "{book}");
+        assert!(Code::from_code(book).is_some(), "{book}");
     }
 }
 

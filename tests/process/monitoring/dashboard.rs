@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use replicator::admin::{ErrorId, Metric, MetricKind, Severity};
+use replicator::admin::{Code, Metric, MetricKind, Severity};
 use serde_json::{Value, json};
 use test_common::TestDir;
 
@@ -118,10 +118,10 @@ fn prometheus_parses_the_queries() {
 fn the_console_knows_which_problems_are_critical() {
     let source = include_str!("../../../tools/cockpit/src/model/problems.ts");
     let listed = between(source, "CRITICAL_IDS = [", ']').flat_map(words);
-    let all = ErrorId::ALL.iter().copied();
+    let all = Code::ALL.iter().copied();
     let critical = all.filter(|it| Severity::of(*it) == Severity::Critical);
     assert_eq!(
         BTreeSet::from_iter(listed),
-        critical.map(ErrorId::code).collect()
+        critical.map(Code::code).collect()
     );
 }

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use replicator::admin::{ErrorId, METRICS};
+use replicator::admin::{Code, METRICS};
 
 use super::markdown::{escaped, push_code, roff, text};
 
@@ -130,7 +130,7 @@ fn configuration() -> String {
 
 /// The explanation of an error or warning, for a terminal; `None` if there is no such `id`.
 pub(super) fn error(id: &str) -> Option<String> {
-    let id = ErrorId::ALL
+    let id = Code::ALL
         .iter()
         .find(|known| known.code().eq_ignore_ascii_case(id))?;
     let meaning = id.meaning().trim().trim_end_matches('.');
@@ -150,7 +150,7 @@ fn errors() -> String {
     page.push_str(
         ".SH DESCRIPTION\nEach message begins with an id, whose meaning never changes.\n",
     );
-    for id in ErrorId::ALL {
+    for id in Code::ALL {
         let meaning = id.meaning().trim().trim_end_matches('.');
         _ = writeln!(
             page,
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn pages_have_everything_that_there_is() {
         let errors = page("twinblk-errors.7");
-        for id in ErrorId::ALL {
+        for id in Code::ALL {
             assert!(
                 errors.contains(&format!(".B {}\n", id.code())),
                 "{}",

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
-use replicator::admin::ErrorId;
+use replicator::admin::Code;
 use serde_json::Value;
 use twinblk::config::{FileKind, ResourceConfig, SourceFile, parse};
 
@@ -234,7 +234,7 @@ fn every_error_id_on_a_page_exists() {
             .filter(is_id)
         {
             assert!(
-                ErrorId::ALL.iter().any(|it| it.code() == id),
+                Code::ALL.iter().any(|it| it.code() == id),
                 "{name}: {id}"
             );
         }

@@ -1,6 +1,7 @@
 use super::super::samples::healthy;
 use super::super::text::{Detail, status_text};
 use super::*;
+use crate::admin::ErrorId;
 use crate::admin::{GuestStatus, NodeStatus, ResyncStatus, UnusedFile};
 use crate::types::{ConnectionState, DiskState, ReplicationState, Role};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, Problem, Status};
+use replicator::admin::{Code, ErrorId, Problem, Status};
 use replicator::io::clock;
 use replicator::types::Instant;
 
@@ -114,7 +114,7 @@ fn log_problem(problem: &Problem) {
 }
 
 fn log_end(resource: Option<&str>, id: &str) {
-    let meaning = ErrorId::from_code(id).map_or("", ErrorId::meaning);
+    let meaning = Code::from_code(id).map_or("", Code::meaning);
     let meaning = meaning.strip_prefix("Degraded: ").unwrap_or(meaning);
     let message_id = message_ids::PROBLEM;
     tracing::info!(message_id, resource, "{id} no longer applies: {meaning}");
