@@ -5,7 +5,9 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, RESPONSE_LEN_MAX, Request, Response, Verb};
+use replicator::admin::{
+    Call, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Request, Response, Verb,
+};
 
 use crate::clock::{Deadline, POLL, pause};
 use crate::context::Context;
@@ -34,6 +36,15 @@ impl Conversation {
         request: &Request,
         wait: Option<Duration>,
     ) -> Result<Self, ErrorReport> {
+        Self::open(run_dir, patience, &request.clone().into(), wait)
+    }
+
+    fn open(
+        run_dir: &Path,
+        patience: Duration,
+        request: &Call,
+        wait: Option<Duration>,
+    ) -> Result<Self, ErrorReport> {
         let socket = run_dir.join("control.sock");
         let stream = connect(&socket, patience)?;
         let mut line = serde_json::to_string(request)
@@ -56,6 +67,13 @@ impl Conversation {
     /// # Errors
     /// The error that the daemon reports, or that it is gone, silent or not understood.
     pub fn next_answer(&mut self) -> Result<Response, ErrorReport> {
+        match self.next_line()? {
+            Response::Error(report) => Err(report),
+            response => Ok(response),
+        }
+    }
+
+    fn next_line<T: serde::de::DeserializeOwned>(&mut self) -> Result<T, ErrorReport> {
         let mut line = Vec::new();
         let limit = u64::try_from(RESPONSE_LEN_MAX).unwrap_or(u64::MAX);
         let read = (&mut self.reader).take(limit).read_until(b'\n', &mut line);
@@ -65,11 +83,7 @@ impl Conversation {
             Err(error) if is_timeout(&error) => return Err(self.silent()),
             Err(error) => return Err(self.gone(&error.to_string())),
         }
-        match serde_json::from_slice(&line) {
-            Ok(Response::Error(report)) => Err(report),
-            Ok(response) => Ok(response),
-            Err(error) => Err(self.nonsense(&error.to_string())),
-        }
+        serde_json::from_slice(&line).map_err(|error| self.nonsense(&error.to_string()))
     }
 
     /// The final answer; `progress` is called with each message before it, but not with a repetition: the daemon sends
@@ -147,6 +161,22 @@ pub fn ask_within(
             .map_err(|error| unreachable_daemon(&conversation.socket, &error))?;
     }
     conversation.finish(|message| context.tell(message))
+}
+
+/// Sends any request, and returns its final answer. Each line of that may take `wait` and 5 s more.
+///
+/// # Errors
+/// See [`Conversation`].
+pub fn call(context: &Context, call: &Call, wait: Duration) -> Result<Reply, ErrorReport> {
+    let mut conversation =
+        Conversation::open(&context.run_dir, CONNECT_PATIENCE, call, Some(wait))?;
+    loop {
+        match conversation.next_line()? {
+            Reply::Response(Response::Progress { message }) => context.tell(&message),
+            Reply::Response(Response::Error(report)) => return Err(report),
+            reply => return Ok(reply),
+        }
+    }
 }
 
 fn connect(socket: &Path, patience: Duration) -> Result<UnixStream, ErrorReport> {

@@ -16,6 +16,7 @@
 
 mod advice;
 mod apply;
+mod call;
 mod catalogue;
 mod event;
 mod guest_check;
@@ -40,6 +41,7 @@ mod why;
 
 pub use advice::Trouble;
 pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApplied};
+pub use call::{Call, Command, Reply};
 pub use catalogue::{Code, ErrorId};
 pub use event::{Event, EventKind};
 pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
 use nix::poll::{PollFd, PollFlags};
-use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb};
+use replicator::admin::{Call, ErrorId, ErrorReport, Request, Response, Verb};
 use replicator::protocol::ForwardPreamble;
 
 use super::cluster::Cluster;
@@ -154,6 +154,12 @@ impl ControlHandler for Handler {
         }
         about_cluster(self.further.as_ref(), || {
             self.dispatcher.handle(request, asker, answers)
+        })
+    }
+
+    fn handle_call(&self, call: Call, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
+        about_cluster(self.further.as_ref(), || {
+            self.dispatcher.handle_call(call, asker, answers)
         })
     }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Uid;
-use replicator::admin::{ErrorId, ErrorReport, REQUEST_LEN_MAX, Request, Response};
+use replicator::admin::{self, ErrorId, ErrorReport, REQUEST_LEN_MAX, Request, Response};
 use replicator::io::clock;
 use replicator::protocol::ForwardPreamble;
 
@@ -56,6 +56,20 @@ pub trait ControlHandler: Send + Sync + 'static {
     /// # Errors
     /// When the client is gone.
     fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()>;
+    /// Like [`Self::handle`], for a request that is not a [`Request`].
+    ///
+    /// # Errors
+    /// When the client is gone.
+    fn handle_call(
+        &self,
+        _call: admin::Call,
+        _asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> io::Result<()> {
+        let what = "this daemon does not serve that request";
+        let report = ErrorReport::new(ErrorId::BadRequest, what, "");
+        answers.send(&Response::Error(report))
+    }
     /// Serves an NBD client that the peer forwards. The peer's call has not been answered yet.
     fn take_client(&self, stream: Wire, preamble: ForwardPreamble);
 }
@@ -265,7 +279,20 @@ pub(crate) fn converse(
     let line = read_line(&mut *stream)?;
     let mut answers = StreamAnswers(stream);
     let answered = match parse(&line) {
-        Ok(Some(request)) => handler.handle(request, asker, &mut answers),
+        Ok(Some(admin::Call {
+            command: admin::Command::Verb(verb),
+            node,
+            timeout_ms,
+            ..
+        })) => {
+            let request = Request {
+                verb,
+                node,
+                timeout_ms,
+            };
+            handler.handle(request, asker, &mut answers)
+        }
+        Ok(Some(call)) => handler.handle_call(call, asker, &mut answers),
         // Opened and closed, by a health check for instance.
         Ok(None) => Ok(()),
         Err(why) => {
@@ -307,14 +334,17 @@ fn read_line(stream: &mut dyn ClientStream) -> io::Result<Vec<u8>> {
 }
 
 /// Parses a request; `None` if the line is empty. `Err` is a message that says what is wrong.
-fn parse(line: &[u8]) -> Result<Option<Request>, String> {
+fn parse(line: &[u8]) -> Result<Option<admin::Call>, String> {
     if line.is_empty() {
         return Ok(None);
     }
     if line.len() > REQUEST_LEN_MAX {
         return Err(format!("the line is longer than {REQUEST_LEN_MAX} bytes"));
     }
-    serde_json::from_slice(line)
+    // Only the error of a `Request` says which word or field is wrong.
+    serde_json::from_slice::<Request>(line)
+        .map(admin::Call::from)
+        .or_else(|error| serde_json::from_slice(line).map_err(|_| error))
         .map(Some)
         .map_err(|error| error.to_string())
 }

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb};
+use replicator::admin::{Call, Command, ErrorId, ErrorReport, Reply, Request, Response, Verb};
 use replicator::protocol::ForwardPreamble;
 use replicator::types::NodeId;
 
@@ -91,7 +91,7 @@ impl Dispatcher {
             settings, board, ..
         } = self;
         let request = as_promotion(settings, board, request, asker);
-        if let Some(wanted) = check(settings, &request, asker)? {
+        if let Some(wanted) = check(settings, &request.clone().into(), asker)? {
             return Ok((Some(wanted), request));
         }
         let elsewhere = match &request.verb {
@@ -392,6 +392,10 @@ impl Dispatcher {
             }
         }
     }
+
+    fn carry_out_call(&self, _command: Command, _asker: Asker) -> Result<Reply, ErrorReport> {
+        Err(misrouted())
+    }
 }
 
 impl ControlHandler for Dispatcher {
@@ -401,6 +405,18 @@ impl ControlHandler for Dispatcher {
             Ok((Some(other), request)) => self.peers.pass_on(other, &request, asker, answers),
             Err(report) => answers.send(&Response::Error(report)),
         }
+    }
+
+    fn handle_call(&self, call: Call, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
+        let reply = match check(&self.settings, &call, asker) {
+            Ok(Some(other)) => return self.peers.pass_call_on(other, &call, asker, answers),
+            Ok(None) => self.carry_out_call(call.command, asker),
+            Err(report) => Err(report),
+        };
+        let reply = reply.unwrap_or_else(|report| Reply::Response(Response::Error(report)));
+        let mut line = serde_json::to_vec(&reply)?;
+        line.push(b'\n');
+        answers.send_line(&line)
     }
 
     fn take_client(&self, stream: Wire, preamble: ForwardPreamble) {
@@ -442,21 +458,19 @@ fn note_order(
 }
 
 /// Checks that the asker may make the request. Returns the other node that the request is for, if any.
-fn check(
-    settings: &Settings,
-    request: &Request,
-    asker: Asker,
-) -> Result<Option<NodeId>, ErrorReport> {
+fn check(settings: &Settings, request: &Call, asker: Asker) -> Result<Option<NodeId>, ErrorReport> {
     let reads = matches!(
-        request.verb,
-        Verb::Status { .. }
-            | Verb::Events2 { .. }
-            | Verb::Version
-            | Verb::Why { .. }
-            | Verb::Quorum
-            | Verb::Host
-            | Verb::WhatIf { .. }
-            | Verb::History { .. }
+        request.command,
+        Command::Verb(
+            Verb::Status { .. }
+                | Verb::Events2 { .. }
+                | Verb::Version
+                | Verb::Why { .. }
+                | Verb::Quorum
+                | Verb::Host
+                | Verb::WhatIf { .. }
+                | Verb::History { .. }
+        )
     );
     if !reads && !asker.may_change {
         return Err(not_permitted(settings, asker));

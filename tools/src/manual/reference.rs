@@ -233,10 +233,7 @@ fn every_error_id_on_a_page_exists() {
             .split(|it: char| !it.is_ascii_alphanumeric())
             .filter(is_id)
         {
-            assert!(
-                Code::ALL.iter().any(|it| it.code() == id),
-                "{name}: {id}"
-            );
+            assert!(Code::ALL.iter().any(|it| it.code() == id), "{name}: {id}");
         }
     }
 }

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Request, Response, Status, Verb};
+use replicator::admin::{Call, Command, ErrorId, ErrorReport, Request, Response, Status, Verb};
 use replicator::io::clock;
 use replicator::protocol::{PreambleStatus, RelayPreamble, VersionRange};
 use replicator::types::{Instant, NodeId};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::dial::{ATTEMPT_TIMEOUT, OTHER_TLS, OutgoingCall, open_call, words};
@@ -212,6 +212,17 @@ impl PeerClient {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
+        self.pass_call_on(target, &request.clone().into(), asker, answers)
+    }
+
+    /// Like [`Self::pass_on`], for any request.
+    pub(crate) fn pass_call_on(
+        &self,
+        target: NodeId,
+        request: &Call,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> io::Result<()> {
         let name = self.settings.node_name(target);
         let Some(_permit) = ConnectionPermit::take(&self.relays, RELAYS_MAX) else {
             let what = format!("{} is forwarding too many requests", self.settings.name());
@@ -222,14 +233,14 @@ impl PeerClient {
         let stream = match self.call(target, request, asker) {
             Ok(stream) => stream,
             Err(mut report) => {
-                if let Verb::Move { resource, to, .. } = &request.verb {
+                if let Command::Verb(Verb::Move { resource, to, .. }) = &request.command {
                     let order = format!("twinadm primary {resource} --node {to}");
                     report = report.next(format!("if {name} is dead: {order}"));
                 }
                 return answers.send(&Response::Error(report));
             }
         };
-        match hand_lines_on(stream, &request.verb, answers) {
+        match hand_lines_on(stream, &request.command, answers) {
             End::Final => Ok(()),
             End::ClientGone(error) => Err(error),
             End::Cut(why) => {
@@ -264,7 +275,7 @@ impl PeerClient {
     pub(crate) fn call(
         &self,
         target: NodeId,
-        request: &Request,
+        request: &impl Serialize,
         asker: Asker,
     ) -> Result<Wire, ErrorReport> {
         let addresses = |node| {
@@ -355,7 +366,7 @@ fn refusal(status: PreambleStatus) -> &'static str {
     }
 }
 
-fn ask(mut wire: Wire, request: &Request) -> io::Result<Wire> {
+fn ask(mut wire: Wire, request: &impl Serialize) -> io::Result<Wire> {
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');
     wire.write_all(&line)?;
@@ -363,10 +374,10 @@ fn ask(mut wire: Wire, request: &Request) -> io::Result<Wire> {
     Ok(wire)
 }
 
-fn hand_lines_on(wire: Wire, verb: &Verb, answers: &mut dyn Answers) -> End {
+fn hand_lines_on(wire: Wire, command: &Command, answers: &mut dyn Answers) -> End {
     let mut reader = BufReader::new(wire);
     // `events2` with `now` has no final line: its client recognises the last event.
-    let ends_by_itself = matches!(verb, Verb::Events2 { now: true, .. });
+    let ends_by_itself = matches!(command, Command::Verb(Verb::Events2 { now: true, .. }));
     let mut line = Vec::new();
     loop {
         line.clear();

@@ -54,7 +54,11 @@ fn answered(bytes: Vec<u8>, open: bool) -> (TcpStream, Option<TcpStream>) {
 fn handed_on(bytes: &str, open: bool, verb: &Verb) -> (End, Vec<String>) {
     let (stream, _kept) = answered(bytes.as_bytes().to_vec(), open);
     let mut client = Client::default();
-    let end = hand_lines_on(Wire::Clear(stream), verb, &mut client);
+    let end = hand_lines_on(
+        Wire::Clear(stream),
+        &Command::Verb(verb.clone()),
+        &mut client,
+    );
     (end, client.lines)
 }
 
@@ -100,7 +104,11 @@ fn what_is_no_answer_is_not_handed_on() {
 fn a_line_without_an_end_is_collected_only_up_to_its_limit() {
     let (stream, _kept) = answered(vec![b'x'; LINE_LEN_MAX + 1], true);
     let mut client = Client::default();
-    let end = hand_lines_on(Wire::Clear(stream), &Verb::Version, &mut client);
+    let end = hand_lines_on(
+        Wire::Clear(stream),
+        &Command::Verb(Verb::Version),
+        &mut client,
+    );
     assert!(
         matches!(&end, End::Nonsense(why) if why.contains("longer")),
         "{end:?}"
@@ -123,7 +131,11 @@ fn a_line_that_trickles_in_ends_its_relay() {
         {}
     });
     let begin = clock::now();
-    let end = hand_lines_on(Wire::Clear(stream), &Verb::Version, &mut Client::default());
+    let end = hand_lines_on(
+        Wire::Clear(stream),
+        &Command::Verb(Verb::Version),
+        &mut Client::default(),
+    );
     assert!(
         matches!(&end, End::Cut(why) if why.contains("line")),
         "{end:?}"
@@ -140,7 +152,11 @@ fn a_client_that_left_ends_a_silent_relay() {
         gone: AtomicBool::new(true),
         ..Client::default()
     };
-    let end = hand_lines_on(Wire::Clear(stream), &Verb::Version, &mut client);
+    let end = hand_lines_on(
+        Wire::Clear(stream),
+        &Command::Verb(Verb::Version),
+        &mut client,
+    );
     assert!(matches!(end, End::ClientGone(_)), "{end:?}");
 }
 

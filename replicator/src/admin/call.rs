@@ -1,0 +1,65 @@
+//! The open successors of [`Request`], [`Verb`] and [`Response`], which outside programs match exhaustively.
+//!
+//! Each wraps its predecessor, and has the same form on the socket. A new request or answer is a variant here. A daemon
+//! that does not know a request answers with E1004.
+
+use serde::{Deserialize, Serialize};
+
+use super::request::{Request, Response, Verb};
+
+/// One request: one line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Call {
+    /// What to do.
+    #[serde(flatten)]
+    pub command: Command,
+    /// See [`Request::node`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// See [`Request::timeout_ms`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_ms: Option<u64>,
+}
+
+/// What a client can ask for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "verb", rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Command {
+    /// A request that version 0.2.0 knows.
+    #[serde(untagged)]
+    Verb(Verb),
+}
+
+/// One line of an answer.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "reply", rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Reply {
+    /// An answer that version 0.2.0 knows. All others are final.
+    #[serde(untagged)]
+    Response(Response),
+}
+
+impl Call {
+    /// A request for `node`, or for the node that gets it.
+    #[must_use]
+    pub fn new(command: Command, node: Option<&str>) -> Self {
+        Self {
+            command,
+            node: node.map(str::to_owned),
+            timeout_ms: None,
+        }
+    }
+}
+
+impl From<Request> for Call {
+    fn from(request: Request) -> Self {
+        Self {
+            command: Command::Verb(request.verb),
+            node: request.node,
+            timeout_ms: request.timeout_ms,
+        }
+    }
+}
