@@ -37,3 +37,8 @@ pub(crate) fn last_backup(settings: &Settings, resource: &str) -> Option<u64> {
     let file = settings.state_dir().join(DIR).join(file_name(resource));
     state_file::read(&file).ok()?.trim().parse().ok()
 }
+
+/// Carries out the requests about backups that version 0.2.0 lacks.
+pub(crate) fn carry_out(settings: &Settings, _: replicator::admin::Command) -> Outcome {
+    Err(super::checks::holds_no_data(settings))
+}
