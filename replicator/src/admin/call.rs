@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::BackupEvent;
 use super::request::{Request, Response, Verb};
 
 /// One request: one line.
@@ -27,6 +28,13 @@ pub struct Call {
 #[serde(tag = "verb", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Command {
+    /// Records an event of the backups of a resource. The peer sends the stamp that orders it among the others.
+    #[allow(missing_docs, reason = "explained above")]
+    BackupEvent {
+        resource: String,
+        event: BackupEvent,
+        stamp: Option<u64>,
+    },
     /// A request that version 0.2.0 knows.
     #[serde(untagged)]
     Verb(Verb),

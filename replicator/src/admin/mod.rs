@@ -16,6 +16,7 @@
 
 mod advice;
 mod apply;
+mod backup;
 mod call;
 mod catalogue;
 mod event;
@@ -41,6 +42,7 @@ mod why;
 
 pub use advice::Trouble;
 pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApplied};
+pub use backup::BackupEvent;
 pub use call::{Call, Command, Reply};
 pub use catalogue::{Code, ErrorId};
 pub use event::{Event, EventKind};

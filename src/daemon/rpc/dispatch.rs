@@ -13,6 +13,7 @@ use super::resource_verbs::{ResourceVerbs, misrouted};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::apply::receive::{fetch_files, list_files};
 use crate::daemon::commands::apply::send::Apply;
+use crate::daemon::commands::backup;
 use crate::daemon::commands::checks::{asker_words, check_known, find_resource, holds_no_data};
 use crate::daemon::commands::guest::check::check_guest;
 use crate::daemon::commands::guest::receive::receive_guest;
@@ -393,8 +394,13 @@ impl Dispatcher {
         }
     }
 
-    fn carry_out_call(&self, _command: Command, _asker: Asker) -> Result<Reply, ErrorReport> {
-        Err(misrouted())
+    fn carry_out_call(&self, command: Command, _asker: Asker) -> Result<Reply, ErrorReport> {
+        match command {
+            Command::BackupEvent { .. } => {
+                backup::carry_out(&self.settings, command).map(Reply::Response)
+            }
+            _ => Err(misrouted()),
+        }
     }
 }
 

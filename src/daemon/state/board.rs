@@ -75,6 +75,8 @@ pub struct BoardState {
     pub certificate_valid: Option<Range<u64>>,
     /// A drill cuts this node off from the others.
     pub cut_off: bool,
+    /// Explains a standby that ends with this process.
+    pub(crate) evacuation: Option<Problem>,
     /// What the kernel refused although the daemon needs it to be on time on a busy machine: `priority`, `memory`.
     pub refused: Vec<&'static str>,
     /// The addresses of `[quorum] ping`, and whether they answer.

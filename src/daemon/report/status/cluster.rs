@@ -33,6 +33,7 @@ pub(super) fn cluster_status(
         node_problems: Vec::new(),
         other_nodes: other_nodes(context, board),
         self_check: (board.self_check.iter())
+            .chain(&board.evacuation)
             .chain(
                 board
                     .resources
