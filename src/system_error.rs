@@ -54,9 +54,77 @@ pub fn without_device(what: impl Into<String>, error: &io::Error) -> ErrorReport
     remedy.into_iter().fold(report, ErrorReport::next)
 }
 
+/// Limits that any operation can reach, whatever its object.
+const LIMITS: [Errno; 4] = [Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno::ENOBUFS];
+
+/// Reasons why a directory cannot be used that no change of its permissions removes.
+const NOT_PERMISSIONS: [Errno; 9] = [
+    Errno::ENOSPC,
+    Errno::EDQUOT,
+    Errno::EFBIG,
+    Errno::EROFS,
+    Errno::EAGAIN,
+    Errno::ENOLCK,
+    Errno::ENOTDIR,
+    Errno::ELOOP,
+    Errno::ENAMETOOLONG,
+];
+
+/// Corrects a report that blames a file, a daemon or another program for a limit of the system. Each report passes
+/// here before it is printed. By then its cause is text, since it may come from another process or node.
+#[must_use]
+pub fn attribute(mut report: ErrorReport) -> ErrorReport {
+    let text = format!("{} {}", report.what, report.why);
+    // As the standard library and nix print it.
+    let is_named = |errno: &Errno| {
+        text.contains(&io::Error::from(*errno).to_string()) || text.contains(&errno.to_string())
+    };
+    let blames_directory = report.id == ErrorId::DirectoryUnusable.code();
+    if let Some(step) = LIMITS.into_iter().find(is_named).and_then(remedy) {
+        if blames_directory {
+            return ErrorReport::new(ErrorId::SystemRefused, report.what, report.why).next(step);
+        }
+        // Steps for this particular case stay: they may say how to resume.
+        report = report.next(step);
+        report.next.retain(|it| it != step);
+        report.next.insert(0, step.to_owned());
+    } else if report.next == ErrorId::DirectoryUnusable.next()
+        && let Some(step) = NOT_PERMISSIONS.into_iter().find(is_named).and_then(remedy)
+    {
+        report = report.next(step);
+    }
+    report
+}
+
+/// The remedy, if `error` is a limit that says nothing about the file or device in use.
+pub(crate) fn limit_remedy(error: &io::Error) -> Option<&'static str> {
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    errno.filter(|it| LIMITS.contains(it)).and_then(remedy)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_limit_is_not_blamed_on_the_object_that_met_it() {
+        for (id, errno, step) in [
+            (ErrorId::DirectoryUnusable, Errno::EMFILE, "ulimit -n"),
+            (ErrorId::DirectoryUnusable, Errno::ENOSPC, "free some space"),
+            (ErrorId::DirectoryUnusable, Errno::EACCES, "writable"),
+            (ErrorId::DaemonUnreachable, Errno::ENFILE, "fs.file-max"),
+            (ErrorId::LibvirtFailed, Errno::ENOMEM, "free some memory"),
+        ] {
+            for why in [io::Error::from(errno).to_string(), errno.to_string()] {
+                let report = attribute(ErrorReport::new(id, "it failed", why));
+                assert!(
+                    matches!(&report.next[..], [only] if only.contains(step)),
+                    "{report:?}"
+                );
+                assert_eq!(attribute(report.clone()), report);
+            }
+        }
+    }
 
     #[test]
     fn only_an_error_of_a_device_advises_to_replace_it() {

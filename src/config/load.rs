@@ -11,6 +11,7 @@ use super::source::{FileKind, SourceFile};
 use super::usable::{Earlier, Usable, select};
 use super::{Checked, lexical, parse};
 use crate::input_file::{self, Cause, ReadError, Text};
+use crate::system_error::limit_remedy;
 
 /// Longest file read; a cluster file has some KiB, a resource file less.
 const FILE_LEN_MAX: u64 = 4 << 20;
@@ -282,6 +283,9 @@ fn unreadable(kind: FileKind, error: &ReadError) -> Diagnostic {
             let next = "set up this host (/usr/share/doc/twinblk/installing.md), name another directory (--config \
                         DIR), or just try twinblk: twinadm demo";
             (ErrorId::ConfigUnreadable, Some(next))
+        }
+        Cause::Io(error) if limit_remedy(error).is_some() => {
+            (ErrorId::ConfigUnreadable, limit_remedy(error))
         }
         Cause::NotText => (
             ErrorId::ConfigSyntax,

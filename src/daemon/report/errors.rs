@@ -542,6 +542,7 @@ pub(crate) fn service_overdue(state: &State) -> Option<String> {
 /// Formats a report for stderr: what, why, and what to do next.
 #[must_use]
 pub(crate) fn render(report: &ErrorReport) -> String {
+    let report = crate::system_error::attribute(report.clone());
     let mut text = format!("error[{}]: {}\n", report.id, report.what);
     if !report.why.is_empty() {
         text.push_str(&format!("  why    {}\n", report.why));

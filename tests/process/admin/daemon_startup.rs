@@ -11,7 +11,7 @@ use serde_json::json;
 use test_common::files::edit;
 
 use crate::support::cluster::{A, ARBITRATOR, Cluster, PATIENCE, Setup};
-use crate::support::programs::{occupy, run, wait_for};
+use crate::support::programs::{have, occupy, run, wait_for};
 
 /// Three nodes with metrics, and without a resource.
 fn empty_cluster() -> Cluster {
@@ -264,4 +264,30 @@ fn left_overs_of_a_killed_daemon_are_replaced() {
     );
     lab.start(ARBITRATOR);
     assert_eq!(status(&lab).node, "arb");
+}
+
+#[test]
+fn too_few_descriptors_are_named_wherever_the_start_runs_out_of_them() {
+    require!(have(&["prlimit"]));
+    let mut cluster = empty_cluster();
+    let enough = (4..100).find(|limit| {
+        let daemon = cluster.daemon(A);
+        let mut limited = Command::new("prlimit");
+        limited
+            .arg(format!("--nofile={limit}"))
+            .arg(daemon.get_program());
+        fs::write(cluster.log(A), "").unwrap();
+        cluster.spawn(A, limited.args(daemon.get_args())).unwrap();
+        // With no descriptor to spare it runs, but cannot answer.
+        let has_ended = wait_for("it ends or runs", PATIENCE, || match cluster.check() {
+            Ok(()) => cluster.control_socket(A).exists().then_some(false),
+            Err(_) => Some(true),
+        });
+        cluster.kill(A);
+        let log = fs::read_to_string(cluster.log(A)).unwrap();
+        assert!(!has_ended || log.contains("ulimit -n"), "{limit}: {log}");
+        assert!(!log.contains("writable"), "{limit}: {log}");
+        !has_ended
+    });
+    assert!(enough > Some(8), "{enough:?}");
 }
