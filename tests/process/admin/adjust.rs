@@ -41,12 +41,11 @@ fn a_resource_comes_and_goes_without_a_restart() {
     guest.write(0, &[1; 4096]).unwrap();
     write_resource(&cluster, NEW);
     let unknown = cluster.adm(A, &["role", NEW]).exits(7);
-    assert_contains!(unknown, "twinadm adjust");
     let told = cluster.adm(A, &["adjust", "--dry-run"]);
     assert_eq!(told.code, Some(14), "{told:?}");
     assert!(told.stdout.starts_with("+ resource vm-mail"), "{told:?}");
     cluster.adm(A, &["role", NEW]).exits(7);
-    cluster.adm(A, &["adjust"]).ok();
+    cluster.follow(A, &unknown, "twinadm adjust");
     // The other node gets a signal, which does the same.
     cluster.signal(B, Signal::SIGHUP);
     wait_until("the other node knows it", PATIENCE, || {
@@ -93,11 +92,10 @@ fn up_takes_a_new_resource_from_its_file_and_nothing_else() {
     let cluster = Cluster::serving(&Setup::default());
     write_resource(&cluster, NEW);
     write_resource(&cluster, OTHER);
-    let refused = cluster.adm(A, &["up", NEW]).exits(4);
-    assert_contains!(refused, "twinadm create-md");
     for node in [A, B] {
-        cluster.adm(node, &["create-md", NEW]).ok();
-        cluster.adm(node, &["up", NEW]).ok();
+        cluster
+            .follow_refusal(node, &["up", NEW], "twinadm create-md")
+            .exits(4);
         cluster.adm(node, &["role", OTHER]).exits(7);
     }
     cluster.adm(A, &["primary", NEW]).ok();

@@ -276,7 +276,7 @@ fn a_start_that_would_change_a_guests_disk_is_refused() {
     cluster.adm(B, &["adjust"]).ok();
     let told = cluster.adm(B, &["status"]).ok();
     assert!(!told.contains("was up on"), "{told}");
-    cluster.adm(B, &["up", RES]).ok();
+    cluster.follow(B, &told, "twinadm up");
     cluster.wait_both_up_to_date(A);
     let head = format!("[resource.{RES}]\n");
     fs::write(

@@ -86,7 +86,9 @@ fn a_name_is_free_again_once_its_resource_is_removed() {
         let refused = cluster.adm(B, &["remove", RES]).exits(4);
         refused.contains("is Primary of it").then_some(refused)
     });
-    assert_contains!(served, "twinadm secondary vm-web --node kvm-a");
+    // The second step asks for a confirmation.
+    let (first, _) = served.split_once("then: twinadm remove").unwrap();
+    cluster.follow(B, first, "twinadm secondary vm-web --node kvm-a");
     cluster.demote(A);
     cluster.adm(B, &["remove", RES, "-n"]).exits(14);
     let asked = cluster.adm(B, &["remove", RES]);
@@ -169,13 +171,9 @@ fn a_host_and_then_the_arbitrator_were_away_when_it_was_removed() {
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
     fs::write(cluster.resource_file(), &text).unwrap();
     cluster.start(B);
-    let left = cluster.wait_field(B, "/problem", "W0185");
-    assert!(
-        left["action"].as_str().unwrap().contains("--left-over"),
-        "{left}"
-    );
+    cluster.wait_field(B, "/problem", "W0185");
     cluster.adm(B, &["primary", RES]).exits(4);
-    cluster.adm(B, &["remove", RES, "--left-over"]).ok();
+    cluster.follow_problem(B, "W0185", "twinadm remove vm-web --left-over");
     cluster.adm(B, &["status", RES]).exits(7);
     make_anew(&cluster, &text, &[B, A]);
     cluster.wait_both_up_to_date(B);

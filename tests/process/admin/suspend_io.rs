@@ -48,7 +48,7 @@ fn suspended_writes_wait_both_disks_are_equal_and_whoever_would_undo_it_is_refus
         assert_contains!(refused, "twinadm resume-io");
     }
 
-    cluster.adm(A, &["resume-io", RES]).ok();
+    cluster.follow(A, &cluster.adm(A, &["status"]).ok(), "twinadm resume-io");
     waits.join().unwrap().unwrap();
     assert_eq!(reader.read(5 * MIB, 4096).unwrap(), vec![9; 4096]);
     let status = cluster.status(A).unwrap();

@@ -39,7 +39,7 @@ fn under_a_writes_do_not_wait_for_the_peer_and_a_flush_does() {
         let taken = Nbd::attach(&cluster.nbd_socket(B), RES, Duration::from_millis(200));
         assert!(taken.is_err(), "no operator has decided yet");
     });
-    cluster.adm(B, &["primary", RES]).ok();
+    cluster.follow_problem(B, "E0504", "twinadm primary");
     assert_eq!(cluster.status(B).unwrap()["lossy"], true);
     let mut nbd = cluster.attach(B);
     assert_eq!(nbd.read(0, 4096).unwrap(), [0xaa; 4096], "it was flushed");

@@ -64,7 +64,7 @@ fn a_held_resync_waits_while_guests_write_and_goes_on_when_told() {
         told.stderr.contains(&resume),
         "it is A that holds it: {told:?}"
     );
-    cluster.adm(A, &["resume-sync", RES]).ok();
+    cluster.follow(B, &text, &resume);
     cluster.wait_both_up_to_date(A);
     drop(nbd);
     cluster.kill_and_compare_disks();
@@ -118,6 +118,7 @@ fn orders_about_resyncs_are_refused_where_there_is_nothing_to_order() {
         assert_contains!(refused.stderr, "E0405");
         assert_contains!(refused.stderr, "twinadm up");
     }
+    cluster.follow_refusal(B, &["pause-sync", RES], "twinadm up");
     assert_eq!(cluster.adm(A, &["pause-sync", "vm-none"]).code, Some(7));
     // `resync` without an option puts the resource first, if there is something to copy.
     assert_eq!(cluster.adm(A, &["resync", RES]).code, Some(0));

@@ -70,7 +70,7 @@ fn a_drained_node_and_a_pair_in_maintenance_take_nothing_over_until_told() {
     );
     cluster.kill(B);
     wait_held_back(&cluster, A, "standby");
-    cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+    cluster.follow_problem(A, "E0504", "twinadm node resume");
     cluster.wait_primary(A);
     cluster.rejoin(B);
     for node in [A, B] {
@@ -82,6 +82,6 @@ fn a_drained_node_and_a_pair_in_maintenance_take_nothing_over_until_told() {
     }
     cluster.kill(A);
     wait_held_back(&cluster, B, "maintenance");
-    cluster.adm(B, &["maintenance", "off"]).ok();
+    cluster.follow_problem(B, "E0504", "twinadm maintenance off");
     cluster.wait_primary(B);
 }

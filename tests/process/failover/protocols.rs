@@ -71,14 +71,18 @@ fn under_manual_failover_nobody_takes_over_without_a_person() {
             .as_str()
             .is_some_and(|text| text.contains("failover is manual"))
     });
-    assert!(said["action"].as_str().unwrap().contains("twinadm primary"));
-    cluster.adm(B, &["primary", RES]).ok();
+    cluster.follow(B, said["action"].as_str().unwrap(), "twinadm primary");
     let mut nbd = cluster.attach(B);
     for block in 0..40 {
         assert_eq!(nbd.read(block * 4096, 4096).unwrap(), newest(block));
     }
     assert_eq!(cluster.status(B).unwrap()["lossy"], false);
     cluster.rejoin(A);
+
+    // Beside a live Primary, `primary` would be refused.
+    drop(nbd);
+    cluster.follow(A, &cluster.adm(A, &["why", RES]).ok(), "twinadm ");
+    cluster.wait_primary(A);
 }
 
 /// Under protocol A with bounded failover the other node takes over by itself. Writes may be lost, which was accepted
@@ -296,10 +300,11 @@ fn under_a_what_the_peer_kept_through_a_power_cut_is_not_overwritten_by_a_plain_
     assert!(begun.elapsed() < LIMIT, "nothing is waited for");
     let asked = cluster.adm(A, &["primary", RES, "--force"]).exits(4);
     assert_contains!(asked, "of the latest writes");
-    let mut words = asked.split_whitespace();
-    let word = words.rfind(|word| word.starts_with("--yes-lose=vm-web@"));
-    let word = word.expect("what to type").to_owned();
-    cluster.adm(A, &["primary", RES, "--force", &word]).ok();
+    cluster.follow(
+        A,
+        &asked,
+        "twinadm primary vm-web --force --yes-lose=vm-web@",
+    );
     cluster.wait_status(B, "it keeps what it has", |status| {
         status["problem"] == "E0301" && status["peers"][0]["diverged"] == true
     });

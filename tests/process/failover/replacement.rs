@@ -399,8 +399,7 @@ fn the_only_copy_whose_metadata_were_forgotten_is_served_again() {
     assert_contains!(refused, "E0429");
     assert_contains!(refused, "twinadm repair-md vm-web");
     let asked = cluster.adm(A, &["repair-md", RES, "--yes"]).exits(4);
-    let yes = told(&asked, "--yes-same-data=");
-    cluster.adm(A, &["repair-md", RES, yes]).ok();
+    cluster.follow(A, &asked, "twinadm repair-md vm-web --yes-same-data=");
     cluster.adm(A, &["up", RES]).ok();
     cluster.adm(A, &["primary", RES]).ok();
     cluster.rejoin(B);

@@ -74,7 +74,7 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
         let help = held["help"].to_string();
         assert_contains!(help, "twinadm primary");
     }
-    cluster.adm(A, &["primary", RES]).ok();
+    cluster.follow(A, &cluster.adm(A, &["why", RES]).ok(), "twinadm primary");
     cluster.wait_both_up_to_date(A);
 
     // A replica that lacks writes: no order helps, and the report says what force would lose.

@@ -131,8 +131,7 @@ fn the_first_primary_does_not_copy_an_empty_disk_over_the_data() {
     ] {
         assert!(refused.contains(wanted), "{wanted}: {refused}");
     }
-    cluster.adm(B, &["up", RES]).ok();
-    cluster.adm(B, &["primary", RES]).ok();
+    cluster.follow(A, &refused, "twinadm ");
     cluster.wait_both_up_to_date(B);
     cluster.kill(A);
     assert!(has_table(&cluster.disk(A)), "the data are on both");

@@ -159,14 +159,7 @@ fn a_replica_that_was_made_too_small_is_repaired_by_the_printed_commands() {
     });
     set_len(len);
     let action = status["action"].as_str().unwrap();
-    for part in action.split("; ") {
-        let is_named = |node: &usize| part.contains(&format!("on {}", NAMES[*node]));
-        let node = [A, B].into_iter().find(is_named).expect(part);
-        for command in part.split("twinadm ").skip(1) {
-            let words = command.split([' ', ',', '&']).filter(|it| !it.is_empty());
-            cluster.adm(node, &words.collect::<Vec<_>>()).ok();
-        }
-    }
+    cluster.follow(A, action, "twinadm down");
     cluster.wait_both_up_to_date(A);
 }
 

@@ -336,9 +336,11 @@ fn bad_input_is_refused_and_earlier_snapshots_stay() {
     lab.cluster.demote(A);
     assert_contains!(lab.snapshot(A, "create", "x").stderr, "twinadm primary");
     let removal = lab.cluster.adm(A, &["remove", RES, "--yes"]).exits(4);
-    assert_contains!(removal, "twinadm snapshot remove vm-web good");
     let copies = lab.list(A);
     assert!(copies.len() == 2 && copies.iter().all(|it| content_of(it) == content(1)));
+    lab.cluster
+        .follow(A, &removal, "twinadm snapshot remove vm-web good");
+    assert!(lab.list(A).is_empty());
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -178,7 +178,7 @@ fn what_cannot_leave_stays_and_so_does_what_it_held() {
     let adjust = format!("on each node: twinadm adjust {RES}");
     assert_contains!(said, &adjust);
     forget_log(&cluster);
-    cluster.adm_on_both(&["adjust", RES]);
+    cluster.follow(A, &said, "twinadm adjust");
     name_third();
     let added = cluster.adm(A, &["volume", "add", &third, "--force"]);
     assert_eq!(added.code, Some(0), "{added:?}");

@@ -1,5 +1,6 @@
 //! What the process tests share beyond the test kit.
 
+mod advice;
 pub(crate) mod cgroups;
 pub(crate) mod cluster;
 pub(crate) mod concurrency;

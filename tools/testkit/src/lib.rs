@@ -8,6 +8,7 @@
 //! | [`cluster`] | directory, configuration and processes of two data nodes and an arbitrator |
 //! | [`network`], [`relay`] | namespaces in which the kernel drops packets; a proxy that cuts, delays and reorders |
 //! | [`fault_disk`] | a disk with a volatile cache, which can fail, stall or lose writes |
+//! | [`advice`] | the commands in a `next` or `action`, and their nodes |
 //! | [`nbd`] | a blocking NBD connection |
 //! | [`writer`], [`journal`], [`verdict`] | a paced client that journals to a file, and the check of both disks against it |
 //! | [`workload`] | an unpaced client for tests, which panics at an error or a hang |
@@ -16,6 +17,7 @@
 
 #![allow(missing_docs, reason = "only this workspace uses it")]
 
+pub mod advice;
 pub mod clock;
 pub mod cluster;
 pub mod error;

@@ -440,10 +440,23 @@ impl Told<'_> {
                 format!("twinadm wait-sync {resource}"),
             ],
             _ => {
-                let blocker = self.why.first_blocker();
+                let blocker = self.blocker_to_remove();
                 let next = blocker.map(|blocker| blocker.next(Order::Primary, &self.names));
                 next.unwrap_or_else(|| vec![format!("twinadm status {resource}")])
             }
         }
+    }
+
+    /// The remedy for a blocker of automatic takeovers is `primary`, so the reasons to refuse that command come first.
+    fn blocker_to_remove(&self) -> Option<Blocker> {
+        let is_waited_out = |it: &Blocker| {
+            matches!(
+                it,
+                Blocker::LeaseWait { .. } | Blocker::AwaitsPeer | Blocker::HookAsked
+            )
+        };
+        let first = self.why.first_blocker()?;
+        let refusals = self.why.order_blockers.iter().copied();
+        Blocker::first_of(refusals.filter(|it| !is_waited_out(it))).or(Some(first))
     }
 }

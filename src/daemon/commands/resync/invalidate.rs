@@ -173,7 +173,7 @@ fn check_may_invalidate(
         let report = ErrorReport::new(ErrorId::LastGoodCopy, refusing(settings, name, from), why);
         return Err(report
             .next(format!("twinadm secondary {name}"))
-            .next(format!("on {from}: twinadm primary {name}"))
+            .next(format!("then, on {from}: twinadm primary {name}"))
             .next(format!("then: twinadm invalidate {name} --from {from}")));
     }
     if matches!(

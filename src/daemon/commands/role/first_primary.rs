@@ -213,7 +213,8 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
                 said(there, peer)
             );
             ErrorReport::new(ErrorId::DataElsewhere, what, why)
-                .next(format!("on {peer}: {primary}"))
+                .next(format!("on {peer}: twinadm up {name}"))
+                .next(format!("then, on {peer}: {primary}"))
                 .next(format!(
                     "if you need nothing on {} of {peer}: {primary} --force",
                     there.disk

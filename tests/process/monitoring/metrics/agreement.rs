@@ -3,14 +3,13 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::admin::adjust::write_resource;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RES, Setup};
-use crate::support::programs::{am_root, have, poll, run, twinadm, wait_for};
+use crate::support::programs::{am_root, have, poll, wait_for};
 
 /// Findings need several probes, and the machine may be busy.
 const DEADLINE: Duration = Duration::from_secs(40);
@@ -142,29 +141,6 @@ impl Watched {
             );
         }
     }
-
-    /// Pastes the command of `advice` that begins with `start` into a shell on `node`.
-    #[track_caller]
-    fn paste(&self, node: usize, advice: &str, start: &str) {
-        let line = advice
-            .lines()
-            .find_map(|line| line.get(line.find(start)?..));
-        let command = line.unwrap_or_else(|| panic!("no {start} in {advice}"));
-        // All nodes share this machine, so its name does not say which one is meant.
-        let here = match command.contains("--node") || command.contains("twinadm node ") {
-            true => String::new(),
-            false => format!("--node {}", NAMES[node]),
-        };
-        let script = format!(
-            "twinadm() {{ \"$PROGRAM\" --config \"$ETC\" --run-dir \"$RUN\" {here} \"$@\"; }}; {command}"
-        );
-        run(Command::new("sh")
-            .args(["-c", &script])
-            .env("PROGRAM", twinadm())
-            .env("ETC", self.cluster.dir.join("etc"))
-            .env("RUN", self.cluster.run_dir(node)))
-        .ok();
-    }
 }
 
 #[test]
@@ -224,13 +200,13 @@ fn a_resource_whose_file_was_emptied_is_reported_before_and_after_the_restart() 
 
     let advice = restart_without_file(&mut watched);
     fs::write(&file, text).unwrap();
-    for node in [A, B] {
-        watched.paste(node, &advice, "twinadm up r1");
-    }
+    watched.cluster.follow(A, &advice, "twinadm up r1");
+    let advice = watched.cluster.adm(B, &["status"]).ok();
+    watched.cluster.follow(B, &advice, "twinadm up r1");
     watched.expect_healthy();
 
     let advice = restart_without_file(&mut watched);
-    watched.paste(A, &advice, "twinadm remove r1");
+    watched.cluster.follow(A, &advice, "twinadm remove r1");
     watched.expect_healthy();
 }
 
@@ -281,7 +257,7 @@ fn a_deleted_socket_a_truncated_image_and_an_unusable_fence_hook_are_reported() 
 
     fs::remove_file(cluster.nbd_socket(A)).unwrap();
     let advice = watched.expect(A, "W0251", WARNING, "vm-web.sock was deleted");
-    watched.paste(A, &advice, "twinadm reexec");
+    watched.cluster.follow(A, &advice, "twinadm reexec");
     watched.expect_healthy();
     let primary = cluster.wait_any_primary();
     assert!(cluster.nbd_socket(A).exists());
@@ -321,7 +297,7 @@ fn an_image_that_was_deleted_is_replaced_as_advised() {
     let empty = fs::File::create(cluster.disk(A)).unwrap();
     empty.set_len(len).unwrap();
     drop(empty);
-    watched.paste(A, &advice, "twinadm detach");
+    watched.cluster.follow(A, &advice, "twinadm detach");
     watched.expect_healthy();
     assert_eq!(watched.cluster.kill_and_compare_disks()[..4096], [7; 4096]);
 }
@@ -353,7 +329,7 @@ fn a_host_that_was_restored_from_a_backup_is_named_on_both_hosts() {
 
     restart(&mut watched.cluster, &|| fs::remove_file(&store).unwrap());
     watched.cluster.adm(B, &["up", "all"]).ok();
-    watched.paste(A, &advice, "twinadm voter readmit");
+    watched.cluster.follow(A, &advice, "twinadm voter readmit");
     watched.expect_healthy();
 }
 
@@ -363,12 +339,12 @@ fn one_copy_and_a_drained_peer_are_reported_on_both_hosts() {
     watched.cluster.adm(B, &["node", "drain", "kvm-b"]).ok();
     let advice = watched.expect(A, "W0244", WARNING, "kvm-b is in standby");
     watched.expect(B, "W0142", WARNING, "kvm-b is in standby");
-    watched.paste(A, &advice, "twinadm node resume");
+    watched.cluster.follow(A, &advice, "twinadm node resume");
 
     watched.cluster.adm(B, &["down", RES]).ok();
     watched.expect(A, "W0108", WARNING, "the resource is not up there");
     let advice = watched.expect(B, "W0109", WARNING, "kvm-a serves it from the only copy");
-    watched.paste(B, &advice, "twinadm up");
+    watched.cluster.follow(B, &advice, "twinadm up");
     watched.expect_healthy();
 
     watched.cluster.kill(B);
@@ -406,7 +382,9 @@ fn the_lossy_mark_after_a_power_cut_of_all_hosts_is_explained_and_ends() {
         NOTE,
         "lossy:yes: the last writes to vm-web",
     );
-    watched.paste(1 - primary, &advice, "twinadm reexec");
+    watched
+        .cluster
+        .follow(1 - primary, &advice, "twinadm reexec");
     watched.expect_healthy();
     let primary = watched.cluster.wait_any_primary();
     assert_eq!(

@@ -20,11 +20,40 @@ const VERB_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a daemon may take for a question that needs no waiting.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// All nodes share this machine, so its name does not say which one is meant, and its services are not theirs.
+const PROFILE: &str = r#"
+twinadm() {
+    case " $* " in
+        " node "* | *" --node "*) ;;
+        *) set -- --node "$NODE" "$@" ;;
+    esac
+    "$PROGRAM" --config "$ETC" --run-dir "$RUN" "$@"
+}
+undefined() { echo "define $1 in $PROFILE" >&2; return 127; }
+virsh() { undefined virsh; }
+systemctl() { undefined systemctl; }
+hostnamectl() { undefined hostnamectl; }
+if [ -e "$PROFILE" ]; then . "$PROFILE"; fi"#;
+
 impl Cluster {
     /// The command that runs `twinadm` for `node`, on its host.
     pub fn twinadm(&self, node: usize, words: &[&str]) -> Command {
         let mut command = self.on_host(node, &self.twinadm);
         command.args(self.node_flags(node)).args(words);
+        command
+    }
+
+    /// The command that runs a line as a shell on `node` would. A test can define more for that shell, such as `virsh`,
+    /// in the file `NAME.profile` of the cluster's directory.
+    pub fn shell(&self, node: usize, line: &str) -> Command {
+        let mut command = self.on_host(node, "sh");
+        command
+            .args(["-c", &format!("{PROFILE}\n{line}")])
+            .env("PROGRAM", &self.twinadm)
+            .env("ETC", self.config_dir(node))
+            .env("RUN", self.run_dir(node))
+            .env("NODE", NAMES[node])
+            .env("PROFILE", self.dir.join(format!("{}.profile", NAMES[node])));
         command
     }
 

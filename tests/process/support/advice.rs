@@ -1,0 +1,80 @@
+//! Follows printed advice as an administrator would, and checks that it helps. `start` chooses among alternatives: it is
+//! the beginning of the first command.
+
+use std::time::Duration;
+
+use replicator::admin::{Problem, Response, Verb};
+use testkit::advice::{Step, steps};
+
+use super::cluster::{Cluster, NAMES};
+use super::programs::{Ran, poll, run, wait_for};
+
+/// Some problems are checked only every 30 s.
+const PROBLEM_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Cluster {
+    /// Pastes the commands of `advice`, which was printed on `reader`, into shells on their nodes. All must succeed.
+    #[track_caller]
+    pub(crate) fn follow(&self, reader: usize, advice: &str, start: &str) {
+        let steps = steps(advice, reader, start);
+        assert!(!steps.is_empty(), "no `{start}` in:\n{advice}");
+        for Step { node, command } in steps {
+            let ran = run(&mut self.shell(node, command));
+            let name = NAMES[node];
+            assert_eq!(ran.code, Some(0), "on {name}: {command}\n{ran:?}\n{advice}");
+        }
+    }
+
+    /// Runs a command that must be refused, and follows the refusal. Then the command must succeed. Returns the refusal.
+    #[track_caller]
+    pub(crate) fn follow_refusal(&self, node: usize, words: &[&str], start: &str) -> Ran {
+        let refused = self.adm(node, words);
+        assert_ne!(refused.code, Some(0), "{refused:?}");
+        self.follow(node, &refused.stderr, start);
+        self.adm(node, words).ok();
+        refused
+    }
+
+    /// Waits until `node` reports the problem with this advice, follows that, and waits until the problem has ended.
+    #[track_caller]
+    pub(crate) fn follow_problem(&self, node: usize, id: &str, start: &str) {
+        let problem = self.wait_problem(node, id, start);
+        self.follow(node, &problem.next.join("\n"), start);
+        self.wait_no_problem(node, id);
+    }
+
+    /// Waits until `node` reports the problem with these words in its description or advice.
+    #[track_caller]
+    pub(crate) fn wait_problem(&self, node: usize, id: &str, words: &str) -> Problem {
+        let has_words = |it: &Problem| {
+            it.next
+                .iter()
+                .chain([&it.what])
+                .any(|it| it.contains(words))
+        };
+        let found = poll(PROBLEM_TIMEOUT, || {
+            let mut all = self.problems(node)?.into_iter();
+            all.find(|it| it.id == id && has_words(it))
+        });
+        let Some(problem) = found else {
+            panic!("no {id} with `{words}` in {:#?}", self.problems(node));
+        };
+        problem
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_no_problem(&self, node: usize, id: &str) {
+        let what = format!("{id} has ended on {}", NAMES[node]);
+        wait_for(&what, PROBLEM_TIMEOUT, || {
+            self.problems(node)
+                .filter(|all| all.iter().all(|it| it.id != id))
+        });
+    }
+
+    fn problems(&self, node: usize) -> Option<Vec<Problem>> {
+        match self.ask(node, Verb::Status { resource: None })? {
+            Response::Status(status) => Some(status.problems()),
+            _ => None,
+        }
+    }
+}
