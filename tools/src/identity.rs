@@ -26,6 +26,7 @@ use crate::context::{Context, Failure, Output, exit_of};
 use crate::local;
 use crate::orders::put_plan;
 
+mod addresses;
 mod first_file;
 mod further;
 mod rotation;
@@ -135,6 +136,10 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
             .into());
     }
     refuse_existing(state_dir)?;
+    match new_file {
+        Some(_) => addresses::check(context, &place, "correct it in this command")?,
+        None => addresses::warn(context, &place),
+    }
     let keys_dir = state_dir.join(KEYS_DIR);
     let others = place.others();
     // Whoever writes the files may have more to write, and starts the daemon afterwards.
@@ -313,7 +318,7 @@ pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failu
             return put_plan(context, &[step]);
         }
         true => fetch_first_file(context, &token)?,
-        false => Place::find(context, "join")?,
+        false => Place::find(context, "join").inspect(|it| addresses::warn(context, it))?,
     };
     // A node that only gets new keys may have been stopped on purpose.
     let is_new = !context.dry_run && !files_exist(&state_dir.join(KEYS_DIR))?;
@@ -332,6 +337,12 @@ fn fetch_first_file(context: &Context, token: &Token) -> Result<Place, Failure> 
     let fetched = until_reachable(context, || fetch_configuration(token, &name));
     let text = fetched.map_err(|error| join_report(&name, token, &error))?;
     let place = Place::within(first_file::check(context, &text)?, context, "join")?;
+    let correction = format!(
+        "correct it in twinblk.toml on {}, and run there: twinadm apply && twinadm reexec; then repeat this command, \
+         whose token is still valid",
+        token.issuer
+    );
+    addresses::check(context, &place, &correction)?;
     first_file::write(context, &text)?;
     Ok(place)
 }

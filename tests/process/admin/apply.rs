@@ -10,7 +10,7 @@ use test_common::files::edit;
 
 use super::adjust::write_resource;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::programs::{am_root, have, wait_until};
+use crate::support::programs::{am_root, have, program, wait_until};
 
 const WEB: &str = "resources.d/vm-web.toml";
 const MAIL: &str = "resources.d/vm-mail.toml";
@@ -177,6 +177,41 @@ fn files_reach_every_node_and_no_edit_is_overwritten() {
         conflicts(&cluster) == json!([WEB])
     });
     assert_contains!(text(&cluster, B, WEB).unwrap(), "# Only b.");
+}
+
+#[test]
+fn init_and_join_name_an_address_that_the_machine_lacks() {
+    require!(am_root() && have(&["ip", "nft"]));
+    let mut cluster = Cluster::new(&Setup::default().firewalled().tls("off"));
+    for node in [A, B, ARBITRATOR] {
+        fs::create_dir(path(&cluster, node, "")).unwrap();
+    }
+    for address in ["198.51.100.1/32", "198.51.100.2/32"] {
+        program("ip", &["address", "add", address, "dev", "lo"]).ok();
+    }
+    let init = |own: &str| {
+        let line = format!(
+            "init lab --node kvm-a --node kvm-a={own} --node kvm-b=198.51.100.20 --arbitrator arb=203.0.113.3"
+        );
+        cluster.with_state(A, &Vec::from_iter(line.split(' ')))
+    };
+    assert_contains!(
+        init("198.51.100.10").exits(3),
+        "does not have 198.51.100.10:"
+    );
+    let tokens = init("198.51.100.1").ok();
+    let tokens: Vec<_> = tokens.lines().collect();
+    cluster.start(A);
+    cluster.adm(A, &["status"]);
+
+    let refused = cluster.with_state(B, &["join", tokens[0]]).exits(3);
+    assert_contains!(refused, "does not have 198.51.100.20:");
+    test_common::files::edit(&path(&cluster, A, CLUSTER), |it| it.replace(".20:", ".2:"));
+    cluster.follow(B, &refused, "twinadm apply");
+    cluster.with_state(B, &["join", tokens[0]]).ok();
+    assert_eq!(text(&cluster, B, CLUSTER), text(&cluster, A, CLUSTER));
+    let joined = cluster.with_state(ARBITRATOR, &["join", tokens[1]]);
+    assert_contains!(joined.exits(0), "203.0.113.3", "behind NAT");
 }
 
 #[test]

@@ -1,0 +1,58 @@
+//! Checks that this machine has the addresses that the configuration gives its node.
+
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
+
+use nix::net::if_::if_nametoindex;
+use replicator::admin::{ErrorId, ErrorReport};
+
+use super::Place;
+use crate::context::Context;
+
+/// Refuses a data node that has none of its addresses, since its daemon would not start, and otherwise warns of those
+/// that are missing. `correction` says how to change an address.
+pub(super) fn check(context: &Context, place: &Place, correction: &str) -> Result<(), ErrorReport> {
+    let missing = missing(place);
+    if !place.node.is_data() || context.yes || missing.len() < place.addresses().len() {
+        warn(context, place);
+        return Ok(());
+    }
+    let what = format!("the daemon of {} could not start here", place.name);
+    let why = format!("this machine does not have {}", missing.join(" or "));
+    Err(ErrorReport::new(ErrorId::BadValue, what, why)
+        .next("to see the addresses that it has: ip -brief address")
+        .next(format!("if the address is wrong, {correction}"))
+        .next("if the machine gets it later, run this command again with --yes --no-start"))
+}
+
+/// Names the addresses that are missing.
+pub(super) fn warn(context: &Context, place: &Place) {
+    let hint = match place.node.is_data() {
+        true => "bring its interface up, or correct it in twinblk.toml",
+        false => "that is right only behind NAT, with this TCP and UDP port forwarded",
+    };
+    for address in missing(place) {
+        let name = &place.name;
+        context.tell_result(&format!(
+            "warning: this machine does not have {address}, an address of {name}: {hint}"
+        ));
+    }
+}
+
+fn missing(place: &Place) -> Vec<String> {
+    let mut config = place.config.clone();
+    let without_interface = config.resolve_interfaces(place.node, |it| if_nametoindex(it).ok());
+    let own = config
+        .node(place.node)
+        .into_iter()
+        .flat_map(|it| &it.addresses);
+    let elsewhere = own.filter(|it| is_elsewhere(**it)).map(ToString::to_string);
+    elsewhere
+        .chain(without_interface.iter().map(ToString::to_string))
+        .collect()
+}
+
+fn is_elsewhere(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    UdpSocket::bind(address).is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable)
+}
