@@ -15,6 +15,9 @@ pub(super) const BLOCKS: u64 = 32_768;
 /// large, so that each write touches another extent of the activity log.
 const STRIDE: u64 = 4099;
 
+/// The PCI slot in which the guest of `guest.s` looks for a second disk.
+pub(super) const ADDED_SLOT: u8 = 0x1a;
+
 /// The number of the boot entry that the UEFI guest makes. The firmware numbers its own from 0.
 pub(super) const BOOT_ENTRY: u16 = 0x100;
 
@@ -45,7 +48,7 @@ pub(super) fn program(dir: &Path) -> PathBuf {
 pub(super) fn assemble(dir: &Path) -> Result<()> {
     let (source, object) = (dir.join("guest.s"), dir.join("guest.o"));
     let text = format!(
-        ".set BLOCK_LEN, {BLOCK_LEN}; .set BLOCKS, {BLOCKS}; .set STRIDE, {STRIDE}\n{}",
+        ".set BLOCK_LEN, {BLOCK_LEN}; .set BLOCKS, {BLOCKS}; .set STRIDE, {STRIDE}; .set ADDED_SLOT, {ADDED_SLOT}\n{}",
         include_str!("guest.s")
     );
     fs::write(&source, text).map_err(at(&source))?;
@@ -96,7 +99,7 @@ pub(super) struct Journal {
     pub(super) acknowledged: Vec<u16>,
     /// Records for which the disk returned an error.
     pub(super) failed: Vec<u16>,
-    /// What else the UEFI guest has reported, with the letter of each kind.
+    /// What else the guest has reported, with the letter of each kind.
     pub(super) reports: Vec<(char, u16)>,
 }
 

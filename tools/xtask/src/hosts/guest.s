@@ -3,6 +3,7 @@
 #
 #   [B1234]  booted, and found records up to this one
 #   [W1234]  this record is acknowledged
+#   [A1234]  the virtio disk in the PCI slot ADDED_SLOT, if there is one, has acknowledged it, too
 #   [E1234]  the disk returned an error for this record
 #
 # BX holds the number of the current record. All jumps are relative, so the code needs no linker.
@@ -21,6 +22,19 @@
         .set PM1_CONTROL, 0x604
         .set POWER_BUTTON, 0x100
         .set SOFT_OFF, 0x2000
+        .set PCI_ADDRESS, 0xcf8
+        .set PCI_DATA, 0xcfc
+        # The legacy registers of the added disk, and its queue of 256 entries.
+        .set VIRTIO, 0xe000
+        .set QUEUE_PAGE, VIRTIO + 8
+        .set QUEUE_NOTIFY, VIRTIO + 16
+        .set DEVICE_STATUS, VIRTIO + 18
+        .set QUEUE, 0xb000
+        .set AVAILABLE_INDEX, QUEUE + 0x1002
+        .set USED_INDEX, QUEUE + 0x2002
+        # A request's header precedes its data, and its status follows.
+        .set HEADER, BUFFER - 16
+        .set STATUS, BUFFER + BLOCK_LEN
         # Timer interrupts between two writes; there are 18 a second.
         .set TICKS, 9
 
@@ -61,6 +75,7 @@ fill:   stosw
         call transfer
         mov al, 'W'
         call report
+        call write_added
         call rest
         mov dx, PM1_STATUS
         in ax, dx
@@ -77,9 +92,7 @@ power_off:
 # Reads or writes (AH) the block of record BX, again and again until that succeeds.
 transfer:
         pusha
-        imul cx, bx, STRIDE
-        and ecx, BLOCKS - 1
-        imul ecx, ecx, BLOCK_LEN / 512
+        call locate
         # The BIOS's disk address packet, last field first.
         push 0
         push 0
@@ -102,6 +115,77 @@ failed: mov al, 'E'
         call report
         call rest
         jmp transfer
+
+# The first sector of record BX, in ECX.
+locate: imul cx, bx, STRIDE
+        and ecx, BLOCKS - 1
+        imul ecx, ecx, BLOCK_LEN / 512
+        ret
+
+# Writes the record to the added disk. The BIOS knows no disk that is plugged in later, so this drives the device, from
+# a reset each time. A driver that accepts no features gets durable writes.
+write_added:
+        # The first base address; then the command: ports and DMA, but no interrupts.
+        mov cl, 0x10
+        mov si, VIRTIO
+        call configure
+        in ax, dx
+        inc ax
+        jz absent
+        mov cl, 0x04
+        mov si, 0x405
+        call configure
+        mov dx, DEVICE_STATUS
+        xor eax, eax
+        out dx, al
+        mov di, QUEUE
+        mov cx, 0x3000
+        rep stosb
+        mov di, HEADER
+        mov cl, 16
+        rep stosb
+        mov dx, QUEUE_PAGE
+        mov al, QUEUE >> 12
+        out dx, eax
+        mov dx, DEVICE_STATUS
+        mov al, 7
+        out dx, al
+        # A write, in two descriptors: address, length, flags and next.
+        inc byte ptr [HEADER]
+        call locate
+        mov dword ptr [HEADER + 8], ecx
+        mov di, QUEUE
+        mov word ptr [di], HEADER
+        mov word ptr [di + 8], STATUS - HEADER
+        mov dword ptr [di + 12], 0x10001
+        mov word ptr [di + 16], STATUS
+        mov byte ptr [di + 24], 1
+        mov byte ptr [di + 28], 2
+        inc byte ptr [AVAILABLE_INDEX]
+        mov dx, QUEUE_NOTIFY
+        xor ax, ax
+        out dx, ax
+pending:
+        sti
+        hlt
+        cmp byte ptr [USED_INDEX], 0
+        je pending
+        mov al, 'A'
+        cmp byte ptr [STATUS], 0
+        je report
+        mov al, 'E'
+        jmp report
+
+# Writes SI to the PCI register CL of the added disk.
+configure:
+        mov eax, 0x80000000 + (ADDED_SLOT << 11)
+        mov al, cl
+        mov dx, PCI_ADDRESS
+        out dx, eax
+        mov dx, PCI_DATA
+        mov ax, si
+        out dx, ax
+absent: ret
 
 rest:   mov cx, TICKS
 tick:   sti

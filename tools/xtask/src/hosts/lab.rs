@@ -158,7 +158,7 @@ impl Lab {
         }
     }
 
-    fn journals(&self) -> Result<[Journal; 2]> {
+    pub(super) fn journals(&self) -> Result<[Journal; 2]> {
         let [a, b] = HOSTS.map(|host| Journal::read(&self.machine(host).guest_log()));
         Ok([a?, b?])
     }
@@ -171,7 +171,7 @@ impl Lab {
         })
     }
 
-    /// The numbers that the UEFI guest has reported on `host` with this letter.
+    /// The numbers that the guest has reported on `host` with this letter.
     pub(super) fn reports(&self, host: Node, kind: char) -> Result<Vec<u16>> {
         let all = Journal::read(&self.machine(host).guest_log())?.reports;
         Ok(all
