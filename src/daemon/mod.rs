@@ -147,7 +147,7 @@ fn main(
             print(&format!(
                 "{} {}\n",
                 program.name(),
-                env!("CARGO_PKG_VERSION")
+                replicator::admin::version::full()
             ));
             exit::OK
         }

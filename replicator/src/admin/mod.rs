@@ -37,6 +37,7 @@ mod snapshot;
 mod status;
 pub mod text;
 mod time;
+pub mod version;
 mod what_if;
 mod why;
 

@@ -608,7 +608,7 @@ pub(crate) fn log_running(node: &Handles) {
         message_id = message_ids::RUNS,
         "{} {} runs as {} of cluster {}",
         node.settings.program(),
-        env!("CARGO_PKG_VERSION"),
+        replicator::admin::version::full(),
         node.settings.name(),
         node.settings.config().cluster
     );

@@ -25,7 +25,7 @@ use crate::context::{Context, Failure, Output};
 /// # Errors
 /// If nobody reads them, or the daemon does not reach the node that was named.
 pub(crate) fn version(context: &Context) -> Result<u8, Failure> {
-    let own = env!("CARGO_PKG_VERSION");
+    let own = replicator::admin::version::full();
     let no_daemon = ErrorId::DaemonUnreachable.code();
     let daemon = match ask_within(context, Duration::ZERO, Verb::Version) {
         Ok(Response::Version(version)) => Some(version),

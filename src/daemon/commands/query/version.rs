@@ -13,7 +13,7 @@ use crate::daemon::state::settings::Settings;
 pub(crate) fn version(settings: &Settings) -> VersionInfo {
     VersionInfo {
         program: settings.program().to_owned(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: replicator::admin::version::full().to_owned(),
         node: settings.name().to_owned(),
         started: settings.started(),
         config: Some(config_digest(settings)),

@@ -112,8 +112,10 @@ impl Families {
             ("version", env!("CARGO_PKG_VERSION")),
             ("program", about.program),
             ("protocol", &PROTOCOL_VERSION.to_string()),
-            // Set when a package is built: the source need not be a git checkout.
-            ("commit", option_env!("TWINBLK_COMMIT").unwrap_or("unknown")),
+            (
+                "commit",
+                replicator::admin::version::commit().unwrap_or("unknown"),
+            ),
         ];
         self.put("twinblk_build_info", &labels, 1.0);
         self.put("twinblk_start_time_seconds", &[], about.started);
