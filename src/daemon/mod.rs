@@ -105,7 +105,7 @@ pub fn arbitrator_main() -> ExitCode {
     main(Program::Arbitrator, |_| None, arbitrator::run)
 }
 
-/// The `main` of a task for which a daemon starts its own program. No help text names them.
+/// The `main` of a task for which a daemon, or libvirt's hook, starts this program. No help text names them.
 type Task = fn(&[OsString]) -> ExitCode;
 
 fn data_node_task(name: &str) -> Option<Task> {
@@ -114,6 +114,8 @@ fn data_node_task(name: &str) -> Option<Task> {
         hypervisor::watchdog::WARDEN => Some(hypervisor::watchdog::main),
         keeper::KEEPER => Some(keeper::main),
         mapping::probe::PROBE => Some(mapping::probe::main),
+        rpc::libvirt_hook::HOOK => Some(rpc::libvirt_hook::main),
+        commands::guest::libvirt_setup::PRINT_HOOK => Some(rpc::libvirt_hook::print_script),
         _ => None,
     }
 }

@@ -239,6 +239,15 @@ impl Guest {
         }
     }
 
+    /// Notes that the hypervisor has started the guest, so that one that was started by hand is guarded at once. Takes
+    /// effect with the next [`Self::handle_role`].
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) fn note_started(&mut self) {
+        if self.process.is_none() && !self.is_made() {
+            self.probe.note_started();
+        }
+    }
+
     /// Takes the settings of a changed table, which count from the next start or stop on.
     #[cfg(feature = "daemon")]
     pub(crate) fn reconfigure(&mut self, settings: GuestSettings) {

@@ -5,6 +5,8 @@ pub mod first_promotion;
 #[cfg(feature = "daemon")]
 pub(crate) mod guest_state;
 #[cfg(feature = "daemon")]
+pub(crate) mod libvirt_hook;
+#[cfg(feature = "daemon")]
 pub(crate) mod mapping;
 pub mod newer_data;
 pub mod ownership;

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupEvent;
+use super::libvirt_hook::LibvirtAction;
 use super::request::{Request, Response, Verb};
 
 /// One request: one line.
@@ -35,6 +36,8 @@ pub enum Command {
         event: BackupEvent,
         stamp: Option<u64>,
     },
+    /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
+    LibvirtHook(LibvirtAction),
     /// A request that version 0.2.0 knows.
     #[serde(untagged)]
     Verb(Verb),

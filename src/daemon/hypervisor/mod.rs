@@ -21,6 +21,7 @@
 mod block_resize;
 mod cgroup;
 mod disk_presence;
+pub(crate) mod domains;
 mod driver;
 mod freezer;
 pub(super) mod guardian;

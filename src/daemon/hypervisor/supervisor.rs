@@ -374,6 +374,12 @@ impl Guests {
             board.update(|board| board.resource(resource).guest.recheck = false);
             one.guest.recheck();
         }
+        if board
+            .read(|board| (board.resources.get(&resource)).is_some_and(|it| it.guest.has_started))
+        {
+            board.update(|board| board.resource(resource).guest.has_started = false);
+            one.guest.note_started();
+        }
         let until = one.links.until();
         let config = self.settings.resources().with_id(resource);
         let me = self.settings.node();

@@ -1,6 +1,7 @@
 //! Drives libvirt through `virsh`: the tool that administrators use, without a library to link, and a process that can
 //! be given up when libvirt hangs.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -209,6 +210,24 @@ impl Virsh {
         answers_in(&said.unwrap_or_default(), domains, at)
     }
 
+    /// The definitions for the next start of those `domains` that libvirt knows.
+    pub(super) fn next_definitions(
+        &self,
+        domains: &[String],
+        patience: Duration,
+    ) -> Result<BTreeMap<String, String>, Fault> {
+        let question = for_each(domains, |name| {
+            format!("dumpxml --inactive --domain {name}")
+        });
+        let said = self.run_once(&[question.as_str()], patience)?;
+        let definitions = said
+            .split(NEXT_GUEST)
+            .skip(1)
+            .map(|it| it.trim().to_owned());
+        let all = domains.iter().cloned().zip(definitions);
+        Ok(all.filter(|(_, it)| !it.is_empty()).collect())
+    }
+
     fn command(&self, words: &[&str]) -> Command {
         self.complete(Command::new("virsh"), words)
     }
@@ -324,9 +343,16 @@ fn disk_error_in(said: &str) -> Option<String> {
 
 /// The commands that ask about several guests, as one argument of virsh.
 fn question(domains: &[String]) -> String {
+    for_each(domains, |name| {
+        format!("domstate {name} --reason; dumpxml {name}")
+    })
+}
+
+/// One argument of virsh with the `commands` for each domain's quoted name. [`NEXT_GUEST`] precedes each answer.
+fn for_each(domains: &[String], commands: impl Fn(&str) -> String) -> String {
     let about = domains.iter().map(|domain| {
         let name = domain.replace('\'', r"'\''");
-        format!("echo '{NEXT_GUEST}'; domstate '{name}' --reason; dumpxml '{name}'; ")
+        format!("echo '{NEXT_GUEST}'; {}; ", commands(&format!("'{name}'")))
     });
     // virsh fails if its last command does.
     about.chain(["echo".to_owned()]).collect()

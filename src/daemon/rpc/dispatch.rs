@@ -16,6 +16,7 @@ use crate::daemon::commands::apply::send::Apply;
 use crate::daemon::commands::backup;
 use crate::daemon::commands::checks::{asker_words, check_known, find_resource, holds_no_data};
 use crate::daemon::commands::guest::check::check_guest;
+use crate::daemon::commands::guest::libvirt_hook::answer_hook;
 use crate::daemon::commands::guest::receive::receive_guest;
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::node::bench_net::{answer_net, bench_net};
@@ -398,6 +399,10 @@ impl Dispatcher {
         match command {
             Command::BackupEvent { .. } => {
                 backup::carry_out(&self.settings, command).map(Reply::Response)
+            }
+            Command::LibvirtHook(action) => {
+                answer_hook(&self.settings, &self.board, &self.history, &action)
+                    .map(Reply::Response)
             }
             _ => Err(misrouted()),
         }

@@ -1,7 +1,9 @@
 //! The server side of requests: the control socket, calls from other nodes, and the dispatch of verbs to commands.
+//! Also the one client in this program, libvirt's hook.
 
 pub(crate) mod control_socket;
 pub(crate) mod dispatch;
 pub(crate) mod incoming_calls;
 pub(crate) mod join_issuer;
+pub(crate) mod libvirt_hook;
 pub(crate) mod resource_verbs;

@@ -41,6 +41,7 @@ use crate::daemon::monitors::mapping::MappingMonitor;
 use crate::daemon::monitors::ping::PingMonitor;
 use crate::daemon::monitors::placement::PlacementMonitor;
 use crate::daemon::monitors::problems::ProblemMonitor;
+use crate::daemon::monitors::problems::domains::DomainMonitor;
 use crate::daemon::monitors::problems::self_check::SelfCheck;
 use crate::daemon::monitors::resync::{self, ResyncMonitor};
 use crate::daemon::monitors::scheduler::{self, Monitor};
@@ -505,6 +506,7 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.quorum,
             &node.reporter,
         )),
+        Box::new(DomainMonitor::new(&node.settings, &node.board)),
         Box::new(AppliedFilesMonitor::new(
             &node.settings,
             &node.board,

@@ -89,6 +89,8 @@ pub struct BoardState {
     pub(crate) probed: [Probed; 3],
     /// What the daemon found wrong with its own host.
     pub(crate) self_check: Vec<Problem>,
+    /// Managed guests that were renamed or undefined in libvirt.
+    pub(crate) lost_domains: Vec<Problem>,
     /// Grows whenever the records of named snapshots may have changed.
     pub(crate) snapshot_changes: u64,
     /// Resources that were up before this process started, but had no configuration file then: id and name.
@@ -205,6 +207,8 @@ pub struct GuestBoard {
     pub wish: u64,
     /// The other node has asked about the guest, so a check that it could not be started here is repeated at once.
     pub recheck: bool,
+    /// libvirt's hook has reported a start, and the guest's state machine does not know yet.
+    pub(crate) has_started: bool,
     /// The guest was on this node, or about to start here, when one of these orders began.
     pub ran: bool,
     /// State of the guest on this node; `None` without a guest, and before the first look.

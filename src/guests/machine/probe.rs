@@ -34,7 +34,7 @@ pub(super) struct Probe {
     /// Memory of the guest that the hypervisor may have saved is older than the volume.
     saved_is_stale: bool,
     next_at: Instant,
-    /// Checks that are due at once, after a reconnect.
+    /// Checks that are due at once, after a reconnect or a start by hand.
     doubts: u8,
 }
 
@@ -142,7 +142,13 @@ impl Probe {
         self.doubts = LOOKS_AFTER_RECONNECT;
     }
 
-    /// Whether a check is due for a reconnect; it then counts as made.
+    /// A check that is under way may have missed the new process, so another one follows it.
+    #[cfg(any(feature = "daemon", test))]
+    pub(super) fn note_started(&mut self) {
+        self.doubts = self.doubts.max(self.has_looked().into());
+    }
+
+    /// Whether such a check is due; it then counts as made.
     pub(super) fn take_doubt(&mut self) -> bool {
         let is_due = self.doubts > 0;
         self.doubts -= u8::from(is_due);

@@ -253,3 +253,20 @@ fn what_is_said_of_a_guest_does_not_count_for_the_one_that_replaces_it() {
     right.handle_done(now, late, Ok(()), off, &mut out);
     assert!(right.awaits(own) && !right.memo().by_hand);
 }
+
+#[test]
+fn a_guest_that_is_started_by_hand_is_guarded_without_delay() {
+    let mut host = Host::new(false);
+    host.answers(Order::Look);
+    host.becomes(activation(1, PrimaryChange::Planned, None));
+    host.wait(SECOND);
+    host.guest.note_started();
+    let glances = host.glances;
+    // This check began before the start.
+    host.answers(Order::Look);
+    let vm = ProcessId { pid: 77, start: 1 };
+    (host.vm, host.domain) = (Some(vm), DomainState::Running);
+    host.answers(Order::Look);
+    host.answers(Order::Guard(vm));
+    assert_eq!(host.glances, glances, "a glance may miss a new process");
+}

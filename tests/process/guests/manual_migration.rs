@@ -11,7 +11,7 @@ use crate::support::programs::have;
 
 impl Hosts {
     /// Two hosts, and a guest on `kvm-a` that can be migrated.
-    fn migratable(setup: &Setup) -> Option<Self> {
+    pub(super) fn migratable(setup: &Setup) -> Option<Self> {
         let leave = "on-failover = \"leave\"\non-demote = \"destroy\"\n";
         let hosts = Self::serving(setup, leave)?;
         let [here, there] = [A, B].map(|node| hosts.libvirts[node].as_ref().unwrap());
@@ -35,7 +35,7 @@ impl Hosts {
     }
 
     /// Arguments with which virsh on `kvm-a` migrates the guest to `kvm-b`.
-    fn migration(&self) -> Vec<String> {
+    pub(super) fn migration(&self) -> Vec<String> {
         let to = self.libvirts[B].as_ref().unwrap().uri();
         let by = format!("tcp://127.0.0.1:{}", self.cluster.nbd_address(B).port());
         let file = self.definition().display().to_string();

@@ -3,7 +3,8 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
@@ -17,7 +18,7 @@ use crate::admin::adjust::write_resource;
 use crate::support::cgroups::Cgroups;
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, Topology};
 use crate::support::libvirt::Libvirt;
-use crate::support::programs::{am_root, have, have_own_hosts, poll, wait_for, wait_until};
+use crate::support::programs::{am_root, have, have_own_hosts, poll, run, wait_for, wait_until};
 
 mod backup;
 mod disk_adoption;
@@ -25,6 +26,7 @@ mod fence_hook;
 mod freezing;
 mod frozen_automation;
 mod larger_disk;
+mod libvirt_hook;
 mod live_move;
 mod live_table;
 mod low_memory;
@@ -107,6 +109,10 @@ impl Hosts {
             return None;
         }
         let mut cluster = Cluster::new(&if apart { setup.own_hosts() } else { *setup });
+        let roots = cluster.dir.join("libvirt-").display().to_string();
+        cluster
+            .environment
+            .push(("TWINBLK_TEST_LIBVIRT_ROOT", roots));
         let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
         configure(&cluster, &libvirts, guest);
         for node in [A, B] {
@@ -325,11 +331,26 @@ pub(crate) fn is_running(pid: i32) -> bool {
 
 pub(crate) fn libvirt_of(cluster: &Cluster, node: usize) -> Libvirt {
     let dir = cluster.dir.join(format!("libvirt-{node}"));
+    install_hook(cluster, node);
     Libvirt::start_on(
         &cluster.host_prefix(node),
         &dir,
         u8::try_from(node).unwrap(),
     )
+}
+
+fn hook_file(cluster: &Cluster, node: usize) -> PathBuf {
+    let file = format!("libvirt-{node}/etc/libvirt/hooks/qemu.d/twinblk");
+    cluster.dir.join(file)
+}
+
+/// Gives a node's libvirt the hook, as the package does.
+fn install_hook(cluster: &Cluster, node: usize) {
+    let script = r#""$0" --print-libvirt-hook "$1" "$2" | install -D /dev/stdin "$3""#;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_twinblkd")]);
+    shell.args([cluster.config_dir(node), cluster.run_dir(node)]);
+    run(shell.arg(hook_file(cluster, node))).ok();
 }
 
 pub(crate) fn configure(cluster: &Cluster, libvirts: &[Libvirt; 2], guest: &str) {
@@ -630,7 +651,7 @@ fn a_guest_that_has_a_snapshots_file_for_its_disk_is_not_started() {
         return;
     };
     let file = hosts.cluster.dir.join("web.b");
-    let disk = format!("vda,file={}", file.display());
+    let disk = format!("vda,snapshot=external,file={}", file.display());
     let snapshot = ["snapshot-create-as", DOMAIN, "b", "--disk-only"];
     let words = [&snapshot[..], &["--diskspec", &disk]].concat();
     hosts.libvirts[A].as_ref().unwrap().virsh(&words).ok();
@@ -670,7 +691,7 @@ fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
         return;
     };
     let file = hosts.cluster.dir.join("web.b");
-    let disk = format!("vda,file={}", file.display());
+    let disk = format!("vda,snapshot=external,file={}", file.display());
     let snapshot = ["snapshot-create-as", DOMAIN, "b", "--disk-only"];
     let words = [&snapshot[..], &["--diskspec", &disk]].concat();
     hosts.libvirts[A].as_ref().unwrap().virsh(&words).ok();

@@ -1,4 +1,4 @@
-//! Checks the programs that twinblk works with: hooks, LVM, and the security module that confines QEMU.
+//! Checks the programs that twinblk works with: hooks, LVM, libvirt, and the security module that confines QEMU.
 
 mod apparmor;
 mod selinux;
@@ -6,7 +6,7 @@ mod selinux;
 use std::path::Path;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, exit};
+use replicator::admin::{Code, ErrorId, ErrorReport, exit};
 use replicator::types::NodeId;
 use twinblk::config::Config;
 use twinblk::disk_users::{
@@ -20,16 +20,16 @@ use crate::guest::Libvirt;
 use crate::local::{data_node, node_name};
 use crate::provision::lvm;
 
-/// The checks of hooks and LVM on all nodes, and of the security module on this host.
+/// The checks of hooks, LVM and libvirt on all nodes, and of the security module on this host.
 pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
-    let reported = |id: ErrorId| -> Vec<_> {
+    let reported = |id: Code| -> Vec<_> {
         let hosts = facts.nodes.iter().filter_map(|it| it.said.as_ref().ok());
         let findings = hosts.flat_map(|it| &it.host.findings);
         findings.filter(|it| it.id == id.code()).cloned().collect()
     };
     let (hooks, mut lvm) = (
-        reported(ErrorId::HookUnusable),
-        reported(ErrorId::DiskVisibleToLvm),
+        reported(Code::HookUnusable),
+        reported(Code::DiskVisibleToLvm),
     );
     let mut confinement = None;
     if let Some((config, node)) = this_host(context) {
@@ -40,7 +40,14 @@ pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
         Check::new("hooks", "none is unusable", hooks),
         Check::new("LVM", "holds no replica's disk", lvm),
     ];
-    checks.into_iter().chain(confinement).collect()
+    // Without a finding, it is not known whether the daemons have checked this.
+    let libvirt = Some(reported(Code::LibvirtUnguarded)).filter(|it| !it.is_empty());
+    let libvirt = libvirt.map(|findings| Check::new("libvirt", "", findings));
+    checks
+        .into_iter()
+        .chain(libvirt)
+        .chain(confinement)
+        .collect()
 }
 
 /// The configuration, and the data node of this host; `None` if `--node` names another one.

@@ -63,13 +63,22 @@ impl Package {
     }
 }
 
-/// Configuration files of a package: its name, the file here, and its place in `/etc`. Once installed, they
+/// Configuration files of a package: its name, the file here, its place in `/etc`, and its mode. Once installed, they
 /// belong to the administrator.
-const SETTINGS: &[(&str, &str, &str)] = &[(
-    "twinblk",
-    "debian/needrestart.conf",
-    "etc/needrestart/conf.d/twinblk.conf",
-)];
+const SETTINGS: &[(&str, &str, &str, u32)] = &[
+    (
+        "twinblk",
+        "debian/needrestart.conf",
+        "etc/needrestart/conf.d/twinblk.conf",
+        0o644,
+    ),
+    (
+        "twinblk",
+        "libvirt/twinblk",
+        "etc/libvirt/hooks/qemu.d/twinblk",
+        0o755,
+    ),
+];
 
 /// Other files of a package: its name, the file here, its place, and its mode.
 const FILES: &[(&str, &str, &str, u32)] = &[
@@ -266,8 +275,8 @@ fn lay_out(package: &Package, programs: &Path, tree: &Path) -> std::io::Result<(
     }
     let settings = SETTINGS.iter().filter(|it| it.0 == package.name);
     let mut kept = String::new();
-    for (_, file, place) in settings {
-        put(&from.join(file), &tree.join(place), 0o644)?;
+    for (_, file, place, mode) in settings {
+        put(&from.join(file), &tree.join(place), *mode)?;
         kept += &format!("/{place}\n");
     }
     if !kept.is_empty() {
@@ -500,7 +509,10 @@ mod tests {
         let read = |name: &str| fs::read_to_string(tree.join(name)).unwrap();
         let kept = read("DEBIAN/conffiles");
         let settings = read("etc/needrestart/conf.d/twinblk.conf");
-        assert_eq!(kept, "/etc/needrestart/conf.d/twinblk.conf\n");
+        assert_eq!(
+            kept,
+            "/etc/needrestart/conf.d/twinblk.conf\n/etc/libvirt/hooks/qemu.d/twinblk\n"
+        );
         assert!(settings.contains("twinblkd"));
         for script in ["postinst", "prerm", "postrm"] {
             assert!(!read(&format!("DEBIAN/{script}")).contains('@'), "{script}");
@@ -544,6 +556,29 @@ mod tests {
         let agent = data_host(&dir).join("usr/lib/ocf/resource.d/twinblk/twinblk");
         let described = run::output(Command::new(agent).arg("meta-data"));
         assert!(described.is_some_and(|it| it.contains("<resource-agent name=\"twinblk\"")));
+    }
+
+    /// dpkg leaves the hook behind at a removal and at a downgrade.
+    #[test]
+    fn the_hook_fails_only_when_the_daemons_program_refuses() {
+        let dir = TestDir::new("deb-hook");
+        let hook = data_host(&dir).join("etc/libvirt/hooks/qemu.d/twinblk");
+        assert_eq!(hook.metadata().unwrap().permissions().mode() & 0o777, 0o755);
+        let script = fs::read_to_string(hook).unwrap();
+        let script = script.replace("/usr/sbin", &dir.display().to_string());
+        let passes = |operation| {
+            let words = ["-c", &script, "hook", "web", operation, "begin", "-"];
+            let ran = Command::new("sh").args(words).output().unwrap();
+            assert!(ran.stdout.is_empty(), "{ran:?}");
+            ran.status.success()
+        };
+        assert!(passes("restore"), "without the program");
+        for (end, allows) in [("exit 2", true), ("kill -9 $$", true), ("exit 4", false)] {
+            let text = format!("#!/bin/sh\necho text; {end}\n");
+            write(&dir.join("twinblkd"), &text, 0o755).unwrap();
+            assert!(passes("reconnect"), "{end}");
+            assert_eq!(passes("restore"), allows, "{end}");
+        }
     }
 
     /// dpkg itself installs and removes the package, in a directory of its own.

@@ -1,7 +1,10 @@
-//! The steps of a move that concern the guest.
+//! The steps of a move that concern the guest, and the guards against libvirt's own tools.
 
 pub(crate) mod arrival;
 pub(crate) mod check;
+pub(crate) mod libvirt_hook;
+pub(crate) mod libvirt_setup;
+pub(crate) mod lost_domains;
 pub(crate) mod migrate;
 pub(crate) mod receive;
 pub(crate) mod state;

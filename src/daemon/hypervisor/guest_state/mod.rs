@@ -87,13 +87,12 @@ pub(crate) struct GuestState {
 impl GuestState {
     pub(crate) fn new(settings: &Settings, resource: &str, domain: &str) -> Self {
         let own = settings.config().node(settings.node());
-        let root = env::var(ROOT_OF_TEST).map(|it| format!("{it}{}", settings.node().index()));
         Self {
             virsh: Virsh {
                 domain: domain.to_owned(),
                 ..Virsh::of_host(own.map_or("", |it| &it.libvirt))
             },
-            root: root.as_deref().unwrap_or("/").into(),
+            root: root_of_test(settings).unwrap_or_else(|| "/".into()),
             store: Store::new(settings.state_dir(), resource),
         }
     }
@@ -403,6 +402,11 @@ impl GuestState {
         self.run(&["undefine", "--nvram", "--managed-save", &self.virsh.domain])?;
         Ok(backup)
     }
+}
+
+pub(super) fn root_of_test(settings: &Settings) -> Option<PathBuf> {
+    let stem = env::var(ROOT_OF_TEST).ok()?;
+    Some(format!("{stem}{}", settings.node().index()).into())
 }
 
 fn digests(state: &Parts) -> Parts {

@@ -34,6 +34,7 @@ pub(super) fn cluster_status(
         other_nodes: other_nodes(context, board),
         self_check: (board.self_check.iter())
             .chain(&board.evacuation)
+            .chain(&board.lost_domains)
             .chain(
                 board
                     .resources

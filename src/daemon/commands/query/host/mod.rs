@@ -2,7 +2,7 @@
 
 mod store;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -22,12 +22,16 @@ use super::status::Reporter;
 use super::version::version;
 use crate::controller::Timing;
 use crate::daemon::commands::Outcome;
+use crate::daemon::commands::guest::libvirt_hook::libvirt_domain;
+use crate::daemon::commands::guest::libvirt_setup::libvirt_findings;
 use crate::daemon::hooks::findings::hook_findings;
+use crate::daemon::hypervisor::domains::Domains;
 use crate::daemon::hypervisor::memory::guest_memory;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::{Settings, timing};
 use crate::disk_users::Holders;
 use crate::guests::GuestTiming;
+use crate::guests::definition::build_of;
 
 /// Where the kernel describes devices.
 const SYS: &str = "/sys";
@@ -85,7 +89,12 @@ pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Repor
         unflushed_disks: unflushed.cloned().collect(),
         store: store::report(settings.state_dir()),
         thin_disks: thin_disks(settings),
-        findings: [hook_findings(settings), lvm_findings(settings)].concat(),
+        findings: [
+            hook_findings(settings),
+            lvm_findings(settings),
+            libvirt_findings(settings),
+        ]
+        .concat(),
         votes: board.read(|board| board.vote_took).map(|took| VotesReport {
             seconds: took.as_secs_f64(),
             seconds_max: vote_time_max(&timing(settings.config().quorum.timing)).as_secs_f64(),
@@ -148,9 +157,19 @@ fn lvm_findings(settings: &Settings) -> Vec<ErrorReport> {
     findings.collect()
 }
 
-/// The guests that start here if the other node dies.
+/// The guests that start here if the other node dies, as they are defined for their next start.
 fn guests_to_start(settings: &Settings, board: &Board) -> Vec<GuestReport> {
     let resources = settings.resources().all();
+    // The board has a running guest as it runs, and learns of a new definition only within a minute.
+    let domains = resources.iter().filter_map(|it| libvirt_domain(it));
+    let domains: Vec<_> = domains.map(str::to_owned).collect();
+    let definitions = Domains::of(settings)
+        .definitions(&domains)
+        .into_iter()
+        .flatten();
+    let builds: BTreeMap<_, _> = definitions
+        .map(|(name, it)| (name, build_of(&it)))
+        .collect();
     board.read(|board| {
         let guests = resources.iter().filter_map(|resource| {
             let guest = resource
@@ -158,7 +177,7 @@ fn guests_to_start(settings: &Settings, board: &Board) -> Vec<GuestReport> {
                 .as_ref()
                 .filter(|it| it.start_on_failover && it.service.is_none())?;
             let shown = board.resources.get(&resource.id())?.guest.shown.as_ref()?;
-            let build = shown.build.clone();
+            let build = builds.get(&guest.domain).unwrap_or(&shown.build).clone();
             Some(GuestReport {
                 domain: guest.domain.clone(),
                 memory_bytes: build.memory_bytes,

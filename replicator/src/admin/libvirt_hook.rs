@@ -1,0 +1,42 @@
+//! The request of libvirt's qemu hook.
+
+use serde::{Deserialize, Serialize};
+
+/// What libvirt does with a domain on this host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum LibvirtOperation {
+    /// It is about to start QEMU; also after `Restore` and `Migrate`.
+    Prepare,
+    /// It has started QEMU.
+    Started,
+    /// It is about to load saved memory.
+    Restore,
+    /// It is about to receive the domain from another host.
+    Migrate,
+}
+
+/// One call of the hook.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LibvirtAction {
+    /// What libvirt does.
+    pub operation: LibvirtOperation,
+    /// Name of the domain.
+    pub domain: String,
+    /// Paths of the Unix sockets behind its disks.
+    pub sockets: Vec<String>,
+}
+
+impl LibvirtAction {
+    /// A call with these fields.
+    #[must_use]
+    pub fn new(operation: LibvirtOperation, domain: String, sockets: Vec<String>) -> Self {
+        Self {
+            operation,
+            domain,
+            sockets,
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Answers libvirt's qemu hook, by [`crate::policy::libvirt_hook`].
+//!
+//! libvirt has the domain locked until the hook ends. So nothing here asks libvirt, or waits for a thread that does.
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, ErrorReport, LibvirtAction};
+use replicator::types::{NodeId, ResourceId, Role};
+
+use crate::config::{self, Config, Earlier, ResourceConfig};
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::report::decisions::note_history;
+use crate::daemon::state::board::{Board, BoardState, Presence};
+use crate::daemon::state::history::History;
+use crate::daemon::state::settings::Settings;
+use crate::guests::definition::{Source, sources};
+use crate::policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
+
+/// The daemon's answer.
+pub(crate) fn answer_hook(
+    settings: &Settings,
+    board: &Board,
+    history: &History,
+    action: &LibvirtAction,
+) -> Outcome {
+    for resource in settings.resources().all() {
+        let Some(facts) = configured(settings.config(), settings.run_dir(), &resource, action)
+        else {
+            continue;
+        };
+        let id = resource.id();
+        let facts = board.read(|board| Facts {
+            served: served(board, id, settings.node()),
+            is_awaited: (board.resources.get(&id)).is_some_and(|it| it.guest.incoming.is_some()),
+            ..facts
+        });
+        match decide(action.operation, facts) {
+            Verdict::Allow => {}
+            Verdict::Guard => board.update(|board| board.resource(id).guest.has_started = true),
+            Verdict::Refuse(refusal) => {
+                let report = report(refusal, &resource.name, &action.domain);
+                let text = format!("{}: {}", report.what, report.why);
+                note_history(settings, history, id, "guest", None, None, text);
+                return Err(report.next(next_step(settings, &resource, &action.domain, facts)));
+            }
+        }
+    }
+    done(false, "libvirt may continue")
+}
+
+/// The refusal that follows from the configuration files alone, if any.
+pub(crate) fn refusal_without_daemon(
+    config_dir: &Path,
+    run_dir: &Path,
+    action: &LibvirtAction,
+) -> Option<ErrorReport> {
+    let usable = config::load_usable(config_dir, Earlier::default()).ok()?;
+    let config = usable.checked.config;
+    config.resources.iter().find_map(|resource| {
+        let facts = configured(&config, run_dir, resource, action)?;
+        let Verdict::Refuse(refusal) = decide(action.operation, facts) else {
+            return None;
+        };
+        let (name, domain) = (&resource.name, &action.domain);
+        let next = format!("on the Primary of {name}: {}", boot_command(domain));
+        Some(report(refusal, name, domain).next(next))
+    })
+}
+
+/// The Unix sockets through which a domain with this definition can write to its disks.
+pub(crate) fn disk_sockets(definition: &str) -> Vec<String> {
+    let socket = |source| match source {
+        Source::Export { name, socket } => socket.filter(|_| !name.ends_with("/ro")),
+        // From an argument for QEMU.
+        Source::Path(path) => Some(path).filter(|it| it.ends_with(".sock")),
+        Source::Volume { .. } => None,
+    };
+    let sources = sources(definition).unwrap_or_default();
+    sources.into_iter().filter_map(socket).collect()
+}
+
+/// Whether one of `sockets` is the resource's, on either host: saved memory may come from the other one.
+pub(super) fn has_volume(
+    config: &Config,
+    run_dir: &Path,
+    resource: &ResourceConfig,
+    sockets: &[String],
+) -> bool {
+    let of_nbd =
+        [NodeId::A, NodeId::B].map(|node| config.nbd_socket(node, run_dir, &resource.name));
+    let is_listed = |own: PathBuf| {
+        let own = std::path::absolute(&own).unwrap_or(own);
+        sockets.iter().any(|it| Path::new(it) == own)
+    };
+    let of_vhost = resource.vhost_sockets(run_dir);
+    of_nbd.into_iter().chain(of_vhost).any(is_listed)
+}
+
+/// Name of the resource's guest, if libvirt runs it.
+pub(crate) fn libvirt_domain(resource: &ResourceConfig) -> Option<&str> {
+    let guest = resource.guest.as_ref()?;
+    (guest.qemu.is_none() && guest.service.is_none()).then_some(&guest.domain)
+}
+
+fn configured(
+    config: &Config,
+    run_dir: &Path,
+    resource: &ResourceConfig,
+    action: &LibvirtAction,
+) -> Option<Facts> {
+    Some(Facts {
+        is_named: libvirt_domain(resource)? == action.domain,
+        has_volume: has_volume(config, run_dir, resource, &action.sockets),
+        served: Served::Unknown,
+        forwards: resource.forward,
+        is_awaited: false,
+    })
+}
+
+pub(super) fn served(board: &BoardState, resource: ResourceId, me: NodeId) -> Served {
+    let known = board.resources.get(&resource);
+    let Some(known) = known.filter(|it| it.presence == Presence::Running) else {
+        return Served::Down;
+    };
+    let is_primary = (known.shard.as_ref()).is_some_and(|it| it.engine.role == Role::Primary);
+    let view = known.controller.as_ref().and_then(|it| it.view);
+    match view.filter(|it| !it.held) {
+        _ if is_primary => Served::Here,
+        Some(view) if view.primary == me => Served::Here,
+        Some(_) => Served::OnPeer,
+        None => Served::Nowhere,
+    }
+}
+
+fn report(refusal: Refusal, resource: &str, domain: &str) -> ErrorReport {
+    let (verb, why) = match refusal {
+        Refusal::SavedMemory => (
+            "restore",
+            format!(
+                "its saved memory may be older than {resource}, and would then corrupt its filesystems"
+            ),
+        ),
+        Refusal::UnawaitedMigration => (
+            "migrate",
+            format!("libvirt would move it without {resource}, which has its disks"),
+        ),
+        Refusal::NotPrimary => (
+            "start",
+            format!("this host is not the Primary of {resource}"),
+        ),
+    };
+    let what = format!("twinblk refuses to {verb} {domain}");
+    ErrorReport::new(Code::LibvirtActionRefused, what, why)
+}
+
+/// How to get the domain running on this host.
+fn next_step(settings: &Settings, resource: &ResourceConfig, domain: &str, facts: Facts) -> String {
+    let (name, here, boot) = (&resource.name, settings.name(), boot_command(domain));
+    let starts = (resource.guest.as_ref()).is_some_and(|it| it.start_on_failover);
+    let then = match starts {
+        true => String::new(),
+        false => format!(" && {boot}"),
+    };
+    match facts.served {
+        Served::Here | Served::Unknown => format!("to boot it from its disks, on {here}: {boot}"),
+        Served::OnPeer => format!(
+            "to move it from {}, on {here}: twinadm move {name} {here}{then}",
+            settings.peer_name()
+        ),
+        Served::Nowhere => format!("on {here}: twinadm primary {name}{then}"),
+        Served::Down => format!("first, on {here}: twinadm up {name}"),
+    }
+}
+
+fn boot_command(domain: &str) -> String {
+    format!("virsh start --force-boot {}", quoted(domain))
+}

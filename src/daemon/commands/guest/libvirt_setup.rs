@@ -1,0 +1,101 @@
+//! What `doctor` finds in the setup of this host's libvirt: a missing hook, and libvirt-guests that saves guests.
+
+use std::path::Path;
+
+use nix::unistd::{AccessFlags, access};
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, ErrorReport, exit};
+
+use super::libvirt_hook::libvirt_domain;
+use crate::daemon::hypervisor::domains::Domains;
+use crate::daemon::os::state_file;
+use crate::daemon::state::settings::Settings;
+
+/// First argument of a `twinblkd` that prints the hook's script.
+pub(crate) const PRINT_HOOK: &str = "--print-libvirt-hook";
+
+/// Where the package has the daemon.
+const PACKAGED_PROGRAM: &str = "/usr/sbin/twinblkd";
+
+const HOOK_FILE: &str = "etc/libvirt/hooks/qemu.d/twinblk";
+
+/// The settings of libvirt-guests, on Debian and elsewhere.
+const GUESTS_FILES: [&str; 2] = ["etc/default/libvirt-guests", "etc/sysconfig/libvirt-guests"];
+
+pub(crate) fn libvirt_findings(settings: &Settings) -> Vec<ErrorReport> {
+    let resources = settings.resources().all();
+    let has_guests = resources.iter().any(|it| libvirt_domain(it).is_some());
+    let Some(root) = Domains::of(settings).root.filter(|_| has_guests) else {
+        return Vec::new();
+    };
+    let hook = missing_hook(settings, &root.join(HOOK_FILE));
+    let saving = GUESTS_FILES.map(|it| saving_at_shutdown(settings.name(), &root.join(it)));
+    [hook].into_iter().chain(saving).flatten().collect()
+}
+
+fn missing_hook(settings: &Settings, file: &Path) -> Option<ErrorReport> {
+    access(file, AccessFlags::X_OK).err()?;
+    let node = settings.name();
+    let what = format!("libvirt on {node} lacks twinblk's hook");
+    let why = "nothing keeps `virsh restore` from loading old memory over a newer disk, which corrupts its filesystems";
+    let next = format!(
+        "on {node}: {} {PRINT_HOOK} {} {} | install -D /dev/stdin {}",
+        shell_word(settings.program_path()),
+        shell_word(settings.config_dir()),
+        shell_word(settings.run_dir()),
+        shell_word(file)
+    );
+    let reload =
+        format!("then, on {node}: systemctl reload 'libvirtd*.service' 'virtqemud*.service'");
+    let mut report = ErrorReport::new(Code::LibvirtUnguarded, what, why);
+    // Only a note, since nothing has installed it.
+    if settings.program_path() != Path::new(PACKAGED_PROGRAM) {
+        report.exit = exit::OK;
+    }
+    Some(report.next(next).next(reload))
+}
+
+fn saving_at_shutdown(node: &str, file: &Path) -> Option<ErrorReport> {
+    state_file::read(file).ok().filter(|it| saves_guests(it))?;
+    let what = format!("libvirt-guests saves the guests of {node} when it shuts down");
+    let why =
+        "a managed guest is never restored, so one that cannot move away ends as in a power cut";
+    let next = format!(
+        "on {node}: sed -i '$a ON_SHUTDOWN=shutdown' {}",
+        shell_word(file)
+    );
+    Some(ErrorReport::new(Code::LibvirtUnguarded, what, why).next(next))
+}
+
+/// The last assignment counts, and any value but `shutdown` saves.
+fn saves_guests(settings: &str) -> bool {
+    let lines = settings.lines().rev();
+    let mut lines = lines.map(|it| it.trim_start().trim_start_matches("export "));
+    let value = lines.find_map(|it| it.strip_prefix("ON_SHUTDOWN="));
+    value.is_some_and(|it| !it.trim_start_matches(['"', '\'']).starts_with("shutdown"))
+}
+
+fn shell_word(path: &Path) -> String {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    quoted(&path.to_string_lossy()).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_setting_of_libvirt_guests_counts() {
+        for (text, saves) in [
+            ("#ON_SHUTDOWN=suspend\n", false),
+            ("ON_BOOT=start\n  export ON_SHUTDOWN='suspend'", true),
+            ("ON_SHUTDOWN=\n", true),
+            (
+                "ON_SHUTDOWN=suspend\nON_SHUTDOWN=\"shutdown\" # new\n",
+                false,
+            ),
+        ] {
+            assert_eq!(saves_guests(text), saves, "{text}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Finds managed guests that were renamed or undefined in libvirt, which calls no hook for either.
+
+use std::collections::BTreeMap;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, Problem};
+
+use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, served};
+use super::state::GuestState;
+use crate::daemon::hypervisor::domains::Domains;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+use crate::policy::libvirt_hook::Served;
+
+/// What has become of a guest's definition.
+enum Loss<'a> {
+    Renamed(&'a str),
+    UndefinedWhileRunning,
+    Undefined,
+}
+
+#[derive(Default)]
+pub(crate) struct LostDomains {
+    /// The disk sockets of each defined domain. Kept while a guest is lost, so that libvirt is asked only once.
+    sockets: BTreeMap<String, Vec<String>>,
+}
+
+impl LostDomains {
+    /// `None` if libvirt does not answer. It is not asked while each guest has its file in the usual place.
+    pub(crate) fn check(&mut self, settings: &Settings, board: &Board) -> Option<Vec<Problem>> {
+        let resources = settings.resources().all();
+        let guests = resources
+            .iter()
+            .filter_map(|it| Some((it, libvirt_domain(it)?)));
+        let mut lost: Vec<_> = guests.collect();
+        lost.retain(|(resource, domain)| {
+            let state = GuestState::new(settings, &resource.name, domain);
+            state.definition_stamp().is_none()
+        });
+        let libvirt = Domains::of(settings);
+        let mut defined = match lost.is_empty() {
+            true => Vec::new(),
+            false => libvirt.persistent()?,
+        };
+        lost.retain(|(_, domain)| defined.iter().all(|it| it != domain));
+        if lost.is_empty() {
+            self.sockets.clear();
+            return Some(Vec::new());
+        }
+        self.sockets.retain(|name, _| defined.contains(name));
+        defined.retain(|name| !self.sockets.contains_key(name));
+        for (name, definition) in libvirt.definitions(&defined)? {
+            self.sockets.insert(name, disk_sockets(&definition));
+        }
+        let transient = libvirt.transient()?;
+        let problems = lost.into_iter().filter_map(|(resource, domain)| {
+            let mut others = self.sockets.iter();
+            let user =
+                others.find(|it| has_volume(settings.config(), settings.run_dir(), resource, it.1));
+            let served = board.read(|it| served(it, resource.id(), settings.node()));
+            let loss = match user {
+                _ if transient.iter().any(|it| it == domain) => Loss::UndefinedWhileRunning,
+                Some((name, _)) => Loss::Renamed(name),
+                None => Loss::Undefined,
+            };
+            // A Secondary without a definition gets the Primary's, or reports that it could not take over.
+            let is_news = served == Served::Here || matches!(loss, Loss::Renamed(_));
+            is_news.then(|| problem(settings, domain, &loss).about(&resource.name))
+        });
+        Some(problems.collect())
+    }
+}
+
+fn problem(settings: &Settings, domain: &str, loss: &Loss<'_>) -> Problem {
+    let (node, peer, word) = (settings.name(), settings.peer_name(), quoted(domain));
+    let copy = format!("dumpxml --inactive --security-info {word} | virsh define /dev/stdin");
+    let (what, why, next) = match loss {
+        Loss::Renamed(name) => (
+            format!("{domain} was renamed to {name} on {node}"),
+            "twinblk neither starts nor fences it under that name",
+            format!(
+                "while it is off, on {node}: virsh domrename {} {word}",
+                quoted(name)
+            ),
+        ),
+        Loss::UndefinedWhileRunning => (
+            format!("{domain} runs on {node}, but was undefined there"),
+            "once it stops, it cannot start there again",
+            format!("on {node}: virsh {copy}"),
+        ),
+        Loss::Undefined => (
+            format!("{domain} is not defined on its Primary {node}"),
+            "it cannot start there",
+            format!("if {peer} has it, on {node}: virsh -c qemu+ssh://{peer}/system {copy}"),
+        ),
+    };
+    Problem::new(Code::LibvirtUnguarded, what)
+        .why(why)
+        .steps([next])
+}

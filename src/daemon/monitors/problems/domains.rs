@@ -1,0 +1,45 @@
+//! Publishes which managed guests were renamed or undefined in libvirt.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::daemon::commands::guest::lost_domains::LostDomains;
+use crate::daemon::monitors::scheduler::Monitor;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) struct DomainMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    lost: LostDomains,
+}
+
+impl DomainMonitor {
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            lost: LostDomains::default(),
+        }
+    }
+}
+
+impl Monitor for DomainMonitor {
+    fn name(&self) -> &'static str {
+        "domains"
+    }
+
+    fn interval(&self) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    fn run(&mut self) {
+        if let Some(found) = self.lost.check(&self.settings, &self.board)
+            && self.board.read(|board| board.lost_domains != found)
+        {
+            self.board.update(|board| board.lost_domains = found);
+        }
+    }
+}

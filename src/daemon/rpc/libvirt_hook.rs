@@ -1,0 +1,104 @@
+//! The process that libvirt's qemu hook runs: it asks the daemon, or else the configuration files.
+
+use std::ffi::OsString;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{
+    Call, Code, Command, ErrorReport, LibvirtAction, LibvirtOperation, Response, exit,
+};
+
+use super::control_socket::CONTROL_SOCKET;
+use crate::daemon::commands::guest::libvirt_hook::{disk_sockets, refusal_without_daemon};
+use crate::daemon::os::emergency_log;
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+
+/// First argument of this process. The others: configuration directory, run directory, domain, operation.
+pub(crate) const HOOK: &str = "--libvirt-hook";
+
+const SCRIPT: &str = include_str!("../../../tools/packaging/libvirt/twinblk");
+
+/// Time for the daemon, which answers from its memory.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Most bytes of a definition or an answer.
+const INPUT_LEN_MAX: u64 = 16 << 20;
+
+/// Exits with [`exit::REFUSED`] to refuse; any other end lets libvirt continue. The definition is on standard input.
+pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
+    let [config_dir, run_dir, domain, operation] = arguments else {
+        return ExitCode::from(exit::USAGE);
+    };
+    let operation = match operation.to_str() {
+        Some("prepare") => LibvirtOperation::Prepare,
+        Some("started") => LibvirtOperation::Started,
+        Some("restore") => LibvirtOperation::Restore,
+        Some("migrate") => LibvirtOperation::Migrate,
+        _ => return ExitCode::SUCCESS,
+    };
+    let definition = io::read_to_string(io::stdin().take(INPUT_LEN_MAX)).unwrap_or_default();
+    let domain = domain.to_string_lossy().into_owned();
+    let action = LibvirtAction::new(operation, domain, disk_sockets(&definition));
+    let Some(report) = refusal(Path::new(config_dir), Path::new(run_dir), &action) else {
+        return ExitCode::SUCCESS;
+    };
+    // One line, since libvirt makes it the end of its own message.
+    let (id, next) = (&report.id, report.next.join("; "));
+    emergency_log::say(&format!("{} ({id}): {}; {next}\n", report.what, report.why));
+    ExitCode::from(exit::REFUSED)
+}
+
+fn refusal(config_dir: &Path, run_dir: &Path, action: &LibvirtAction) -> Option<ErrorReport> {
+    // A guest with ordinary disks never waits for the daemon.
+    let answer = (!action.sockets.is_empty()).then(|| ask(run_dir, action));
+    match answer.flatten() {
+        Some(Response::Done { .. }) => None,
+        Some(Response::Error(it)) if it.id == Code::LibvirtActionRefused.code() => Some(it),
+        _ => refusal_without_daemon(config_dir, run_dir, action),
+    }
+}
+
+/// Asks on a thread, since even `connect` blocks once a hung daemon's backlog is full.
+fn ask(run_dir: &Path, action: &LibvirtAction) -> Option<Response> {
+    let socket = run_dir.join(CONTROL_SOCKET);
+    let call = Call::new(Command::LibvirtHook(action.clone()), None);
+    let (sender, answer) = sync_channel(1);
+    let run = move || sender.send(exchange(&socket, &call)).ok();
+    spawn_named("ask", STACK_LEN, run).ok()?;
+    answer.recv_timeout(REPLY_TIMEOUT).ok()?.ok()
+}
+
+fn exchange(socket: &Path, call: &Call) -> io::Result<Response> {
+    let mut stream = UnixStream::connect(socket)?;
+    stream.write_all((serde_json::to_string(call)? + "\n").as_bytes())?;
+    let mut line = String::new();
+    BufReader::new(stream.take(INPUT_LEN_MAX)).read_line(&mut line)?;
+    Ok(serde_json::from_str(&line)?)
+}
+
+/// Prints the hook's script for this program, and for the configuration directory and run directory in `arguments`.
+pub(crate) fn print_script(arguments: &[OsString]) -> ExitCode {
+    let ([config_dir, run_dir], Ok(program)) = (arguments, std::env::current_exe()) else {
+        emergency_log::say("error: this needs the configuration directory and the run directory\n");
+        return ExitCode::from(exit::USAGE);
+    };
+    let variables = [
+        ("program=", program.as_os_str()),
+        ("config_dir=", config_dir),
+        ("run_dir=", run_dir),
+    ];
+    let adapt = |line: &str| match variables.iter().find(|it| line.starts_with(it.0)) {
+        Some((name, path)) => format!("{name}{}\n", quoted(&path.to_string_lossy())),
+        None => format!("{line}\n"),
+    };
+    let script: String = SCRIPT.lines().map(adapt).collect();
+    match io::stdout().write_all(script.as_bytes()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(_) => ExitCode::from(exit::FAILED),
+    }
+}

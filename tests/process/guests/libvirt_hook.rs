@@ -1,0 +1,165 @@
+//! libvirt's own tools on a managed guest: what the hook refuses, and what is reported. Every libvirt of these tests has
+//! the hook, so the others show that it lets twinblk's own starts and migrations pass.
+
+use std::fs;
+use std::process::Command;
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+
+use super::{DOMAIN, Hosts, LIMIT, hook_file};
+use crate::support::cluster::{A, B, RES, Setup};
+use crate::support::libvirt::Libvirt;
+use crate::support::programs::{run, wait_for, wait_until};
+
+impl Hosts {
+    /// Runs a virsh that the hook must refuse, and returns the message.
+    #[track_caller]
+    fn refused(&self, node: usize, words: &[&str]) -> String {
+        let said = self.libvirt(node).virsh(words).exits(1);
+        assert_contains!(said, "E0545");
+        said
+    }
+
+    /// Runs the commands with which `advice` ends.
+    #[track_caller]
+    fn follow_on(&self, node: usize, advice: &str) {
+        let (_, commands) = advice.trim().rsplit_once(": ").unwrap();
+        for command in commands.split(" && ") {
+            let mut shell = Command::new("sh");
+            shell.env("LIBVIRT_DEFAULT_URI", self.libvirt(node).uri());
+            match command.strip_prefix("twinadm ") {
+                Some(words) => self.cluster.adm(node, &Vec::from_iter(words.split(' '))),
+                None => run(shell.args(["-c", command])),
+            }
+            .ok();
+        }
+    }
+
+    /// What `doctor` finds with this id.
+    fn doctor_findings(&self, id: &str) -> Vec<Value> {
+        let said = self.cluster.adm(A, &["doctor", "-o", "json"]).stdout;
+        let said: Value = serde_json::from_str(&said).unwrap();
+        let checks = said["checks"].as_array().unwrap().iter();
+        let found = checks.flat_map(|it| it["found"].as_array().unwrap());
+        found.filter(|it| it["id"] == id).cloned().collect()
+    }
+
+    /// The first step for the problem of `node` that contains `words`, if it has one.
+    fn step_for(&self, node: usize, words: &str) -> Option<String> {
+        let said = self.cluster.adm(node, &["status", "--json"]).stdout;
+        let said: Value = serde_json::from_str(&said).unwrap();
+        let mut problems = said["cluster"]["self_check"].as_array()?.iter();
+        let found = problems.find(|it| it["what"].as_str().unwrap().contains(words))?;
+        Some(found["next"][0].as_str().unwrap().to_owned())
+    }
+}
+
+/// One pair for all steps, since its libvirts take seconds to start.
+#[test]
+fn libvirts_own_tools_are_refused_or_reported_with_advice_that_works() {
+    // A stall of a busy machine must not move anything.
+    let Some(mut hosts) = Hosts::migratable(&Setup::default().timing("default")) else {
+        return;
+    };
+    definitions_are_compared_for_the_next_start(&hosts);
+    renamed_and_undefined_guests_are_reported(&hosts);
+    the_setup_is_checked(&hosts);
+
+    let words = hosts.migration();
+    let said = hosts.refused(A, &Vec::from_iter(words.iter().map(String::as_str)));
+    assert_contains!(said, "refuses to migrate", "twinadm move vm-web kvm-b");
+    hosts.wait_boots(A, 1);
+
+    hosts.libvirt(A).virsh(&["managedsave", DOMAIN]).ok();
+    hosts.follow_on(A, &hosts.refused(A, &["start", DOMAIN]));
+    hosts.wait_boots(A, 2);
+
+    let memory = hosts.cluster.dir.join("memory").display().to_string();
+    hosts.libvirt(A).virsh(&["save", DOMAIN, &memory]).ok();
+    hosts.refused(A, &["restore", &memory]);
+    hosts.follow_on(B, &hosts.refused(B, &["start", DOMAIN]));
+    hosts.wait_boots(B, 3);
+    let history = hosts.cluster.adm(B, &["history", RES]).ok();
+    assert_contains!(history, "refuses to start web");
+
+    hosts.cluster.adm(B, &["secondary", RES]).ok();
+    wait_until("libvirt has noticed its end", LIMIT, || {
+        hosts.libvirt(B).virsh(&["domstate", DOMAIN]).ok().trim() == "shut off"
+    });
+    hosts.follow_on(B, &hosts.refused(B, &["start", DOMAIN]));
+    hosts.wait_boots(B, 4);
+    hosts.libvirts[B] = None;
+    let state = hosts.start_libvirt(B).virsh(&["domstate", DOMAIN]).ok();
+    assert_eq!(state.trim(), "running");
+
+    hosts.libvirt(A).define("other", "");
+    hosts.cluster.signal(A, Signal::SIGSTOP);
+    hosts.refused(A, &["restore", &memory]);
+    another_guest_works(hosts.libvirt(A));
+    hosts.cluster.kill(A);
+    hosts.refused(A, &["restore", &memory]);
+    // As after a purge of the package: libvirt still expects a hook.
+    fs::remove_dir_all(hook_file(&hosts.cluster, A).parent().unwrap()).unwrap();
+    another_guest_works(hosts.libvirt(A));
+}
+
+fn another_guest_works(libvirt: &Libvirt) {
+    // It ends with this virsh, even if a command fails.
+    let start = "start other --paused --autodestroy";
+    let commands = format!("{start}; managedsave other; {start}; destroy other");
+    let ran = libvirt.virsh(&[&commands]);
+    assert_eq!((ran.code, ran.stderr.trim()), (Some(0), ""));
+}
+
+fn definitions_are_compared_for_the_next_start(hosts: &Hosts) {
+    // Only guests that fail over are compared.
+    let set_policy = |from: &str, to: &str| {
+        let file = hosts.cluster.resource_file();
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(from, to)).unwrap();
+        for node in [A, B] {
+            hosts.cluster.adm(node, &["adjust"]).ok();
+        }
+    };
+    set_policy("\"leave\"", "\"start\"");
+    for (node, differences) in [(A, 1), (B, 0)] {
+        let words = ["setmaxmem", DOMAIN, "80M", "--config"];
+        hosts.libvirt(node).virsh(&words).ok();
+        wait_until("doctor compares the new definition", LIMIT, || {
+            hosts.doctor_findings("W0226").len() == differences
+        });
+    }
+    set_policy("\"start\"", "\"leave\"");
+}
+
+fn renamed_and_undefined_guests_are_reported(hosts: &Hosts) {
+    hosts.libvirt(A).virsh(&["undefine", DOMAIN]).ok();
+    hosts
+        .libvirt(B)
+        .virsh(&["domrename", DOMAIN, "Jo's shop"])
+        .ok();
+    let problems = [(A, "was undefined"), (B, "renamed to Jo's shop")];
+    for (node, words) in problems {
+        let step = wait_for(words, LIMIT, || hosts.step_for(node, words));
+        hosts.cluster.adm(node, &["status", "--check"]).exits(12);
+        hosts.follow_on(node, &step);
+    }
+    for (node, words) in problems {
+        wait_until("it is repaired", LIMIT, || {
+            hosts.step_for(node, words).is_none()
+        });
+    }
+}
+
+fn the_setup_is_checked(hosts: &Hosts) {
+    fs::remove_file(hook_file(&hosts.cluster, B)).unwrap();
+    let defaults = hosts.cluster.dir.join(format!("libvirt-{B}/etc/default"));
+    fs::create_dir_all(&defaults).unwrap();
+    fs::write(defaults.join("libvirt-guests"), "ON_SHUTDOWN=suspend").unwrap();
+    let found = hosts.doctor_findings("W0322");
+    assert_eq!(found.len(), 2, "{found:?}");
+    for finding in found {
+        hosts.follow_on(B, finding["next"][0].as_str().unwrap());
+    }
+    assert_eq!(hosts.doctor_findings("W0322"), Vec::<Value>::new());
+}
