@@ -602,7 +602,7 @@ fn resyncing(node: &str, resource: &ResourceStatus) -> Option<Advice> {
         },
         action: place.map(|_| {
             format!(
-                "write that place again in the guest (restore the file that is stored there, or trim free space); the \
+                "overwrite that block in the guest (restore the file that is stored there, or trim free space); the \
                  resync then finishes automatically. If that fails, too: {}",
                 give_way(node, resource, "")
             )
@@ -638,7 +638,7 @@ fn forced(resource: &ResourceStatus) -> Option<Advice> {
     (serves && resource.forced).then(|| Advice {
         problem: Some(ErrorId::Forced),
         status: format!(
-            "made Primary by force: {} may hold earlier data that is not here, and keeps it",
+            "made Primary by force: {} may have writes that this copy lacks, and is not overwritten",
             peer.node
         ),
         action: Some(format!(

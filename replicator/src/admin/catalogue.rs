@@ -204,7 +204,7 @@ catalogue! {
     /// Guests' writes wait, because an operator suspended them.
     WritesSuspended = "W0150", exit::UNAVAILABLE, ["once the snapshots are taken: twinadm resume-io RES"];
     /// A volume was resized, and the files still have the old `size`.
-    SizeDiffers = "W0151", exit::OK, ["write the volume's new size into the files of both nodes"];
+    SizeDiffers = "W0151", exit::OK, ["write the volume's new size into its file, then: twinadm apply"];
     /// Degraded: one of several paths to the peer does not work.
     PathAway = "W0152", exit::DEGRADED, ["repair that link; traffic returns to it automatically"];
     /// A DRBD configuration file has a syntax error.
@@ -213,7 +213,7 @@ catalogue! {
     NothingImported = "E0161", exit::REFUSED, ["change what the report names, then import it again"];
     /// The nodes run with different configuration files.
     ConfigDrift = "W0162", exit::DEGRADED, [
-        "make the files the same on all nodes, then, on both data nodes: twinadm adjust",
+        "on the node with the right files: twinadm apply",
         "if twinadm adjust --dry-run says that a change needs a restart: twinadm reexec on that node",
     ];
     /// A configuration file was edited on both data nodes, so neither gets the other's.

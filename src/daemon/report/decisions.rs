@@ -164,14 +164,14 @@ fn decision(settings: &Settings, event: &ControllerEvent) -> Option<Decision> {
                 Evidence::HandedOver => format!("{peer} reported that it no longer serves"),
                 Evidence::Fenced => format!("{peer} was confirmed as dead"),
                 Evidence::Silence => {
-                    format!("{peer} was silent until its lease was certainly over")
+                    format!("{peer} was silent until its lease had expired")
                 }
             };
             let text = format!("taking over, because {why}; views up to {seal} are refused");
             said(resource, Info, "takeover", Some(*seal), text)
         }
         ControllerEvent::Vetoed { resource } => {
-            let text = "the replica here has a record that it must not be promoted".to_owned();
+            let text = "the replica here is marked as unfit for promotion".to_owned();
             said(resource, Error, "refused", None, text)
         }
         ControllerEvent::Aborted {
@@ -195,7 +195,7 @@ fn decision(settings: &Settings, event: &ControllerEvent) -> Option<Decision> {
             said(resource, Error, "alarm", Some(*view), text)
         }
         ControllerEvent::RoundsExhausted { resource } => {
-            let text = "no round is left: a forged or damaged ballot used the last one";
+            let text = "no further vote is possible: a forged or damaged ballot has used the highest number";
             said(resource, Error, "alarm", None, text.to_owned())
         }
         ControllerEvent::NodeSeen { .. }
@@ -221,14 +221,14 @@ fn view_words(settings: &Settings, view: &View) -> String {
                 "{primary} serves from the disk of {other}: its own disk failed or was detached"
             )
         }
-        ViewCause::Held => "held by an operator: no node promotes itself".to_owned(),
+        ViewCause::Held => "demoted by an operator: no node promotes itself".to_owned(),
         ViewCause::Claimed => format!("{primary} serves instead of {other}, by hand"),
-        ViewCause::VoterAdded => "a voter was met for the first time".to_owned(),
+        ViewCause::VoterAdded => "a voter has joined".to_owned(),
         ViewCause::VoterDismissed => "a voter that lost its store no longer has a vote".to_owned(),
         ViewCause::Ended => "removed by an operator: its name is free".to_owned(),
         ViewCause::Forced => format!(
-            "an operator made {} Primary by force: data that it lacked is given up, and a replica that has this \
-             data is refused",
+            "an operator made {} Primary by force: writes that it lacked are lost, and a replica that has them \
+             is in split brain",
             settings.node_name(view.primary)
         ),
         ViewCause::Resized => format!(
@@ -261,7 +261,7 @@ fn message_id(kind: &str) -> &'static str {
 
 fn step_down_words(reason: StepDownReason) -> &'static str {
     match reason {
-        StepDownReason::Superseded => "a newer view replaced the one that it served in",
+        StepDownReason::Superseded => "the voters have agreed on a newer view",
         StepDownReason::Refused => "the peer takes over",
         StepDownReason::Ordered => "as ordered",
         StepDownReason::NoReplica => "its replica failed or was detached",

@@ -206,8 +206,7 @@ pub(crate) fn attach_failure_words(failure: &AttachFailure) -> String {
                     .to_owned()
             }
             AttachError::Serving => {
-                "this node serves guests from the peer's disk, and this one may hold other data, or its predecessor \
-                 still counts: it can be attached once this node is Secondary"
+                "this node serves guests from the peer's disk, and this one may hold other data, or the old one is still recorded as in sync: it can be attached once this node is Secondary"
                     .to_owned()
             }
             _ => "the metadata was refused".to_owned(),

@@ -39,9 +39,9 @@ pub(crate) fn sentence(engine: &Snapshot) -> Option<String> {
     let (verdict, rule) = (word(engine)?, engine.rule?);
     let why = match rule {
         Rule::NoPrimary => Some("no node is Primary"),
-        Rule::PrimaryDiskless => Some("the Primary has no disk that counts"),
+        Rule::PrimaryDiskless => Some("the Primary has no up-to-date disk"),
         Rule::SecondaryDiskless => Some("the Secondary has no disk"),
-        Rule::LeavesFirst => Some("the view has to leave the Secondary out before it is compared"),
+        Rule::LeavesFirst => Some("the Secondary must be marked outdated before it is compared"),
         Rule::LeftBehind => Some("the Secondary could not keep up, and catches up later"),
         Rule::AwaitsTurn => Some("other resyncs go first"),
         _ => why_words(rule),

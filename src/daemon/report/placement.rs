@@ -66,7 +66,9 @@ pub(crate) fn tell(told: &Told<'_>) -> PlacementStatus {
             ),
             _ if told.is_preferred && told.automation.standby => plain(
                 "standby",
-                format!("{node} is preferred and in standby: twinadm node resume {node}"),
+                format!(
+                    "{node} is preferred and in standby; unless it is rebooting: twinadm node resume {node}"
+                ),
             ),
             _ if told.is_preferred && told.automation.keeps_places() => plain(
                 "maintenance",
@@ -89,9 +91,7 @@ pub(crate) fn tell(told: &Told<'_>) -> PlacementStatus {
                 ),
                 None => plain(
                     "not-here",
-                    format!(
-                        "{node} is preferred; the node that serves it decides when it goes back"
-                    ),
+                    format!("{node} is preferred; the Primary decides when to fail back"),
                 ),
             },
             _ => plain(
@@ -167,14 +167,14 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
             )
         ),
         Stay::FlapLimit { .. } => format!(
-            "flap limit: it has tried to go back {FAILBACKS_MAX} times within a day; it may again in {left}; to move \
+            "flap limit: {FAILBACKS_MAX} failbacks were tried within a day; the next is allowed in {left}; to move \
              it now: twinadm move {resource} {peer}"
         ),
         Stay::BackOff { .. } => format!(
-            "the last attempt to go back failed, the next one is in {left}: twinadm history {resource}"
+            "the last failback failed; the next attempt is in {left}: twinadm history {resource}"
         ),
         Stay::PeerAway(Away::Standby) => {
-            format!("{peer} is in standby: twinadm node resume {peer}")
+            format!("{peer} is in standby; unless it is rebooting: twinadm node resume {peer}")
         }
         Stay::PeerAway(Away::Maintenance) => {
             format!(
@@ -185,8 +185,8 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
             "moved here by hand; {peer} is preferred again after: twinadm up {resource} --node {peer}"
         ),
         Stay::PeerAway(Away::OtherWish) => format!(
-            "the files of {node} and {peer} differ in `prefer`, `failback` or `failover`: make them the same, then \
-             on both: twinadm adjust {resource}"
+            "the files of {node} and {peer} differ in `prefer`, `failback` or `failover`: on the node \
+                 with the right file: twinadm apply {resource}"
         ),
         Stay::PeerAway(Away::Guest) => format!(
             "its {} could not be started on {peer}: twinadm why {resource} --node {peer}",
@@ -199,12 +199,12 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         Stay::PeerAway(Away::LeftOften) => left_often(resource, peer),
         Stay::GuestIdle => {
             format!(
-                "its {} does not run here, and going back to {peer} would start it",
+                "its {} does not run here, and a failback to {peer} would start it",
                 told.names.workload
             )
         }
         Stay::PeerAway(Away::Unknown) => {
-            format!("{peer} did not say whether it accepts it; it is asked again")
+            format!("{peer} has not agreed to the failback yet, and is asked again")
         }
         Stay::Busy(Busy::Order) => "a command is still running".to_owned(),
         Stay::Busy(Busy::Held) => "its writes are held".to_owned(),

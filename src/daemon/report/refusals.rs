@@ -232,7 +232,7 @@ impl Blocker {
                 ],
             ),
             Self::WrongReplica => (
-                format!("the replica attached on {node} is not the one that the view names"),
+                format!("the replica attached on {node} is not the one that was last in sync"),
                 serve_on_peer(),
             ),
             Self::NotBlank => (
@@ -264,8 +264,8 @@ impl Blocker {
                     false => vec![
                         format!("on {peer}: twinadm primary {resource}"),
                         format!(
-                            "if {peer} runs without its disk, on {peer}: twinadm attach {resource}, or up, if it is \
-                             down"
+                            "if {peer} runs without its disk, on {peer}: twinadm up {resource} && twinadm attach \
+                             {resource}"
                         ),
                         format!(
                             "if {peer} or its disk is lost permanently, on {node}, see what force would lose: twinadm \
@@ -281,11 +281,11 @@ impl Blocker {
                 ),
                 vec![
                     format!("move it: twinadm move {resource} {node}"),
-                    format!("if {peer} is dead, wait until its lease is over, {}", again()),
+                    format!("if {peer} is dead, wait until its lease has expired, {}", again()),
                 ],
             ),
             Self::NoQuorum { seen } => (
-                format!("{node} sees too few voters with a vote: {seen}, and 2 are needed"),
+                format!("no quorum: {node} reaches {seen} of the 2 votes that it needs"),
                 vec![
                     format!("start {}, or repair the network", names.other_voters()),
                     again(),
@@ -321,11 +321,11 @@ impl Blocker {
                 vec![by_hand()],
             ),
             Self::AwaitsPeer => (
-                format!("{peer} may be about to report which replica it has"),
+                format!("waiting for {peer} to report its replica"),
                 look(),
             ),
             Self::Held { view } => (
-                format!("an operator has held it since view {view}: no node promotes itself"),
+                format!("it was demoted by hand (view {view}): no node promotes itself"),
                 vec![by_hand()],
             ),
             Self::ByHandOnly { has_arbitrator } => (
@@ -368,7 +368,7 @@ impl Blocker {
             ),
             Self::ViewMoved { view } => (
                 format!(
-                    "view {view} was decided in the meantime, or was not known here: the loss would be a different one"
+                    "the state has changed since the loss was shown (now view {view}), so more may be lost"
                 ),
                 vec![format!("see what would be lost now: twinadm primary {resource} --force")],
             ),
@@ -395,8 +395,7 @@ impl Blocker {
             ),
             Self::DecidedAlone { view, heard: false } => (
                 format!(
-                    "view {view} was forced on {node} alone, without any other voter: others may have continued \
-                     without it"
+                    "{node} was promoted by force without quorum (view {view}): {peer} may have newer data"
                 ),
                 vec![
                     format!("if no other node has served it since: {}", by_hand()),
@@ -405,13 +404,13 @@ impl Blocker {
             ),
             Self::DecidedAlone { view, heard: true } => (
                 format!(
-                    "view {view} was forced on {node} alone, without any other voter: another voter answers, and may \
-                     have continued without it"
+                    "{node} was promoted by force without quorum (view {view}); another voter is back, and {peer} may \
+                     have newer data"
                 ),
                 vec![
                     format!("see who has the newest data: twinadm status {resource} --node {peer}"),
                     format!(
-                        "{peer} serves it automatically if it may; if it does not, on {peer}: twinadm primary \
+                        "if {peer} does not take over automatically, on {peer}: twinadm primary \
                          {resource}"
                     ),
                     format!(
@@ -422,7 +421,7 @@ impl Blocker {
             ),
             Self::HeadStart { remaining } => (
                 format!(
-                    "{peer} is preferred and may be starting, too: it may go first for another {:.1} s",
+                    "waiting another {:.1} s for {peer}, which is preferred and may be starting, too",
                     remaining.as_secs_f64()
                 ),
                 vec![
@@ -489,7 +488,7 @@ impl Blocker {
                 ],
             ),
             Self::VoterAlive => (
-                "that voter answers, and has its vote".to_owned(),
+                "that voter is reachable, and has not lost its vote".to_owned(),
                 vec![
                     "if its store is unchanged, there is nothing to do".to_owned(),
                     "if an older copy of its store was restored, stop its daemon, move `voter-store` out of its state \
@@ -546,8 +545,8 @@ fn lost_writes(keeper: Keeper, ahead: bool, names: &Names<'_>) -> String {
 /// Why the view does not count on the replica of `node`.
 fn left_out(view: ViewNumber, node: &str, returns: bool) -> String {
     match returns {
-        true => format!("view {view} does not count on {node} yet: its data is being compared"),
-        false => format!("view {view} leaves {node} out: it may lack acknowledged writes"),
+        true => format!("{node} is not in sync yet (view {view}): its data is being compared"),
+        false => format!("{node} is outdated (view {view}), and may lack acknowledged writes"),
     }
 }
 
@@ -566,19 +565,19 @@ impl Precondition {
             }
             Self::PeerMet => format!("{peer} had enough time to report which replica it has"),
             Self::InSync => format!(
-                "the view counts on {node}: it has every acknowledged write (under protocol A: \
+                "{node} is in sync: it has every acknowledged write (under protocol A: \
                  every flushed one)"
             ),
-            Self::SameReplica => "the attached replica is the one that the view names".to_owned(),
-            Self::Whole => "the replica is complete, as far as it records".to_owned(),
+            Self::SameReplica => "the attached replica is the one that was last in sync".to_owned(),
+            Self::Whole => "the replica has no unfinished resync and no disk failure".to_owned(),
             Self::KeptEverything => {
                 "the replica lost nothing that the peer may have kept".to_owned()
             }
             Self::NotOverruled => {
-                "no other voter answers that may have continued without this node".to_owned()
+                "no reachable voter may have continued without this node".to_owned()
             }
             Self::HasVote => format!("{node} has its vote"),
-            Self::NotHeld => "no operator holds the resource".to_owned(),
+            Self::NotHeld => "the resource was not demoted by hand".to_owned(),
             Self::Allowed => "the node may take over automatically, or was ordered to".to_owned(),
             Self::PeerGone => format!("{peer} certainly does not serve any more"),
             Self::Consented => "the hook pre-promote agrees".to_owned(),
@@ -704,7 +703,7 @@ mod tests {
     #[test]
     fn a_refusal_without_quorum_is_true_without_an_arbitrator() {
         let why = Blocker::NoQuorum { seen: 1 }.why(&NAMES);
-        let wanted = "kvm-b sees too few voters with a vote: 1, and 2 are needed";
+        let wanted = "no quorum: kvm-b reaches 1 of the 2 votes that it needs";
         assert_eq!(why, wanted);
     }
 

@@ -88,7 +88,7 @@ fn a_move_that_has_nothing_to_do_or_cannot_be_done_says_so_at_once() {
     cluster.wait_in_sync(A, 1);
     let began = now();
     let said = cluster.adm(A, &["move", RES, NAMES[B]]).exits(4);
-    assert_contains!(said, "E0419", "leaves kvm-b out");
+    assert_contains!(said, "E0419", "kvm-b is outdated");
     assert!(began.elapsed() < LIMIT, "at once");
     cluster.rejoin(B);
 }

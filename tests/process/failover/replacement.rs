@@ -665,7 +665,7 @@ fn a_primary_alone_among_new_voters_stays_and_begins_again_by_force() {
     cluster.start(ARBITRATOR);
     cluster.wait_status(A, "the arbitrator has no vote", without_vote(1));
     let refused = cluster.adm(A, &["reexec"]).exits(5);
-    assert_contains!(refused, "with a vote");
+    assert_contains!(refused, "no quorum");
     fs::remove_file(cluster.state_dir(B).join("voter-store")).unwrap();
     cluster.start(B);
     cluster.adm(B, &["up", "all"]).ok();

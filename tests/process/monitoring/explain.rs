@@ -110,7 +110,7 @@ fn why_says_what_keeps_a_node_from_being_primary_and_what_helps() {
     });
     assert_eq!(alone["verdict"], "waiting", "{alone:#}");
     let text = cluster.adm(B, &["why", RES]).ok();
-    assert_contains!(text, "kvm-b sees too few voters with a vote: 1");
+    assert_contains!(text, "kvm-b reaches 1 of the 2 votes");
     assert_contains!(text, "kvm-a silent for");
 
     for (words, code) in [
@@ -246,7 +246,7 @@ fn why_tells_a_primary_without_a_lease_from_one_that_serves() {
         held["summary"]
             .as_str()
             .unwrap()
-            .contains("requests wait until kvm-b")
+            .contains("I/O waits until kvm-b")
     );
     assert!(held["help"].to_string().contains("twinadm quorum show"));
     cluster.signal(B, Signal::SIGCONT);
@@ -298,7 +298,7 @@ fn what_if_foretells_what_then_happens() {
     assert!(
         nobody["why"]
             .to_string()
-            .contains("sees too few voters with a vote: 1"),
+            .contains("reaches 1 of the 2 votes"),
         "{nobody}"
     );
     assert!(!nobody["help"].as_array().unwrap().is_empty());

@@ -26,11 +26,11 @@ pub fn why_text(report: &WhyReport, every: bool) -> String {
     }
     if let Some(left) = report.grant.remaining_seconds.filter(|_| !serves) {
         let after = if report.grant.boot_wait {
-            ", as every node assumes after a start"
+            " (assumed after each start)"
         } else {
             ""
         };
-        let words = format!("the peer may rely on this node for {}{after}", span(left));
+        let words = format!("the peer's lease may last another {}{after}", span(left));
         lines.push(label("grant", &words));
     }
     lines.push(label(
@@ -102,7 +102,7 @@ fn view_words(view: Option<&ViewReport>) -> String {
         view.in_sync.join(" and ")
     );
     for (said, text) in [
-        (view.held, ", held by hand"),
+        (view.held, ", demoted by hand"),
         (view.lossy, ", acknowledged writes may be missing"),
         (!view.committed, ", not known to be committed"),
     ] {

@@ -76,7 +76,7 @@ fn arbitrator_copied(node: &str, arbitrator: &ArbitratorStatus) -> Option<Troubl
     let (what, why) = if arbitrator.two_run {
         (
             format!("two copies of the arbitrator {name} run"),
-            "each host may get the vote of another one, and then both serve",
+            "each host could get a majority from a different copy, and both would become Primary",
         )
     } else if arbitrator.from_copy {
         (

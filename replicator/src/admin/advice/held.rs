@@ -126,7 +126,7 @@ fn by_force_only(resource: &ResourceStatus) -> Advice {
     let (name, peers) = (&resource.name, names(&resource.peers));
     held(
         format!(
-            "the last copy is on {peers}, and counts as failed or incomplete: reads and writes are held"
+            "the last copy is on {peers}, and is marked failed or inconsistent: reads and writes are held"
         ),
         format!(
             "twinadm secondary {name}; then, on {peers}: twinadm primary {name} --force, which first says what may \
@@ -140,16 +140,16 @@ fn peer_silent(cluster: &ClusterStatus, resource: &ResourceStatus) -> Advice {
     let action = match (cluster.quorum, resource.without_vote.first()) {
         (true, None) => String::new(),
         (true, Some(voter)) => format!(
-            "{voter} lost its store and has no vote, so {peers} cannot be left behind: bring {peers} back; twinadm \
+            "{voter} lost its store and has no vote, so I/O cannot continue without {peers}: bring {peers} back; twinadm \
              why {name} says what else helps"
         ),
         (false, _) => format!(
-            "too few voters answer, so {peers} cannot be left behind: bring it or another voter back; twinadm why \
+            "there is no quorum to continue without {peers}: bring it or another voter back; twinadm why \
              {name} says what else helps"
         ),
     };
     held(
-        format!("reads and writes are held until {peers} answers or is left behind"),
+        format!("reads and writes are held until {peers} answers or is marked outdated"),
         action,
     )
 }

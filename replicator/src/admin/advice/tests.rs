@@ -142,7 +142,7 @@ fn a_resync_that_cannot_end_says_where_the_disk_is_bad() {
     assert_eq!(resource.problem.as_deref(), Some("W0107"));
     assert!(resource.status.unwrap().contains("byte 8192 of vm-web"));
     let action = resource.action.unwrap();
-    assert!(action.starts_with("write that place again"), "{action}");
+    assert!(action.starts_with("overwrite that block"), "{action}");
     let way_out = "then, on kvm-b: twinadm primary vm-web --force";
     assert!(action.contains(way_out), "{action}");
 }

@@ -185,7 +185,7 @@ pub(super) fn nobody_serves(
         return Some(Advice {
             problem: Some(ErrorId::PeerAway),
             status: format!(
-                "{primary} runs and continued alone, but {node} cannot reach it: the copy here is behind"
+                "{primary} runs and continued alone, but {node} cannot reach it: the copy here is outdated"
             ),
             action: Some(format!(
                 "repair the link between {node} and {primary}; to see whether guests are served: twinadm status on \
@@ -234,7 +234,7 @@ fn taken_over(
         Some(("in maintenance", "twinadm maintenance off".to_owned()))
     } else if cluster.frozen {
         let order = "twinadm freeze-automation off".to_owned();
-        Some(("set to do nothing automatically", order))
+        Some(("under freeze-automation", order))
     } else {
         None
     };

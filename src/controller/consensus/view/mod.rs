@@ -176,13 +176,13 @@ impl fmt::Display for ProposalKind {
 #[non_exhaustive]
 pub enum Abort {
     /// A view exists already.
-    #[error("the resource was founded already")]
+    #[error("the resource has had a Primary already")]
     AlreadyFounded,
     /// No view exists.
-    #[error("the resource was never founded")]
+    #[error("the resource never had a Primary")]
     NotFounded,
     /// Fewer than two voters answered.
-    #[error("founding needs two voters")]
+    #[error("the first promotion needs two voters")]
     TooFewVoters,
     /// The view names another Primary.
     #[error("view {view} names the peer Primary")]
@@ -197,7 +197,7 @@ pub enum Abort {
         view: ViewNumber,
     },
     /// The proposer's replica is not in sync in that view.
-    #[error("view {view} leaves this replica out")]
+    #[error("this replica is outdated in view {view}")]
     NotInSync {
         /// Number of the view that the register holds.
         view: ViewNumber,
@@ -221,7 +221,7 @@ pub enum Abort {
         view: ViewNumber,
     },
     /// An operator's order holds the view.
-    #[error("view {view} is held by an operator's order")]
+    #[error("an operator demoted the resource in view {view}")]
     Held {
         /// Number of the view that the register holds.
         view: ViewNumber,
@@ -233,7 +233,7 @@ pub enum Abort {
         view: ViewNumber,
     },
     /// The proposal was prepared, or ordered, for another view.
-    #[error("view {view} was not the one it was meant for")]
+    #[error("the view has changed to {view}")]
     WrongNumber {
         /// The view the register holds.
         view: ViewNumber,
@@ -269,7 +269,7 @@ pub enum Abort {
         view: ViewNumber,
     },
     /// The view records another voter store for the proposer.
-    #[error("view {view} knows this node's voter store by another identity")]
+    #[error("this node's voter store was replaced after view {view}")]
     NoVote {
         /// Number of the view that the register holds.
         view: ViewNumber,

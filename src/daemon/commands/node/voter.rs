@@ -75,8 +75,9 @@ pub(crate) fn restore_vote(
         // Only the Primary decides for these resources, and that is the very node in question.
         let all = its_own.join(", ");
         let what = format!("the vote of {name} is not changed for {all}");
-        let why =
-            format!("{name} is their Primary in the newest view, and only a Primary can end votes");
+        let why = format!(
+            "{name} is their Primary in the newest view, and only a Primary can revoke a vote"
+        );
         let mut report = ErrorReport::new(ErrorId::NobodyServes, what, why)
             .next(format!(
                 "twinadm primary {first} --node {}",

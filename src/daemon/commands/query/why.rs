@@ -234,13 +234,15 @@ impl Told<'_> {
         let seconds = |left: Duration| format!("{:.1} s", left.as_secs_f64());
         match lease.remaining {
             _ if !lease.needed => {
-                format!("the view does not count on {peer}, so no lease is needed")
+                format!("{peer} is not in sync, so no lease is needed")
             }
             _ if lease.lapsed => {
-                format!("its lease is over, so requests wait until {peer} is heard or left behind")
+                format!(
+                    "its lease has expired, so I/O waits until {peer} answers or is marked outdated"
+                )
             }
-            Some(left) => format!("{peer} promised not to take over for {}", seconds(left)),
-            None => format!("it waits for {peer} to promise for the first time not to take over"),
+            Some(left) => format!("its lease from {peer} is valid for {}", seconds(left)),
+            None => format!("it waits for its first lease from {peer}"),
         }
     }
 
@@ -268,7 +270,7 @@ impl Told<'_> {
                 "activated",
                 Some(true),
                 format!(
-                    "the node committed view {} itself, since its daemon started",
+                    "the node was promoted in view {}, after its daemon last started",
                     view.number
                 ),
             ),
@@ -342,15 +344,14 @@ impl Told<'_> {
                 blocker.why(&self.names)
             )),
             ForceLoss::MayBeOverruled => Some(format!(
-                "the writes that other nodes acknowledged since view {number} was forced on {node} alone, if there \
-                 are any: this is not known here"
+                "any writes that {peer} has acknowledged since {node} was promoted without quorum (view {number})"
             )),
             ForceLoss::MayBeOld => Some(format!(
-                "nothing that is known here, since view {number} counts on {node}; but too few voters answer to be \
-                 sure that this view is the newest"
+                "any writes that {peer} has acknowledged alone: {node} was in sync in view {number}, but without \
+                 quorum it cannot tell whether it still is"
             )),
             ForceLoss::Nothing => {
-                let text = format!("no acknowledged write: view {number} counts on {node}");
+                let text = format!("no acknowledged write: {node} is in sync (view {number})");
                 return (text, Some(0));
             }
         };
@@ -363,7 +364,7 @@ impl Told<'_> {
             .map(|it| it.out_of_sync_blocks.saturating_mul(BLOCK_LEN));
         let amount = known.map_or_else(
             || "their size is not known here".to_owned(),
-            |bytes| format!("at least {} are known here", size(bytes)),
+            |bytes| format!("at least {}", size(bytes)),
         );
         let only = [NodeId::A, NodeId::B]
             .into_iter()
@@ -377,8 +378,8 @@ impl Told<'_> {
             false => String::new(),
         };
         let text = format!(
-            "{more}the writes acknowledged on {only} since it left {node} out: {amount}. They stay on {only}, which is \
-             refused from then on"
+            "{more}the writes acknowledged on {only} since {node} became outdated: {amount}. They stay on {only}, as \
+             a split brain"
         );
         (text, known)
     }
@@ -436,7 +437,7 @@ impl Told<'_> {
                 vec!["none: it then takes over automatically".to_owned()]
             }
             _ if self.is_made_equal() => vec![
-                format!("none: {node} automatically gets from {peer} what it lacks"),
+                format!("none: {node} resyncs from {peer} automatically"),
                 format!("twinadm wait-sync {resource}"),
             ],
             _ => {

@@ -123,9 +123,7 @@ fn check_kept(
     let (what, why) = if over {
         (
             format!("{name} on {node} keeps its data"),
-            format!(
-                "{from} and the voters must agree to a view without this copy, and did not do so in time"
-            ),
+            format!("{from} and the voters did not mark this copy outdated in time"),
         )
     } else {
         (
@@ -194,7 +192,7 @@ fn check_may_invalidate(
     };
     if view.in_sync == InSync::only(settings.node()) {
         let why = format!(
-            "{node} has the only up-to-date copy, by view {}",
+            "{node} has the only up-to-date copy (view {})",
             view.number.0
         );
         return refuse(ErrorId::LastGoodCopy, why);
@@ -213,7 +211,7 @@ fn check_may_invalidate(
     }
     if named && engine.peer_role != Role::Primary {
         let why = format!(
-            "view {} counts on this copy, and only a Primary can leave it out",
+            "this copy is in sync (view {}), and only a Primary can mark it outdated",
             view.number.0
         );
         return Err(

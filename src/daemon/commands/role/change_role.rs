@@ -194,7 +194,7 @@ pub(crate) fn secondary(
         true => done(false, format!("{name} is Secondary on {node} already")),
         false => done(
             true,
-            format!("{name} is Secondary on {node}, and an operator holds it there"),
+            format!("{name} is Secondary on {node}, and is not promoted automatically"),
         ),
     }
 }

@@ -185,13 +185,9 @@ fn would_lose(
     reasons.push(peer_words(settings, board, why));
     if let Some(view) = &why.view {
         let counts = view.in_sync.contains(settings.node());
-        let since = if counts {
-            "the view that counts on"
-        } else {
-            "the view that left out"
-        };
+        let state = if counts { "in sync" } else { "outdated" };
         reasons.push(format!(
-            "{since} {node} is {}{}",
+            "{node} is {state} in view {}{}",
             view.number,
             noted_at(history, resource, view.number.0)
         ));
@@ -203,13 +199,12 @@ fn would_lose(
         || is_stuck(why)
     {
         reasons.push(format!(
-            "too few voters with a vote answer: after waiting, {node} would decide alone, and overrule anything \
-             that the other voters have agreed on since"
+            "there is no quorum: {node} would promote itself alone, even if {peer} has taken over meanwhile"
         ));
     }
     if why.force_loss(settings.node()) == ForceLoss::Nothing {
         reasons.push(format!(
-            "but it begins another history: the disk of {peer} may be refused until its data are given up"
+            "but it may cause a split brain, which ends only when you discard the data of {peer}"
         ));
     }
     if why.active.is_some() && !why.lease.lapsed {
@@ -251,7 +246,7 @@ fn would_lose(
     report
         .next(format!("to see all details: twinadm why {name} {node}"))
         .next(format!(
-            "if that may be lost: twinadm primary {name} --force --yes-lose={}",
+            "to accept this loss: twinadm primary {name} --force --yes-lose={}",
             word_for(resource, why)
         ))
 }
@@ -299,7 +294,7 @@ fn noted_at(history: &History, resource: &ResourceConfig, view: u64) -> String {
         .find(|entry| entry.view == Some(view));
     entry.map_or_else(String::new, |entry| {
         format!(
-            ", known here since {}",
+            ", recorded at {}",
             replicator::admin::rfc3339_seconds(entry.unix_millis)
         )
     })
