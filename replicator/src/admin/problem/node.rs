@@ -108,7 +108,9 @@ impl ClusterStatus {
                 "it takes nothing over, hands nothing over when it stops, and does not restart a guest that ended",
             )
         });
-        let standby = self.standby.then(|| {
+        // The daemon itself describes a standby that needs no `node resume`.
+        let is_described = self.self_check.iter().any(|it| it.is(ErrorId::Standby));
+        let standby = (self.standby && !is_described).then(|| {
             Problem::new(ErrorId::Standby, format!("{node} is in standby"))
                 .why("it takes nothing over automatically")
                 .steps([format!("twinadm node resume {node}")])

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use replicator::admin::{ErrorId, ErrorReport, Problem};
 
 use super::drain::{Drain, peer_is_drained};
 use super::maintenance::tell_automation;
@@ -28,6 +28,16 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         return done(false, format!("{name} keeps its guests: {why}"));
     }
     let told = |automation| tell_automation(node.board, node.quorum, automation);
+    // The standby of `node drain` outlasts the reboot, and keeps its advice.
+    if !node.automation_file.now().standby {
+        let problem = Problem::new(
+            ErrorId::Standby,
+            format!("{name} is in standby while it shuts down"),
+        )
+        .why("it takes nothing over automatically")
+        .steps(["none; the standby ends when its daemon starts again"]);
+        node.board.update(|board| board.evacuation = Some(problem));
+    }
     node.automation_file.set_transient_standby(true, told);
     let mut voice = Voice::new(answers);
     let (guests, mut moved, mut stay) = (guests_to_move(node), 0, Vec::new());

@@ -25,7 +25,10 @@ const LEASE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Sets what this node may do automatically, for the controller and for `status`.
 pub(crate) fn tell_automation(board: &Board, quorum: &QuorumHandle, automation: Automation) {
-    board.update(|board| board.automation = automation);
+    board.update(|board| {
+        board.automation = automation;
+        board.evacuation.take_if(|_| !automation.standby);
+    });
     quorum.tell(Input::Automation(automation));
 }
 
@@ -42,7 +45,15 @@ pub(crate) fn change_automation(
         return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
     }
     let told = |automation| tell_automation(board, quorum, automation);
+    let mut is_drained = false;
+    let change = |stored: &mut Automation| {
+        change(stored);
+        is_drained = stored.standby;
+    };
     let changed = automation_file.change(change, told);
+    if is_drained && changed.is_ok() {
+        board.update(|board| board.evacuation = None);
+    }
     changed.map_err(|error| directory_refusal(settings.state_dir(), &error))
 }
 
