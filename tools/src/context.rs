@@ -173,6 +173,18 @@ impl Context {
         }
     }
 
+    /// Prints a warning on stderr, also with `--quiet`.
+    pub(crate) fn tell_warning(&self, report: &ErrorReport) {
+        let text = message::error_text(report).replacen("error", "warning", 1);
+        match self.output {
+            Output::Plain => tell(&message::coloured(&text, self.color)),
+            Output::Json => tell(&message::result_json(&format!(
+                "{}: {}",
+                report.what, report.why
+            ))),
+        }
+    }
+
     /// Prints a message that is not an error on stderr, unless `--quiet` is set.
     pub fn tell(&self, text: &str) {
         if !self.quiet && self.output == Output::Plain {

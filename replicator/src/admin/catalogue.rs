@@ -170,7 +170,7 @@ catalogue! {
     /// Degraded: the node was made Primary by force, and the other replica may hold data that is nowhere else.
     Forced = "W0141", exit::DEGRADED, ["bring the other node back, then: twinadm split-brain show RES"];
     /// The node is in standby: it takes nothing over automatically.
-    Standby = "W0142", exit::DEGRADED, ["twinadm node resume NODE"];
+    Standby = "W0142", exit::DEGRADED, ["unless it is rebooting: twinadm node resume NODE"];
     /// Maintenance is on: the node takes nothing over automatically.
     Maintenance = "W0143", exit::DEGRADED, ["twinadm maintenance off"];
     /// Automation is frozen: the node starts nothing automatically.
@@ -631,10 +631,10 @@ catalogue! {
     BackupDoesNotFit = "E0590", exit::REFUSED, ["create or enlarge the volumes, then run the command again"];
     /// There is no such backup.
     NoSuchBackup = "E0591", exit::NOT_FOUND, ["check that the directory is mounted; twinadm backup list DIR shows what it has"];
-    /// The last good backup of a resource is more than two days old.
+    /// A scheduled backup has failed, or is overdue.
     BackupStale = "W0315", exit::DEGRADED, [
         "on both hosts: journalctl -u twinblk-backup@RES",
-        "if it needs no more backups, remove /var/lib/twinblk/backups/RES.time on both hosts",
+        "if it needs no more backups, disable its timer, then: twinadm backup unschedule RES",
     ];
     /// The drill would interrupt guests or risk data.
     DrillRefused = "E0434", exit::REFUSED, ["fix what the message names; twinadm what-if kill NODE shows it"];

@@ -1,44 +1,193 @@
-//! Keeps the time of each resource's last good backup, for the metrics. `twinadm` makes the backups.
+//! Keeps what `twinadm` reports about each resource's backups, in `backups/` of the state directory.
+//!
+//! | file | content |
+//! |---|---|
+//! | `RES.events` | a [`BackupLog`] |
+//! | `RES.time` | the time of the last good backup; version 0.2.0 has only this file |
 
-use std::fs;
+mod log;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use std::{fs, io};
+
+use replicator::admin::{BackupEvent, Command, ErrorId, ErrorReport, Problem, Response};
+use replicator::io::clock;
+
+use self::log::{BackupLog, Entry, default_schedule};
+use super::checks::{find_resource, holds_no_data};
 use super::{Outcome, done};
 use crate::config::ResourceConfig;
+use crate::daemon::net::request::Asker;
 use crate::daemon::os::state_file;
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::settings::Settings;
 use crate::system_error;
 
-const DIR: &str = "backups";
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn file_name(resource: &str) -> String {
-    format!("{resource}.time")
+fn dir(settings: &Settings) -> PathBuf {
+    settings.state_dir().join("backups")
 }
 
+/// Carries out [`Command::BackupEvent`].
+pub(crate) fn carry_out(settings: &Settings, command: Command) -> Outcome {
+    let Command::BackupEvent {
+        resource,
+        event,
+        stamp,
+    } = command
+    else {
+        return Err(holds_no_data(settings));
+    };
+    let name = &find_resource(settings, &resource)?.name;
+    let changed = update(settings, name, |log| match stamp {
+        Some(stamp) => log.merge(Entry { stamp, event }),
+        None => log.record(event, clock::unix_millis()),
+    })?;
+    done(changed, format!("the backup event of {name} is recorded"))
+}
+
+/// Carries out the request of version 0.2.0, in which the time 0 stands for a run of the timer.
 pub(crate) fn backup_done(
     settings: &Settings,
     resource: &ResourceConfig,
     unix_seconds: u64,
 ) -> Outcome {
-    if unix_seconds == 0 && last_backup(settings, &resource.name).is_some() {
-        return done(false, format!("{} has a backup", resource.name));
+    let (name, now) = (&resource.name, clock::unix_millis());
+    let changed = update(settings, name, |log| match unix_seconds {
+        0 if log.is_scheduled() => {}
+        0 => log.record(default_schedule(name), now),
+        _ => log.record(BackupEvent::Succeeded { unix_seconds }, now),
+    })?;
+    done(changed, format!("the backup of {name} is recorded"))
+}
+
+/// Keeps a later resource of this name from inheriting the backups, also from a peer that is away now.
+pub(crate) fn forget(settings: &Settings, resource: &str) {
+    let forgotten = update(settings, resource, |log| {
+        if !log.entries().is_empty() {
+            log.record(BackupEvent::Unscheduled, clock::unix_millis());
+        }
+    });
+    if let Err(ErrorReport { what, why, .. }) = forgotten {
+        tracing::warn!(resource, "its backups are still recorded: {what}: {why}");
     }
-    let dir = settings.state_dir().join(DIR);
-    let text = format!("{unix_seconds}\n");
-    fs::create_dir_all(&dir)
-        .and_then(|()| state_file::replace(&dir, &file_name(&resource.name), &text))
-        .map_err(|error| {
-            system_error::report(format!("cannot write to {}", dir.display()), &error)
-        })?;
-    done(true, format!("the backup of {} is recorded", resource.name))
 }
 
 /// In seconds since 1970-01-01 UTC.
 pub(crate) fn last_backup(settings: &Settings, resource: &str) -> Option<u64> {
-    let file = settings.state_dir().join(DIR).join(file_name(resource));
+    let file = dir(settings).join(format!("{resource}.time"));
     state_file::read(&file).ok()?.trim().parse().ok()
 }
 
-/// Carries out the requests about backups that version 0.2.0 lacks.
-pub(crate) fn carry_out(settings: &Settings, _: replicator::admin::Command) -> Outcome {
-    Err(super::checks::holds_no_data(settings))
+/// The scheduled backups that have failed or are overdue.
+pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
+    let now = clock::unix_millis() / 1000;
+    let problem =
+        |name: &String| read(settings, name).problem(name, last_backup(settings, name), now);
+    recorded(settings).iter().filter_map(problem).collect()
+}
+
+/// The resources that have a file.
+fn recorded(settings: &Settings) -> BTreeSet<String> {
+    let files = fs::read_dir(dir(settings)).into_iter().flatten().flatten();
+    let names = files.filter_map(|it| Some(it.path().file_stem()?.to_str()?.to_owned()));
+    names
+        .filter(|it| settings.resources().named(it).is_some())
+        .collect()
+}
+
+fn read(settings: &Settings, resource: &str) -> BackupLog {
+    let text = state_file::read(&dir(settings).join(format!("{resource}.events")));
+    if let Some(log) = text.ok().and_then(|it| serde_json::from_str(&it).ok()) {
+        return log;
+    }
+    // Neither an upgrade nor a damaged file may silence an alarm.
+    let mut log = BackupLog::default();
+    if let Some(unix_seconds) = last_backup(settings, resource) {
+        log.record(default_schedule(resource), 0);
+        log.record(
+            BackupEvent::Succeeded { unix_seconds },
+            unix_seconds.saturating_mul(1000),
+        );
+    }
+    log
+}
+
+/// Changes the log durably. Returns whether it has changed.
+fn update(
+    settings: &Settings,
+    resource: &str,
+    change: impl FnOnce(&mut BackupLog),
+) -> Result<bool, ErrorReport> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    let _alone = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let (dir, old) = (dir(settings), read(settings, resource));
+    let mut log = old.clone();
+    change(&mut log);
+    if log == old {
+        return Ok(false);
+    }
+    let write = || -> io::Result<()> {
+        fs::create_dir_all(&dir)?;
+        state_file::replace(
+            &dir,
+            &format!("{resource}.events"),
+            &serde_json::to_string(&log)?,
+        )?;
+        let name = format!("{resource}.time");
+        match log.last_success() {
+            time if time == last_backup(settings, resource) => Ok(()),
+            Some(time) => state_file::replace(&dir, &name, &format!("{time}\n")),
+            None => fs::remove_file(dir.join(name)),
+        }
+    };
+    let failed = |error| system_error::report(format!("cannot write to {}", dir.display()), &error);
+    write().map(|()| true).map_err(failed)
+}
+
+/// Sends the peer the events that it may have missed.
+#[derive(Default)]
+pub(crate) struct BackupSender {
+    delivered: BTreeMap<String, BackupLog>,
+}
+
+impl BackupSender {
+    /// Returns whether the peer could not be reached.
+    pub(crate) fn send(&mut self, settings: &Settings, peers: &PeerClient) -> bool {
+        for resource in recorded(settings) {
+            let log = read(settings, &resource);
+            if self.delivered.get(&resource) == Some(&log) {
+                continue;
+            }
+            let mut is_delivered = true;
+            // Newest first, so that the peer never reports a failure that has ended.
+            for Entry { stamp, event } in log.entries().iter().rev().cloned() {
+                let (resource, stamp) = (resource.clone(), Some(stamp));
+                let command = Command::BackupEvent {
+                    resource,
+                    event,
+                    stamp,
+                };
+                match peers.send_command(Asker::DAEMON, settings.peer(), command, PEER_TIMEOUT) {
+                    // It gets them after its upgrade.
+                    Some(Response::Error(it)) if it.id == ErrorId::BadRequest.code() => {
+                        return false;
+                    }
+                    Some(Response::Error(it)) if it.id == ErrorId::NodeUnreachable.code() => {
+                        return true;
+                    }
+                    None => return true,
+                    Some(answer) => is_delivered &= matches!(answer, Response::Done { .. }),
+                }
+            }
+            if is_delivered {
+                self.delivered.insert(resource, log);
+            }
+        }
+        false
+    }
 }

@@ -1,4 +1,4 @@
-//! Brings applied files to nodes that were away, and learns in which files the nodes agree.
+//! Brings applied files and backup events to nodes that were away, and learns in which files the nodes agree.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use replicator::types::NodeId;
 use super::scheduler::Monitor;
 use crate::daemon::commands::apply::files::{note_versions, others};
 use crate::daemon::commands::apply::send::deliver;
+use crate::daemon::commands::backup::BackupSender;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
@@ -29,6 +30,7 @@ pub(crate) struct AppliedFilesMonitor {
     is_pending: bool,
     /// Why each node did not take its files, as it was logged last.
     logged: [Option<String>; 3],
+    backups: BackupSender,
 }
 
 impl AppliedFilesMonitor {
@@ -41,6 +43,7 @@ impl AppliedFilesMonitor {
             seen: [false; 3],
             is_pending: false,
             logged: Default::default(),
+            backups: BackupSender::default(),
         }
     }
 }
@@ -68,7 +71,7 @@ impl Monitor for AppliedFilesMonitor {
 
     fn run(&mut self) {
         let (settings, ledger) = (&*self.settings, self.settings.ledger());
-        let _alone = ledger.lock_for_sending();
+        let alone = ledger.lock_for_sending();
         ledger.note_compared();
         self.seen = self.board.read(seen);
         self.is_pending = self.board.read(|board| !board.file_conflicts.is_empty());
@@ -90,6 +93,12 @@ impl Monitor for AppliedFilesMonitor {
                 tracing::warn!("{name} has not taken the applied files: {words}");
             }
             *logged = words;
+        }
+        drop(alone);
+        match self.seen[settings.peer().index()] {
+            true => self.is_pending |= self.backups.send(settings, &self.peers),
+            // It may return with an empty state directory.
+            false => self.backups = BackupSender::default(),
         }
     }
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 use test_common::files::edit;
 
 use crate::support::cluster::{A, ARBITRATOR, Cluster, PATIENCE, Setup};
-use crate::support::programs::{have, occupy, run, wait_for};
+use crate::support::programs::{am_root, have, occupy, run, wait_for};
 
 /// Three nodes with metrics, and without a resource.
 fn empty_cluster() -> Cluster {
@@ -290,4 +290,39 @@ fn too_few_descriptors_are_named_wherever_the_start_runs_out_of_them() {
         !has_ended
     });
     assert!(enough > Some(8), "{enough:?}");
+}
+
+#[test]
+fn a_host_name_with_which_the_daemon_would_not_start_is_a_problem() {
+    require!(am_root() && have(&["unshare", "nsenter", "hostname", "mount"]));
+    let mut cluster = empty_cluster();
+    let etc = cluster.dir.join("host-etc");
+    fs::create_dir(&etc).unwrap();
+    let daemon = cluster.daemon(A);
+    let boot = r#"mount --bind "$0" /etc && hostname kvm-a && exec "$@""#;
+    let mut host = Command::new("unshare");
+    host.args(["--uts", "--mount", "sh", "-c", boot])
+        .arg(&etc)
+        .arg(daemon.get_program());
+    host.args(
+        daemon
+            .get_args()
+            .filter(|it| *it != "--node" && *it != "kvm-a"),
+    );
+    cluster.spawn(A, &mut host).unwrap();
+    cluster.wait_no_problem(A, "W0249");
+
+    let file = etc.join("hostname");
+    fs::write(&file, "# From the installer.\nkvm-a.example.org\n").unwrap();
+    cluster.wait_problem(A, "W0249", "/etc/hostname names its host kvm-a.example.org");
+    let rename = format!("nsenter --uts --target {} hostname", cluster.pid(A));
+    run(&mut cluster.shell(A, &format!("{rename} other"))).ok();
+    cluster.wait_problem(A, "W0249", "is now called other");
+    // That host has no systemd.
+    let profile = format!(
+        "hostnamectl() {{ {rename} $2 && echo $2 > {}; }}",
+        file.display()
+    );
+    fs::write(cluster.dir.join("kvm-a.profile"), profile).unwrap();
+    cluster.follow_problem(A, "W0249", "hostnamectl");
 }

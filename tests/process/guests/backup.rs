@@ -62,6 +62,38 @@ fn a_restore_into_a_new_cluster_defines_the_guest_with_its_state() {
     cluster.adm(A, &restore).ok();
     assert_eq!(state(A), saved);
 
+    // A disk that is no volume is named by the backup, and wherever that is used.
+    let (scratch, partial) = (cluster.dir.join("scratch.raw"), format!("{path}-partial"));
+    test_common::files::sparse_file(&scratch, 1 << 20);
+    libvirts[A]
+        .virsh(&[
+            "attach-disk",
+            DOMAIN,
+            scratch.to_str().unwrap(),
+            "vdx",
+            "--config",
+        ])
+        .ok();
+    let said = cluster.adm(A, &["backup", RES, "--to", &partial]).exits(0);
+    assert_contains!(said, "is partial", "vdx", "scratch.raw");
+    assert!(
+        !said.contains("complete") && !said.contains("disk vda"),
+        "{said}"
+    );
+    assert_contains!(
+        cluster.adm(A, &["backup", "list", &partial]).exits(0),
+        "vdx"
+    );
+    assert_contains!(
+        cluster
+            .adm(A, &["restore", &partial, "--into", RES, "-n"])
+            .stdout,
+        "vdx"
+    );
+    libvirts[A]
+        .virsh(&["detach-disk", DOMAIN, "vdx", "--config"])
+        .ok();
+
     // Like a new cluster, kvm-b knows neither the guest nor its table, and has another socket.
     test_common::files::edit(&cluster.resource_file(), |text| {
         let table = format!("[resource.{RES}.guest]");

@@ -1,7 +1,9 @@
 //! `backup RES --to DIR`.
 
 use replicator::admin::text::{duration, size_word};
-use replicator::admin::{ErrorId, ErrorReport, Status, Verb, exit, rfc3339_seconds, unix_seconds};
+use replicator::admin::{
+    BackupEvent, ErrorId, ErrorReport, Status, exit, rfc3339_seconds, unix_seconds,
+};
 use serde_json::json;
 
 use super::chain::{Chain, DEPTH_MAX, open_digests};
@@ -14,30 +16,41 @@ use super::meter::Meter;
 use super::qcow2::{self, CLUSTER};
 use super::source::{Snapshots, Volume};
 use super::thin::{Delta, ThinVolume};
-use super::{digests, guest, retention};
+use super::{digests, guest, retention, schedule};
 use crate::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
 use crate::orders::{self, put_plan};
+use crate::snapshot::{omissions, warn_of_omissions};
 use crate::{cli, interrupt};
 
-/// A Primary leaves scheduled backups to its Secondary until the last one is this many times as old as asked.
+/// A Primary leaves scheduled backups to its Secondary until one fails, or the last is this many times as old as asked.
 const PRIMARY_AGE_FACTOR: u64 = 3;
 
 type Outcome = std::result::Result<u8, Failure>;
 
 pub(super) fn create(context: &Context, arguments: &cli::BackupCreate) -> Outcome {
     let context = &super::here(context, "backup")?;
+    let status = orders::snapshot(context, Some(&arguments.resource))?;
+    let Some(age) = arguments.scheduled else {
+        return create_if_due(context, arguments, &status);
+    };
+    schedule::note(context, &status, &schedule::scheduled(arguments, age));
+    let outcome = create_if_due(context, arguments, &status);
+    if let Err(Failure::Report(report)) = &outcome
+        && report.exit != exit::INTERRUPTED
+    {
+        schedule::note(context, &status, &schedule::failed(&status.node, report));
+    }
+    outcome
+}
+
+fn create_if_due(context: &Context, arguments: &cli::BackupCreate, status: &Status) -> Outcome {
     let name = arguments.resource.as_str();
-    let status = orders::snapshot(context, Some(name))?;
     let skip = |why: String| -> Outcome {
         context.tell_result(&format!("no backup of {name} is due here: {why}"));
         Ok(exit::OK)
     };
     let is_scheduled = arguments.scheduled.is_some();
-    if is_scheduled && !context.dry_run {
-        // So that the alert also fires if no backup ever succeeds.
-        record(context, &status, 0);
-    }
     let peer = match host::duty(&status.resources[0], &status.node) {
         Duty::Unfit(why) if is_scheduled => return skip(why.to_string()),
         Duty::Unfit(why) => {
@@ -46,11 +59,22 @@ pub(super) fn create(context: &Context, arguments: &cli::BackupCreate) -> Outcom
         Duty::Peer(peer) => Some(peer),
         Duty::Here => None,
     };
+    let note_success =
+        |unix_seconds| schedule::note(context, status, &BackupEvent::Succeeded { unix_seconds });
+    let is_alarmed = status
+        .problems()
+        .iter()
+        .any(|it| it.is(ErrorId::BackupStale));
     let why_not_due = |newest: &Option<Manifest>| {
+        let time = unix_seconds(&newest.as_ref()?.time)?;
         // Clocks differ, but a backup from far in the future must not stop the schedule.
-        let age = unix_seconds(&newest.as_ref()?.time)?.abs_diff(unix_millis() / 1000);
+        let age = time.abs_diff(unix_millis() / 1000);
         let (due, old) = (arguments.scheduled?.as_secs(), duration(age));
-        match peer {
+        if is_alarmed && age < due {
+            // The directory is back, or a host that was away has made this backup.
+            note_success(time);
+        }
+        match peer.filter(|_| !is_alarmed) {
             Some(peer) if age < due.saturating_mul(PRIMARY_AGE_FACTOR) => Some(format!(
                 "the last one is {old} old, and {peer} is its Secondary"
             )),
@@ -65,7 +89,7 @@ pub(super) fn create(context: &Context, arguments: &cli::BackupCreate) -> Outcom
         .transpose()?;
     let seen = unlocked
         .as_ref()
-        .map(|dir| newest(dir, &status, arguments.full));
+        .map(|dir| newest(dir, status, arguments.full));
     let seen = seen.transpose()?.flatten();
     if let Some(why) = why_not_due(&seen) {
         return skip(why);
@@ -83,7 +107,7 @@ pub(super) fn create(context: &Context, arguments: &cli::BackupCreate) -> Outcom
         }
         dir => dir?,
     };
-    let previous = newest(&dir, &status, arguments.full)?;
+    let previous = newest(&dir, status, arguments.full)?;
     if let Some(why) = why_not_due(&previous) {
         return skip(why);
     }
@@ -97,7 +121,7 @@ pub(super) fn create(context: &Context, arguments: &cli::BackupCreate) -> Outcom
     let backup = Backup {
         context,
         arguments,
-        status: &status,
+        status,
         dir: &dir,
         previous: previous.as_ref(),
     };
@@ -112,15 +136,16 @@ pub(super) fn create(context: &Context, arguments: &cli::BackupCreate) -> Outcom
         written
     });
     let manifest = written?;
-    record(
-        context,
-        &status,
-        unix_seconds(&manifest.time).unwrap_or_default(),
-    );
+    note_success(unix_seconds(&manifest.time).unwrap_or_default());
     let is_incremental = manifest.volumes.iter().any(|it| it.incremental);
     context.tell(&format!(
-        "backup {} of {name} is complete: {}, {}; {} read, {} written",
+        "backup {} of {name} is {}: {}, {}; {} read, {} written",
         manifest.number,
+        if manifest.omissions.is_empty() {
+            "complete"
+        } else {
+            "partial"
+        },
         if is_incremental {
             "incremental"
         } else {
@@ -130,12 +155,14 @@ pub(super) fn create(context: &Context, arguments: &cli::BackupCreate) -> Outcom
         size_word(manifest.sum(|it| it.read_bytes)),
         size_word(manifest.sum(|it| it.written_bytes)),
     ));
+    let subject = format!("backup {}", manifest.number);
+    warn_of_omissions(context, status, &subject, &manifest.omissions);
     let dropped = retention::expire(&dir, arguments.keep.map_or(usize::MAX, usize::from));
     if context.output == Output::Json {
         let dropped = dropped.as_deref().unwrap_or_default();
         context.put_json(&json!({ "backup": manifest, "dropped": dropped }), false)?;
     }
-    let only = "the new backup is complete; the next one tries again to drop old ones";
+    let only = "the new backup is kept; the next one tries again to drop old ones";
     for number in dropped.map_err(|it| it.next(only))? {
         context.tell(&format!("backup {number} is dropped"));
     }
@@ -188,25 +215,6 @@ fn plan(
     Ok(steps)
 }
 
-/// Tells both hosts, so that the metric outlasts either.
-fn record(context: &Context, status: &Status, unix_seconds: u64) {
-    let peers = status.resources[0].peers.iter().map(|it| &it.node);
-    for node in [&status.node].into_iter().chain(peers) {
-        let verb = Verb::BackupDone {
-            resource: status.resources[0].name.clone(),
-            unix_seconds,
-        };
-        if let Err(report) = super::request(context, Some(node), verb)
-            && unix_seconds > 0
-        {
-            context.tell(&format!(
-                "the metrics of {node} lack this backup: {}",
-                report.what
-            ));
-        }
-    }
-}
-
 struct Backup<'a> {
     context: &'a Context,
     arguments: &'a cli::BackupCreate,
@@ -252,8 +260,8 @@ impl Backup<'_> {
         let draft = self.dir.begin()?;
         let base = self.previous.and_then(|it| it.snapshot.as_deref());
         let source = snapshots.take(base, self.status, self.arguments)?;
-        let guest = match self.domain() {
-            None => None,
+        let (guest, state) = match self.domain() {
+            None => (None, None),
             Some(domain) => {
                 let lacking = || {
                     refused(
@@ -268,9 +276,13 @@ impl Backup<'_> {
                     .and_then(|it| it.ok_or_else(lacking));
                 let state = state
                     .map_err(|it| it.next("to back up only the disks, add --no-guest-state"))?;
-                Some(guest::save(self.dir, draft.number, &domain, &state)?)
+                (
+                    Some(guest::save(self.dir, draft.number, &domain, &state)?),
+                    Some(state),
+                )
             }
         };
+        let omissions = omissions(self.context, self.status, state.as_ref());
         let (mut jobs, mut total) = (Vec::new(), 0);
         for volume in &source.volumes {
             // A volume that has shrunk is another one with the same number.
@@ -311,6 +323,7 @@ impl Backup<'_> {
             snapshot,
             volumes: volumes?,
             guest,
+            omissions,
         };
         meter.finish();
         // After a disaster, the timer may find the new resource before the restore does.

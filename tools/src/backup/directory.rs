@@ -44,6 +44,9 @@ pub(super) struct Manifest {
     pub(super) snapshot: Option<String>,
     pub(super) volumes: Vec<VolumeRecord>,
     pub(super) guest: Option<GuestRecord>,
+    /// Describes each writable disk of the guest that the backup lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) omissions: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

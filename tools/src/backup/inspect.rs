@@ -63,6 +63,9 @@ pub(super) fn list(context: &Context, path: &Path) -> std::result::Result<u8, Fa
             &size(it.sum(|volume| volume.written_bytes)),
             &it.resource,
         ])?;
+        for omission in &it.omissions {
+            context.tell(&format!("backup {} is partial: {omission}", it.number));
+        }
     }
     Ok(code)
 }

@@ -22,6 +22,7 @@ mod meter;
 mod qcow2;
 mod restore;
 mod retention;
+mod schedule;
 mod source;
 mod thin;
 
@@ -30,6 +31,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorReport, Request, Response, Verb};
 
 pub(crate) use self::restore::{restore, restore_point};
+pub(crate) use self::schedule::unschedule;
 use crate::cli::{self, BackupVerb};
 use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::context::{Context, Failure};

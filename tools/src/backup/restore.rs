@@ -55,6 +55,12 @@ pub(crate) fn restore(
             record.domain
         );
     }
+    if !manifest.omissions.is_empty() {
+        what += &format!(
+            "; that backup is partial: {}",
+            manifest.omissions.join("; ")
+        );
+    }
     if context.dry_run {
         return put_plan(context, &[what]);
     }

@@ -65,7 +65,7 @@ pub struct BackupCreate {
     #[arg(long)]
     pub full: bool,
     /// For a timer on both hosts: do nothing if DIR has a backup younger than AGE, or than three times AGE on a Primary
-    /// with an up-to-date Secondary
+    /// with an up-to-date Secondary. `status` reports a failure, and a last backup older than four times AGE
     #[arg(long, value_name = "AGE", value_parser = duration)]
     pub scheduled: Option<Duration>,
     /// Room of each thick LVM snapshot for what is written during the backup [default: a fifth of the volume]

@@ -5,6 +5,7 @@
 //!       └ replace: writes new content through NBD, for rollback, clone and restore
 //! ```
 
+mod omissions;
 mod replace;
 mod storage;
 mod verbs;
@@ -17,6 +18,7 @@ use replicator::admin::{
 };
 use replicator::types::Role;
 
+pub(crate) use self::omissions::{omissions, warn_of_omissions};
 pub(crate) use self::replace::{Reservation, Source, confirm};
 pub(crate) use self::verbs::snapshot;
 use crate::client::{CONNECT_PATIENCE, Conversation};

@@ -12,10 +12,13 @@ use replicator::admin::{
 use serde_json::json;
 
 use super::replace::show;
-use super::{Listing, Nodes, Reservation, Source, confirm, guest_state, list, storage};
+use super::{
+    Listing, Nodes, Reservation, Source, confirm, guest_state, list, omissions, storage,
+    warn_of_omissions,
+};
 use crate::cli::{self, Pool, SnapshotName, SnapshotVerb};
 use crate::context::{Context, Failure, Output};
-use crate::orders::put_plan;
+use crate::orders::{self, put_plan};
 use crate::provision::{NewResource, check_resource, ensure_resource};
 use crate::selector::Selector;
 use crate::wait::{Goal, wait};
@@ -53,6 +56,16 @@ fn create(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Fail
         freeze: !arguments.no_freeze,
     };
     let listing = super::create(context, resource, new)?;
+    if let Ok(status) = orders::snapshot(context, Some(resource)) {
+        let state = guest_state(context, resource, name).ok().flatten();
+        let omissions = omissions(context, &status, state.as_ref());
+        warn_of_omissions(
+            context,
+            &status,
+            &format!("the snapshot {name}"),
+            &omissions,
+        );
+    }
     for (node, _) in listing
         .named(name)
         .filter(|(_, it)| lacks_guest_state(it, &listing))

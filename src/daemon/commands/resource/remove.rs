@@ -20,7 +20,7 @@ use crate::daemon::commands::checks::{asker_words, find_resource};
 use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::snapshot::replace;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, backup, done};
 use crate::daemon::hypervisor::guest_state::GuestState;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
@@ -79,6 +79,7 @@ impl RemovePart<'_> {
         if step == RemoveStep::Forget && name_fault(name).is_none() {
             // A guest's state includes the secrets of its TPM.
             GuestState::discard_copies(self.settings, name);
+            backup::forget(self.settings, name);
             forget_departure(self.settings, name);
             replace::forget(self.settings, self.board, name);
         }

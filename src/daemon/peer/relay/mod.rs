@@ -165,17 +165,24 @@ impl PeerClient {
         verb: Verb,
         patience: Duration,
     ) -> Option<Response> {
-        let request = Request {
-            verb,
-            node: Some(self.settings.node_name(other).to_owned()),
-            timeout_ms: None,
-        };
+        self.send_command(asker, other, Command::Verb(verb), patience)
+    }
+
+    /// Like [`Self::ask_for`], for any request that a [`Response`] answers.
+    pub(crate) fn send_command(
+        &self,
+        asker: Asker,
+        other: NodeId,
+        command: Command,
+        patience: Duration,
+    ) -> Option<Response> {
+        let call = Call::new(command, Some(self.settings.node_name(other)));
         let mut asked = Asked {
             board: &self.board,
             deadline: clock::now().plus(patience),
             kept: Kept::default(),
         };
-        self.pass_on(other, &request, asker, &mut asked).ok()?;
+        self.pass_call_on(other, &call, asker, &mut asked).ok()?;
         if let Some(Response::Status(status)) = &asked.kept.0 {
             self.note_hooks_of(other, status);
         }

@@ -341,6 +341,16 @@ fn one_copy_and_a_drained_peer_are_reported_on_both_hosts() {
     watched.expect(B, "W0142", WARNING, "kvm-b is in standby");
     watched.cluster.follow(A, &advice, "twinadm node resume");
 
+    watched.cluster.adm(B, &["node", "evacuate"]).ok();
+    for (node, id) in [(A, "W0244"), (B, "W0142")] {
+        let advice = watched.expect(node, id, WARNING, "while it shuts down");
+        assert!(!advice.contains("node resume"), "{advice}");
+    }
+    watched.cluster.adm(B, &["node", "drain", "kvm-b"]).ok();
+    watched
+        .cluster
+        .follow_problem(B, "W0142", "twinadm node resume");
+
     watched.cluster.adm(B, &["down", RES]).ok();
     watched.expect(A, "W0108", WARNING, "the resource is not up there");
     let advice = watched.expect(B, "W0109", WARNING, "kvm-a serves it from the only copy");
@@ -403,4 +413,58 @@ fn doctor_asks_every_node_although_there_is_no_resource() {
         assert_contains!(said.stdout, "kvm-b does not report its state");
         assert_eq!(said.code, Some(12));
     }
+}
+
+#[test]
+fn a_scheduled_backup_that_fails_or_is_overdue_is_reported_on_both_hosts() {
+    let mut watched = Watched::serving(&Setup::default().disk_len(4 << 20));
+    let mount = watched.cluster.dir.join("the mount");
+    let to = mount.join(RES).display().to_string();
+    let backup = |age| {
+        [
+            "backup",
+            RES,
+            "--to",
+            &to,
+            "--scheduled",
+            age,
+            "--max-rate=1GiB/s",
+            "--snapshot-size=1GiB",
+        ]
+    };
+    watched.cluster.adm(A, &backup("12h")).exits(1);
+    for node in [A, B] {
+        watched.expect(node, "W0315", WARNING, "backup of vm-web failed on kvm-a");
+    }
+    fs::create_dir(&mount).unwrap();
+    watched
+        .cluster
+        .follow_problem(B, "W0315", "twinadm backup vm-web");
+    watched.expect_healthy();
+
+    // A host that was away learns of the new schedule.
+    let cluster = &mut watched.cluster;
+    cluster.terminate(B, DEADLINE);
+    cluster.wait_in_sync(A, 1);
+    cluster.adm(A, &backup("1s")).ok();
+    cluster.rejoin(B);
+    cluster.wait_problem(B, "W0315", "is overdue");
+    cluster.follow_problem(A, "W0315", "twinadm backup unschedule");
+    watched.expect_healthy();
+
+    // A resource of the same name has had no backup.
+    let has_backup = |node| {
+        watched
+            .metrics(node)
+            .contains("\ntwinblk_backup_last_success")
+    };
+    let cluster = &watched.cluster;
+    cluster.adm(A, &["backup", RES, "--to", &to]).ok();
+    assert_eq!([A, B].map(has_backup), [true; 2]);
+    let text = fs::read(cluster.resource_file()).unwrap();
+    cluster.demote(A);
+    cluster.adm(A, &["remove", RES, "--yes"]).ok();
+    fs::write(cluster.resource_file(), text).unwrap();
+    cluster.adm_on_both(&["adjust"]);
+    assert_eq!([A, B].map(has_backup), [false; 2]);
 }

@@ -1,9 +1,10 @@
 //! Checks every few seconds whether this node would come back after a restart: a running daemon keeps working long
-//! after its disks, files or keys are gone.
+//! after its disks, files or keys are gone. It also notices backups that are overdue.
 //!
 //! Only `status` uses the results.
 
 mod disks;
+mod host_name;
 mod service;
 
 use std::os::unix::fs::MetadataExt;
@@ -17,10 +18,12 @@ use replicator::admin::{ErrorId, ErrorReport, Problem, Severity};
 use replicator::io::{DiskNumber, clock};
 use replicator::types::Instant;
 
+use self::host_name::HostName;
 use self::service::Service;
 use crate::config::{
     self, Config, Diagnostic, Earlier, RefusedFile, TimingProfile, Usable, WatchdogMode,
 };
+use crate::daemon::commands::backup;
 use crate::daemon::commands::node::reexec::restart_harms;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::hooks::findings::fence_hook_finding;
@@ -56,6 +59,7 @@ pub(crate) struct SelfCheck {
     quorum: Arc<QuorumHandle>,
     reporter: Arc<Reporter>,
     service: Option<Service>,
+    host_name: Option<HostName>,
     /// The voter store that this process has open.
     store: Option<DiskNumber>,
     loaded: Option<Loaded>,
@@ -68,12 +72,14 @@ impl SelfCheck {
         quorum: &Arc<QuorumHandle>,
         reporter: &Arc<Reporter>,
     ) -> Self {
+        let service = Service::of_this_process();
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
             quorum: Arc::clone(quorum),
             reporter: Arc::clone(reporter),
-            service: Service::of_this_process(),
+            host_name: HostName::of_this_process(service.is_some()),
+            service,
             store: number_of(&settings.state_dir().join(STORE_FILE)),
             loaded: None,
         }
@@ -155,8 +161,14 @@ impl SelfCheck {
                 .as_ref()
                 .and_then(|it| it.problem(self.settings.name())),
         );
+        found.extend(
+            self.host_name
+                .as_ref()
+                .and_then(|it| it.problem(self.settings.name())),
+        );
         found.extend(of_watchdog(&self.settings, &self.reporter));
         found.extend(of_fence_hook(&self.settings));
+        found.extend(backup::problems(&self.settings));
         self.loaded = Some(loaded);
         found
     }
