@@ -96,6 +96,39 @@ pub fn order<B>(
     Order::Engine(kind)
 }
 
+/// The file beside a resource's NBD `socket` by which `guest protect` announces that the process `pid` is about to copy
+/// a thin disk. Zeroes then become holes on the connections that it opens.
+///
+/// libvirt opens the destination of a copy with the settings of its source, which are fixed while the guest runs. Without
+/// `discard` and `detect_zeroes` among them, QEMU would allocate the whole volume.
+#[must_use]
+pub fn sparse_marker(socket: &str, pid: i32) -> String {
+    format!("{socket}.sparse-{pid}")
+}
+
+/// The request with the same result for readers, but zeroes need no space. See [`sparse_marker`].
+pub fn sparse<B: AsRef<[u8]>>(mut kind: RequestKind<B>) -> RequestKind<B> {
+    /// QEMU copies in units of this size. Smaller holes would only fragment the disk.
+    static HOLE: [u8; 64 << 10] = [0; 64 << 10];
+    match &mut kind {
+        RequestKind::WriteZeroes { no_hole, .. } => *no_hole = false,
+        RequestKind::Write { offset, data, fua } => {
+            let data: &[u8] = data.as_ref();
+            if data.len() >= HOLE.len() && data.chunks(HOLE.len()).all(|it| HOLE.starts_with(it)) {
+                return RequestKind::WriteZeroes {
+                    offset: *offset,
+                    len: data.len() as u64,
+                    no_hole: false,
+                    fast: false,
+                    fua: *fua,
+                };
+            }
+        }
+        _ => {}
+    }
+    kind
+}
+
 /// Translates the engine's answer to an NBD request.
 #[must_use]
 pub fn completion(result: Result<GuestReply, GuestError>) -> Completion<Payload> {
@@ -119,6 +152,32 @@ fn nbd_error(error: GuestError) -> NbdError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_long_write_of_nothing_but_zeroes_becomes_a_hole() {
+        let write = |len: usize, last: u8| {
+            let mut data = vec![0; len];
+            data[len - 1] = last;
+            sparse(RequestKind::Write {
+                offset: 512,
+                data,
+                fua: true,
+            })
+        };
+        assert!(matches!(
+            write(70_000, 0),
+            RequestKind::WriteZeroes {
+                offset: 512,
+                len: 70_000,
+                no_hole: false,
+                fast: false,
+                fua: true
+            }
+        ));
+        for kept in [write(70_000, 1), write(4096, 0)] {
+            assert!(matches!(kept, RequestKind::Write { .. }));
+        }
+    }
 
     #[test]
     fn a_full_disk_is_told_apart_from_a_broken_one() {

@@ -80,6 +80,8 @@ pub(super) struct Client {
     seen: Option<(u64, Presence)>,
     /// It no longer receives: answers are dropped, but the requests that it sent are still carried out.
     pub(super) is_deaf: bool,
+    /// Its zeroes become holes: see [`sparse_marker`](crate::bridge::sparse_marker).
+    pub(super) is_sparse: bool,
     pub(super) account: Account,
     reads: ReadAnswers,
     /// How a payload that has arrived only in part has come on so far.
@@ -149,6 +151,7 @@ impl Client {
             delivery: Delivery::default(),
             seen: None,
             is_deaf: false,
+            is_sparse: false,
             account: buffers.open_account(),
             reads: ReadAnswers::default(),
             arrival: None,

@@ -5,12 +5,14 @@
 //! out.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use nbd_frontend::{Access, ExportList, HANDSHAKE_TIMEOUT, Phase, Refusal, Session};
 use replicator::io::Socket;
 use replicator::types::slab::Key;
 
 use super::Sessions;
+use crate::bridge::sparse_marker;
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::shard::api::NbdAccess;
 use crate::daemon::shard::frontend::{
@@ -66,6 +68,10 @@ impl Sessions {
         let session = Session::new(exports, &mut self.outbox);
         let mut client = Client::new(socket, session, choice, &identity, cx.buffers);
         client.tls = tls;
+        client.is_sparse = identity.pid.is_some_and(|pid| {
+            let socket = resource.setup().nbd_socket.to_string_lossy();
+            Path::new(&sparse_marker(&socket, pid)).exists()
+        });
         let key = cx
             .clients
             .add(cx.io, Frontend::Nbd, Some(key), identity, process);

@@ -198,11 +198,11 @@ impl Sessions {
             status: None,
         };
         let only_asks = open.read_len > 0;
-        match bridge::order(
-            request.kind,
-            replicator::types::ByteOffset(0),
-            AlignedBuf::freeze,
-        ) {
+        let kind = match client.is_sparse {
+            true => bridge::sparse(request.kind),
+            false => request.kind,
+        };
+        match bridge::order(kind, replicator::types::ByteOffset(0), AlignedBuf::freeze) {
             _ if client.is_deaf && only_asks => self.refused.push_back((id, NbdError::Io)),
             Order::FastZeroes { may_unmap, .. } if !zeroes_are_fast(cx, volume, may_unmap) => {
                 self.refused.push_back((id, NbdError::NotSupported));
