@@ -8,11 +8,22 @@ use super::xml::{Tree, XmlError, child, read};
 /// libvirt's directory of UEFI variables.
 const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram/";
 
+/// Likewise for firmware that leaves its variables to QEMU (`<varstore>`).
+const VARSTORE_DIR: &str = "/var/lib/libvirt/qemu/varstore/";
+
+/// Top directories of the host's own files, such as the firmware's templates, which no guest's state may replace.
+const SYSTEM_DIRS: [&str; 11] = [
+    "bin", "boot", "dev", "etc", "lib", "lib64", "proc", "run", "sbin", "sys", "usr",
+];
+
+/// Directories within those where guests are kept all the same.
+const GUEST_DIRS: [&str; 2] = ["/etc/libvirt/qemu/nvram/", "/run/media/"];
+
 /// libvirt's directory of TPM states, with one directory for each UUID.
 const TPM_DIR: &str = "/var/lib/libvirt/swtpm/";
 
-/// A domain's identity and its state files. The paths are always within libvirt's directories; the files need not
-/// exist before the first start.
+/// A domain's identity and its state files. The paths are absolute, and outside the system's directories; the files
+/// need not exist before the first start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateFiles {
     /// Name of the domain.
@@ -35,7 +46,9 @@ pub enum UnsupportedState {
     #[error("its definition has no name or no valid UUID")]
     NoIdentity,
     /// The place of its UEFI variables.
-    #[error("its UEFI variables are not a file in {NVRAM_DIR}")]
+    #[error(
+        "its UEFI variables are not a file, or in a directory of the system: copy them into {NVRAM_DIR}"
+    )]
     NvramElsewhere,
     /// Its TPM is a device of the host, or run by another program.
     #[error("its TPM is not emulated by libvirt")]
@@ -76,6 +89,10 @@ pub fn state_files(domain: &str) -> Result<StateFiles, UnsupportedState> {
 }
 
 fn nvram_of(os: Node<'_, '_>, name: &str) -> Result<Option<String>, UnsupportedState> {
+    if let Some(varstore) = child(os, "varstore") {
+        let written = varstore.attribute("path").map(str::to_owned);
+        return own_file(written.unwrap_or_else(|| format!("{VARSTORE_DIR}{name}.json"))).map(Some);
+    }
     let loader = |key| child(os, "loader").and_then(|it| it.attribute(key));
     let nvram = child(os, "nvram");
     let is_uefi = os.attribute("firmware") == Some("efi") || loader("type") == Some("pflash");
@@ -90,9 +107,20 @@ fn nvram_of(os: Node<'_, '_>, name: &str) -> Result<Option<String>, UnsupportedS
     };
     // Before 9.2, libvirt may choose the path only when it starts the guest.
     let path = written.map_or_else(|| format!("{NVRAM_DIR}{name}_VARS.fd"), str::to_owned);
-    match path.strip_prefix(NVRAM_DIR) {
-        Some(file) if !file.contains('/') && !["", ".", ".."].contains(&file) => Ok(Some(path)),
-        _ => Err(UnsupportedState::NvramElsewhere),
+    own_file(path).map(Some)
+}
+
+/// Accepts a path that may be overwritten with a guest's UEFI variables.
+fn own_file(path: String) -> Result<String, UnsupportedState> {
+    let mut parts = path.split('/').filter(|it| !it.is_empty());
+    let is_plain = path.starts_with('/')
+        && !path.ends_with('/')
+        && parts.clone().all(|it| it != "." && it != "..");
+    let is_of_system = parts.next().is_some_and(|it| SYSTEM_DIRS.contains(&it))
+        && !GUEST_DIRS.iter().any(|it| path.starts_with(it));
+    match is_plain && !is_of_system {
+        true => Ok(path),
+        false => Err(UnsupportedState::NvramElsewhere),
     }
 }
 
@@ -124,11 +152,13 @@ mod tests {
     }
 
     #[test]
-    fn uefi_variables_are_a_file_in_libvirts_directory() {
+    fn uefi_variables_are_any_file_but_one_of_the_system() {
         let inside = |file: &str| Ok(Some(format!("{NVRAM_DIR}{file}")));
         let written = |path: &str| format!("<os><nvram template='/t'>{path}</nvram></os>");
         let source =
             |source: &str| format!("<os><nvram type='file'>\n<source {source}/></nvram></os>");
+        let at = |path: &str| Ok(Some(path.to_owned()));
+        let varstore = |path: &str| format!("<os firmware='efi'><varstore {path}/></os>");
         let elsewhere = || Err(UnsupportedState::NvramElsewhere);
         for (os, wanted) in [
             ("<os><type>hvm</type></os>".to_owned(), Ok(None)),
@@ -141,7 +171,12 @@ mod tests {
             (written(&format!("{NVRAM_DIR}a&amp;b.fd")), inside("a&b.fd")),
             (source(&format!("file='{NVRAM_DIR}x'")), inside("x")),
             (source("protocol='iscsi'"), elsewhere()),
-            (written("/srv/web.fd"), elsewhere()),
+            (written("/srv/my vms/web.fd"), at("/srv/my vms/web.fd")),
+            (varstore("path='/srv/web.json'"), at("/srv/web.json")),
+            (varstore(""), at(&format!("{VARSTORE_DIR}web.json"))),
+            (varstore("path='web.json'"), elsewhere()),
+            (written("//usr/share/OVMF/OVMF_VARS.fd"), elsewhere()),
+            (written("/dev/vg0/vars"), elsewhere()),
             (written(&format!("{NVRAM_DIR}../web.fd")), elsewhere()),
             (written(&format!("{NVRAM_DIR}..")), elsewhere()),
         ] {
