@@ -10,7 +10,10 @@ mod xml;
 
 use roxmltree::Node;
 
-pub use self::edit::{with_backing, with_volume_path, without_encryption};
+pub use self::edit::{
+    allows_snapshots, with_backing, with_snapshots, with_volume_path, without_address,
+    without_encryption,
+};
 pub use self::inventory::{Inventory, LocalDevice, Mirror, WritableDisk};
 pub use self::state_files::{StateFiles, UnsupportedState, state_files};
 pub use self::xml::{LEN_MAX, XmlError, escaped};

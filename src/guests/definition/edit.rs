@@ -1,4 +1,4 @@
-//! Replaces the source of a disk. Only the byte ranges that change are rewritten.
+//! Changes the source and the settings of a disk. Only the byte ranges that change are rewritten.
 
 use core::ops::Range;
 
@@ -62,12 +62,44 @@ pub fn with_volume_path(domain: &str, target: &str, path: &str, is_device: bool)
 /// The domain without the `<encryption>` of the disk `target`; `None` if it has no such disk.
 #[must_use]
 pub fn without_encryption(domain: &str, target: &str) -> Option<String> {
+    without(domain, target, "encryption")
+}
+
+/// The domain without the `<address>` of the disk `target`, so that libvirt assigns one; `None` if it has no such disk.
+#[must_use]
+pub fn without_address(domain: &str, target: &str) -> Option<String> {
+    without(domain, target, "address")
+}
+
+fn without(domain: &str, target: &str, element: &str) -> Option<String> {
     edited(domain, |tree| {
-        let elements = tree
-            .disk(target)?
-            .children()
-            .filter(|it| is(*it, "encryption"));
+        let elements = tree.disk(target)?.children().filter(|it| is(*it, element));
         Some(elements.map(|it| removal(tree, it)).collect())
+    })
+}
+
+/// Whether libvirt's snapshots include the disk `target` by default.
+#[must_use]
+pub fn allows_snapshots(domain: &str, target: &str) -> bool {
+    let allows = |tree: &Tree<'_>| {
+        (tree.disk(target)).is_some_and(|it| it.attribute("snapshot") != Some("no"))
+    };
+    read(domain, allows).unwrap_or(false)
+}
+
+/// The domain with `snapshot='no'` on the disk `target`, or without it if they `are_allowed`; `None` if it has no such
+/// disk.
+#[must_use]
+pub fn with_snapshots(domain: &str, target: &str, are_allowed: bool) -> Option<String> {
+    edited(domain, |tree| {
+        let disk = tree.disk(target)?;
+        let ban = disk
+            .attribute_node("snapshot")
+            .filter(|it| it.value() == "no");
+        Some(match are_allowed {
+            true => Vec::from_iter(ban.map(|it| (tree.locate(it.range()), String::new()))),
+            false => vec![set_attribute(tree, disk, "snapshot", "no")],
+        })
     })
 }
 

@@ -16,6 +16,8 @@ pub enum Guest {
     /// QEMU copy the disks. A guest that runs keeps running; one that is off stays off. Its old disks are only
     /// read, and are kept. Live migration is turned on if the hosts' libvirts reach each other. After Ctrl-C or
     /// a failure, run the command again to continue, or `guest release` to take it back.
+    ///
+    /// Run it again on a protected guest to replicate the disks that it has got since.
     Protect(Protect),
     /// The way back: copy a protected guest's disks to files of this host, and stop managing it
     ///
@@ -54,8 +56,8 @@ pub struct Protect {
     /// Name of the new resource [default: vm-DOMAIN]
     #[arg(long, value_name = "RES", value_parser = new_name)]
     pub resource: Option<String>,
-    /// Where to create its volumes, as for `create` [default: the volume group or directory of the guest's first
-    /// disk, on both hosts]
+    /// Where to create its volumes, as for `create` [default: the thin pool, volume group or directory of the
+    /// guest's first disk, on both hosts]
     #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool)]
     pub pools: Vec<Pool>,
 }

@@ -87,8 +87,8 @@ pub(super) fn new_name(text: &str) -> Result<String, String> {
 
 pub(super) fn pool(text: &str) -> Result<Pool, String> {
     let (node, place) = match text.split_once(':') {
-        Some((node, place)) => (Some(node.to_owned()), place),
-        None => (None, text),
+        Some((node, place)) if !text.starts_with('/') => (Some(node.to_owned()), place),
+        _ => (None, text),
     };
     let is_group = |byte: u8| byte.is_ascii_alphanumeric() || b"+_.-".contains(&byte);
     let is_name = |it: &str| !it.is_empty() && !it.starts_with('-') && it.bytes().all(is_group);

@@ -6,11 +6,11 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk::config::{Config, is_no_domain_name};
 use twinblk::guests::definition::{
-    Backing, Behind, Disk, Source, behind, check_xml, disk_of, disk_with, with_backing,
-    without_encryption,
+    Backing, Behind, Disk, Source, behind, check_xml, disk_of, disk_with, without_encryption,
 };
 
 use super::libvirt::Libvirt;
+use super::with_storage;
 use crate::cli::GuestDisk;
 use crate::context::Context;
 use crate::local;
@@ -212,7 +212,7 @@ impl<'a> Found<'a> {
     /// Changes the definition so that the guest is next started with `backing`, which has the same bytes as the old
     /// disk.
     pub(super) fn define(&self, backing: &Backing) -> Result<(), ErrorReport> {
-        let new = with_backing(&self.definition, &self.disk.target, backing);
+        let new = with_storage(&self.definition, &self.disk.target, backing);
         self.libvirt.define(&new.ok_or_else(unexpected)?)
     }
 
@@ -227,7 +227,7 @@ impl<'a> Found<'a> {
     /// A copy has what the guest sees, so it is not encrypted.
     fn with_copy(&self, xml: &str, backing: &Backing) -> Result<String, ErrorReport> {
         let target = &self.disk.target;
-        let new = with_backing(xml, target, backing);
+        let new = with_storage(xml, target, backing);
         new.and_then(|it| without_encryption(&it, target))
             .ok_or_else(unexpected)
     }

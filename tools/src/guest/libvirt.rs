@@ -1,8 +1,9 @@
 //! Runs `virsh` to talk to libvirt.
 
 use std::fs::File;
-use std::io::{self, IsTerminal, Write};
-use std::os::fd::AsFd;
+use std::io::{self, IsTerminal, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -11,7 +12,7 @@ use std::time::Duration;
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, exit};
 use twinblk::config::NodeConfig;
-use twinblk::guests::definition::{LEN_MAX, Source, pool_path};
+use twinblk::guests::definition::{LEN_MAX, Source, pool_path, without_address};
 
 use crate::capture::{Said, capture, capture_at_most, in_c_locale};
 use crate::interrupt::{left_to_child, spawn_interruptible};
@@ -30,10 +31,21 @@ const RECONNECT_SINCE: (u32, u32) = (9, 2);
 
 /// Runs the commands `$2` with the libvirt at `$1`, then `$3` whatever became of them. libvirt replaces a definition by a
 /// rename, which it does not make durable.
-const PIVOT_SCRIPT: &str = r#"virsh --quiet --connect "$1" "$2"; status=$?
+///
+/// In between it exchanges a line with its parent on standard output, or waits `$4` seconds if the parent is gone.
+const PIVOT_SCRIPT: &str = r#"trap '' PIPE
+virsh --quiet --connect "$1" "$2" > /dev/null; status=$?
 sync /etc/libvirt/qemu 2> /dev/null
-[ -z "$3" ] || virsh --quiet --connect "$1" "$3"
+echo && read -r _ <&1 || sleep "$4"
+[ -z "$3" ] || virsh --quiet --connect "$1" "$3" > /dev/null
 exit $status"#;
+
+/// What has to happen after a pivot, before the guest writes again.
+pub(super) struct BeforeResume<'a> {
+    pub(super) run: &'a dyn Fn() -> Result<(), ErrorReport>,
+    /// How long the guest stays paused instead, if this program is killed.
+    pub(super) fallback_delay: Duration,
+}
 
 /// One host's libvirt.
 pub(crate) struct Libvirt {
@@ -136,7 +148,29 @@ impl Libvirt {
     pub(super) fn define(&self, definition: &str) -> Result<(), ErrorReport> {
         let mut command = self.virsh();
         command.args(["define", "/dev/stdin"]);
-        self.run(command, definition, "define", Command::spawn)
+        self.run(command, definition, "define", Command::spawn)?;
+        // libvirt syncs the file, but not its name. Its session instance keeps definitions elsewhere.
+        File::open("/etc/libvirt/qemu")
+            .and_then(|it| it.sync_all())
+            .ok();
+        Ok(())
+    }
+
+    /// Adds the element `disk` to the running guest (`--live`) or to its definition (`--config`). It keeps its address
+    /// unless that is taken there.
+    pub(super) fn attach(
+        &self,
+        scope: &str,
+        uuid: &str,
+        target: &str,
+        disk: &str,
+    ) -> Result<(), ErrorReport> {
+        let attach =
+            |disk: &str| self.change(&["attach-device", scope], &[uuid, "/dev/stdin"], disk);
+        attach(disk).or_else(|report| {
+            let anywhere = without_address(disk, target).filter(|it| it != disk);
+            attach(&anywhere.ok_or(report)?)
+        })
     }
 
     /// Runs a verb that changes something, for as long as that takes, with `input` as its standard input.
@@ -162,6 +196,7 @@ impl Libvirt {
         targets: &[String],
         pauses: bool,
         lock: Option<File>,
+        before_resume: Option<BeforeResume<'_>>,
     ) -> Result<(), ErrorReport> {
         let domain = quoted(uuid);
         let around = |verb: &str| pauses.then(|| format!("{verb} {domain}"));
@@ -173,10 +208,22 @@ impl Libvirt {
         script.args(["-c", PIVOT_SCRIPT, "pivot", &self.uri, &commands.join("; ")]);
         script.arg(around("resume").unwrap_or_default());
         script.stdin(lock.map_or_else(Stdio::null, Stdio::from));
-        let output = script.stdout(Stdio::null()).process_group(0).output();
-        let output = output.map_err(|error| no_virsh(&error))?;
+        let delay = before_resume
+            .as_ref()
+            .map_or(0, |it| it.fallback_delay.as_secs());
+        script.arg(delay.to_string()).process_group(0);
+        let unusable = |error| no_virsh(&error);
+        let (mut ours, theirs) = UnixStream::pair().map_err(unusable)?;
+        script.stdout(OwnedFd::from(theirs)).stderr(Stdio::piped());
+        let child = script.spawn().map_err(unusable)?;
+        // Closes our copy of the script's end, so that its death ends the read. Its status then tells of that.
+        drop(script);
+        ours.read_exact(&mut [0]).ok();
+        let prepared = before_resume.map_or(Ok(()), |it| (it.run)());
+        ours.write_all(b"\n").ok();
+        let output = child.wait_with_output().map_err(unusable)?;
         match output.status.success() {
-            true => Ok(()),
+            true => prepared,
             false => Err(failed("blockjob", &reason(&output.stderr))),
         }
     }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use replicator::admin::{ErrorReport, exit};
 use replicator::types::NodeId;
 use twinblk::config::Config;
-use twinblk::guests::definition::{Backing, escaped};
+use twinblk::guests::definition::{Backing, VHOST_USER, escaped, with_backing, with_snapshots};
 
 pub(crate) use self::defined::{check_no_snapshot, defined_with};
 pub(crate) use self::format::image_format;
@@ -145,21 +145,27 @@ fn target_after(first: &str, places: usize) -> String {
     }
 }
 
-/// The disk element for one export. `iothread` needs `<iothreads>1</iothreads>` in the domain.
+/// The disk element for one export.
 fn disk(export: &str, socket: &Path, target: &str, reconnects: bool) -> String {
-    // Only virtio disks can have a thread of their own.
-    let (bus, thread) = match target.starts_with("sd") {
-        true => ("scsi", ""),
-        false => ("virtio", " iothread='1'"),
+    let bus = match target.starts_with("sd") {
+        true => "scsi",
+        false => "virtio",
     };
-    let driver = driver("raw", &format!("{EXPORT_TUNING}{thread}"));
+    let driver = driver("raw", EXPORT_TUNING);
     let Backing { driver, source, .. } = backing_of_export(socket, export, driver, reconnects);
     let target = escaped(target);
     format!(
-        "<disk type='network' device='disk'>\n  {driver}\n  {source}\n  \
+        "<disk type='network' device='disk' snapshot='no'>\n  {driver}\n  {source}\n  \
            <target dev='{target}' bus='{bus}'/>\n\
          </disk>\n"
     )
+}
+
+/// The domain with `backing` behind the disk `target`. libvirt may take no snapshot of a volume: the guest would then write
+/// to a local file.
+fn with_storage(domain: &str, target: &str, backing: &Backing) -> Option<String> {
+    let is_volume = matches!(backing.kind, "network" | VHOST_USER);
+    with_snapshots(&with_backing(domain, target, backing)?, target, !is_volume)
 }
 
 /// The value of `virt-install --disk` for an export.
@@ -251,7 +257,7 @@ mod tests {
             "<source protocol='nbd' name='vm-web'>",
             "<host transport='unix' socket='/run/it&apos;s/nbd/vm-web.sock'/>",
             "cache='none'",
-            "error_policy='stop' rerror_policy='stop' iothread='1'/>",
+            "error_policy='stop' rerror_policy='stop'/>",
             "<reconnect delay='30'/>",
             "<target dev='vda' bus='virtio'/>",
         ] {

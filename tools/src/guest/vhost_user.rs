@@ -61,7 +61,7 @@ pub(super) fn disk(socket: &Path, target: &str) -> String {
         target,
     ) = (backing(socket), escaped(target));
     format!(
-        "<disk type='{kind}' device='disk'>\n  {driver}\n  {source}\n  <target dev='{target}' bus='virtio'/>\n</disk>\n"
+        "<disk type='{kind}' device='disk' snapshot='no'>\n  {driver}\n  {source}\n  <target dev='{target}' bus='virtio'/>\n</disk>\n"
     )
 }
 

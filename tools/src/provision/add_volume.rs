@@ -77,8 +77,7 @@ impl<'a> Addition<'a> {
         places: &[Place; 2],
     ) -> Result<Self, ErrorReport> {
         let name = mirrored.name();
-        let last = mirrored.resource.row().up_to(mirrored.total).ids().last();
-        let next = last.map_or(0, |it| it.0.saturating_add(1));
+        let next = mirrored.next_volume();
         let volume = VolumeId(number.unwrap_or(next));
         let has_joined = mirrored.size_of(volume) > 0;
         if !has_joined && volume.0 < next {

@@ -10,13 +10,17 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::posix_fallocate;
 use replicator::admin::text::quoted;
-use replicator::admin::{Allocation, DiskOrder, ErrorId, ErrorReport, PartReport, PartStep};
+use replicator::admin::{
+    Allocation, DiskOrder, ErrorId, ErrorReport, PartReport, PartStep, Response,
+};
 use replicator::meta::MetaOptions;
 use replicator::types::NodeId;
 use twinblk::config::{Config, MetaPlace, ResourceConfig, size_text};
 
+use super::filesystem::create_directory;
 use super::lvm::Volume;
 use super::part::answer_order;
+use super::snapshot_support;
 use super::space::{Space, check_room};
 use super::target::{Target, TargetState};
 use crate::beside::{metadata_len, place};
@@ -47,11 +51,17 @@ fn carry_out(context: &Context, order: &DiskOrder) -> Result<PartReport, ErrorRe
         PartStep::Finish => part.finish().map(|()| Vec::new())?,
         step => {
             let changes = part.changes()?;
-            check_room(changes.iter().map(Change::need))?;
+            let steps = changes.iter().filter_map(Change::command).collect();
             if step == PartStep::Make {
+                // Whether sparse files may exceed the free space was decided after the look.
+                let is_sparse = |it: &Change| it.created().is_some_and(Target::is_sparse_file);
+                check_room(changes.iter().filter(|it| !is_sparse(it)).map(Change::need))?;
                 changes.iter().try_for_each(Change::make)?;
+            } else {
+                check_room(changes.iter().map(Change::need))?;
+                warn_without_snapshots(context, &changes);
             }
-            changes.iter().filter_map(Change::command).collect()
+            steps
         }
     };
     Ok(PartReport {
@@ -59,6 +69,17 @@ fn carry_out(context: &Context, order: &DiskOrder) -> Result<PartReport, ErrorRe
         steps,
         may_be_newest: false,
     })
+}
+
+fn warn_without_snapshots(context: &Context, changes: &[Change]) {
+    // All new disks of an order are in one place.
+    let needs = changes.iter().filter_map(Change::created).map(Target::need);
+    if let Some((space, bytes)) = needs.reduce(|all, it| (all.0, all.1.saturating_add(it.1)))
+        && let Some(message) = snapshot_support::warning(&context.local_node(), &space, bytes)
+    {
+        // The final answer notices if nobody reads.
+        context.put_json(&Response::Progress { message }, true).ok();
+    }
 }
 
 /// The order as this node sees it.
@@ -198,6 +219,13 @@ impl Change {
         }))
     }
 
+    fn created(&self) -> Option<&Target> {
+        match self {
+            Self::Create(target) => Some(target),
+            Self::Extend { .. } | Self::Reserve(..) => None,
+        }
+    }
+
     fn need(&self) -> (Space, u64) {
         match self {
             Self::Create(target) => target.need(),
@@ -225,12 +253,11 @@ impl Change {
             Self::Create(target) if target.is_file() => {
                 let marker = marker(&target.path);
                 let directory = marker.parent().unwrap_or(&marker);
-                let sync = || File::open(directory).and_then(|it| it.sync_all());
-                let marked = File::create(&marker).and_then(|_| sync());
+                let marked = create_directory(directory)
+                    .and_then(|()| File::create(&marker))
+                    .and_then(|_| File::open(directory)?.sync_all());
                 marked.map_err(|error| failed(&marker, &error))?;
-                target.make()?;
-                // Once the files name the disk, the replica is not attached without it.
-                sync().map_err(|error| failed(directory, &error))
+                target.make()
             }
             Self::Create(target) => target.make(),
             Self::Extend { path, to, .. } => match Volume::of(path) {

@@ -60,7 +60,7 @@ impl Volume {
         format!("lvcreate {}", self.arguments(size, thin_pool).join(" "))
     }
 
-    fn full_name(&self) -> String {
+    pub(super) fn full_name(&self) -> String {
         format!("{}/{}", self.group, self.name)
     }
 
@@ -73,7 +73,7 @@ impl Volume {
     }
 
     /// The thin pool that the volume is in; `None` if it is thick.
-    pub(super) fn thin_pool(&self) -> Result<Option<String>, ErrorReport> {
+    pub(crate) fn thin_pool(&self) -> Result<Option<String>, ErrorReport> {
         let columns = self.columns("pool_lv,lv_attr")?;
         // A cached volume has a pool, too.
         let is_thin = columns["lv_attr"].as_str().and_then(|it| it.chars().nth(6)) == Some('t');
@@ -186,6 +186,20 @@ pub(super) fn is_name(text: &str) -> bool {
 pub(crate) fn groups() -> Result<Vec<String>, ErrorReport> {
     let report = report("vgs", &["-o", "vg_name"])?;
     names_of_groups(&report).ok_or_else(|| failed("vgs", "its report is not as expected"))
+}
+
+/// The thin pools of this machine; none if LVM does not answer.
+pub(super) fn thin_pools() -> Vec<Volume> {
+    let report = report("lvs", &["-o", "vg_name,lv_name", "-S", "segtype=thin-pool"]);
+    let report: Value = serde_json::from_str(&report.unwrap_or_default()).unwrap_or_default();
+    let pool = |row: &Value| {
+        Some(Volume {
+            group: row["vg_name"].as_str()?.to_owned(),
+            name: row["lv_name"].as_str()?.to_owned(),
+        })
+    };
+    let rows = report["report"][0]["lv"].as_array();
+    rows.into_iter().flatten().filter_map(pool).collect()
 }
 
 /// The physical volumes that this machine's LVM sees, each with the name of its group. Those without one are left out.

@@ -87,6 +87,12 @@ impl Mirrored {
             .map_or(0, |place| row.size_of(place, self.total).bytes().0)
     }
 
+    /// The number after that of the last volume in the view.
+    pub(super) fn next_volume(&self) -> u16 {
+        let last = self.resource.row().up_to(self.total).ids().last();
+        last.map_or(0, |it| it.0.saturating_add(1))
+    }
+
     /// Bytes of the resource with `more` bytes.
     pub(super) fn total_with(&self, more: u64) -> Result<u64, ErrorReport> {
         const TOTAL_MAX: u64 = 64 << 40;

@@ -15,14 +15,17 @@ mod create;
 mod cut;
 mod disks;
 mod file;
+mod filesystem;
 pub(crate) mod lvm;
 mod mirrored;
 mod new_resource;
+mod new_volumes;
 mod part;
 mod pool;
 mod remove;
 mod remove_volume;
 mod resize;
+mod snapshot_support;
 mod space;
 mod target;
 
@@ -48,7 +51,11 @@ pub(crate) use add_volume::add_volume;
 pub(crate) use adopt::adopt;
 pub(crate) use create::create;
 pub(crate) use disks::run_disks_part;
-pub(crate) use new_resource::{NewResource, check_resource, ensure_resource};
+pub(crate) use filesystem::{create_directory, free_bytes, try_reflink};
+pub(crate) use new_resource::{
+    NewResource, check_resource, check_thin_resource, ensure_resource, ensure_thin_resource,
+};
+pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volume};
 pub(crate) use part::{run_part, said_of};
 pub(crate) use remove::{remove, run_remove_part};
 pub(crate) use remove_volume::remove_volume;
@@ -112,11 +119,26 @@ fn order_disks(
     order: &DiskOrder,
     step: PartStep,
 ) -> Result<Vec<String>, ErrorReport> {
-    let order = Box::new(DiskOrder {
-        step,
-        ..order.clone()
-    });
-    let report = ask_part(context, node, Verb::Disks { order }).map_err(|report| {
+    request_disks(
+        context,
+        node,
+        DiskOrder {
+            step,
+            ..order.clone()
+        },
+        |_| (),
+    )
+}
+
+/// Like [`order_disks`]; `warn` gets the node's warnings about the place of new disks.
+fn request_disks(
+    context: &Context,
+    node: &str,
+    order: DiskOrder,
+    warn: impl FnMut(&str),
+) -> Result<Vec<String>, ErrorReport> {
+    let order = Box::new(order);
+    let report = request_part(context, node, Verb::Disks { order }, warn).map_err(|report| {
         if report.id != ErrorId::BadRequest.code() {
             return report;
         }
@@ -134,6 +156,17 @@ fn order_disks(
 
 /// Sends a request for a node's part, and prints the messages that come meanwhile.
 fn ask_part(context: &Context, node: &str, verb: Verb) -> Result<PartReport, ErrorReport> {
+    request_part(context, node, verb, |message| {
+        context.tell(&format!("{node}: {message}"))
+    })
+}
+
+fn request_part(
+    context: &Context,
+    node: &str,
+    verb: Verb,
+    on_message: impl FnMut(&str),
+) -> Result<PartReport, ErrorReport> {
     let request = Request {
         node: Some(node.to_owned()),
         ..verb.into()
@@ -141,7 +174,7 @@ fn ask_part(context: &Context, node: &str, verb: Verb) -> Result<PartReport, Err
     // After a shorter time the node would continue, but nobody would hear of it.
     let wait = Some(PART_WAIT);
     let conversation = Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, wait)?;
-    match conversation.finish(|message| context.tell(&format!("{node}: {message}")))? {
+    match conversation.finish(on_message)? {
         Response::Part(report) => Ok(report),
         _ => Err(unexpected()),
     }

@@ -1,13 +1,14 @@
 //! A new resource with several volumes: `create`, and then `volume add` for each further one.
 
-use replicator::admin::{DiskOrder, ErrorId, ErrorReport, PartStep, SizedDisk};
+use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::VolumeRow;
 
 use super::add_volume::Addition;
 use super::create::Creation;
 use super::mirrored::Mirrored;
+use super::new_volumes::{NewVolume, look_at_place};
 use super::part::meta_len;
-use super::{at, known, order_disks};
+use super::{at, known};
 use crate::cli::{self, Pool, Selected};
 use crate::context::{Context, Failure, Output};
 use crate::selector::Selector;
@@ -30,7 +31,16 @@ pub(crate) struct NewResource {
 /// # Errors
 /// If a node is away, the name or a path is taken, or a pool is too small.
 pub(crate) fn check_resource(context: &Context, new: &NewResource) -> Result<Vec<String>, Failure> {
-    look(context, new).map(|(_, steps)| steps)
+    check_thin_resource(context, new, &new.sizes)
+}
+
+/// Like [`check_resource`], for volumes of which a copy fills only `data_bytes`.
+pub(crate) fn check_thin_resource(
+    context: &Context,
+    new: &NewResource,
+    data_bytes: &[u64],
+) -> Result<Vec<String>, Failure> {
+    look(context, new, data_bytes).map(|(_, steps)| steps)
 }
 
 /// Makes what is missing of the resource, and serves it. Writes nothing to stdout, and ignores `--dry-run`.
@@ -38,13 +48,27 @@ pub(crate) fn check_resource(context: &Context, new: &NewResource) -> Result<Vec
 /// # Errors
 /// What was refused or failed. What has been made stays, and the same call continues.
 pub(crate) fn ensure_resource(context: &Context, new: &NewResource) -> Result<(), Failure> {
+    ensure_thin_resource(context, new, &new.sizes)
+}
+
+/// Like [`ensure_resource`], for volumes of which a copy fills only `data_bytes`.
+pub(crate) fn ensure_thin_resource(
+    context: &Context,
+    new: &NewResource,
+    data_bytes: &[u64],
+) -> Result<(), Failure> {
     let context = &Context {
         dry_run: false,
         quiet: context.quiet || context.output == Output::Json,
         output: Output::Plain,
         ..context.clone()
     };
-    let (creation, _) = look(context, new)?;
+    // The check has printed the warnings.
+    let quiet = Context {
+        quiet: true,
+        ..context.clone()
+    };
+    let (creation, _) = look(&quiet, new, data_bytes)?;
     match creation.is_made {
         true => creation.finish(context)?,
         false => creation.make(context)?,
@@ -63,13 +87,16 @@ pub(crate) fn ensure_resource(context: &Context, new: &NewResource) -> Result<()
         }
         let mirrored = Mirrored::read(context, name, &format!("{name}/{number} is not added"))?;
         let addition = Addition::new(&mirrored, Some(number), *size, &creation.places)?;
-        addition.look(context)?;
         addition.make(context)?;
     }
     Ok(())
 }
 
-fn look(context: &Context, new: &NewResource) -> Result<(Creation, Vec<String>), Failure> {
+fn look(
+    context: &Context,
+    new: &NewResource,
+    data_bytes: &[u64],
+) -> Result<(Creation, Vec<String>), Failure> {
     let (name, count) = (&new.name, new.sizes.len());
     if !(1..=VolumeRow::VOLUMES_MAX).contains(&count) {
         let what = format!("{name} cannot have {count} volumes");
@@ -94,21 +121,15 @@ fn look(context: &Context, new: &NewResource) -> Result<(Creation, Vec<String>),
     if joined == count {
         return Ok((creation, steps));
     }
+    let volumes = (0..).zip(new.sizes.iter().zip(data_bytes));
+    let volumes = volumes.map(|(number, (&size_bytes, &data_bytes))| NewVolume {
+        number,
+        size_bytes,
+        data_bytes,
+    });
+    let missing: Vec<_> = volumes.skip(joined).collect();
     for place in &creation.places {
-        let missing = (0..).zip(&new.sizes).skip(joined);
-        let create = missing.map(|(number, size)| SizedDisk {
-            path: place.disk(name, number),
-            size: *size,
-        });
-        let order = DiskOrder {
-            step: PartStep::Look,
-            resource: name.clone(),
-            create: create.collect(),
-            allocation: place.allocation(),
-            extend: None,
-            total,
-        };
-        let mut further = order_disks(context, &place.node, &order, PartStep::Look)?;
+        let mut further = look_at_place(context, name, place, &missing, total)?;
         further.retain(|step| !steps.contains(step));
         steps.extend(further);
     }

@@ -26,7 +26,7 @@ use replicator::types::{BlockCount, ByteLen, NodeId};
 use twinblk::config::{Config, size_text};
 
 use super::file::ResourceFile;
-use super::space::{Space, check_room};
+use super::space::check_room;
 use super::target::{Target, TargetState};
 use super::{known, metas};
 use crate::adjust::apply_files;
@@ -222,9 +222,9 @@ impl Part<'_> {
             meta: self.meta.look(was_begun)? == TargetState::Free,
         };
         let new = [(&self.disk, missing.disk), (&self.meta, missing.meta)];
-        let needs = new.into_iter().filter(|it| it.1).map(|it| it.0.need());
-        // A file is sparse, and may be larger than the free space.
-        check_room(needs.filter(|(space, _)| !matches!(space, Space::Directory(_))))?;
+        // A sparse file may be larger than the free space.
+        let new = new.into_iter().filter(|it| it.1 && !it.0.is_sparse_file());
+        check_room(new.map(|it| it.0.need()))?;
         Ok(missing)
     }
 

@@ -29,7 +29,7 @@ impl Store {
     /// `text` is `/DIR`, `VG` or `VG/THINPOOL`.
     fn named(text: &str) -> Self {
         match text.split_once('/') {
-            Some(("", _)) => Self::Directory(text.into()),
+            Some(("", _)) => Self::Directory(Path::new(text).components().collect()),
             Some((group, pool)) => Self::Group(group.to_owned(), Allocation::Thin(pool.to_owned())),
             None => Self::Group(text.to_owned(), Allocation::Thick),
         }
@@ -51,6 +51,10 @@ impl Place {
             Store::Group(_, allocation) => allocation.clone(),
             Store::Directory(_) => Allocation::Thick,
         }
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        matches!(self.store, Store::Directory(_))
     }
 
     pub(super) fn thin_pool(&self) -> Option<&str> {

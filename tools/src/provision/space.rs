@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use nix::sys::statvfs::statvfs;
 use replicator::admin::text::size;
 use replicator::admin::{ErrorId, ErrorReport};
 
+use super::filesystem::free_bytes;
 use super::lvm::{self, Volume};
 use crate::create_md::failed;
 
@@ -48,10 +48,7 @@ pub(super) fn check_room(needs: impl Iterator<Item = (Space, u64)>) -> Result<()
                 (text, free, "extend the pool (lvextend)")
             }
             Space::Directory(path) => {
-                let stats = statvfs(&path).map_err(|errno| failed(&path, &errno.into()))?;
-                let free = stats
-                    .blocks_available()
-                    .saturating_mul(stats.fragment_size());
+                let free = free_bytes(&path).map_err(|error| failed(&path, &error))?;
                 (path.display().to_string(), free, "free some space there")
             }
         };

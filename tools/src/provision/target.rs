@@ -12,6 +12,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ByteLen;
 use twinblk::config::size_text;
 
+use super::filesystem::{create_directory, is_too_large, nearest_existing};
 use super::lvm::{self, Volume};
 use super::space::Space;
 use crate::create_md::{first_byte, is_device};
@@ -98,6 +99,7 @@ impl Target {
             None => lvm::Found::Other,
         };
         match fs::metadata(&self.path) {
+            Ok(_) if self.is_empty_file() => return self.may_make_file(),
             Ok(it) if it.is_file() || it.file_type().is_block_device() => {}
             Ok(_) => return Err(self.taken("it is neither a file nor a block device")),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -134,14 +136,35 @@ impl Target {
         }
     }
 
+    /// A command that ends between creating a file and setting its length leaves such a file.
+    fn is_empty_file(&self) -> bool {
+        let found = fs::symlink_metadata(&self.path);
+        self.is_sparse_file() && found.is_ok_and(|it| it.is_file() && it.len() == 0)
+    }
+
+    /// Whether it takes no space until it is written to.
+    pub(super) fn is_sparse_file(&self) -> bool {
+        self.is_file() && !self.is_meta
+    }
+
+    fn directory(&self) -> &Path {
+        self.path.parent().unwrap_or(&self.path)
+    }
+
     /// Whether a file can be made at a path where nothing exists and LVM will make nothing.
     fn may_make_file(&self) -> Result<TargetState, ErrorReport> {
         let path = self.path.display();
-        let why = match self.path.parent().is_some_and(Path::is_dir) {
+        let why = match nearest_existing(self.directory()).is_dir() {
             _ if self.volume.is_some() => "LVM has a volume of that name that is not active",
             _ if is_device(&self.path) => "only logical volumes and files can be created here",
+            true if is_too_large(self.directory(), self.size) => {
+                let what = format!("{path} cannot have {}", size_text(self.size));
+                let why = "its filesystem allows no file of that size";
+                let report = ErrorReport::new(ErrorId::DeviceUnusable, what, why);
+                return Err(report.next("name another place or a smaller size"));
+            }
             true => return Ok(TargetState::Free),
-            false => "its directory does not exist",
+            false => "a part of its path is not a directory",
         };
         let what = format!("{path} does not exist, and cannot be created");
         Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why))
@@ -183,11 +206,14 @@ impl Target {
             Some(volume) => Some(volume.command(self.size, self.thin_pool.as_deref())),
             // `create-md` makes files for metadata.
             None if self.is_meta => None,
-            None => Some(format!(
-                "truncate -s {} {}",
-                self.size,
-                quoted(&self.path.to_string_lossy())
-            )),
+            None => {
+                let [directory, path] = [self.directory(), &self.path].map(Path::to_string_lossy);
+                let truncate = format!("truncate -s {} {}", self.size, quoted(&path));
+                Some(match self.directory().is_dir() {
+                    true => truncate,
+                    false => format!("mkdir -p {}; {truncate}", quoted(&directory)),
+                })
+            }
         }
     }
 
@@ -198,18 +224,29 @@ impl Target {
                 volume.create(self.size, self.thin_pool.as_deref())?;
                 self.zero_ends()
             }
-            None if self.is_meta => return Ok(()),
-            None => File::options()
-                .write(true)
-                .create_new(true)
-                .mode(0o600)
-                .open(&self.path)
-                .and_then(|file| {
-                    file.set_len(self.size)?;
-                    file.sync_all()
-                }),
+            None if self.is_meta => create_directory(self.directory()),
+            None => self.make_file(),
         }
         .map_err(|error| crate::create_md::failed(&self.path, &error))
+    }
+
+    /// Makes it durably: once the files name a disk, the replica is not attached without it.
+    fn make_file(&self) -> std::io::Result<()> {
+        create_directory(self.directory())?;
+        if self.is_empty_file() {
+            fs::remove_file(&self.path)?;
+        }
+        let mut options = File::options();
+        let file = options
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&self.path)?;
+        if let Err(error) = file.set_len(self.size).and_then(|()| file.sync_all()) {
+            fs::remove_file(&self.path).ok();
+            return Err(error);
+        }
+        File::open(self.directory())?.sync_all()
     }
 
     /// Zeroes the ends of a new volume. LVM zeroes only the first 4 KiB, but old metadata of ours have a

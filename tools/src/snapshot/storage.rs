@@ -10,7 +10,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use nix::fcntl::{Flock, FlockArg, OFlag};
+use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statvfs::statvfs;
 use replicator::admin::text::size;
 use replicator::admin::{
@@ -22,7 +22,7 @@ use serde::Deserialize;
 
 use crate::context::{Context, Failure};
 use crate::provision::lvm::{self, Volume};
-use crate::provision::said_of;
+use crate::provision::{said_of, try_reflink};
 
 const ORDER_LEN_MAX: u64 = 16 << 20;
 
@@ -199,17 +199,6 @@ fn plan(volume: &mut SnapshotVolume, name: &str, groups: &mut Groups) -> Result<
         )),
         false => Ok(()),
     }
-}
-
-/// Clones one nameless, empty file to another.
-fn try_reflink(directory: &Path) -> io::Result<()> {
-    let mut options = File::options();
-    options.read(true).write(true).mode(0o600);
-    options.custom_flags(OFlag::O_TMPFILE.bits());
-    Ok(ioctl_ficlone(
-        options.open(directory)?,
-        options.open(directory)?,
-    )?)
 }
 
 /// Whether the filesystem of a reflink has no room for a tenth of the volume to be overwritten.

@@ -254,14 +254,23 @@ fn check_path(path: &str) -> Result<(), &'static str> {
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"+_.-".contains(&byte);
         !part.is_empty() && !part.starts_with(['-', '.']) && part.bytes().all(allowed)
     };
+    let is_file_name = |part: &str| {
+        // The configuration gives braces a meaning.
+        let is_odd = |it: char| it.is_control() || "{}".contains(it);
+        !["", ".", ".."].contains(&part) && !part.contains(is_odd)
+    };
     let Some(parts) = path.strip_prefix('/') else {
         return Err("its path is not absolute");
     };
     let parts: Vec<&str> = parts.split('/').collect();
     match parts.as_slice() {
-        all if !all.iter().all(|part| is_name(part)) => Err("its path contains unusual characters"),
+        all if !all.iter().all(|part| is_file_name(part)) => {
+            Err("its path contains unusual characters")
+        }
         // Everything else below /dev is an existing device, or memory.
-        ["dev", group, _] if !OF_DEVICES.contains(group) => Ok(()),
+        ["dev", group, name] if is_name(group) && is_name(name) && !OF_DEVICES.contains(group) => {
+            Ok(())
+        }
         ["dev", ..] => Err("below /dev, only logical volumes are allowed, as /dev/VG/LV"),
         [.., name] if name.ends_with(".img") => Ok(()),
         _ => Err("only logical volumes and files named *.img are allowed"),
@@ -295,7 +304,11 @@ mod tests {
             may_come_from_elsewhere(from, &order, &order.disks[1]).is_ok()
         };
         let size = Some(1 << 20);
-        for path in ["/dev/vg0/vm-web", "/srv/images/vm-web.img"] {
+        for path in [
+            "/dev/vg0/vm-web",
+            "/srv/images/vm-web.img",
+            "/home/jo/.local/Jo's Büro (2)/vm-web.img",
+        ] {
             assert!(judge(NodeId::A, DiskOrigin::New, path, size), "{path}");
             assert!(judge(NodeId::A, DiskOrigin::Named, path, size), "{path}");
             assert!(!judge(NodeId::A, DiskOrigin::Data, path, size), "{path}");
@@ -316,6 +329,8 @@ mod tests {
             "/dev/--config=x/y",
             "/dev/vg0/-x",
             "/srv//x.img",
+            "/srv/a\nb/x.img",
+            "/dev/vg0/a b",
         ] {
             assert!(!judge(NodeId::A, DiskOrigin::New, path, size), "{path}");
         }

@@ -1,8 +1,12 @@
 //! A libvirt domain as it is at one moment.
 
+use std::fs;
+
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk::guests::definition::{Inventory, Source, WritableDisk};
 
+use super::image::Image;
+use super::refusal::Refusal;
 use crate::guest::libvirt::Libvirt;
 
 /// What the guest's QEMU does.
@@ -28,13 +32,17 @@ pub(super) struct Domain {
     pub(super) defined: Inventory,
     /// `None` while it is off.
     pub(super) live: Option<Inventory>,
+    /// XML of the running guest; that for its next start while it is off.
+    pub(super) live_definition: String,
+    /// libvirt's id, which changes with each start.
+    pub(super) id: Option<u32>,
 }
 
 impl Domain {
     /// `name` may be its UUID.
     pub(super) fn read(libvirt: &Libvirt, name: &str) -> Result<Self, ErrorReport> {
         let verbs = ["dominfo", "dumpxml", "dumpxml --inactive --security-info"];
-        let [info, live, definition] = libvirt.ask_each(verbs, name)?;
+        let [info, live_definition, definition] = libvirt.ask_each(verbs, name)?;
         let state = match field(&info, "State") {
             Some("shut off") => RunState::Off,
             Some("running" | "idle") => RunState::Running,
@@ -43,7 +51,7 @@ impl Domain {
         };
         let live = match state {
             RunState::Off => None,
-            _ => Some(inventory(libvirt, &live)?),
+            _ => Some(inventory(libvirt, &live_definition)?),
         };
         Ok(Self {
             state,
@@ -53,6 +61,8 @@ impl Domain {
             defined: inventory(libvirt, &definition)?,
             definition,
             live,
+            live_definition,
+            id: field(&info, "Id").and_then(|it| it.parse().ok()),
         })
     }
 
@@ -73,9 +83,48 @@ impl Domain {
         self.disks().iter().find(|it| it.target == target)
     }
 
+    /// [`Self::disks`], and then those that it gets only at its next start.
+    pub(super) fn all_disks(&self) -> impl Iterator<Item = &WritableDisk> {
+        let later = self
+            .defined
+            .disks
+            .iter()
+            .filter(|it| self.disk(&it.target).is_none());
+        self.disks().iter().chain(later)
+    }
+
+    pub(super) fn any_disk(&self, target: &str) -> Option<&WritableDisk> {
+        self.all_disks().find(|it| it.target == target)
+    }
+
+    /// The ids of the processes that libvirt may have started for it.
+    pub(super) fn processes(&self) -> Vec<i32> {
+        let argument = format!("\0-uuid\0{}\0", self.uuid());
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let found = entries.filter_map(|entry| {
+            let pid = entry.file_name().to_str()?.parse().ok()?;
+            // Reading the command line of a process that hangs would hang, too.
+            let name = fs::read_to_string(entry.path().join("comm")).ok()?;
+            let is_qemu = name.contains("qemu") || name.contains("kvm");
+            let line = is_qemu
+                .then(|| fs::read(entry.path().join("cmdline")))?
+                .ok()?;
+            String::from_utf8_lossy(&line)
+                .contains(&argument)
+                .then_some(pid)
+        });
+        found.collect()
+    }
+
     /// Length of a disk in bytes, as the guest sees it.
     pub(super) fn capacity(&self, libvirt: &Libvirt, target: &str) -> Result<u64, ErrorReport> {
         let said = match self.disk(target) {
+            // libvirt measures only the present disks of a domain that runs.
+            None => {
+                let image = Image::of(self, target);
+                let edited = || Refusal::Edited(target.to_owned()).report(self.name());
+                return image.ok_or_else(edited)?.capacity();
+            }
             // libvirt does not look into pools for a domain that is off.
             Some(WritableDisk {
                 source: Some(Source::Path(path)),

@@ -30,6 +30,24 @@ pub(super) struct Journal {
     pub(super) disks: Vec<String>,
     pub(super) task: Task,
     pub(super) hold: Option<Hold>,
+    /// The disks that are copied to further volumes of an existing resource.
+    #[serde(default)]
+    pub(super) added: Vec<AddedDisk>,
+}
+
+impl Journal {
+    pub(super) fn copies(&self, target: &str) -> bool {
+        let added = self.added.iter().map(|it| &it.target);
+        self.disks.iter().chain(added).any(|it| it == target)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct AddedDisk {
+    pub(super) target: String,
+    pub(super) volume: u16,
+    /// The volume was made for this disk, and the guest has never been switched to it.
+    pub(super) is_scratch: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

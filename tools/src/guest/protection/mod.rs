@@ -9,6 +9,8 @@
 //! that a guest leaves are only read.
 
 mod domain;
+mod image;
+mod intake;
 mod journal;
 mod mover;
 mod plan;
@@ -42,6 +44,7 @@ pub(super) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
     let hosts = Hosts::find(context)?;
     let file = hosts.journal_of(name)?;
     let mut facts = hosts.facts(name, &file)?;
+    hosts.for_intake(&mut facts)?;
     let (more, no_migration) = hosts.for_protect(&mut facts, arguments)?;
     let plan = plan::protect(&facts, &more).map_err(|it| it.report(name))?;
     let mut executor = Executor::new(&hosts, &file, &facts, &plan);
@@ -61,9 +64,10 @@ pub(super) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
         ));
     } else {
         let typed = quoted(name);
-        let ways_on = format!(
-            "run the command again to continue, or take it back: twinadm guest release {typed}"
-        );
+        let mut ways_on = "run the command again to continue".to_owned();
+        if !facts.is_managed_by(resource) {
+            ways_on += &format!(", or take it back: twinadm guest release {typed}");
+        }
         context.tell(&format!(
             "{name}: protecting it as {resource}; after Ctrl-C, {ways_on}"
         ));
@@ -106,7 +110,7 @@ pub(super) fn release(context: &Context, arguments: &Release) -> Result<u8, Fail
     let resource = &plan.journal.resource;
     if hosts.config.resource(resource).is_some() {
         context.tell_result(&format!(
-            "{resource} is kept, and is no longer used: twinadm remove {resource}"
+            "{resource} is kept, and is no longer used; to remove it: twinadm secondary {resource}; twinadm remove {resource} --yes"
         ));
     }
     Ok(exit::OK)
@@ -151,11 +155,7 @@ fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) -> Result<(), 
     context.tell_result(&format!(
         "{name} is protected: {promise}; to try it: twinadm move {resource} {peer}"
     ));
-    let left = before
-        .domain
-        .disks()
-        .iter()
-        .filter(|it| !is_on(it, resource));
+    let left = before.domain.all_disks().filter(|it| !is_on(it, resource));
     let left: Vec<_> = left
         .filter_map(|it| it.source.as_ref().map(place))
         .collect();

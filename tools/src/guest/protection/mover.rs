@@ -1,25 +1,29 @@
 //! Carries out the actions of [`super::switchover`] with `virsh`.
 
-use std::fs::OpenOptions;
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
+use replicator::types::BLOCK_LEN;
+use twinblk::bridge::sparse_marker;
 use twinblk::guests::definition::{
-    Backing, Source, with_backing, with_volume_path, without_encryption,
+    Backing, Source, disk_with, with_volume_path, without_encryption,
 };
 
 use super::domain::{Domain, RunState};
+use super::image::Image;
 use super::journal::{Hold, Journal, JournalFile, sync_parent};
 use super::switchover::{Action, Transfer, next_action};
 use crate::clock::{POLL, pause};
 use crate::context::Context;
 use crate::create_md::{failed, is_device};
-use crate::guest::libvirt::Libvirt;
-use crate::guest::{backing_of_export, backing_of_path, driver, reconnects};
+use crate::guest::libvirt::{BeforeResume, Libvirt};
+use crate::guest::{backing_of_export, backing_of_path, driver, reconnects, with_storage};
 use crate::orders::unexpected;
 use crate::progress::CopyProgress;
+use crate::provision::create_directory;
 
 /// With synchronous writes a mirror becomes ready however fast the guest writes, and has no backlog at the pivot.
 const BLOCKCOPY: [&str; 6] = [
@@ -34,6 +38,12 @@ const BLOCKCOPY: [&str; 6] = [
 /// Longest pause between two questions about a copy. Each is a process.
 const POLL_MAX: Duration = Duration::from_secs(1);
 
+/// Within this time the daemon normally sends a changed definition to its peer by itself.
+const STATE_DELAY: Duration = Duration::from_secs(5);
+
+/// Returns once the peer has the guest's present definition.
+pub(super) type SendState<'a> = &'a dyn Fn() -> Result<(), ErrorReport>;
+
 /// Moves the disks of one guest.
 pub(super) struct Mover<'a> {
     pub(super) context: &'a Context,
@@ -41,6 +51,8 @@ pub(super) struct Mover<'a> {
     pub(super) uuid: &'a str,
     pub(super) file: &'a JournalFile,
     pub(super) journal: &'a mut Journal,
+    /// For a guest that fails over meanwhile. With its old definition the peer would go back to the old disks.
+    pub(super) send_state: Option<SendState<'a>>,
 }
 
 impl Mover<'_> {
@@ -73,18 +85,28 @@ impl Mover<'_> {
                     return Err(copy_ended(&domain, why));
                 }
             }
-            let result = self.carry_out(&domain, &action);
+            let result = self.carry_out(&domain, &action, transfers);
             taken.push((action, result));
         }
     }
 
-    fn carry_out(&mut self, domain: &Domain, action: &Action) -> Result<(), ErrorReport> {
+    fn carry_out(
+        &mut self,
+        domain: &Domain,
+        action: &Action,
+        all: &[Transfer],
+    ) -> Result<(), ErrorReport> {
         match action {
             Action::ResolveVolume { target, path } => {
                 let is_device = is_device(Path::new(path));
                 let new = with_volume_path(&domain.definition, target, path, is_device);
                 self.libvirt.define(&new.ok_or_else(unexpected)?)
             }
+            Action::Persist(target) => {
+                let disk = disk_with(&domain.live_definition, target).ok_or_else(unexpected)?;
+                self.libvirt.attach("--config", self.uuid, target, disk)
+            }
+            Action::CopyImage(transfer, image) => self.copy_image(domain, transfer, image),
             Action::StartPaused => {
                 self.context.tell(&format!(
                     "{}: it is off; starting its QEMU paused, only to copy",
@@ -96,34 +118,112 @@ impl Mover<'_> {
             }
             Action::StartMirror(transfer) => self.start_mirror(domain, transfer),
             Action::Wait(targets) => self.wait(targets),
-            Action::Pivot(targets) => {
-                let pauses = domain.state == RunState::Running;
-                if pauses {
-                    self.note(Some(Hold::Paused))?;
-                }
-                let lock = self.file.lock_handle();
-                self.libvirt.pivot(self.uuid, targets, pauses, lock)
-            }
-            Action::Define(transfers) => {
-                let mut definition = domain.definition.clone();
-                for Transfer { target, to } in transfers {
-                    // A copy has what the guest sees, so it is not encrypted.
-                    let new = with_backing(&definition, target, &backing(to)?);
-                    let new = new.and_then(|it| without_encryption(&it, target));
-                    definition = new.unwrap_or(definition);
-                }
-                self.libvirt.define(&definition)
-            }
+            Action::Pivot(targets) => self.pivot(domain, targets, all),
+            Action::Define(transfers) => self.define(domain, transfers),
             Action::EndHold(hold) => {
                 match hold {
                     _ if domain.state != RunState::Paused => {}
-                    Hold::Paused => self.libvirt.change(&["resume"], &[self.uuid], "")?,
+                    Hold::Paused => {
+                        // The last step reports a failure. The guest does not wait for a peer that is away.
+                        self.inform_peer().ok();
+                        self.libvirt.change(&["resume"], &[self.uuid], "")?;
+                    }
                     Hold::Started if self.has_run()? => {}
                     Hold::Started => self.libvirt.change(&["destroy"], &[self.uuid], "")?,
                 }
                 self.note(None)
             }
         }
+    }
+
+    fn inform_peer(&self) -> Result<(), ErrorReport> {
+        self.send_state.map_or(Ok(()), |send| send())
+    }
+
+    fn pivot(
+        &mut self,
+        domain: &Domain,
+        targets: &[String],
+        all: &[Transfer],
+    ) -> Result<(), ErrorReport> {
+        // The guest is not paused for a peer that takes no definition.
+        self.inform_peer()?;
+        let pauses = domain.state == RunState::Running;
+        if pauses {
+            self.journal.hold = Some(Hold::Paused);
+        }
+        self.note_in_use(targets)?;
+        let publish = || {
+            let domain = Domain::read(self.libvirt, self.uuid)?;
+            self.define(&domain, all.iter().filter(|it| it.is_done(&domain)))?;
+            self.inform_peer()
+        };
+        let before_resume = self.send_state.map(|_| BeforeResume {
+            run: &publish,
+            fallback_delay: STATE_DELAY,
+        });
+        let lock = self.file.lock_handle();
+        self.libvirt
+            .pivot(self.uuid, targets, pauses, lock, before_resume)
+    }
+
+    fn define<'t>(
+        &self,
+        domain: &Domain,
+        transfers: impl IntoIterator<Item = &'t Transfer>,
+    ) -> Result<(), ErrorReport> {
+        let mut definition = domain.definition.clone();
+        for Transfer { target, to } in transfers {
+            // A copy has what the guest sees, so it is not encrypted.
+            let new = with_storage(&definition, target, &backing(to)?);
+            let new = new.and_then(|it| without_encryption(&it, target));
+            definition = new.unwrap_or(definition);
+        }
+        self.libvirt.define(&definition)
+    }
+
+    fn copy_image(
+        &mut self,
+        before: &Domain,
+        transfer: &Transfer,
+        image: &Image,
+    ) -> Result<(), ErrorReport> {
+        let Transfer {
+            target,
+            to:
+                Source::Export {
+                    name,
+                    socket: Some(socket),
+                },
+        } = transfer
+        else {
+            return Err(unexpected());
+        };
+        let (total, mut progress) = (image.capacity()?, CopyProgress::new(self.context));
+        let show = move |percent: u64| progress.show(total.saturating_mul(percent) / 100, total);
+        image.copy_to(socket, name, self.file.lock_handle(), show)?;
+        let is_unused = |now: &Domain| now.id == before.id && now.disk(target).is_none();
+        let changed = || copy_ended(before, "the guest was restarted, or its disks were changed");
+        let now = Domain::read(self.libvirt, self.uuid)?;
+        if !is_unused(&now) || Image::of(&now, target).as_ref() != Some(image) {
+            return Err(changed());
+        }
+        self.note_in_use(std::slice::from_ref(target))?;
+        self.define(&now, [transfer])?;
+        // libvirt cannot define on a condition, so the guest may just have opened the image.
+        if !transfer.is_done(&Domain::read(self.libvirt, self.uuid)?) {
+            self.libvirt.define(&now.definition)?;
+            return Err(changed());
+        }
+        self.inform_peer()
+    }
+
+    /// From here on the volumes of these disks may have the only copy of a write.
+    fn note_in_use(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
+        for added in &mut self.journal.added {
+            added.is_scratch &= !targets.contains(&added.target);
+        }
+        self.file.write(self.journal)
     }
 
     fn note(&mut self, hold: Option<Hold>) -> Result<(), ErrorReport> {
@@ -141,8 +241,11 @@ impl Mover<'_> {
 
     fn start_mirror(&self, domain: &Domain, transfer: &Transfer) -> Result<(), ErrorReport> {
         let Transfer { target, to } = transfer;
+        let len = domain.capacity(self.libvirt, target)?;
         if let Source::Path(path) = to {
-            let (path, len) = (Path::new(path), domain.capacity(self.libvirt, target)?);
+            let path = Path::new(path);
+            create_directory(path.parent().unwrap_or(path))
+                .map_err(|error| failed(path, &error))?;
             let mut options = OpenOptions::new();
             let file = options.write(true).create(true).mode(0o600).open(path);
             let made = file.and_then(|it| it.set_len(len).and_then(|()| it.sync_all()));
@@ -152,10 +255,39 @@ impl Mover<'_> {
         let Backing {
             kind,
             driver,
-            source,
+            mut source,
         } = backing(to)?;
+        let mut markers = Vec::new();
+        if let Source::Export {
+            socket: Some(socket),
+            ..
+        } = to
+        {
+            // QEMU mirrors only to an image of the same length. The guest sees the rest from its next start on.
+            if !len.is_multiple_of(BLOCK_LEN) {
+                let end = format!(
+                    "<slices><slice type='storage' offset='0' size='{len}'/></slices></source>"
+                );
+                source = source.replace("</source>", &end);
+            }
+            if !is_preallocated(domain, target, len) {
+                markers.extend(
+                    domain
+                        .processes()
+                        .into_iter()
+                        .map(|pid| sparse_marker(socket, pid)),
+                );
+            }
+        }
+        for marker in &markers {
+            File::create(marker).map_err(|error| failed(marker.as_ref(), &error))?;
+        }
         let disk = format!("<disk type='{kind}'>{driver}{source}</disk>");
-        self.libvirt.change(&BLOCKCOPY, &[self.uuid, target], &disk)
+        let started = self.libvirt.change(&BLOCKCOPY, &[self.uuid, target], &disk);
+        for marker in &markers {
+            fs::remove_file(marker).ok();
+        }
+        started
     }
 
     /// Returns when all mirrors have caught up, or one is gone.
@@ -185,6 +317,14 @@ impl Mover<'_> {
             }
         }
     }
+}
+
+/// Whether the disk is a file that has space for all its `len` bytes.
+fn is_preallocated(domain: &Domain, target: &str, len: u64) -> bool {
+    let Some(Source::Path(path)) = domain.disk(target).and_then(|it| it.source.as_ref()) else {
+        return false;
+    };
+    fs::metadata(path).is_ok_and(|it| it.blocks().saturating_mul(512) >= len)
 }
 
 /// An I/O error of a volume pauses the guest instead of reaching it, and the guest goes on once it is served again.

@@ -1,7 +1,8 @@
 //! The steps of `protect` and `release`, from facts alone. Pure.
 //!
 //! Invariant: the guest has a `[guest]` table, and so fails over, only while all its disks, its definition and its state
-//! are on the peer. A new table is the last step of `protect`, and its removal the first one of `release`.
+//! are on the peer. A new table is the last step of `protect`, and its removal the first one of `release`. A guest that
+//! has its table already writes to a further volume only once the peer's definition names that.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,13 +10,18 @@ use std::path::{Path, PathBuf};
 use replicator::admin::UnmetRequirement;
 use replicator::types::BLOCK_LEN;
 use twinblk::config::{GuestConfig, MigrationConfig};
-use twinblk::guests::definition::{Source, WritableDisk, sources, state_files};
+use twinblk::guests::Fault;
+use twinblk::guests::definition::{
+    Source, WritableDisk, allows_snapshots, check_disk, sources, state_files,
+};
 
 use super::domain::Domain;
+use super::intake::{added_disks, further_disks};
 use super::journal::{Journal, Task};
 use super::refusal::Refusal;
 use super::switchover::{Transfer, next_action};
 use crate::guest::defined::is_export_of;
+use crate::provision::NewVolume;
 
 /// Longest part of a domain's name in that of its resource. The path of the socket has to fit into 107 bytes.
 const NAME_LEN_MAX: usize = 48;
@@ -27,8 +33,12 @@ pub(super) struct Resource {
     pub(super) guest: Option<GuestConfig>,
     pub(super) is_primary: bool,
     pub(super) generation: String,
-    /// Bytes of its volumes.
-    pub(super) sizes: Vec<u64>,
+    /// Bytes of its volumes, by their numbers.
+    pub(super) sizes: BTreeMap<u16, u64>,
+    /// The number of its next volume. Known only if the guest needs one.
+    pub(super) next_volume: u16,
+    /// Those of the journal's added volumes that were found to hold only zeroes.
+    pub(super) blank_volumes: Vec<u16>,
     /// Another domain of this host that is defined with it. Known only for the guest's own resource.
     pub(super) other_user: Option<String>,
 }
@@ -43,6 +53,8 @@ pub(super) struct Facts {
     pub(super) socket_dir: PathBuf,
     /// Bytes of the disks that have to be copied, by their names in the guest.
     pub(super) capacities: BTreeMap<String, u64>,
+    /// How many of those bytes hold data, where that is known.
+    pub(super) data_bytes: BTreeMap<String, u64>,
     pub(super) has_snapshots: bool,
     pub(super) has_checkpoints: bool,
 }
@@ -77,8 +89,10 @@ pub(super) struct ReleaseFacts {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// With volumes of so many bytes.
-    CreateResource(Vec<u64>),
+    CreateResource(Vec<NewVolume>),
+    AddVolumes(Vec<NewVolume>),
+    /// Put `snapshot='no'` on these disks, which are volumes already.
+    ForbidSnapshots(Vec<String>),
     /// Also ends a hold of the guest, so it may have no transfers.
     Switch(Vec<Transfer>),
     WaitForSync,
@@ -104,21 +118,52 @@ impl Facts {
     /// Name of the resource that the guest has, or is getting.
     pub(super) fn own_name(&self) -> Option<&str> {
         let manages = |it: &&Resource| self.table_in(it).is_some();
-        let has_disk =
-            |it: &&Resource| self.domain.disks().iter().any(|disk| is_on(disk, &it.name));
+        let has_disk = |it: &&Resource| self.domain.all_disks().any(|disk| is_on(disk, &it.name));
         let all = || self.resources.iter();
         let found = all().find(manages).or_else(|| all().find(has_disk));
         let begun = self.journal.as_ref().map(|it| it.resource.as_str());
         begun.or(found.map(|it| it.name.as_str()))
     }
 
-    fn resource(&self, name: &str) -> Option<&Resource> {
+    pub(super) fn resource(&self, name: &str) -> Option<&Resource> {
         self.resources.iter().find(|it| it.name == name)
     }
 
     fn table_in<'a>(&self, resource: &'a Resource) -> Option<&'a GuestConfig> {
         let table = resource.guest.as_ref();
         table.filter(|it| it.domain == self.domain.name() && it.qemu.is_none())
+    }
+
+    /// Whether the guest fails over with this resource.
+    pub(super) fn is_managed_by(&self, resource: &str) -> bool {
+        self.resource(resource)
+            .is_some_and(|it| self.table_in(it).is_some())
+    }
+
+    pub(super) fn socket(&self, resource: &str) -> String {
+        self.socket_dir
+            .join(format!("{resource}.sock"))
+            .display()
+            .to_string()
+    }
+
+    pub(super) fn transfer(&self, resource: &str, volume: u16, target: &str) -> Transfer {
+        Transfer {
+            target: target.to_owned(),
+            to: Source::Export {
+                name: match volume {
+                    0 => resource.to_owned(),
+                    _ => format!("{resource}/{volume}"),
+                },
+                socket: Some(self.socket(resource)),
+            },
+        }
+    }
+
+    /// Bytes of the volume for a disk: whole blocks.
+    pub(super) fn volume_size(&self, target: &str) -> u64 {
+        let bytes = self.capacities.get(target).copied().unwrap_or(0);
+        bytes.div_ceil(BLOCK_LEN).saturating_mul(BLOCK_LEN)
     }
 
     /// Refuses now what the switch would refuse later, and what a copy would lose.
@@ -169,13 +214,25 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusa
     let is_complete = facts.journal.is_none() && table.is_some_and(|it| it.replicate_state);
     let migration = more.migration.clone();
     let migration = migration.filter(|_| table.is_none_or(|it| it.migration.is_none()));
-    if is_complete && !is_primary {
+    if is_complete && !is_primary && further_disks(facts, &name, &[]).next().is_none() {
         let steps = Vec::new();
         return Ok(Plan { journal, steps });
     }
     refuse_if(more.is_insecure, || Refusal::Insecure)?;
-    check_guest(domain, &journal)?;
     let must_create = generation.is_none() && !journal.disks.is_empty();
+    if must_create {
+        let further = further_disks(facts, &name, &journal.disks).map(|it| it.target.clone());
+        let further: Vec<_> = further.collect();
+        journal.disks.extend(further);
+    } else if let Some(resource) = resource {
+        journal.added = added_disks(facts, &journal, resource);
+    }
+    if let Err(Fault::PastMirror { target, .. }) =
+        check_disk(&domain.live_definition, &facts.socket(&name))
+    {
+        return Err(Refusal::Overlay(target));
+    }
+    check_guest(domain, &journal)?;
     if !must_create {
         let is_same = |made: &String| resource.is_some_and(|it| it.generation == *made);
         let is_away = resource.is_some() && !is_primary;
@@ -196,9 +253,11 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusa
             other,
         });
     }
-    let transfers = transfers_to_volumes(facts, &journal);
+    let transfers =
+        numbered_disks(&journal).map(|(number, target)| facts.transfer(&name, number, target));
+    let transfers: Vec<_> = transfers.collect();
     facts.check_copy(&transfers)?;
-    let sizes = volume_sizes(facts, more, &transfers, resource.filter(|_| !must_create))?;
+    let volumes = new_volumes(facts, more, &journal, resource.filter(|_| !must_create))?;
     if let Some((target, other)) = more.shared.clone() {
         return Err(Refusal::Shared { target, other });
     }
@@ -206,25 +265,44 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusa
         peer: more.peer.clone(),
         unmet: more.unmet.clone(),
     })?;
-    let is_needed = !is_complete || migration.is_some() || domain.autostarts;
-    // The peer takes no state against a table that it has.
-    let [first, last] = match table {
-        Some(_) => [Step::Manage(migration), Step::SendState],
-        None => [Step::SendState, Step::Manage(migration)],
+    let unmarked = domain
+        .defined
+        .disks
+        .iter()
+        .filter(|it| is_on(it, &name) && allows_snapshots(&domain.definition, &it.target));
+    let unmarked: Vec<_> = unmarked.map(|it| it.target.clone()).collect();
+    let must_switch = !transfers.is_empty() || journal.hold.is_some();
+    let is_needed = !is_complete
+        || must_switch
+        || !unmarked.is_empty()
+        || migration.is_some()
+        || domain.autostarts;
+    let must_manage = !is_complete || migration.is_some();
+    let manage = must_manage.then_some(Step::Manage(migration));
+    // The peer takes no state against a table that it has without `replicate-state`.
+    let (first, last) = match table {
+        Some(_) => (manage, None),
+        None => (None, manage),
+    };
+    let provision = match must_create {
+        true => Some(Step::CreateResource(volumes)),
+        false => (!volumes.is_empty()).then_some(Step::AddVolumes(volumes)),
     };
     let steps = [
-        must_create.then_some(Step::CreateResource(sizes)),
-        (!transfers.is_empty()).then_some(Step::Switch(transfers)),
+        provision,
+        first,
+        must_switch.then_some(Step::Switch(transfers)),
+        (!unmarked.is_empty()).then_some(Step::ForbidSnapshots(unmarked)),
         Some(Step::WaitForSync),
         domain.autostarts.then_some(Step::DisableAutostart),
-        Some(first),
-        Some(last),
+        Some(Step::SendState),
+        last,
     ];
     let steps = steps.into_iter().flatten().filter(|_| is_needed).collect();
     Ok(Plan { journal, steps })
 }
 
-/// That of the interrupted command, or a new one. A guest that has a resource keeps it, and nothing is copied.
+/// That of the interrupted command, or a new one. A guest that has a resource keeps it, and that decides on the pool.
 fn protect_journal(facts: &Facts, more: &ProtectFacts) -> Result<Journal, Refusal> {
     let own = facts.own_name();
     if let Some(own) = own.filter(|own| more.name.as_ref().is_some_and(|it| it != own)) {
@@ -237,7 +315,7 @@ fn protect_journal(facts: &Facts, more: &ProtectFacts) -> Result<Journal, Refusa
     let resource = name.unwrap_or_else(|| format!("vm-{}", plain(facts.domain.name())));
     let is_taken = own.is_none() && facts.resource(&resource).is_some();
     refuse_if(is_taken, || Refusal::NameTaken(resource.clone()))?;
-    let disks = facts.domain.disks().iter().filter(|_| own.is_none());
+    let disks = facts.domain.all_disks().filter(|_| own.is_none());
     Ok(Journal {
         resource,
         disks: disks.map(|it| it.target.clone()).collect(),
@@ -245,11 +323,13 @@ fn protect_journal(facts: &Facts, more: &ProtectFacts) -> Result<Journal, Refusa
             pools: more
                 .default_pool
                 .iter()
+                .filter(|_| own.is_none())
                 .map(|it| (None, it.clone()))
                 .collect(),
             generation: None,
         },
         hold: None,
+        added: Vec::new(),
     })
 }
 
@@ -262,62 +342,82 @@ pub(super) fn check_guest(domain: &Domain, journal: &Journal) -> Result<(), Refu
         return Err(Refusal::LocalDevice(device.clone()));
     }
     state_files(&domain.definition).map_err(Refusal::State)?;
-    refuse_if(domain.disks().is_empty(), || Refusal::NoDisk)?;
-    for disk in inventories().flat_map(|it| &it.disks) {
+    refuse_if(domain.all_disks().next().is_none(), || Refusal::NoDisk)?;
+    for disk in domain.all_disks() {
         let target = &disk.target;
-        let is_in_both = inventories().all(|it| it.disk(target).is_some());
-        refuse_if(!is_in_both, || Refusal::Edited(target.clone()))?;
-        let is_covered = journal.disks.contains(target) || is_on(disk, &journal.resource);
-        refuse_if(!is_covered, || Refusal::OutsideResource {
-            target: target.clone(),
-            resource: journal.resource.clone(),
+        let is_renamed = disk.source.is_some()
+            && domain
+                .all_disks()
+                .any(|it| it.source == disk.source && it.target != *target);
+        refuse_if(is_renamed, || Refusal::Edited(target.clone()))?;
+        if journal.copies(target) {
+            continue;
+        }
+        refuse_if(!is_on(disk, &journal.resource), || {
+            Refusal::AddedMeanwhile(target.clone())
         })?;
+        let stays = domain
+            .defined
+            .disk(target)
+            .is_some_and(|it| is_on(it, &journal.resource));
+        refuse_if(!stays, || Refusal::Edited(target.clone()))?;
     }
     Ok(())
 }
 
-fn transfers_to_volumes(facts: &Facts, journal: &Journal) -> Vec<Transfer> {
-    let resource = &journal.resource;
-    let socket = facts.socket_dir.join(format!("{resource}.sock"));
-    let transfer = |(number, target): (usize, &String)| Transfer {
-        target: target.clone(),
-        to: Source::Export {
-            name: match number {
-                0 => resource.clone(),
-                _ => format!("{resource}/{number}"),
-            },
-            socket: Some(socket.display().to_string()),
-        },
-    };
-    journal.disks.iter().enumerate().map(transfer).collect()
+/// The disks that `protect` copies, with the numbers of their volumes.
+fn numbered_disks(journal: &Journal) -> impl Iterator<Item = (u16, &String)> {
+    let added = journal.added.iter().map(|it| (it.volume, &it.target));
+    (0..).zip(&journal.disks).chain(added)
 }
 
-/// The sizes that the disks which are still to be copied need. `made`: the resource, if it has its volumes.
-fn volume_sizes(
+/// The volumes that are still to be made. `made`: the resource, if it has those of its first disks.
+fn new_volumes(
     facts: &Facts,
     more: &ProtectFacts,
-    transfers: &[Transfer],
+    journal: &Journal,
     made: Option<&Resource>,
-) -> Result<Vec<u64>, Refusal> {
-    let mut sizes = Vec::new();
-    let numbered = transfers.iter().enumerate();
-    for (number, transfer) in numbered.filter(|it| !it.1.is_done(&facts.domain)) {
-        let target = transfer.target.clone();
-        let bytes = facts.capacities.get(&target).copied().unwrap_or(0);
-        let is_encrypted = facts.domain.disk(&target).is_some_and(|it| it.is_encrypted);
-        if is_encrypted && !more.accepts_clear_text && facts.journal.is_none() {
-            return Err(Refusal::Encrypted(target));
+) -> Result<Vec<NewVolume>, Refusal> {
+    let mut volumes = Vec::new();
+    for (number, target) in numbered_disks(journal) {
+        if facts
+            .transfer(&journal.resource, number, target)
+            .is_done(&facts.domain)
+        {
+            continue;
         }
-        if !bytes.is_multiple_of(BLOCK_LEN) {
-            return Err(Refusal::Unaligned { target, bytes });
+        let is_encrypted = facts
+            .domain
+            .any_disk(target)
+            .is_some_and(|it| it.is_encrypted);
+        let is_accepted =
+            more.accepts_clear_text || facts.journal.as_ref().is_some_and(|it| it.copies(target));
+        refuse_if(is_encrypted && !is_accepted, || {
+            Refusal::Encrypted(target.clone())
+        })?;
+        let size_bytes = facts.volume_size(target);
+        let is_unfinished = journal
+            .added
+            .iter()
+            .any(|it| it.volume == number && !it.is_scratch);
+        match made.filter(|_| !is_unfinished) {
+            Some(resource) => refuse_if(resource.sizes.get(&number) != Some(&size_bytes), || {
+                Refusal::Resized {
+                    target: target.clone(),
+                    volume: format!("{}/{number}", resource.name),
+                }
+            })?,
+            None => volumes.push(NewVolume {
+                number,
+                size_bytes,
+                data_bytes: facts
+                    .data_bytes
+                    .get(target)
+                    .map_or(size_bytes, |it| size_bytes.min(*it)),
+            }),
         }
-        if let Some(resource) = made.filter(|it| it.sizes.get(number) != Some(&bytes)) {
-            let volume = format!("{}/{number}", resource.name);
-            return Err(Refusal::Resized { target, volume });
-        }
-        sizes.push(bytes);
     }
-    Ok(sizes)
+    Ok(volumes)
 }
 
 /// Also takes back a `protect` that was interrupted.
@@ -368,7 +468,7 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusa
     refuse_if(defined.iter().any(stays), || {
         Refusal::VolumeStays(name.clone())
     })?;
-    let is_managed = resource.is_some_and(|it| facts.table_in(it).is_some());
+    let is_managed = facts.is_managed_by(&name);
     let is_primary = resource.is_some_and(|it| it.is_primary);
     let must_be_primary = is_managed || !volumes.is_empty();
     refuse_if(must_be_primary && !is_primary, || {
@@ -411,6 +511,7 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusa
         hold: facts.journal.as_ref().and_then(|it| it.hold),
         resource: name,
         disks,
+        added: Vec::new(),
     };
     Ok(Plan { journal, steps })
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use replicator::admin::text::{quoted, size};
 use replicator::admin::{ErrorId, ErrorReport, UnmetRequirement};
-use replicator::types::{BLOCK_LEN, HostRequirement};
+use replicator::types::HostRequirement;
 use twinblk::guests::definition::{LocalDevice, UnsupportedState};
 
 /// A `String` alone is the name of a disk in the guest, unless the variant says otherwise.
@@ -29,19 +29,13 @@ pub(super) enum Refusal {
         target: String,
         other: String,
     },
-    Unaligned {
-        target: String,
-        bytes: u64,
-    },
     Resized {
         target: String,
         volume: String,
     },
-    /// Its other disks are on the resource, or on their way there.
-    OutsideResource {
-        target: String,
-        resource: String,
-    },
+    AddedMeanwhile(String),
+    /// An external snapshot has put a file in front of its volume.
+    Overlay(String),
     /// A resource has the name that the new one would get.
     NameTaken(String),
     /// It has this resource, and another one was named.
@@ -123,14 +117,14 @@ impl Refusal {
             }
             Self::DiskGone(target) => format!("{target} was detached after its copy was begun"),
             Self::Shared { target, other } => format!("{other} uses its disk {target}, too"),
-            Self::Unaligned { target, bytes } => {
-                format!("{target} has {bytes} bytes, and a volume consists of blocks of 4 KiB")
-            }
             Self::Resized { target, volume } => {
                 format!("{target} no longer has the size of {volume}")
             }
-            Self::OutsideResource { target, resource } => {
-                format!("{target} is not a volume of {resource}, as its other disks are or will be")
+            Self::AddedMeanwhile(target) => {
+                format!("{target} was attached after the command had begun")
+            }
+            Self::Overlay(target) => {
+                format!("since a snapshot, {target} is a file in front of its volume")
             }
             Self::NameTaken(resource) => format!("there is a resource {resource} already"),
             Self::OtherResource(resource) => format!("its resource is {resource}"),
@@ -187,7 +181,7 @@ impl Refusal {
                 format!("wake it up or shut it down: virsh domstate --reason {domain}")
             }
             Self::SavedState => format!(
-                "virsh start {domain}; or, to discard its memory: virsh managedsave-remove {domain}"
+                "to discard its memory: virsh managedsave-remove {domain}; or, unless twinblk manages it: virsh start {domain}"
             ),
             Self::Snapshots => format!(
                 "delete them: virsh snapshot-list {domain}, virsh snapshot-delete {domain} NAME"
@@ -214,17 +208,16 @@ impl Refusal {
             Self::Shared { other, .. } | Self::OtherGuest { other, .. } => {
                 format!("take it out of that guest: virsh edit {}", quoted(other))
             }
-            Self::Unaligned { target, bytes } => format!(
-                "enlarge it a little, while the guest runs: virsh blockresize {domain} {} {}B",
-                quoted(target),
-                bytes.next_multiple_of(BLOCK_LEN)
-            ),
             Self::Resized { .. } => {
                 format!("{begin_anew}; then remove the resource, and protect it again")
             }
-            Self::OutsideResource { .. } => {
-                format!("detach it; or, {begin_anew}, then protect it again")
+            Self::AddedMeanwhile(_) => {
+                format!("to take it in, too: twinadm guest protect {domain}")
             }
+            Self::Overlay(target) => format!(
+                "merge it while the guest runs: virsh blockcommit {domain} {} --active --pivot",
+                quoted(target)
+            ),
             Self::NameTaken(_) => "name another one: --resource NAME".to_owned(),
             Self::OtherResource(_) => "run the command without --resource".to_owned(),
             Self::NotPrimary(resource) => {

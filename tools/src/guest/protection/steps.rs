@@ -9,11 +9,11 @@ use replicator::admin::{
 };
 use replicator::types::GuestPhase;
 use twinblk::config::MigrationConfig;
-use twinblk::guests::definition::Source;
+use twinblk::guests::definition::{Source, with_snapshots};
 
 use super::domain::{Domain, RunState};
 use super::journal::{Journal, JournalFile, Task};
-use super::mover::Mover;
+use super::mover::{Mover, SendState};
 use super::plan::{Facts, Plan, Step, check_guest};
 use super::survey::Hosts;
 use super::switchover::Transfer;
@@ -24,12 +24,16 @@ use crate::config_edit::{ConfigFile, Table};
 use crate::context::{Context, Failure};
 use crate::create_md::failed;
 use crate::orders::snapshot;
-use crate::provision::{self, NewResource, ensure_resource};
+use crate::provision::{self, NewResource, NewVolume};
 use crate::selector::Selector;
 use crate::wait::{Goal, wait};
 
 /// How long the daemons may take to follow a new table, or its removal.
 const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const OTHER_PLACE: &str =
+    "for another place, add: --pool [NODE:]VG[/THINPOOL], or --pool [NODE:]/DIR";
+const OTHER_NAME: &str = "for another name, add: --resource NAME";
 
 pub(super) struct Executor<'a> {
     hosts: &'a Hosts<'a>,
@@ -68,11 +72,21 @@ impl<'a> Executor<'a> {
                 apply::check_resource(context, resource)?;
             }
             match step {
-                Step::CreateResource(sizes) => {
-                    let new = self.new_resource(sizes);
-                    let checked = provision::check_resource(context, &new);
-                    lines.extend(checked.map_err(with_pool_advice)?);
+                Step::CreateResource(volumes) => {
+                    let (new, data_bytes) = self.new_resource(volumes);
+                    let checked = provision::check_thin_resource(context, &new, &data_bytes);
+                    lines
+                        .extend(checked.map_err(|it| with_advice(it, &[OTHER_PLACE, OTHER_NAME]))?);
                 }
+                Step::AddVolumes(volumes) => {
+                    let checked =
+                        provision::check_volumes(context, resource, &self.pools(), volumes);
+                    lines.extend(checked.map_err(|it| with_advice(it, &[OTHER_PLACE]))?);
+                }
+                Step::ForbidSnapshots(targets) => lines.push(format!(
+                    "{domain}: set snapshot='no' on {}",
+                    targets.join(", ")
+                )),
                 Step::Switch(transfers) => lines.extend(self.copies(transfers)),
                 Step::WaitForSync => {
                     lines.push(format!("{resource}: wait until {peer} is in sync"))
@@ -106,11 +120,25 @@ impl<'a> Executor<'a> {
         let domain = &self.facts.domain;
         let pending = transfers.iter().filter(|it| !it.is_done(domain));
         let line = |Transfer { target, to }: &Transfer| {
-            format!(
+            let mut line = format!(
                 "{}: copy {target} to {}, and switch to that",
                 domain.name(),
                 place(to)
-            )
+            );
+            let (old, new) = (
+                self.facts.capacities.get(target),
+                self.facts.volume_size(target),
+            );
+            if let Some(old) = old.filter(|it| **it < new) {
+                line += &format!(
+                    "; at the next start it grows by {} bytes, to a multiple of 4 KiB",
+                    new - old
+                );
+            }
+            if domain.defined.disk(target).is_none() {
+                line += "; add it to the definition, which lacks it";
+            }
+            line
         };
         pending.map(line).collect()
     }
@@ -127,7 +155,6 @@ impl<'a> Executor<'a> {
         let Hosts {
             context,
             libvirt,
-            here,
             peer,
             ..
         } = self.hosts;
@@ -142,11 +169,22 @@ impl<'a> Executor<'a> {
             checked.map_err(|it| it.report(&domain))?;
         }
         match step {
-            Step::CreateResource(sizes) => self.create_resource(sizes)?,
+            Step::CreateResource(volumes) => self.create_resource(volumes)?,
+            Step::AddVolumes(volumes) => volumes.iter().try_for_each(|it| self.add_volume(*it))?,
+            Step::ForbidSnapshots(targets) => {
+                let mut definition = Domain::read(libvirt, uuid)?.definition;
+                for target in targets {
+                    definition = with_snapshots(&definition, target, false).unwrap_or(definition);
+                }
+                libvirt.define(&definition)?;
+            }
             Step::Switch(transfers) => {
                 for line in self.copies(transfers) {
                     context.tell(&line);
                 }
+                let fails_over = self.facts.is_managed_by(&resource)
+                    && matches!(self.journal.task, Task::Protect { .. });
+                let send: SendState<'_> = &|| self.hosts.send_state(&resource, &domain);
                 let (file, journal) = (self.file, &mut self.journal);
                 Mover {
                     context,
@@ -154,6 +192,7 @@ impl<'a> Executor<'a> {
                     uuid,
                     file,
                     journal,
+                    send_state: fails_over.then_some(send),
                 }
                 .run(transfers)?;
             }
@@ -168,9 +207,7 @@ impl<'a> Executor<'a> {
             Step::DisableAutostart => libvirt.change(&["autostart", "--disable"], &[uuid], "")?,
             Step::SendState => {
                 context.tell(&format!("{domain}: defining it on {peer}"));
-                let step = GuestStateStep::Send { domain };
-                self.hosts
-                    .request(here, Verb::GuestState { resource, step })?;
+                self.hosts.send_state(&resource, &domain)?;
             }
             Step::Manage(migration) => self.manage(migration.as_ref())?,
             Step::Unmanage => self.unmanage()?,
@@ -186,25 +223,49 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    fn new_resource(&self, sizes: &[u64]) -> NewResource {
+    fn pools(&self) -> Vec<Pool> {
         let pools = match &self.journal.task {
             Task::Protect { pools, .. } => pools.clone(),
             Task::Release { .. } => Vec::new(),
         };
-        NewResource {
-            name: self.journal.resource.clone(),
-            sizes: sizes.to_vec(),
-            pools: pools
-                .into_iter()
-                .map(|(node, place)| Pool { node, place })
-                .collect(),
-            prefer: None,
-        }
+        pools
+            .into_iter()
+            .map(|(node, place)| Pool { node, place })
+            .collect()
     }
 
-    fn create_resource(&mut self, sizes: &[u64]) -> Result<(), Failure> {
+    /// The resource, and the bytes of data in each volume.
+    fn new_resource(&self, volumes: &[NewVolume]) -> (NewResource, Vec<u64>) {
+        let (sizes, data_bytes) = volumes
+            .iter()
+            .map(|it| (it.size_bytes, it.data_bytes))
+            .unzip();
+        let new = NewResource {
+            name: self.journal.resource.clone(),
+            sizes,
+            pools: self.pools(),
+            prefer: None,
+        };
+        (new, data_bytes)
+    }
+
+    fn add_volume(&mut self, volume: NewVolume) -> Result<(), Failure> {
+        provision::ensure_volume(
+            self.hosts.context,
+            &self.journal.resource,
+            &self.pools(),
+            volume,
+        )?;
+        for added in &mut self.journal.added {
+            added.is_scratch |= added.volume == volume.number;
+        }
+        Ok(self.file.write(&self.journal)?)
+    }
+
+    fn create_resource(&mut self, volumes: &[NewVolume]) -> Result<(), Failure> {
         let context = self.hosts.context;
-        ensure_resource(context, &self.new_resource(sizes))?;
+        let (new, data_bytes) = self.new_resource(volumes);
+        provision::ensure_thin_resource(context, &new, &data_bytes)?;
         let mut status = snapshot(context, Some(&self.journal.resource))?;
         let made = status.resources.pop().and_then(|it| it.data_generation);
         if let Task::Protect { generation, .. } = &mut self.journal.task {
@@ -223,7 +284,15 @@ impl<'a> Executor<'a> {
         } = self.hosts;
         let (resource, uuid) = (&self.journal.resource, self.facts.domain.uuid());
         let list = self.pivoted_file();
-        fs::write(&list, processes_of(uuid)).map_err(|error| failed(&list, &error))?;
+        // The daemon checks each.
+        let lines: Vec<_> = self
+            .facts
+            .domain
+            .processes()
+            .iter()
+            .map(|pid| format!("{pid}\n"))
+            .collect();
+        fs::write(&list, lines.concat()).map_err(|error| failed(&list, &error))?;
         let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
         let table = Table::Guest(resource);
         file.set(table, "domain", self.facts.domain.name())?;
@@ -312,32 +381,14 @@ pub(super) fn place(source: &Source) -> &str {
     }
 }
 
-fn with_pool_advice(failure: Failure) -> Failure {
+fn with_advice(failure: Failure, advice: &[&str]) -> Failure {
     match failure {
         Failure::Report(mut report) => {
-            let advice = "for another place or name, add: --pool [NODE:]VG, --pool [NODE:]/DIR, or --resource NAME";
-            report.next.push(advice.to_owned());
+            report
+                .next
+                .extend(advice.iter().copied().map(str::to_owned));
             Failure::Report(report)
         }
         other => other,
     }
-}
-
-/// The ids of the processes that libvirt may have started for this domain, one a line. The daemon checks each.
-fn processes_of(uuid: &str) -> String {
-    let argument = format!("\0-uuid\0{uuid}\0");
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let found = entries.filter_map(|entry| {
-        let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
-        // Reading the command line of a process that hangs would hang, too.
-        let name = fs::read_to_string(entry.path().join("comm")).ok()?;
-        let is_qemu = name.contains("qemu") || name.contains("kvm");
-        let line = is_qemu
-            .then(|| fs::read(entry.path().join("cmdline")))?
-            .ok()?;
-        String::from_utf8_lossy(&line)
-            .contains(&argument)
-            .then(|| format!("{pid}\n"))
-    });
-    found.collect()
 }

@@ -1,18 +1,23 @@
 //! Collects the facts for [`super::plan`] from libvirt, the files and both daemons. Changes nothing.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::sys::statvfs::statvfs;
-use replicator::admin::{ErrorId, ErrorReport, GuestCheckReport, Request, Response, Verb};
+use replicator::admin::{
+    ErrorId, ErrorReport, GuestCheckReport, GuestStateStep, Request, Response, Verb, VolumeStatus,
+};
 use replicator::types::{HostRequirement, NodeId, Role};
 use twinblk::config::{Config, MigrationConfig, is_no_domain_name};
 use twinblk::guests::definition::{Source, WritableDisk};
 
 use super::domain::Domain;
+use super::image::Image;
+use super::intake::further_disks;
 use super::journal::{JournalFile, Task};
 use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
+use crate::bench::export::Export;
 use crate::cli::{Protect, Release};
 use crate::client::{CONNECT_PATIENCE, Conversation, ask};
 use crate::context::{Context, Failure};
@@ -23,12 +28,13 @@ use crate::guest::libvirt::Libvirt;
 use crate::guest::socket_of;
 use crate::local;
 use crate::orders::{snapshot, unexpected};
-use crate::provision::lvm::Volume;
+use crate::provision::lvm::{self, Volume};
+use crate::provision::{free_bytes, next_volume};
 
 /// How long a daemon may work on a request that makes it run `virsh` several times.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Where `release` puts disks by default.
+/// Where disks go if nothing names a better place.
 const IMAGES: &str = "/var/lib/libvirt/images";
 
 /// Why a guest is not migrated live.
@@ -80,6 +86,14 @@ impl<'a> Hosts<'a> {
             .finish(|message| self.context.tell(message))
     }
 
+    /// Returns once the peer has the guest's present definition, UEFI variables and TPM state.
+    pub(super) fn send_state(&self, resource: &str, domain: &str) -> Result<(), ErrorReport> {
+        let (resource, domain) = (resource.to_owned(), domain.to_owned());
+        let step = GuestStateStep::Send { domain };
+        self.request(&self.here, Verb::GuestState { resource, step })
+            .map(drop)
+    }
+
     /// The domain's journal, locked unless this is a dry run.
     pub(super) fn journal_of(&self, domain: &str) -> Result<JournalFile, ErrorReport> {
         if is_no_domain_name(domain) {
@@ -116,8 +130,8 @@ impl<'a> Hosts<'a> {
                 generation: known
                     .and_then(|it| it.data_generation.clone())
                     .unwrap_or_default(),
-                sizes: volumes.filter_map(|it| it.size_bytes).collect(),
-                other_user: None,
+                sizes: sizes_of(volumes),
+                ..Resource::default()
             }
         });
         let mut socket_dir = socket_of(self.context, &self.config, "any")?;
@@ -144,7 +158,11 @@ impl<'a> Hosts<'a> {
         are_volumes: bool,
     ) -> Result<Vec<WritableDisk>, ErrorReport> {
         let own = facts.own_name();
-        let disks = facts.domain.disks().iter();
+        // The plan refuses to copy on this host, which need not even have the disks.
+        let is_away = own
+            .and_then(|it| facts.resource(it))
+            .is_some_and(|it| it.guest.is_some() && !it.is_primary);
+        let disks = facts.domain.all_disks().filter(|_| !is_away);
         let disks = disks.filter(|disk| own.is_some_and(|it| is_on(disk, it)) == are_volumes);
         let disks: Vec<_> = disks.cloned().collect();
         for disk in disks.iter().filter(|it| !it.is_vhost_user) {
@@ -154,6 +172,11 @@ impl<'a> Hosts<'a> {
                 _ => facts.domain.capacity(&self.libvirt, &disk.target)?,
             };
             facts.capacities.insert(disk.target.clone(), bytes);
+            if let Some(Ok(bytes)) =
+                Image::of(&facts.domain, &disk.target).map(|it| it.data_bytes())
+            {
+                facts.data_bytes.insert(disk.target.clone(), bytes);
+            }
         }
         Ok(disks)
     }
@@ -164,6 +187,45 @@ impl<'a> Hosts<'a> {
         let mut volumes = status.resources.iter().flat_map(|it| &it.volumes);
         let volume = volumes.find(|it| number.is_empty() || it.volume.to_string() == number);
         Ok(volume.and_then(|it| it.size_bytes).unwrap_or(0))
+    }
+
+    /// Adds what decides on further volumes, if the guest needs any.
+    pub(super) fn for_intake(&self, facts: &mut Facts) -> Result<(), Failure> {
+        let own = facts.own_name();
+        let Some(nr) = facts
+            .resources
+            .iter()
+            .position(|it| it.is_primary && Some(it.name.as_str()) == own)
+        else {
+            return Ok(());
+        };
+        let (name, journal) = (&facts.resources[nr].name, facts.journal.as_ref());
+        let further: Vec<_> =
+            further_disks(facts, name, journal.map_or(&[], |it| &it.disks)).collect();
+        if further.is_empty() {
+            return Ok(());
+        }
+        let next = next_volume(self.context, name)?;
+        let is_waiting = |target: &str| {
+            further
+                .iter()
+                .any(|it| it.target == target && it.mirror.is_none())
+        };
+        let is_blank = |volume: &u16| {
+            let export = Export::open(facts.socket(name).as_ref(), &format!("{name}/{volume}"));
+            export.and_then(|mut it| it.is_blank()).unwrap_or(false)
+        };
+        let added = journal.iter().flat_map(|it| &it.added);
+        let doubtful =
+            added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
+        let blank = doubtful.map(|it| it.volume).filter(is_blank).collect();
+        let status = snapshot(self.context, Some(name))?;
+        let volumes = status.resources.iter().flat_map(|it| &it.volumes);
+        let resource = &mut facts.resources[nr];
+        // The volume of an interrupted command may have joined only now.
+        resource.sizes = sizes_of(volumes);
+        (resource.next_volume, resource.blank_volumes) = (next, blank);
+        Ok(())
     }
 
     pub(super) fn for_protect(
@@ -194,7 +256,9 @@ impl<'a> Hosts<'a> {
             pools: pools
                 .map(|it| (it.node.clone(), it.place.clone()))
                 .collect(),
-            default_pool: copied.first().and_then(path_of).and_then(pool_of),
+            default_pool: copied
+                .first()
+                .map(|it| path_of(it).and_then(pool_of).unwrap_or_else(usual_pool)),
             accepts_clear_text: self.context.yes,
             is_insecure: self.config.is_insecure(),
             shared,
@@ -245,14 +309,20 @@ impl<'a> Hosts<'a> {
             });
         }
         let unusable = |error| failed(&directory, &error);
-        let entries = fs::read_dir(&directory).map_err(unusable)?;
-        let room = statvfs(&directory).map_err(|errno| unusable(errno.into()))?;
+        let entries = directory.exists().then(|| fs::read_dir(&directory));
+        let entries = entries.transpose().map_err(unusable)?.into_iter().flatten();
         Ok(ReleaseFacts {
             files: entries.flatten().map(|it| it.path()).collect(),
-            free_bytes: room.blocks_available().saturating_mul(room.fragment_size()),
+            free_bytes: free_bytes(&directory).map_err(unusable)?,
             directory,
         })
     }
+}
+
+fn sizes_of<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> BTreeMap<u16, u64> {
+    volumes
+        .filter_map(|it| Some((it.volume, it.size_bytes?)))
+        .collect()
 }
 
 fn path_of(disk: &WritableDisk) -> Option<&Path> {
@@ -262,11 +332,23 @@ fn path_of(disk: &WritableDisk) -> Option<&Path> {
     }
 }
 
-/// The volume group or directory that has this disk.
+/// The thin pool, volume group or directory that has this disk.
 fn pool_of(disk: &Path) -> Option<String> {
-    match disk.starts_with("/dev") {
-        true => Some(Volume::of(disk)?.group),
-        false => Some(disk.parent()?.to_str()?.to_owned()),
+    if !disk.starts_with("/dev") {
+        return Some(disk.parent()?.to_str()?.to_owned());
+    }
+    let volume = Volume::of(disk)?;
+    Some(match volume.thin_pool().ok()? {
+        Some(pool) => format!("{}/{pool}", volume.group),
+        None => volume.group,
+    })
+}
+
+/// The place for a guest on a partition or a server.
+fn usual_pool() -> String {
+    match lvm::groups().as_deref() {
+        Ok([only]) => only.clone(),
+        _ => IMAGES.to_owned(),
     }
 }
 

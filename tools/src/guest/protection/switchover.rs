@@ -6,9 +6,10 @@
 //! Invariants: the definition names a new place only once the guest has been pivoted to it, and then at once, since
 //! libvirt rewrites it with the pivot. A mirror ends with its QEMU, so no copy that has missed writes is ever used.
 
-use twinblk::guests::definition::{Source, WritableDisk};
+use twinblk::guests::definition::{Source, WritableDisk, disk_of};
 
 use super::domain::{Domain, RunState};
+use super::image::Image;
 use super::journal::Hold;
 use super::refusal::Refusal;
 
@@ -21,7 +22,7 @@ pub(super) struct Transfer {
 
 impl Transfer {
     pub(super) fn is_done(&self, domain: &Domain) -> bool {
-        domain.disk(&self.target).is_some_and(|it| self.has(it))
+        domain.any_disk(&self.target).is_some_and(|it| self.has(it))
     }
 
     fn has(&self, disk: &WritableDisk) -> bool {
@@ -36,6 +37,10 @@ pub(super) enum Action {
         target: String,
         path: String,
     },
+    /// Add this disk of the running guest to its definition.
+    Persist(String),
+    /// Copy a disk that the running guest gets only at its next start, and put the copy into the definition.
+    CopyImage(Transfer, Image),
     StartPaused,
     StartMirror(Transfer),
     /// Wait until the mirrors of these disks are ready.
@@ -75,11 +80,26 @@ pub(super) fn next_action(
 }
 
 fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Refusal> {
-    let mut disks = Vec::new();
+    let (mut disks, mut preparation) = (Vec::new(), None);
     for transfer in pending {
         let target = &transfer.target;
-        let (Some(disk), Some(defined)) = (domain.disk(target), domain.defined.disk(target)) else {
-            return Err(Refusal::DiskGone(target.clone()));
+        let (disk, defined) = match (domain.disk(target), domain.defined.disk(target)) {
+            (Some(disk), Some(defined)) => (disk, defined),
+            (Some(disk), None) => {
+                preparation.get_or_insert(Action::Persist(target.clone()));
+                (disk, disk)
+            }
+            (None, Some(_)) => {
+                // `qemu-img` would follow the backing chain in the image, which the definition may override.
+                let has_chain =
+                    disk_of(&domain.definition, target).is_some_and(|it| !it.beneath.is_empty());
+                let is_taken = disk_of(&domain.live_definition, target).is_some();
+                let image = Image::of(domain, target).filter(|_| !has_chain && !is_taken);
+                let image = image.ok_or_else(|| Refusal::Edited(target.clone()))?;
+                preparation.get_or_insert(Action::CopyImage((*transfer).clone(), image));
+                continue;
+            }
+            (None, None) => return Err(Refusal::DiskGone(target.clone())),
         };
         match &disk.mirror {
             _ if disk.source != defined.source => return Err(Refusal::Edited(target.clone())),
@@ -96,19 +116,18 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Refusa
     if domain.state == RunState::Other {
         return Err(Refusal::NotSteady);
     }
-    let mut resolve = None;
     for (.., defined) in disks.iter().filter(|it| it.2.is_pool_volume) {
         let target = defined.target.clone();
         let Some(Source::Path(path)) = defined.source.clone() else {
             return Err(Refusal::VolumeWithoutPath(target));
         };
-        resolve.get_or_insert(Action::ResolveVolume { target, path });
+        preparation.get_or_insert(Action::ResolveVolume { target, path });
     }
     let unmirrored = disks.iter().find(|it| it.1.mirror.is_none());
     let mut mirrors = disks.iter().filter_map(|it| it.1.mirror.as_ref());
     let targets = pending.iter().map(|it| it.target.clone()).collect();
-    Ok(match (resolve, unmirrored) {
-        (Some(resolve), _) => resolve,
+    Ok(match (preparation, unmirrored) {
+        (Some(action), _) => action,
         _ if domain.state == RunState::Off => Action::StartPaused,
         (_, Some((transfer, ..))) => Action::StartMirror((*transfer).clone()),
         _ if mirrors.all(|it| it.is_ready) => Action::Pivot(targets),

@@ -9,8 +9,17 @@ use super::journal::{Hold, Task};
 use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, Step, protect, release};
 use super::refusal::Refusal;
 use super::switchover::{Action, Transfer, next_action};
+use crate::provision::NewVolume;
 
 const SIZES: [u64; 2] = [8192, 4096];
+
+fn volume(number: u16, size_bytes: u64) -> NewVolume {
+    NewVolume {
+        number,
+        size_bytes,
+        data_bytes: size_bytes,
+    }
+}
 
 fn transfers() -> Vec<Transfer> {
     let transfer = |(target, name): (&str, &str)| Transfer {
@@ -58,7 +67,8 @@ fn begun() -> Facts {
         name: journal.resource.clone(),
         is_primary: true,
         generation: "g1".to_owned(),
-        sizes: SIZES.to_vec(),
+        sizes: (0..).zip(SIZES).collect(),
+        next_volume: 2,
         ..Resource::default()
     });
     facts.journal = Some(journal);
@@ -101,7 +111,7 @@ fn the_guest_fails_over_only_after_everything_else() {
     let mut facts = plain_guest();
     facts.domain.autostarts = true;
     let all = [
-        Step::CreateResource(SIZES.to_vec()),
+        Step::CreateResource(vec![volume(0, SIZES[0]), volume(1, SIZES[1])]),
         Step::Switch(transfers()),
         Step::WaitForSync,
         Step::DisableAutostart,
@@ -154,12 +164,56 @@ fn a_guest_whose_disks_are_volumes_keeps_them() {
     let mut facts = begun();
     facts.journal = None;
     pivot(&mut facts, 0);
-    assert!(
-        matches!(steps(&facts), Err(Refusal::OutsideResource { target, .. }) if target == "vdb")
-    );
     pivot(&mut facts, 1);
-    let rest = [Step::WaitForSync, Step::SendState, Step::Manage(None)];
+    let mark = Step::ForbidSnapshots(vec!["vda".to_owned(), "vdb".to_owned()]);
+    let rest = [mark, Step::WaitForSync, Step::SendState, Step::Manage(None)];
     assert_eq!(steps(&facts).unwrap(), rest);
+}
+
+#[test]
+fn a_disk_that_only_the_guest_or_only_its_definition_has_is_copied_too() {
+    let mut facts = begun();
+    facts.domain.defined.disks.truncate(1);
+    assert_eq!(next(&facts, None), Action::Persist("vdb".to_owned()));
+    let mut facts = begun();
+    facts.domain.live.as_mut().unwrap().disks.truncate(1);
+    assert!(matches!(next(&facts, None), Action::CopyImage(it, _) if it == transfers()[1]));
+}
+
+#[test]
+fn a_further_disk_never_overwrites_a_volume_that_may_have_been_used() {
+    let mut facts = begun();
+    facts.journal = None;
+    pivot(&mut facts, 0);
+    facts.capacities.insert("vdb".to_owned(), 512);
+    let plan = protect(&facts, &ProtectFacts::default()).unwrap();
+    assert_eq!(plan.steps[0], Step::AddVolumes(vec![volume(2, 4096)]));
+    facts.journal = Some(plan.journal);
+    assert_eq!(steps(&facts).unwrap(), plan.steps);
+
+    facts.resources[0].sizes.insert(2, 4096);
+    facts.resources[0].next_volume = 3;
+    let chosen = |is_scratch, change: fn(&mut Facts)| {
+        let mut facts = facts.clone();
+        facts.journal.as_mut().unwrap().added[0].is_scratch = is_scratch;
+        change(&mut facts);
+        protect(&facts, &ProtectFacts::default())
+            .unwrap()
+            .journal
+            .added[0]
+            .volume
+    };
+    assert_eq!(chosen(true, |_| ()), 2);
+    assert_eq!(chosen(false, |_| ()), 3);
+    assert_eq!(chosen(false, |it| it.resources[0].blank_volumes.push(2)), 2);
+    assert_eq!(
+        chosen(true, |it| it.resources[0].sizes.extend([(2, 8192)])),
+        3
+    );
+    let attached = |it: &mut Facts| {
+        it.domain.live_definition = "<source protocol='nbd' name='vm-it-s/2'/>".to_owned()
+    };
+    assert_eq!(chosen(true, attached), 3);
 }
 
 #[test]
@@ -200,7 +254,7 @@ fn what_would_be_lost_or_overwritten_is_refused() {
         Refusal::Edited(vdb())
     );
     assert_eq!(
-        refusal(|it| it.domain.defined.disks.truncate(1)),
+        refusal(|it| it.domain.defined.disks[1].target = "sdb".to_owned()),
         Refusal::Edited(vdb())
     );
     let foreign = |it: &mut Facts| {
@@ -219,13 +273,8 @@ fn what_would_be_lost_or_overwritten_is_refused() {
     assert!(matches!(refusal(memory), Refusal::LocalDevice(_)));
     let other = |it: &mut Facts| it.resources[0].other_user = Some("db".to_owned());
     assert!(matches!(refusal(other), Refusal::OtherGuest { .. }));
-    let odd = |it: &mut Facts| it.capacities.extend([("vdb".to_owned(), 512)]);
     assert!(matches!(
-        refusal(odd),
-        Refusal::Unaligned { bytes: 512, .. }
-    ));
-    assert!(matches!(
-        refusal(|it| it.resources[0].sizes[1] = 0),
+        refusal(|it| it.resources[0].sizes.extend([(1, 0)])),
         Refusal::Resized { .. }
     ));
 }

@@ -1,0 +1,89 @@
+//! Warns of a place whose disks could have no snapshots, and finds a better one on this host.
+
+use std::fs;
+use std::path::Path;
+
+use replicator::admin::text::quoted;
+
+use super::filesystem::{free_bytes, try_reflink};
+use super::lvm;
+use super::space::Space;
+
+/// The warning for new disks of `bytes` in `space` on this `node`; `None` if they can have snapshots.
+pub(super) fn warning(node: &str, space: &Space, bytes: u64) -> Option<String> {
+    let (place, why) = match space {
+        Space::Directory(path) if try_reflink(path).is_err() => (
+            path.display().to_string(),
+            "its filesystem makes no reflinks",
+        ),
+        Space::Group(group) if !has_snapshot_room(group, bytes) => {
+            (group.clone(), "too little of it stays free")
+        }
+        _ => return None,
+    };
+    let better = match better_place(bytes) {
+        Some(pool) => format!("{pool} can: --pool {}", quoted(&format!("{node}:{pool}"))),
+        None => "an LVM thin pool (--pool VG/POOL), XFS or Btrfs can, but this host has none with enough room".to_owned(),
+    };
+    Some(format!(
+        "{place} cannot take snapshots, which a backup of a running guest needs, too: {why}; {better}"
+    ))
+}
+
+/// By default a thick snapshot gets a fifth of its origin's size.
+fn has_snapshot_room(group: &str, bytes: u64) -> bool {
+    lvm::check_room(group, &[bytes, bytes / 5]).is_ok()
+}
+
+/// A value for `--pool`. Thick volumes come last, since their snapshots slow writes down.
+fn better_place(bytes: u64) -> Option<String> {
+    let mut pools = lvm::thin_pools().into_iter();
+    let thin = pools.find(|it| it.free_in_thin_pool().is_ok_and(|free| free >= bytes));
+    let directory = || {
+        let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
+        let is_fit =
+            |it: &Path| free_bytes(it).is_ok_and(|free| free >= bytes) && try_reflink(it).is_ok();
+        directories_in(&mounts).find(|it| is_fit(it.as_ref()))
+    };
+    let group = || {
+        lvm::groups()
+            .ok()?
+            .into_iter()
+            .find(|it| has_snapshot_room(it, bytes))
+    };
+    thin.map(|it| it.full_name())
+        .or_else(directory)
+        .or_else(group)
+}
+
+/// A directory for images on each filesystem of a mount table that may make reflinks.
+fn directories_in(mounts: &str) -> impl Iterator<Item = String> {
+    mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(1);
+        let (path, kind) = (fields.next()?.replace("\\040", " "), fields.next()?);
+        let is_candidate =
+            matches!(kind, "xfs" | "btrfs") && !Path::new(&path).starts_with("/boot");
+        is_candidate.then(|| {
+            if path == "/" {
+                "/srv/images".to_owned()
+            } else {
+                path
+            }
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_local_filesystems_for_data_are_probed() {
+        let mounts = "/dev/sda2 / btrfs rw 0 0\n/dev/sda1 /boot xfs rw 0 0\nnas:/x /mnt/x nfs4 rw 0 0\n\
+                      /dev/sdb /mnt/fast\\040disk xfs rw 0 0\n";
+        assert_eq!(
+            Vec::from_iter(directories_in(mounts)),
+            ["/srv/images", "/mnt/fast disk"]
+        );
+    }
+}
