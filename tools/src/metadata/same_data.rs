@@ -102,13 +102,13 @@ pub(super) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
         disks(wanted)
     );
     let whose = match lost.alone {
-        true => "and on no other, so no other node has the latest writes",
+        true => "and no other is, so no other node has the latest writes",
         false => {
-            "and on the other node's: if that node is available, `up` copies everything from it"
+            "and so is the other node's: if that node is available, `up` copies everything from it"
         }
     };
     let why = format!(
-        "the metadata on {node} is new; view {} relies on the replica that was here before, {whose}",
+        "the metadata on {node} is new; in view {} the replica that was here before is in sync, {whose}",
         lost.view
     );
     let word = lost.word(name);
