@@ -145,6 +145,22 @@ fn what_concerns_the_whole_cluster_has_no_resource() {
 }
 
 #[test]
+fn a_standing_problem_of_a_resource_hides_no_later_one() {
+    use replicator::admin::{Code, Problem};
+    let (mut observer, mut status) = (Observer::default(), quiet());
+    let name = status.resources[0].name.clone();
+    for (second, id) in [(0, Code::HostNotReady), (10, Code::BackupStale)] {
+        status
+            .cluster
+            .self_check
+            .push(Problem::new(id, "it stands").about(&name));
+        observer.look(at(second), &status);
+        let calls = observer.look(at(second + 5), &status);
+        assert_eq!(problems(&calls), [(Some(&*name), Some(id.code()))]);
+    }
+}
+
+#[test]
 fn a_hook_reads_one_line_that_fits_into_a_pipe() {
     let mut status = quiet();
     let errand = |status: &Status| Errand {

@@ -131,9 +131,14 @@ fn is_unexpected(problem: &Problem) -> bool {
     problem.is_alarm() && !ordered.into_iter().any(|id| problem.is(id))
 }
 
-/// What hooks were called for so far, by resource; `None`: about the node or the cluster.
+/// Chooses the problems that hooks are called for.
 #[derive(Debug, Default)]
-pub(crate) struct Problems(BTreeMap<Option<String>, Settling<Option<String>>>);
+pub(crate) struct Problems {
+    /// By resource; `None`: about the node or the cluster.
+    reported: BTreeMap<Option<String>, Settling<Option<String>>>,
+    /// When each of the node's problems appeared, by resource and id.
+    appeared: BTreeMap<(Option<String>, String), Instant>,
+}
 
 impl Problems {
     /// Evaluates a new status. Returns what must be reported now: the resource, and the id of a problem that has
@@ -143,30 +148,65 @@ impl Problems {
         now: Instant,
         status: &Status,
     ) -> Vec<(Option<String>, Option<String>)> {
-        for (name, trouble) in &mut self.0 {
+        for (name, trouble) in &mut self.reported {
             let is_configured = |name: &String| status.resources.iter().any(|it| it.name == *name);
             if !name.as_ref().is_none_or(is_configured) {
                 trouble.see(now, None);
             }
         }
-        let resources = status.resources.iter();
-        let of_resources = resources.map(|it| (Some(it.name.clone()), it.problem.clone()));
-        for (name, problem) in of_resources.chain([(None, cluster_problem(status))]) {
-            self.0.entry(name).or_default().see(now, problem);
+        let mut worst = self.worst_node_problems(now, status);
+        let of_resources = status
+            .resources
+            .iter()
+            .map(|it| (Some(it.name.clone()), it.problem.clone()));
+        for (name, own) in of_resources.chain([(None, None)]) {
+            let problem = own.or(worst.remove(&name));
+            self.reported.entry(name).or_default().see(now, problem);
         }
-        let due = self.0.iter_mut().filter_map(|(name, trouble)| {
+        let due = self.reported.iter_mut().filter_map(|(name, trouble)| {
             let problem = trouble.tell(now, PROBLEM_LASTS)?;
             Some((name.clone(), problem))
         });
         let due = due.collect();
-        self.0
+        self.reported
             .retain(|_, trouble| trouble.seen.is_some() || trouble.told.is_some());
         due
     }
 
+    /// For each resource and for the node, the id of the worst problem that is not a resource's `problem`. Of equally
+    /// bad ones the newest counts, so that one that stands for days hides no other.
+    fn worst_node_problems(
+        &mut self,
+        now: Instant,
+        status: &Status,
+    ) -> BTreeMap<Option<String>, String> {
+        let before = std::mem::take(&mut self.appeared);
+        let is_listed = |name: &String| status.resources.iter().any(|it| it.name == *name);
+        let mut ranked = Vec::new();
+        // Causes come before their effects, and the last entry of a key wins.
+        for problem in status
+            .node_problems()
+            .into_iter()
+            .rev()
+            .filter(is_unexpected)
+        {
+            let key = (problem.resource.filter(is_listed), problem.id);
+            let since = before.get(&key).copied().unwrap_or(now);
+            self.appeared.insert(key.clone(), since);
+            ranked.push(((problem.severity, since), key));
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        let mut worst = BTreeMap::new();
+        worst.extend(ranked.into_iter().map(|(_, key)| key));
+        worst
+    }
+
     /// When to look again although nothing changed.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.0.values().filter_map(|it| it.due(PROBLEM_LASTS)).min()
+        self.reported
+            .values()
+            .filter_map(|it| it.due(PROBLEM_LASTS))
+            .min()
     }
 }
 
@@ -198,11 +238,4 @@ impl<T: Clone + PartialEq> Settling<T> {
         self.told.clone_from(&self.seen);
         Some(self.told.clone())
     }
-}
-
-/// Id of the worst problem that is not the `problem` of a resource; of several, the first one.
-fn cluster_problem(status: &Status) -> Option<String> {
-    let all = status.node_problems().into_iter().filter(is_unexpected);
-    let worst = all.min_by_key(|it| std::cmp::Reverse(it.severity))?;
-    Some(worst.id)
 }
