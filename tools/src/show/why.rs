@@ -223,7 +223,7 @@ mod tests {
              \x20 NO   peer-gone        kvm-a may still serve\n\
              view     7 (Added): Primary kvm-a, in sync kvm-a and kvm-b\n\
              votes    2 of 3 seen, 2 needed: kvm-a silent for 1m15s\n\
-             grant    the peer may rely on this node for 1.2 s\n\
+             grant    the peer's lease may last another 1.2 s\n\
              failover auto\n\
              guest    web did not start on kvm-b: no such bridge\n\
              force    would lose no acknowledged write\n\
