@@ -5,6 +5,8 @@
 
 mod edit;
 mod inventory;
+#[cfg(feature = "daemon")]
+pub(crate) mod needs;
 mod state_files;
 mod xml;
 

@@ -10,6 +10,8 @@ pub(crate) mod libvirt_hook;
 pub(crate) mod mapping;
 pub mod newer_data;
 pub mod ownership;
+#[cfg(feature = "daemon")]
+pub(crate) mod readiness;
 pub mod succession;
 #[cfg(feature = "daemon")]
 pub(crate) mod workloads;

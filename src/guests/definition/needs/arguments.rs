@@ -1,0 +1,89 @@
+//! The paths in `<qemu:commandline>`.
+
+use roxmltree::Node;
+
+use super::{Footprint, Need, StoreKind};
+
+/// Options of QEMU that only read their files.
+const INPUTS: [&str; 11] = [
+    "acpitable",
+    "bios",
+    "cdrom",
+    "device",
+    "dtb",
+    "fw_cfg",
+    "initrd",
+    "kernel",
+    "option-rom",
+    "readconfig",
+    "smbios",
+];
+
+/// Options of QEMU that attach storage.
+const DRIVES: [&str; 9] = [
+    "blockdev", "drive", "fda", "fdb", "hda", "hdb", "hdc", "hdd", "pflash",
+];
+
+/// Settings with which the guest leaves a drive's file unchanged.
+const UNCHANGED: [&str; 5] = [
+    "readonly=on",
+    "read-only=on",
+    "\"read-only\":true",
+    "media=cdrom",
+    "snapshot=on",
+];
+
+pub(super) fn add(footprint: &mut Footprint, commandline: Node<'_, '_>) {
+    let arguments = commandline
+        .children()
+        .filter(|it| it.tag_name().name() == "arg");
+    let words: Vec<_> = arguments.filter_map(|it| it.attribute("value")).collect();
+    for pair in words.windows(2).filter(|it| it[0].starts_with('-')) {
+        let (option, value) = (pair[0].trim_start_matches('-'), pair[1]);
+        let is_drive = DRIVES.contains(&option);
+        for (key, path) in paths(value) {
+            let is_file = key.is_empty() || key.ends_with("file") || key.ends_with("filename");
+            if is_drive
+                && is_file
+                && !UNCHANGED
+                    .iter()
+                    .any(|it| value.replace(' ', "").contains(it))
+            {
+                footprint.store(StoreKind::Device, pair[0], &path);
+            } else if is_drive || INPUTS.contains(&option) {
+                footprint.need(is_file.then(|| Need::input(&path, false)));
+            } else if option != "append" {
+                footprint.need(Need::output(&path));
+            }
+        }
+    }
+}
+
+/// The absolute paths in the value of an option, each with its key. The value is `KEY=VALUE,…` or JSON.
+fn paths(value: &str) -> Vec<(String, String)> {
+    let pairs: Vec<(String, String)> = if value.starts_with('{') {
+        let strings: Vec<_> = value.split('"').skip(1).step_by(2).collect();
+        strings
+            .windows(2)
+            .map(|it| (it[0].to_owned(), it[1].to_owned()))
+            .collect()
+    } else {
+        // QEMU doubles a comma within a value, and XML cannot contain NUL.
+        let escaped = value.replace(",,", "\0");
+        let parts = escaped
+            .split(',')
+            .map(|it| it.split_once('=').unwrap_or(("", it)));
+        let plain = |path: &str| {
+            path.trim_start_matches("file:")
+                .trim_start_matches("unix:")
+                .replace('\0', ",")
+        };
+        parts
+            .map(|(key, path)| (key.to_owned(), plain(path)))
+            .collect()
+    };
+    pairs
+        .into_iter()
+        .filter(|(_, path)| path.starts_with('/'))
+        .collect()
+}

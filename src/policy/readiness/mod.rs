@@ -1,0 +1,3 @@
+//! Whether a host could run a workload, now and after its next boot, with all its data.
+
+pub(crate) mod guest;
