@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::BackupEvent;
 use super::libvirt_hook::LibvirtAction;
+use super::readiness::{GuestDescription, ReadinessReport, ReadinessStep};
 use super::request::{Request, Response, Verb};
 
 /// One request: one line.
@@ -38,6 +39,8 @@ pub enum Command {
     },
     /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
     LibvirtHook(LibvirtAction),
+    /// Check or prepare a host for a guest or service.
+    Readiness(ReadinessStep),
     /// A request that version 0.2.0 knows.
     #[serde(untagged)]
     Verb(Verb),
@@ -48,6 +51,10 @@ pub enum Command {
 #[serde(tag = "reply", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Reply {
+    /// Whether a host could run a guest or service.
+    Readiness(ReadinessReport),
+    /// A guest, for the other host.
+    GuestDescription(GuestDescription),
     /// An answer that version 0.2.0 knows. All others are final.
     #[serde(untagged)]
     Response(Response),

@@ -762,6 +762,8 @@ catalogue! {
 
     /// A host lacks something that a guest or service needs, now or after the host's next boot.
     HostNotReady = "W0320", exit::DEGRADED, ["provide what the message names; it is checked again within 30 s"];
+    /// The last live migration of a guest failed, for a reason that may still hold.
+    MigrationFailed = "W0319", exit::DEGRADED, ["fix what the message names, then: twinadm move RES NODE"];
     /// A guest has a writable disk that is not replicated, so a failover or a restore loses what is on it.
     DiskNotReplicated = "W0321", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN"];
     /// libvirt could start, save or restore a managed guest in a way that damages its disks.

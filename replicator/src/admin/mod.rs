@@ -30,6 +30,7 @@ mod metrics;
 mod net_bench;
 mod problem;
 mod provision;
+mod readiness;
 mod report;
 mod request;
 #[doc(hidden)]
@@ -61,6 +62,7 @@ pub use provision::{
     Allocation, DiskOrder, DiskOrigin, NodePath, PartOrder, PartReport, PartStep, RememberedView,
     RemoveStep, SizedDisk,
 };
+pub use readiness::{GuestDescription, ReadinessReport, ReadinessStep};
 pub use report::{ErrorReport, exit};
 pub use request::{
     ChangeEffect, ConfigChange, ConfigDigest, DRILL_DELAY, MaxRate, NewDisk, Request, Response,

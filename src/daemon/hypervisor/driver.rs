@@ -11,7 +11,6 @@ use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 use replicator::types::{Instant, ResourceId};
 
-use super::disk_presence::Presence;
 use super::guardian::{self, Charge};
 use super::guest_state::GuestState;
 use super::memory::SharedRoom;
@@ -25,7 +24,7 @@ use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::guardian_links::{GuardLinks, guests_in, socket_of};
 use crate::daemon::state::newer_there::NewerThere;
-use crate::guests::definition::{Build, build_of, disks_needed};
+use crate::guests::definition::{Build, build_of};
 use crate::guests::{Bound, DomainState, Fault, Order, OrderId, PauseReason, ProcessId, Seen};
 
 /// A guest's state machine has at most one job under way.
@@ -53,7 +52,6 @@ pub(super) struct Driver {
     pub(super) inspection: Option<Inspection>,
     /// What the guest is made of, by the definition that was read last.
     pub(super) build: Build,
-    pub(super) presence: Presence,
     pub(super) stopped: Stopped,
     pub(super) newer: Arc<NewerThere>,
     pub(super) room: SharedRoom,
@@ -165,8 +163,7 @@ impl Driver {
             fault => fault,
         };
         match self.inspect(None).map_err(silent)? {
-            // A hook of libvirt may bring a missing disk; if not, libvirt itself reports it.
-            None | Some(Fault::NotHere { .. }) => {
+            None => {
                 // Here, and not in the state machine: the definition has just been read.
                 let needed = self.build.memory_bytes.unwrap_or(0);
                 self.room
@@ -210,8 +207,7 @@ impl Driver {
         self.build = build_of(definition);
         let mut astray = self.mark.check_disk(definition).err();
         if astray.is_none() && process.is_none() {
-            let missing = self.presence.missing(disks_needed(definition));
-            astray = missing.or_else(|| self.hypervisor.obstacle());
+            astray = self.hypervisor.obstacle();
         }
         self.inspection = Some(Inspection {
             at,
@@ -446,7 +442,6 @@ mod tests {
             answers: Arc::new(Mailbox::new(1).unwrap()),
             inspection: None,
             build: Build::default(),
-            presence: Presence::default(),
             stopped: Stopped::new(guardians, "vm-web"),
             newer: Arc::default(),
             room: SharedRoom::default(),

@@ -20,7 +20,6 @@
 
 mod block_resize;
 mod cgroup;
-mod disk_presence;
 pub(crate) mod domains;
 mod driver;
 mod freezer;

@@ -18,7 +18,6 @@ use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, Role};
 
 use super::GUARDIANS;
-use super::disk_presence::Presence;
 use super::driver::{Driver, Job};
 use super::freezer::Freezer;
 use super::guest_state::GuestState;
@@ -605,7 +604,6 @@ impl Watched {
             id,
             resource: resource.name.clone(),
             hypervisor,
-            presence: Presence::default(),
             stopped: Stopped::new(&guardians, &resource.name),
             mark,
             links: Arc::clone(&links),

@@ -12,6 +12,7 @@ pub(crate) mod mapping;
 pub(crate) mod ping;
 pub(crate) mod placement;
 pub(crate) mod problems;
+pub(crate) mod readiness;
 pub(crate) mod resync;
 pub(crate) mod scheduler;
 pub(crate) mod snapshots;

@@ -7,6 +7,7 @@ pub(crate) mod handshake;
 pub(crate) mod metrics;
 pub(crate) mod no_good_copy;
 pub(crate) mod placement;
+pub(crate) mod readiness;
 pub(crate) mod refusals;
 pub(crate) mod status;
 pub(crate) mod transitions;

@@ -17,6 +17,7 @@ use crate::daemon::commands::backup;
 use crate::daemon::commands::checks::{asker_words, check_known, find_resource, holds_no_data};
 use crate::daemon::commands::guest::check::check_guest;
 use crate::daemon::commands::guest::libvirt_hook::answer_hook;
+use crate::daemon::commands::guest::readiness::answer_readiness;
 use crate::daemon::commands::guest::receive::receive_guest;
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::node::bench_net::{answer_net, bench_net};
@@ -395,7 +396,12 @@ impl Dispatcher {
         }
     }
 
-    fn carry_out_call(&self, command: Command, _asker: Asker) -> Result<Reply, ErrorReport> {
+    fn carry_out_call(
+        &self,
+        command: Command,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> Result<Reply, ErrorReport> {
         match command {
             Command::BackupEvent { .. } => {
                 backup::carry_out(&self.settings, command).map(Reply::Response)
@@ -404,6 +410,14 @@ impl Dispatcher {
                 answer_hook(&self.settings, &self.board, &self.history, &action)
                     .map(Reply::Response)
             }
+            Command::Readiness(step) => answer_readiness(
+                &self.settings,
+                &self.board,
+                &self.peers,
+                &step,
+                asker,
+                answers,
+            ),
             _ => Err(misrouted()),
         }
     }
@@ -421,7 +435,7 @@ impl ControlHandler for Dispatcher {
     fn handle_call(&self, call: Call, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
         let reply = match check(&self.settings, &call, asker) {
             Ok(Some(other)) => return self.peers.pass_call_on(other, &call, asker, answers),
-            Ok(None) => self.carry_out_call(call.command, asker),
+            Ok(None) => self.carry_out_call(call.command, asker, answers),
             Err(report) => Err(report),
         };
         let reply = reply.unwrap_or_else(|report| Reply::Response(Response::Error(report)));

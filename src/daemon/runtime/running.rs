@@ -43,6 +43,7 @@ use crate::daemon::monitors::placement::PlacementMonitor;
 use crate::daemon::monitors::problems::ProblemMonitor;
 use crate::daemon::monitors::problems::domains::DomainMonitor;
 use crate::daemon::monitors::problems::self_check::SelfCheck;
+use crate::daemon::monitors::readiness::ReadinessMonitor;
 use crate::daemon::monitors::resync::{self, ResyncMonitor};
 use crate::daemon::monitors::scheduler::{self, Monitor};
 use crate::daemon::monitors::snapshots::SnapshotMonitor;
@@ -523,6 +524,7 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.board,
             &node.peers,
         )),
+        Box::new(ReadinessMonitor::new(&node.settings, &node.board)),
         Box::new(MappingMonitor::new(&node.board, &node.mapper)),
         Box::new(ProblemMonitor::new(&node.board, &node.reporter)),
     ];

@@ -226,6 +226,8 @@ pub struct GuestBoard {
     pub(crate) state_copy: StateCopy,
     /// How it stands to other guests, and why it has left this host.
     pub(crate) rules: RulesBoard,
+    /// Whether this host could run it.
+    pub(crate) readiness: replicator::admin::ReadinessReport,
 }
 
 /// A live migration of a guest to this node.
@@ -590,6 +592,8 @@ pub(crate) struct Probed {
     pub(crate) tcp_error: Option<String>,
     pub(crate) tcp_error_there: Option<String>,
     pub(crate) takeover_blockers: Vec<Problem>,
+    /// The disks of its guests that are not replicated. One that is only plugged in is in no definition here.
+    pub(crate) unreplicated: Vec<Problem>,
     pub(crate) serves: Vec<String>,
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod newer_there;
 pub(crate) mod outcomes;
 pub(crate) mod passage;
 pub(crate) mod placement;
+pub(crate) mod readiness;
 pub(crate) mod replicas;
 pub(crate) mod resources;
 pub(crate) mod settings;

@@ -227,6 +227,11 @@ fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_in
     wait_until("nobody is awaited any more", LIMIT, || {
         qemu(signature).code != Some(0)
     });
+    // The failure is a problem until the peer's libvirt can be reached again.
+    hosts.cluster.wait_problem(A, "W0319", "live migration");
+    fs::remove_file(hosts.file(B, "libvirt")).unwrap();
+    symlink(hosts.libvirt(B).socket(), hosts.file(B, "libvirt")).unwrap();
+    hosts.cluster.wait_no_problem(A, "W0319");
 
     hosts
         .cluster

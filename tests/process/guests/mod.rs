@@ -380,7 +380,7 @@ pub(crate) fn write_boot_sector(disk: &Path, code: &[u8]) {
     disk.write_all_at(&sector, 0).unwrap();
 }
 
-/// Story: `br7` was created on one host and forgotten on the other. A planned move ended with a guest that was off,
+/// Story: one host's definition had a device that only QEMU can refuse. A planned move ended with a guest that was off,
 /// and the order reported success.
 #[test]
 fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
@@ -388,31 +388,31 @@ fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
     let Some(hosts) = Hosts::running(&Setup::default(), on_demote) else {
         return;
     };
-    let bridge = "<interface type='bridge'><source bridge='br7'/></interface>";
+    let card = "<interface type='user'><model type='nic7'/></interface>";
     let disk = |node: usize| hosts.cluster.adm(node, &["guest", "xml", RES]).ok();
     let define = |node: usize, more: &str| {
         let libvirt = hosts.libvirts[node].as_ref().unwrap();
         libvirt.define(DOMAIN, &(disk(node) + more));
     };
-    define(B, bridge);
+    define(B, card);
 
     // Drains the host: when the order ends, the guest runs there again, though the host is in standby.
     let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(4);
-    assert_contains!(drained, "E0427", "did not start on kvm-b", "br7");
+    assert_contains!(drained, "E0427", "did not start on kvm-b", "nic7");
     hosts.wait_guest(A, "running");
     hosts.wait_boots(A, 2);
     hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
     hosts.cluster.wait_both_up_to_date(A);
     hosts.cluster.wait_status(B, "it is told of", |status| {
         let said = status["status"].as_str().unwrap_or_default();
-        status["problem"] == "W0145" && said.contains("br7")
+        status["problem"] == "W0145" && said.contains("nic7")
     });
     let noted = hosts.cluster.adm(B, &["history", RES]).ok();
     assert_contains!(noted, "since web did not start on kvm-b");
 
     // The operator may try again. Now the guest does not start where it came from either: its volume stays there, and
     // the guest is off.
-    define(A, bridge);
+    define(A, card);
     let nowhere = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(1);
     let both = [
         "E1015",

@@ -5,12 +5,15 @@ use std::fs;
 use replicator::admin::{ErrorId, ErrorReport, GuestCheckReport, Response, UnmetRequirement};
 use replicator::types::HostRequirement;
 
+use super::readiness::libvirt_failed;
 use crate::config::MigrationConfig;
 use crate::daemon::commands::Outcome;
-use crate::daemon::hypervisor::host_check::{Found, HostCheck, is_reachable};
-use crate::daemon::hypervisor::memory::guest_memory;
+use crate::daemon::hypervisor::host_check::{HostCheck, is_reachable};
 use crate::daemon::net::request::Asker;
+use crate::daemon::report::readiness::state;
 use crate::daemon::state::settings::Settings;
+use crate::guests::definition::needs::Need;
+use crate::policy::readiness::guest::{Finding, Guest, assess};
 
 /// The libvirt that [`MIGRATION_URIS`] lead to.
 const SYSTEM_URI: &str = "qemu:///system";
@@ -27,23 +30,33 @@ pub(crate) fn check_guest(
     requirements: Vec<HostRequirement>,
     asker: Asker,
 ) -> Outcome {
-    let own = settings.config().node(settings.node());
     let is_for_hosts = settings.node().is_data() && asker.relayed_by.is_none_or(|it| it.is_data());
-    let Some(own) = own.filter(|_| is_for_hosts) else {
+    if !is_for_hosts {
         let what = format!("{} does not check a guest", settings.name());
         let why = "the arbitrator has nothing to do with guests";
         return Err(ErrorReport::new(ErrorId::BadRequest, what, why));
-    };
-    let host = HostCheck::connect(&own.libvirt, settings.run_dir(), guest_memory(settings));
-    let host = host.map_err(|Found(why)| {
-        let what = format!("the libvirt of {} cannot be used", settings.name());
-        ErrorReport::new(ErrorId::LibvirtFailed, what, why)
-            .next(format!("install and start libvirt on {}", settings.name()))
-    })?;
-    let unmet = requirements.into_iter().filter_map(|requirement| {
-        let Found(found) = host.check(&requirement).err()?;
-        Some(UnmetRequirement { requirement, found })
-    });
+    }
+    let failed = |fault| libvirt_failed(settings, &fault);
+    let (mut check, mut guest) = (HostCheck::new(settings), Guest::default());
+    guest.defined.needs = requirements.iter().cloned().map(Need::from).collect();
+    let host = check
+        .survey(settings, core::slice::from_ref(&guest))
+        .map_err(failed)?;
+    let findings = assess(&guest, &[], &host);
+    let unmet = requirements
+        .into_iter()
+        .zip(&guest.defined.needs)
+        .filter_map(|(requirement, wanted)| {
+            let found = findings.iter().find_map(|finding| match finding {
+                Finding::Unmet {
+                    need,
+                    lack,
+                    prevents_start: true,
+                } if need == wanted => Some(format!("it {}", state(need, lack))),
+                _ => None,
+            })?;
+            Some(UnmetRequirement { requirement, found })
+        });
     Ok(Response::GuestCheck(Box::new(GuestCheckReport {
         unmet: unmet.collect(),
         cpu_model: cpu_model(),
@@ -54,20 +67,26 @@ pub(crate) fn check_guest(
 fn migration_uris(settings: &Settings) -> Vec<String> {
     let config = settings.config();
     let peer = config.node(settings.peer());
-    let Some(peer) = peer.filter(|it| it.libvirt == SYSTEM_URI && !config.is_loopback()) else {
+    if peer.is_none_or(|it| it.libvirt != SYSTEM_URI) || config.is_loopback() {
         return Vec::new();
-    };
-    let address = MigrationConfig::address_among(&peer.addresses);
-    let reaches = |to: &str| {
-        let migration = MigrationConfig {
-            // Nobody is there to answer a question of ssh.
-            to: format!("{to}?no_tty=1"),
-            options: Vec::new(),
-        };
-        is_reachable(&migration.arguments(&peer.name, address)[0])
-    };
-    let uris = MIGRATION_URIS.into_iter().filter(|it| reaches(it));
+    }
+    let uris = MIGRATION_URIS
+        .into_iter()
+        .filter(|it| reaches_peer(settings, it));
     uris.map(str::to_owned).collect()
+}
+
+/// Whether this daemon reaches the libvirt of its peer by this value of `migrate-to`.
+pub(crate) fn reaches_peer(settings: &Settings, to: &str) -> bool {
+    let migration = MigrationConfig {
+        // Nobody is there to answer a question of ssh.
+        to: format!("{to}{}no_tty=1", if to.contains('?') { '&' } else { '?' }),
+        options: Vec::new(),
+    };
+    settings.config().node(settings.peer()).is_some_and(|peer| {
+        let address = MigrationConfig::address_among(&peer.addresses);
+        is_reachable(&migration.arguments(&peer.name, address)[0])
+    })
 }
 
 fn cpu_model() -> Option<String> {

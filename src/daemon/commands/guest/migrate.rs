@@ -39,6 +39,7 @@ use crate::daemon::report::errors;
 use crate::daemon::shard::api::{MigrationSide, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::placement::{Chosen, PlacementFile};
+use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::settings::Settings;
 use crate::guests::{Fault, Stop};
 
@@ -54,6 +55,9 @@ const ANSWER_PATIENCE: Duration = Duration::from_secs(8);
 /// Time for each step while the guest is paused: for its process and virsh to end, for the volume to move, and for the
 /// release. If one takes longer, the guest boots. That takes about as long, and costs its memory.
 const STEP_PATIENCE: Duration = Duration::from_secs(20);
+
+/// How libvirt's error begins if a migration was cancelled.
+const ABORTED: &str = "operation aborted";
 
 /// A guest on its way to the other node. While this value lives, no other guest gets the volume on either node.
 struct Departure<'a> {
@@ -319,7 +323,17 @@ impl Departure<'_> {
                 None => format!("waiting until {} takes {domain}", peer.name),
             });
         }
-        migration.end().map_err(said)
+        let ended = migration.end().map_err(said);
+        let record = FailedMigration::of(self.settings, &self.resource.name);
+        match &ended {
+            Ok(()) => drop(record.forget()),
+            // Neither `virsh domjobabort` nor the loss of the peer says anything about the next attempt.
+            Err(why) if !why.starts_with(ABORTED) && self.is_here() && self.check().is_ok() => {
+                record.record(why)
+            }
+            Err(_) => {}
+        }
+        ended
     }
 
     /// Whether the guest's process is here, and not about to end.

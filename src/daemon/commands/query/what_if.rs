@@ -20,6 +20,7 @@ use crate::daemon::report::current::moment;
 use crate::daemon::report::errors::names_of;
 use crate::daemon::report::refusals::Names;
 use crate::daemon::state::board::Board;
+use crate::daemon::state::readiness;
 use crate::daemon::state::settings::Settings;
 
 /// Readdresses the request to `left`, a node that would survive.
@@ -93,7 +94,16 @@ fn fate_report(
 ) -> FateReport {
     let names = names_of(settings, resource);
     let now = primary_now(settings, board, resource);
-    let told = tell(fate, &names, dead, now.as_deref());
+    let mut told = tell(fate, &names, dead, now.as_deref());
+    if told.kind == FateKind::Moves {
+        board.read(|board| {
+            let all = readiness::problems(board).into_iter();
+            for problem in all.filter(|it| it.resource.as_ref() == Some(&resource.name)) {
+                told.why.push(problem.what.clone());
+                told.help.extend(problem.next.first().cloned());
+            }
+        });
+    }
     FateReport {
         resource: resource.name.clone(),
         fate: told.kind,
@@ -107,7 +117,7 @@ fn fate_report(
         after_seconds: told.after.map(|after| after.as_secs_f64()),
         why: told.why,
         guest_stays_off: (told.kind == FateKind::Moves)
-            .then(|| why_guest_stays_off(settings, reporter, resource))
+            .then(|| why_guest_stays_off(settings, board, reporter, resource))
             .flatten(),
         help: told.help,
     }
@@ -116,11 +126,18 @@ fn fate_report(
 /// Why this node would not start the resource's guest after a takeover.
 fn why_guest_stays_off(
     settings: &Settings,
+    board: &Board,
     reporter: &Reporter,
     resource: &ResourceConfig,
 ) -> Option<String> {
     let configured = resource.guest.as_ref()?;
-    let why = if configured.start_on_failover {
+    let is_unready = board.read(|board| {
+        (board.resources.get(&resource.id()))
+            .is_some_and(|it| !it.guest.readiness.obstacles.is_empty())
+    });
+    let why = if configured.start_on_failover && is_unready {
+        "that host lacks something that it needs".to_owned()
+    } else if configured.start_on_failover {
         let status = reporter.status(Some(&resource.name)).resources.pop()?;
         let guest = status.guest.filter(|it| it.can_start == Some(false))?;
         let unknown = || "it is not defined there, or its hypervisor does not answer".to_owned();

@@ -18,6 +18,7 @@ use crate::daemon::report::errors::{directory_refusal, names_of};
 use crate::daemon::report::placement;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::placement::{Chosen, Mark, PlacementFile};
+use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
 use crate::guests::Trial;
@@ -133,6 +134,10 @@ pub(crate) fn end_choice_by_up(
         placement_file.note_trial(name, &Trial { failed, ..trial });
         *changed = true;
         *message += &format!(", and its {noun} may be started here again");
+    }
+    if FailedMigration::of(settings, name).forget() {
+        *changed = true;
+        *message += ", and its failed migration is dismissed";
     }
     match placement_file.clear(name) {
         Ok(true) => {

@@ -24,6 +24,7 @@ use crate::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
 use crate::daemon::commands::checks::{check_running, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::daemon::commands::guest::migrate::Migrate;
+use crate::daemon::commands::guest::readiness::check_ready_to_move;
 use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::guest::stop::{had_guest, has_guest, stop_guest};
 use crate::daemon::commands::node::drain::peer_is_drained;
@@ -249,6 +250,8 @@ impl Mover {
             (transfer.as_ref()).map_or(Ok(()), |it| it.before_move(stop, voice))
         };
         send_state(voice)?;
+        // Only now does the peer have the definition that it would start.
+        check_ready_to_move(&self.settings, &self.board, &self.peers, resource, voice)?;
         if stop == Stop::Migrates {
             return Migrate {
                 settings: &self.settings,
@@ -608,7 +611,7 @@ fn drained_meanwhile(settings: &Settings, resource: &ResourceConfig, to: &str) -
     let what = format!("{name} stays on {}", settings.name());
     let why = format!("{to} was drained while this command was waiting");
     ErrorReport::new(ErrorId::NotDrained, what, why)
-        .next(format!("twinadm node resume {to}"))
+        .next(format!("unless it is rebooting: twinadm node resume {to}"))
         .next(format!("or move it there anyway: twinadm move {name} {to}"))
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, Problem, Response, Status, Verb};
+use replicator::admin::{Code, ErrorId, Problem, Response, Status, Verb};
 use replicator::io::clock;
 use replicator::types::{Failover, Instant, NodeId, Role};
 
@@ -200,6 +200,15 @@ fn compare(own: &Status, theirs: &Status, seen: bool) -> Probed {
         tcp_error: None,
         tcp_error_there: this_node.and_then(|it| it.tcp_error.clone()),
         takeover_blockers: takeover_blockers(own, theirs),
+        unreplicated: (theirs.cluster.self_check.iter())
+            .filter(|it| {
+                it.is(Code::DiskNotReplicated)
+                    && served
+                        .clone()
+                        .any(|own| Some(&own.name) == it.resource.as_ref())
+            })
+            .cloned()
+            .collect(),
         serves: (served.map(|it| it.name.clone()))
             .filter(|name| own.cluster.without_file.contains(name))
             .collect(),
@@ -216,17 +225,18 @@ fn takeover_blockers(own: &Status, theirs: &Status) -> Vec<Problem> {
     let served: Vec<_> = served.map(|it| &it.name).collect();
     let own_ids = own.cluster.troubles();
     let blocks = |problem: &Problem| {
-        let Some(id) = ErrorId::from_code(&problem.id) else {
+        let Some(id) = Code::from_code(&problem.id) else {
             return false;
         };
         let is_blocker = match id {
-            ErrorId::Standby
-            | ErrorId::Maintenance
-            | ErrorId::AutomationFrozen
-            | ErrorId::NoWatchdog
-            | ErrorId::HookUnusable
-            | ErrorId::GuestTrouble => true,
-            ErrorId::ArbitratorLost | ErrorId::ArbitratorCopied | ErrorId::UdpBlocked => {
+            Code::Standby
+            | Code::Maintenance
+            | Code::AutomationFrozen
+            | Code::NoWatchdog
+            | Code::HookUnusable
+            | Code::HostNotReady
+            | Code::GuestTrouble => true,
+            Code::ArbitratorLost | Code::ArbitratorCopied | Code::UdpBlocked => {
                 own.cluster.voters_seen == own.cluster.voters
             }
             _ => false,
@@ -235,7 +245,7 @@ fn takeover_blockers(own: &Status, theirs: &Status) -> Vec<Problem> {
             Some(name) => served.contains(&name),
             None => !served.is_empty(),
         };
-        is_blocker && concerns && problem.is_alarm() && !own_ids.contains(&id)
+        is_blocker && concerns && problem.is_alarm() && !own_ids.iter().any(|it| problem.is(*it))
     };
     theirs.problems().into_iter().filter(blocks).collect()
 }

@@ -12,7 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use replicator::admin::{Call, Command, ErrorId, ErrorReport, Request, Response, Status, Verb};
+use replicator::admin::{
+    Call, Command, ErrorId, ErrorReport, Reply, Request, Response, Status, Verb,
+};
 use replicator::io::clock;
 use replicator::protocol::{PreambleStatus, RelayPreamble, VersionRange};
 use replicator::types::{Instant, NodeId};
@@ -86,18 +88,21 @@ impl Answers for Kept {
     }
 }
 
-/// Like [`Kept`], but gives up at the deadline or when this node stops.
+/// Keeps the last line of an answer, and gives up at the deadline or when this node stops.
 struct Asked<'a> {
     board: &'a Board,
     deadline: Instant,
-    kept: Kept,
+    last: Option<Vec<u8>>,
 }
 
 impl Answers for Asked<'_> {
     fn send_line(&mut self, line: &[u8]) -> io::Result<()> {
         match self.is_gone() {
             true => Err(io::ErrorKind::TimedOut.into()),
-            false => self.kept.send_line(line),
+            false => {
+                self.last = Some(line.to_vec());
+                Ok(())
+            }
         }
     }
 
@@ -176,17 +181,44 @@ impl PeerClient {
         command: Command,
         patience: Duration,
     ) -> Option<Response> {
+        let response: Response = self.exchange(asker, other, command, patience)?;
+        if let Response::Status(status) = &response {
+            self.note_hooks_of(other, status);
+        }
+        response.is_final().then_some(response)
+    }
+
+    /// Sends any request to the other data node, on this node's own behalf.
+    pub(crate) fn ask_peer(
+        &self,
+        command: Command,
+        timeout: Duration,
+    ) -> Result<Reply, ErrorReport> {
+        match self.exchange(Asker::DAEMON, self.settings.peer(), command, timeout) {
+            Some(Reply::Response(Response::Error(report))) => Err(report),
+            Some(reply) => Ok(reply),
+            None => {
+                let what = format!("{} does not answer in time", self.settings.peer_name());
+                Err(ErrorReport::new(ErrorId::NodeUnreachable, what, ""))
+            }
+        }
+    }
+
+    fn exchange<T: serde::de::DeserializeOwned>(
+        &self,
+        asker: Asker,
+        other: NodeId,
+        command: Command,
+        timeout: Duration,
+    ) -> Option<T> {
         let call = Call::new(command, Some(self.settings.node_name(other)));
         let mut asked = Asked {
             board: &self.board,
-            deadline: clock::now().plus(patience),
-            kept: Kept::default(),
+            deadline: clock::now().plus(timeout),
+            last: None,
         };
         self.pass_call_on(other, &call, asker, &mut asked).ok()?;
-        if let Some(Response::Status(status)) = &asked.kept.0 {
-            self.note_hooks_of(other, status);
-        }
-        asked.kept.0
+        serde_json::from_slice(&asked.last?).ok()
     }
 
     /// The peer's status, of one resource or of all. `None` if it does not answer in time.

@@ -9,6 +9,7 @@ use super::{Moment, StatusContext};
 use crate::controller::placement::reach::Target;
 use crate::daemon::state::board::BoardState;
 use crate::daemon::state::health;
+use crate::daemon::state::readiness;
 
 pub(super) fn cluster_status(
     context: StatusContext<'_>,
@@ -41,6 +42,7 @@ pub(super) fn cluster_status(
                     .values()
                     .flat_map(|it| it.snapshots.problems()),
             )
+            .chain(readiness::problems(board))
             .cloned()
             .collect(),
         resources: u32::try_from(context.resources.len()).ok(),

@@ -1,0 +1,180 @@
+//! Copies a file that a guest only reads from one host to the other.
+//!
+//! Invariant: the copy gets its name only when it is whole and durable, and never replaces a file.
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use nix::sys::statvfs::statvfs;
+use replicator::admin::text::{resync_line, size};
+use replicator::admin::{
+    Call, Command, ErrorId, ErrorReport, GuestDescription, ReadinessStep, Response, ResyncStatus,
+};
+use replicator::io::clock;
+
+use super::prepare::DESCRIBE_TIMEOUT;
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::net::wire::Wire;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::settings::Settings;
+
+const CHUNK_LEN: usize = 1 << 20;
+
+/// Most dirty bytes. The voter store may be on the same filesystem, and its syncs must not wait for gigabytes.
+const DIRTY_LEN_MAX: u64 = 16 << 20;
+
+/// Space that a copy leaves free, for the same reason.
+const RESERVE_LEN: u64 = 64 << 20;
+
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Sends one of the guest's files, and no other.
+pub(super) fn send(
+    guest: &GuestDescription,
+    path: &str,
+    len: u64,
+    answers: &mut dyn Answers,
+) -> Outcome {
+    let what = format!("{path} is not sent");
+    if guest.files.get(path).is_none_or(|it| it.0 != len) || answers.wire().is_none() {
+        let why = "only a file that the guest reads is sent, unchanged, and only to the other host";
+        return Err(ErrorReport::new(ErrorId::BadRequest, what, why));
+    }
+    let mut transfer = || {
+        let file = File::open(path)?;
+        let stamp = || {
+            file.metadata()
+                .map(|it| (it.len(), it.mtime(), it.mtime_nsec()))
+        };
+        let before = stamp()?;
+        answers.send(&Response::Progress {
+            message: format!("sending {path}"),
+        })?;
+        let wire = answers.wire().ok_or(ErrorKind::NotConnected)?;
+        let sent = io::copy(
+            &mut io::BufReader::with_capacity(CHUNK_LEN, (&file).take(len)),
+            wire,
+        )?;
+        wire.flush()?;
+        match sent == len && before.0 == len && stamp()? == before {
+            true => Ok(()),
+            false => Err(io::Error::other("it changed during the copy")),
+        }
+    };
+    transfer().map_err(|error| crate::system_error::without_device(what, &error))?;
+    done(false, format!("{path} is sent"))
+}
+
+/// Fetches a file of `domain` from the peer, to the same path.
+pub(super) fn fetch(
+    settings: &Settings,
+    peers: &PeerClient,
+    domain: &str,
+    path: &str,
+    (len, mode): (u64, u32),
+    voice: &mut Voice<'_>,
+) -> io::Result<()> {
+    // Two guests may have the same image.
+    static COPYING: Mutex<()> = Mutex::new(());
+    let _alone = COPYING.lock().unwrap_or_else(PoisonError::into_inner);
+    let target = Path::new(path);
+    if target.exists() {
+        return Ok(());
+    }
+    let directory = target.parent().ok_or(ErrorKind::InvalidInput)?;
+    create_directories(directory)?;
+    let partial = directory.join(".twinblk-partial");
+    fs::remove_file(&partial).ok();
+    let room = statvfs(directory)?;
+    let free = room.blocks_available().saturating_mul(room.fragment_size());
+    if free < len.saturating_add(RESERVE_LEN) {
+        return Err(io::Error::other(format!(
+            "{} has {} free, of which {} must remain",
+            directory.display(),
+            size(free),
+            size(RESERVE_LEN)
+        )));
+    }
+    let step = ReadinessStep::SendFile {
+        domain: domain.to_owned(),
+        path: path.to_owned(),
+        len,
+    };
+    let call = Call::new(Command::Readiness(step), None);
+    let mut wire = peers
+        .call(settings.peer(), &call, Asker::DAEMON)
+        .map_err(refused)?;
+    expect_answer(&mut wire)?;
+    let file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&partial)?;
+    let copied = receive(&mut wire, &file, len, voice).and_then(|()| {
+        expect_answer(&mut wire)?;
+        file.set_permissions(Permissions::from_mode(mode & 0o644))?;
+        file.sync_all()?;
+        fs::hard_link(&partial, target)
+    });
+    fs::remove_file(&partial).ok();
+    copied.and_then(|()| File::open(directory)?.sync_all())
+}
+
+fn refused(report: ErrorReport) -> io::Error {
+    io::Error::other(format!("{}: {}", report.what, report.why))
+}
+
+fn expect_answer(wire: &mut Wire) -> io::Result<()> {
+    match wire.first_answer(DESCRIBE_TIMEOUT)? {
+        Response::Error(report) => Err(refused(report)),
+        _ => Ok(()),
+    }
+}
+
+fn receive(wire: &mut Wire, file: &File, len: u64, voice: &mut Voice<'_>) -> io::Result<()> {
+    let (mut buffer, began) = (vec![0; CHUNK_LEN], clock::now());
+    file.set_len(len)?;
+    for offset in (0..len).step_by(CHUNK_LEN) {
+        if voice.is_unheard() {
+            return Err(io::Error::other("the command was interrupted"));
+        }
+        let chunk =
+            &mut buffer[..usize::try_from(len - offset).map_or(CHUNK_LEN, |it| it.min(CHUNK_LEN))];
+        wire.read_until(chunk, clock::now().plus(CHUNK_TIMEOUT))?;
+        if chunk.iter().any(|it| *it != 0) {
+            file.write_all_at(chunk, offset)?;
+        }
+        if offset.is_multiple_of(DIRTY_LEN_MAX) {
+            file.sync_data()?;
+        }
+        voice.remind_after(PROGRESS_INTERVAL, || {
+            let rate =
+                (u128::from(offset) * 1000).checked_div(clock::now().since(began).as_millis());
+            resync_line(&ResyncStatus::new(
+                offset,
+                len,
+                rate.and_then(|it| it.try_into().ok()),
+                None,
+            ))
+        });
+    }
+    Ok(())
+}
+
+/// Like `mkdir -p`, but durable, and such that QEMU's user may enter whatever the daemon's umask is.
+pub(super) fn create_directories(path: &Path) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else {
+        return Ok(());
+    };
+    create_directories(parent)?;
+    fs::create_dir(path)?;
+    fs::set_permissions(path, Permissions::from_mode(0o755))?;
+    File::open(parent)?.sync_all()
+}

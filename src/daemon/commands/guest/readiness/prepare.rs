@@ -1,0 +1,159 @@
+//! Gives this host what a guest of either host needs, as far as that is harmless: networks, directories, read-only files.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::slice::from_ref;
+use std::time::Duration;
+
+use replicator::admin::text::size;
+use replicator::admin::{
+    Command, ErrorId, ErrorReport, GuestDescription, ReadinessReport, ReadinessStep, Reply,
+};
+
+use super::{Assessment, copy, libvirt_failed};
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::hypervisor::host_check::HostCheck;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::errors::guest_fault;
+use crate::daemon::report::readiness::{Subject, step, virsh_words};
+use crate::daemon::state::settings::Settings;
+use crate::guests::Fault;
+use crate::guests::definition::needs::{Footprint, Need, StoreKind};
+use crate::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
+
+/// Time for the other host to read a definition, and to look at its files.
+pub(super) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(90);
+
+pub(super) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescription, ErrorReport> {
+    let (mut check, mut description) = (HostCheck::new(settings), GuestDescription::default());
+    let failed = |fault| libvirt_failed(settings, &fault);
+    description.definition = check
+        .libvirt
+        .ask(&["dumpxml", "--inactive", "--", domain])
+        .map_err(failed)?;
+    let mut guest = guest_of(&description).map_err(failed)?;
+    guest
+        .defined
+        .needs
+        .retain(|it| matches!(it, Need::File { .. } | Need::PoolVolume { .. }));
+    let host = check.survey(settings, from_ref(&guest)).map_err(failed)?;
+    for fact in host.facts_behind(&guest.defined.needs) {
+        // The other host should mount a file server, and not get a copy beneath the mount point.
+        if let (Need::File { path, .. }, Supply::Present | Supply::Lacking(Lack::LostAtBoot)) =
+            (&fact.need, &fact.supply)
+            && let Ok(metadata) = fs::metadata(path)
+            && metadata.is_file()
+        {
+            description.files.insert(
+                path.clone(),
+                (metadata.len(), metadata.permissions().mode()),
+            );
+        }
+    }
+    Ok(description)
+}
+
+fn guest_of(description: &GuestDescription) -> Result<Guest, Fault> {
+    let unreadable = |error| Fault::Said(format!("the definition cannot be read: {error}"));
+    Ok(Guest {
+        defined: Footprint::of(&description.definition).map_err(unreadable)?,
+        live: None,
+    })
+}
+
+/// Carries out the `agreed` remedies, and reports what is left.
+pub(super) fn prepare(
+    settings: &Settings,
+    peers: &PeerClient,
+    subject: &Subject<'_>,
+    agreed: &[String],
+    voice: &mut Voice<'_>,
+) -> Result<ReadinessReport, ErrorReport> {
+    let failed = |fault| libvirt_failed(settings, &fault);
+    let mut check = HostCheck::new(settings);
+    let (guest, description) = if subject.home == subject.node {
+        let guest = check
+            .guests(&[subject.domain])
+            .map_err(failed)?
+            .pop()
+            .flatten();
+        (
+            guest.ok_or_else(|| failed(Fault::NoDomain))?,
+            GuestDescription::default(),
+        )
+    } else {
+        let step = ReadinessStep::Describe {
+            domain: subject.domain.to_owned(),
+        };
+        let Reply::GuestDescription(description) =
+            peers.ask_peer(Command::Readiness(step), DESCRIBE_TIMEOUT)?
+        else {
+            return Err(ErrorReport::new(
+                ErrorId::BadRequest,
+                format!("{} does not describe the guest", subject.home),
+                "",
+            ));
+        };
+        (guest_of(&description).map_err(failed)?, description)
+    };
+    let remedies_of =
+        |finding: &Finding| finding.remedies(|path| description.files.contains_key(path));
+    let words = |remedy: &Remedy| match remedy {
+        Remedy::CopyFile(path) => format!(
+            "{} ({})",
+            step(remedy, subject.node),
+            size(description.files[path].0)
+        ),
+        _ => step(remedy, subject.node),
+    };
+    let survey = |check: &mut HostCheck| {
+        let mut findings = assess(
+            &guest,
+            &[],
+            &check.survey(settings, from_ref(&guest)).map_err(failed)?,
+        );
+        // The disks are what `protect` is about to replicate.
+        findings.retain(|it| !matches!(it, Finding::NotReplicated { store, .. } | Finding::NotPersistent(store) if store.kind == StoreKind::Disk));
+        let remedies: BTreeSet<_> = findings.iter().flat_map(remedies_of).collect();
+        Ok::<_, ErrorReport>((findings, remedies))
+    };
+    if !agreed.is_empty() {
+        for remedy in survey(&mut check)?
+            .1
+            .iter()
+            .filter(|it| agreed.contains(&words(it)))
+        {
+            voice.tell(words(remedy));
+            let what = format!("could not {}", words(remedy));
+            let done = match remedy {
+                Remedy::CopyFile(path) => copy::fetch(
+                    settings,
+                    peers,
+                    subject.domain,
+                    path,
+                    description.files[path],
+                    voice,
+                ),
+                Remedy::CreateDirectory(path) => copy::create_directories(Path::new(path)),
+                _ => Ok(()),
+            };
+            done.map_err(|error| crate::system_error::without_device(&what, &error))?;
+            if let Some((verb, name)) = virsh_words(remedy) {
+                check.libvirt.ask(&[verb, "--", name]).map_err(|fault| {
+                    ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault)).next(
+                        format!("fix that on {}, then run the command again", subject.node),
+                    )
+                })?;
+            }
+        }
+    }
+    let (findings, remedies) = survey(&mut check)?;
+    let mut report = Assessment::of(&findings, subject, None).report;
+    report.remedies = remedies.iter().map(words).collect();
+    report.needs_operator = findings
+        .iter()
+        .any(|it| it.prevents_start() && remedies_of(it).is_empty());
+    Ok(report)
+}

@@ -1,0 +1,178 @@
+//! What the kernel says about memory, processors, interfaces and devices that guests need.
+
+use std::fs;
+use std::net::UdpSocket;
+use std::path::{Path, PathBuf};
+
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::{InterfaceFlags, if_nametoindex};
+use nix::sys::sysinfo::sysinfo;
+
+use crate::guests::definition::needs::{Need, id_set};
+use crate::policy::readiness::guest::{Lack, Supply};
+
+/// The files, and directories of files, by which huge pages are usually reserved at boot.
+const BOOT_SETTINGS: [&str; 9] = [
+    "/proc/cmdline",
+    "/etc/default/grub",
+    "/etc/rc.local",
+    "/etc/sysctl.conf",
+    "/etc/sysctl.d",
+    "/etc/sysfs.conf",
+    "/etc/sysfs.d",
+    "/etc/systemd/system",
+    "/etc/tmpfiles.d",
+];
+
+/// `None` if the kernel knows nothing about this kind of need. `memory_limit_bytes` is `guest-memory`.
+pub(super) fn supply(need: &Need, memory_limit_bytes: Option<u64>) -> Option<Supply> {
+    let unless = |holds, lack| {
+        if holds {
+            Supply::Present
+        } else {
+            Supply::Lacking(lack)
+        }
+    };
+    Some(match need {
+        Need::Memory { .. } => {
+            let installed = sysinfo().map_or(u64::MAX, |it| it.ram_total());
+            Supply::Bytes {
+                available: installed.min(memory_limit_bytes.unwrap_or(u64::MAX)),
+                survives_boot: true,
+            }
+        }
+        Need::HugePages { page_bytes, .. } => huge_pages(*page_bytes),
+        Need::Cpus(_) => Supply::Ids(id_set(&text("/sys/devices/system/cpu/online"))?),
+        Need::NumaNodes(_) => {
+            Supply::Ids(id_set(&text("/sys/devices/system/node/online")).unwrap_or_default())
+        }
+        Need::Interface(name) if if_nametoindex(name.as_str()).is_err() => {
+            Supply::Lacking(Lack::Missing)
+        }
+        Need::Interface(name) => unless(has_link(name).unwrap_or(true), Lack::NoLink),
+        Need::Address(address) => unless(UdpSocket::bind((*address, 0)).is_ok(), Lack::Missing),
+        Need::Port(port) => unless(!is_listening(*port), Lack::InUse),
+        Need::Usb { vendor, product } => {
+            let has = |device: &Path, file, id| {
+                u32::from_str_radix(text(device.join(file)).trim(), 16) == Ok(id)
+            };
+            let is_it =
+                |it: PathBuf| has(&it, "idVendor", *vendor) && has(&it, "idProduct", *product);
+            unless(
+                entries("/sys/bus/usb/devices".as_ref()).any(is_it),
+                Lack::Missing,
+            )
+        }
+        _ => return None,
+    })
+}
+
+fn text(path: impl AsRef<Path>) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path())
+}
+
+fn huge_pages(page_bytes: Option<u64>) -> Supply {
+    let default_kib = || {
+        text("/proc/meminfo")
+            .split_once("Hugepagesize:")?
+            .1
+            .split_whitespace()
+            .next()?
+            .parse()
+            .ok()
+    };
+    let kib: u64 = page_bytes
+        .map(|it| it / 1024)
+        .or_else(default_kib)
+        .unwrap_or(0);
+    let count = |name| {
+        let file = format!("/sys/kernel/mm/hugepages/hugepages-{kib}kB/{name}_hugepages");
+        text(file).trim().parse::<u64>().unwrap_or(0)
+    };
+    let on_demand = count("nr_overcommit").saturating_sub(count("surplus"));
+    let pages = count("free")
+        .saturating_sub(count("resv"))
+        .saturating_add(on_demand);
+    let reserves = |file: PathBuf| {
+        file.is_file()
+            && text(file)
+                .lines()
+                .any(|it| it.contains("hugepages") && !it.trim_start().starts_with(['#', ';']))
+    };
+    let mut files = BOOT_SETTINGS
+        .iter()
+        .flat_map(|it| entries(it.as_ref()).chain([it.into()]));
+    Supply::Bytes {
+        available: pages.saturating_mul(kib * 1024),
+        survives_boot: files.any(reserves),
+    }
+}
+
+/// A bridge has a link if one of its uplinks has, or if it has none: its own carrier depends on the guests that run.
+fn has_link(name: &str) -> Option<bool> {
+    let all: Vec<_> = getifaddrs().ok()?.collect();
+    let flags = |name: &str| Some(all.iter().find(|it| it.interface_name == name)?.flags);
+    let (own, class) = (flags(name)?, Path::new("/sys/class/net"));
+    if !class.join(name).join("bridge").exists() {
+        // A tap has no carrier without its guest, and the port of an Open vSwitch may be down.
+        let is_virtual = fs::read_link(class.join(name).join("device")).is_err()
+            && text(class.join(name).join("iflink")) == text(class.join(name).join("ifindex"))
+            && !class.join(name).join("bonding").exists();
+        return Some(is_virtual || own.contains(InterfaceFlags::IFF_RUNNING));
+    }
+    let ports = entries(&class.join(name).join("brif"))
+        .filter_map(|it| Some(it.file_name()?.to_str()?.to_owned()));
+    let uplinks = ports.filter(|it| !class.join(it).join("tun_flags").exists());
+    let carriers: Vec<_> = uplinks
+        .filter_map(|it| Some(flags(&it)?.contains(InterfaceFlags::IFF_RUNNING)))
+        .collect();
+    Some(own.contains(InterfaceFlags::IFF_UP) && (carriers.is_empty() || carriers.contains(&true)))
+}
+
+/// Reads the kernel's table, since a test by `bind` could take the port from a guest that starts.
+fn is_listening(port: u16) -> bool {
+    const LISTEN: &str = "0A";
+    let suffix = format!(":{port:04X}");
+    (text("/proc/net/tcp") + &text("/proc/net/tcp6"))
+        .lines()
+        .any(|line| {
+            let fields: Vec<_> = line.split_whitespace().take(4).collect();
+            matches!(fields[..], [_, local, _, LISTEN] if local.ends_with(&suffix))
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn the_kernel_is_asked_for_ports_interfaces_and_pages() {
+        let of = |need| supply(&need, None).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        assert_eq!(
+            of(Need::Port(listener.local_addr().unwrap().port())),
+            Supply::Lacking(Lack::InUse)
+        );
+        assert_eq!(of(Need::Port(0)), Supply::Present);
+        assert_eq!(of(Need::Interface("lo".into())), Supply::Present);
+        assert_eq!(
+            of(Need::Interface("no-such-bridge".into())),
+            Supply::Lacking(Lack::Missing)
+        );
+        let odd_pages = Need::HugePages {
+            page_bytes: Some(3 << 20),
+            bytes: 1,
+        };
+        assert!(matches!(of(odd_pages), Supply::Bytes { available: 0, .. }));
+    }
+}

@@ -1,0 +1,138 @@
+//! Collects the facts about this host for [`crate::policy::readiness::guest`]. Changes nothing.
+
+mod files;
+mod kernel;
+mod libvirt;
+#[cfg(test)]
+mod tests;
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::Instant;
+
+pub(crate) use self::libvirt::{HostLibvirt, is_reachable};
+use super::memory::guest_memory;
+use crate::daemon::state::settings::Settings;
+use crate::guests::Fault;
+use crate::guests::definition::needs::{Footprint, Need};
+use crate::policy::readiness::guest::{Fact, Guest, Host, Lack, Supply};
+
+/// Most levels of needs that build on each other, as in a backing chain.
+const DEPTH_MAX: usize = 16;
+
+/// How long libvirt's acceptance of a machine type or processor model counts while no package changes.
+const ACCEPTED_FOR: Duration = Duration::from_secs(600);
+
+const HOOKS: &str = "/etc/libvirt/hooks";
+
+/// This host.
+pub(crate) struct HostCheck {
+    pub(crate) libvirt: HostLibvirt,
+    /// Each of these would cost a `virsh` of its own in every survey.
+    accepted: Vec<(Need, Instant)>,
+    packages: [Option<i64>; 2],
+}
+
+impl HostCheck {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self {
+            libvirt: HostLibvirt::of(settings),
+            accepted: Vec::new(),
+            packages: [None; 2],
+        }
+    }
+
+    /// The guests with these names; `None` for one that is not defined here.
+    pub(crate) fn guests(&self, domains: &[&str]) -> Result<Vec<Option<Guest>>, Fault> {
+        let guest = |[defined, present]: [String; 2]| {
+            Some(Guest {
+                defined: Footprint::of(&defined)
+                    .ok()
+                    .filter(|_| !defined.is_empty())?,
+                live: Footprint::of(&present).ok().filter(|it| it.is_active),
+            })
+        };
+        Ok(self
+            .libvirt
+            .definitions(domains)?
+            .into_iter()
+            .map(guest)
+            .collect())
+    }
+
+    /// What this host has for `guests`.
+    ///
+    /// # Errors
+    /// If libvirt does not answer.
+    pub(crate) fn survey(&mut self, settings: &Settings, guests: &[Guest]) -> Result<Host, Fault> {
+        let packages = ["/usr/bin", "/usr/share/qemu/firmware"].map(files::changed_at);
+        let is_same = core::mem::replace(&mut self.packages, packages) == packages;
+        self.accepted
+            .retain(|(_, at)| is_same && clock::now().since(*at) < ACCEPTED_FOR);
+        let mut facts: Vec<Fact> = Vec::new();
+        let mut asked: Vec<_> = guests.iter().flat_map(Guest::questions).collect();
+        for _ in 0..DEPTH_MAX {
+            let mut needs = Vec::new();
+            for need in asked {
+                if !needs.contains(&need) && !facts.iter().any(|it| it.need == need) {
+                    needs.push(need);
+                }
+            }
+            let mut found = self.libvirt.objects(&needs)?;
+            found.extend(files::facts(&needs));
+            for need in needs {
+                let supply = self
+                    .ask_libvirt(&need)?
+                    .or_else(|| kernel::supply(&need, guest_memory(settings)));
+                found.extend(supply.map(|supply| Fact {
+                    need,
+                    supply,
+                    implies: Vec::new(),
+                }));
+            }
+            asked = found.iter().flat_map(|it| it.implies.clone()).collect();
+            facts.extend(found);
+        }
+        Ok(Host {
+            facts,
+            resources: settings
+                .resources()
+                .all()
+                .iter()
+                .map(|it| it.name.clone())
+                .collect(),
+            has_start_hook: has_start_hook(Path::new(HOOKS)),
+        })
+    }
+
+    fn ask_libvirt(&mut self, need: &Need) -> Result<Option<Supply>, Fault> {
+        if self.accepted.iter().any(|(it, _)| it == need) {
+            return Ok(Some(Supply::Present));
+        }
+        match self.libvirt.accepts(need) {
+            None => Ok(None),
+            Some(Ok(())) => {
+                self.accepted.push((need.clone(), clock::now()));
+                Ok(Some(Supply::Present))
+            }
+            Some(Err(Fault::Said(why))) => {
+                // A libvirt that has just stopped rejects nothing.
+                self.libvirt.ask(&["hostname"])?;
+                Ok(Some(Supply::Lacking(Lack::Rejected(why))))
+            }
+            Some(Err(fault)) => Err(fault),
+        }
+    }
+}
+
+fn has_start_hook(hooks: &Path) -> bool {
+    let mut further = fs::read_dir(hooks.join("qemu.d"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    hooks.join("qemu").exists()
+        || further.any(|it| !it.file_name().to_string_lossy().contains("twinblk"))
+}

@@ -1,0 +1,125 @@
+//! Keeps asking whether this host could run each guest and service, whether it serves them or not.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{Code, Problem, ReadinessReport};
+use replicator::types::ResourceId;
+
+use super::scheduler::{IDLE, Monitor};
+use crate::config::ResourceConfig;
+use crate::daemon::commands::guest::check::reaches_peer;
+use crate::daemon::commands::guest::readiness::assess_all;
+use crate::daemon::hypervisor::host_check::HostCheck;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::guest_state::primary_of;
+use crate::daemon::state::readiness::FailedMigration;
+use crate::daemon::state::settings::Settings;
+
+/// With the copy of a changed definition before it, and the peer's probe after it, a change shows within 30 s.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// While there is a problem somebody may be waiting for its end.
+const INTERVAL_WITH_PROBLEM: Duration = Duration::from_secs(3);
+
+pub(crate) struct ReadinessMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    check: HostCheck,
+    interval: Duration,
+    /// The version of the configured resources at the last pass.
+    followed: Option<u64>,
+    /// Resources whose migration has failed, and for which the peer's libvirt was out of reach since.
+    unreached: BTreeSet<ResourceId>,
+}
+
+impl ReadinessMonitor {
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            check: HostCheck::new(settings),
+            interval: IDLE,
+            followed: None,
+            unreached: BTreeSet::new(),
+        }
+    }
+
+    /// The last live migration, if it has failed for a reason that is not known to be gone.
+    fn failed_migration(&mut self, resource: &ResourceConfig) -> Option<Problem> {
+        let (settings, id, name) = (&*self.settings, resource.id(), &resource.name);
+        let record = FailedMigration::of(settings, name);
+        let was_unreached = self.unreached.remove(&id);
+        let (guest, why) = (resource.guest.as_ref()?, record.why()?);
+        let has_left = (self.board.read(|board| primary_of(board, id)))
+            .is_some_and(|(_, node)| node != settings.node());
+        let reaches = guest
+            .migration
+            .as_ref()
+            .filter(|_| !has_left)
+            .map(|it| reaches_peer(settings, &it.to));
+        if reaches.is_none_or(|reaches| reaches && was_unreached) {
+            record.forget();
+            return None;
+        }
+        self.unreached
+            .extend((reaches == Some(false)).then_some(id));
+        let (here, there) = (settings.name(), settings.peer_name());
+        let what = format!(
+            "the last live migration of {} to {there} failed: {why}",
+            guest.domain
+        );
+        let problem = Problem::new(Code::MigrationFailed, what)
+            .why("the next move, drain or failback may fail as well")
+            .steps([
+                format!("fix that, then: twinadm move {name} {there}"),
+                format!("or, to dismiss this, on {here}: twinadm up {name}"),
+            ]);
+        Some(problem.about(name))
+    }
+}
+
+impl Monitor for ReadinessMonitor {
+    fn name(&self) -> &'static str {
+        "readiness"
+    }
+
+    fn interval(&self) -> Duration {
+        self.interval
+    }
+
+    fn has_news(&self, _board: &BoardState) -> bool {
+        self.followed != Some(self.settings.resources().version())
+    }
+
+    fn run(&mut self) {
+        self.followed = Some(self.settings.resources().version());
+        let all = self.settings.resources().all();
+        let all: Vec<_> = all.iter().map(|it| &**it).collect();
+        self.interval = if all.iter().any(|it| it.guest.is_some()) {
+            INTERVAL
+        } else {
+            IDLE
+        };
+        let assessments = assess_all(&self.settings, &self.board, &mut self.check, &all);
+        for (resource, assessment) in all.into_iter().zip(assessments) {
+            // A libvirt that does not answer is a problem of its own, and ends none.
+            let Some(mut report) = assessment.map(|it| it.report) else {
+                continue;
+            };
+            if report != ReadinessReport::default() {
+                self.interval = INTERVAL_WITH_PROBLEM;
+            }
+            report.warnings.extend(self.failed_migration(resource));
+            let id = resource.id();
+            let known = self
+                .board
+                .read(|board| Some(board.resources.get(&id)?.guest.readiness.clone()));
+            if known.unwrap_or_default() != report {
+                self.board
+                    .update(|board| board.resource(id).guest.readiness = report);
+            }
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! The sentences and the advice for the findings of [`crate::policy::readiness::guest`].
+
+use std::collections::BTreeSet;
+
+use replicator::admin::text::{quoted, size};
+use replicator::admin::{Code, Problem};
+
+use crate::guests::definition::needs::{Need, StoreKind};
+use crate::policy::readiness::guest::{Finding, Lack, Remedy};
+
+/// Whom a finding is about.
+pub(crate) struct Subject<'a> {
+    pub(crate) domain: &'a str,
+    /// The host that was assessed.
+    pub(crate) node: &'a str,
+    /// The host on which the guest is edited.
+    pub(crate) home: &'a str,
+    /// Whether to advise `guest protect` for a missing file.
+    pub(crate) offers_copy: bool,
+}
+
+pub(crate) fn problem(finding: &Finding, subject: &Subject<'_>) -> Problem {
+    let Subject {
+        domain, node, home, ..
+    } = subject;
+    let word = quoted(domain);
+    let edit = format!("on {home}: virsh edit {word}");
+    match finding {
+        Finding::NotReplicated { store, is_local } => {
+            let what = format!(
+                "{domain} writes to {} ({}), which is not replicated",
+                store.target, store.place
+            );
+            let why = match is_local {
+                true => {
+                    "after a failover the guest would lack those data, or find an outdated copy; backups leave them out"
+                }
+                false => "the guest depends on that storage, and backups leave it out",
+            };
+            let step = match store.kind {
+                StoreKind::Disk => format!("on {home}: twinadm guest protect {word}"),
+                StoreKind::Device => {
+                    format!("make it read-only or an ordinary disk, or remove it; {edit}")
+                }
+                StoreKind::Directory => format!(
+                    "mount it from a file server on both hosts, or make it read-only; {edit}"
+                ),
+            };
+            Problem::new(Code::DiskNotReplicated, what)
+                .why(why)
+                .steps([step])
+        }
+        Finding::NotPersistent(store) => {
+            let what = format!(
+                "{domain} runs with {} ({}), which its definition lacks",
+                store.target, store.place
+            );
+            Problem::new(Code::DiskNotReplicated, what)
+                .why("after a failover the guest would not have that disk")
+                .steps([
+                    format!("add the <disk> that `virsh dumpxml {word}` shows; {edit}"),
+                    format!(
+                        "or, on {home}: virsh detach-disk {word} {} --live",
+                        quoted(&store.target)
+                    ),
+                ])
+        }
+        Finding::Unmet {
+            need,
+            lack,
+            prevents_start,
+        } => {
+            let effect = match lack {
+                _ if *prevents_start => format!("{node} cannot start {domain}"),
+                Lack::LostAtBoot => format!("after its next boot {node} cannot start {domain}"),
+                Lack::NoLink => format!("{domain} has no network on {node}"),
+                _ => format!("{node} may be unable to start {domain}"),
+            };
+            let what = format!("{effect}: {} {}", name(need), state(need, lack));
+            let commands: Vec<_> = finding
+                .remedies(|_| false)
+                .iter()
+                .filter_map(command)
+                .collect();
+            let step = match commands.is_empty() {
+                true => manual_step(need, lack, subject),
+                false => format!("on {node}: {}", commands.join(" && ")),
+            };
+            Problem::new(Code::HostNotReady, what)
+                .steps([step, format!("or change the guest; {edit}")])
+        }
+    }
+}
+
+fn name(need: &Need) -> String {
+    let list = |ids: &BTreeSet<u32>| match (ids.first(), ids.last()) {
+        (Some(first), Some(last)) if first != last => format!("among {first} to {last}"),
+        (first, _) => first.map_or_else(String::new, u32::to_string),
+    };
+    match need {
+        Need::Identity { name, .. } => format!("the domain name {name}"),
+        Need::Machine(platform) => format!(
+            "the machine type {} with {}",
+            platform.machine.as_deref().unwrap_or("by default"),
+            platform.virt_type.as_deref().unwrap_or("qemu")
+        ),
+        Need::Uefi(_) => "UEFI firmware".to_owned(),
+        Need::CpuModel { .. } => "its CPU model".to_owned(),
+        Need::Memory { bytes } => format!("its memory of {}", size(*bytes)),
+        Need::HugePages { page_bytes, bytes } => {
+            let each = page_bytes.map_or_else(String::new, |it| format!(" of {}", size(it)));
+            format!("its memory of {} in huge pages{each}", size(*bytes))
+        }
+        Need::Cpus(ids) => format!("a pinned CPU ({})", list(ids)),
+        Need::NumaNodes(ids) => format!("a NUMA node ({})", list(ids)),
+        Need::Interface(name) => format!("the bridge or interface {name}"),
+        Need::Address(address) => format!("the listen address {address}"),
+        Need::Port(port) => format!("TCP port {port}"),
+        Need::Network(name) => format!("the network {name}"),
+        Need::NetworkFilter(name) => format!("the network filter {name}"),
+        Need::Pool(name) => format!("the storage pool {name}"),
+        Need::PoolVolume { pool, volume } => format!("the volume {volume} of the pool {pool}"),
+        Need::Secret(id) => format!("libvirt's secret {id}"),
+        Need::File { path, .. } => format!("the file {path}"),
+        Need::Directory(path) => format!("the directory {path}"),
+        Need::Path(path) => path.clone(),
+        Need::Program(name) => format!("the program {name}"),
+        Need::Usb { vendor, product } => format!("the USB device {vendor:04x}:{product:04x}"),
+    }
+}
+
+/// What is wrong with a need, to follow its name.
+pub(crate) fn state(need: &Need, lack: &Lack) -> String {
+    match (lack, need) {
+        (Lack::Missing, _) => "is missing".to_owned(),
+        (Lack::Inactive, _) => "is not started".to_owned(),
+        (Lack::LostAtBoot, Need::File { .. }) => "is in a temporary directory".to_owned(),
+        (Lack::LostAtBoot, Need::HugePages { .. }) => "is not reserved at boot".to_owned(),
+        (Lack::LostAtBoot, _) => "has no autostart".to_owned(),
+        (Lack::NoLink, _) => "is down or has no carrier".to_owned(),
+        (Lack::InUse, _) => "is in use".to_owned(),
+        (Lack::Silent, _) => "is on a filesystem that does not answer".to_owned(),
+        (Lack::Rejected(why), _) => format!("is not usable: {why}"),
+        (Lack::TooLittle { available }, _) => format!("exceeds the {} available", size(*available)),
+        (Lack::Contended { available, wanted }, _) => {
+            format!(
+                "does not fit beside the other guests: all need {}, and {} are free",
+                size(*wanted),
+                size(*available)
+            )
+        }
+    }
+}
+
+fn manual_step(
+    need: &Need,
+    lack: &Lack,
+    Subject {
+        domain,
+        node,
+        home,
+        offers_copy,
+    }: &Subject<'_>,
+) -> String {
+    let define = |kind: &str, name: &str| {
+        format!(
+            "save `virsh {kind}-dumpxml {}` of the other host as FILE; then, on {node}: virsh {kind}-define FILE",
+            quoted(name)
+        )
+    };
+    match (need, lack) {
+        (Need::File { .. }, Lack::Missing) if *offers_copy => {
+            format!(
+                "to copy it, on {home}: twinadm guest protect {} --yes",
+                quoted(domain)
+            )
+        }
+        (Need::File { .. }, Lack::LostAtBoot) => {
+            "move it to a lasting directory, and name that in the guest".to_owned()
+        }
+        (Need::Network(name), _) => define("net", name),
+        (Need::NetworkFilter(name), _) => define("nwfilter", name),
+        (Need::Pool(name), _) => define("pool", name),
+        (Need::Secret(_), _) => {
+            format!("give {node} the same secret, by virsh secret-define and secret-set-value")
+        }
+        (Need::HugePages { .. }, _) => format!(
+            "reserve enough on {node}: set vm.nr_hugepages in /etc/sysctl.d/ and run sysctl --system, or boot with hugepagesz= and hugepages="
+        ),
+        (Need::Program("swtpm_setup"), _) => format!("on {node}: apt install swtpm-tools"),
+        (Need::Program(name), _) => format!("on {node}: apt install {name}"),
+        (Need::Interface(name), Lack::NoLink) => {
+            format!("bring {name} up on {node}, and check its cables")
+        }
+        (Need::Port(_), _) => format!("free that port on {node}"),
+        (_, Lack::Silent) => format!("repair that mount on {node}"),
+        _ => format!("provide it on {node}"),
+    }
+}
+
+/// The command of `virsh` that carries a remedy out, and its object.
+pub(crate) fn virsh_words(remedy: &Remedy) -> Option<(&'static str, &str)> {
+    Some(match remedy {
+        Remedy::StartNetwork(name) => ("net-start", name),
+        Remedy::AutostartNetwork(name) => ("net-autostart", name),
+        Remedy::StartPool(name) => ("pool-start", name),
+        Remedy::AutostartPool(name) => ("pool-autostart", name),
+        Remedy::RefreshPool(name) => ("pool-refresh", name),
+        Remedy::CreateDirectory(_) | Remedy::CopyFile(_) => return None,
+    })
+}
+
+fn command(remedy: &Remedy) -> Option<String> {
+    match remedy {
+        Remedy::CreateDirectory(path) => Some(format!("mkdir -p {}", quoted(path))),
+        _ => virsh_words(remedy).map(|(verb, name)| format!("virsh {verb} {}", quoted(name))),
+    }
+}
+
+/// A remedy as a step of a plan.
+pub(crate) fn step(remedy: &Remedy, node: &str) -> String {
+    match remedy {
+        Remedy::StartNetwork(name) => format!("start the network {name} on {node}"),
+        Remedy::AutostartNetwork(name) => format!("autostart the network {name} on {node}"),
+        Remedy::StartPool(name) => format!("start the storage pool {name} on {node}"),
+        Remedy::AutostartPool(name) => format!("autostart the storage pool {name} on {node}"),
+        Remedy::RefreshPool(name) => format!("refresh the storage pool {name} on {node}"),
+        Remedy::CreateDirectory(path) => format!("create the directory {path} on {node}"),
+        Remedy::CopyFile(path) => format!("copy {path} to {node}"),
+    }
+}

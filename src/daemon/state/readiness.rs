@@ -1,0 +1,57 @@
+//! What this node knows about its readiness for a guest or service, and its record of a failed live migration.
+
+use std::fs;
+
+use replicator::admin::Problem;
+
+use super::board::{BoardState, Presence};
+use super::settings::Settings;
+use crate::daemon::os::state_file;
+
+/// The problems of all resources that are up here, and the unreplicated disks of which only the peer knows.
+pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {
+    let up = board
+        .resources
+        .values()
+        .filter(|it| it.presence == Presence::Running);
+    let reports = up.map(|it| &it.guest.readiness);
+    let mut all: Vec<_> = reports
+        .flat_map(|it| it.obstacles.iter().chain(&it.warnings))
+        .collect();
+    for theirs in board.probed.iter().flat_map(|it| &it.unreplicated) {
+        if all.iter().all(|it| it.what != theirs.what) {
+            all.push(theirs);
+        }
+    }
+    all
+}
+
+/// Why libvirt refused the last live migration of a resource's guest: a file in the state directory.
+pub(crate) struct FailedMigration<'a> {
+    settings: &'a Settings,
+    name: String,
+}
+
+impl<'a> FailedMigration<'a> {
+    pub(crate) fn of(settings: &'a Settings, resource: &str) -> Self {
+        Self {
+            settings,
+            name: format!("failed-migration.{resource}"),
+        }
+    }
+
+    pub(crate) fn record(&self, why: &str) {
+        if let Err(error) = state_file::replace(self.settings.state_dir(), &self.name, why) {
+            tracing::warn!(%error, "a failed migration is not recorded");
+        }
+    }
+
+    pub(crate) fn why(&self) -> Option<String> {
+        state_file::read(&self.settings.state_dir().join(&self.name)).ok()
+    }
+
+    /// Returns whether there was a record.
+    pub(crate) fn forget(&self) -> bool {
+        fs::remove_file(self.settings.state_dir().join(&self.name)).is_ok()
+    }
+}
