@@ -35,6 +35,7 @@ mod node_drain;
 mod pause;
 pub(crate) mod plain;
 mod protection;
+mod readiness;
 mod replicated_state;
 mod rules;
 mod service;

@@ -14,6 +14,7 @@ mod intake;
 mod journal;
 mod mover;
 mod plan;
+mod preparation;
 mod refusal;
 mod steps;
 mod survey;
@@ -23,11 +24,12 @@ mod tests;
 
 use replicator::admin::exit;
 use replicator::admin::text::quoted;
-use replicator::types::Failover;
+use replicator::types::{Failover, HostRequirement};
 use twinblk::config::Config;
 
 use self::domain::Domain;
 use self::plan::{Facts, Plan, is_on};
+use self::preparation::Preparation;
 use self::steps::{Executor, place};
 use self::survey::{Hosts, NoMigration};
 use super::reconnects;
@@ -45,6 +47,11 @@ pub(super) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
     let file = hosts.journal_of(name)?;
     let mut facts = hosts.facts(name, &file)?;
     hosts.for_intake(&mut facts)?;
+    let mut preparation = Preparation::survey(&hosts, name)?;
+    if preparation.is_supported() {
+        let requirements = &mut facts.domain.defined.requirements;
+        requirements.retain(|it| matches!(it, HostRequirement::Identity { .. }));
+    }
     let (more, no_migration) = hosts.for_protect(&mut facts, arguments)?;
     let plan = plan::protect(&facts, &more).map_err(|it| it.report(name))?;
     let mut executor = Executor::new(&hosts, &file, &facts, &plan);
@@ -56,8 +63,9 @@ pub(super) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
         ));
     }
     if context.dry_run {
-        return put_plan(context, &preview);
+        return put_plan(context, &[preparation.steps()?, preview].concat());
     }
+    preparation.offer(&preview)?;
     if plan.steps.is_empty() {
         context.tell_result(&format!(
             "{name} is protected already: twinadm status {resource}"
@@ -81,6 +89,7 @@ pub(super) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
     if let Some(why) = no_migration.filter(|_| table.is_none_or(|it| it.migration.is_none())) {
         context.tell_result(&without_migration(&hosts, name, why));
     }
+    preparation.tell_problems();
     Ok(exit::OK)
 }
 
