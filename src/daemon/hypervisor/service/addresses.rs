@@ -1,18 +1,28 @@
 //! A service's IP addresses, on an interface of the host or on a macvlan device above one.
 
 use std::fs;
-use std::net::IpAddr;
 
 use nix::errno::Errno;
-use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
 
 use super::error::ServiceError;
-use super::{neighbors, netlink};
+use super::{neighbors, netlink, readiness};
 use crate::config::{Address, Mac};
+use crate::policy::readiness::service::network::{
+    AddressFault, Change, Cidr, FloatingAddress, Network, Plan, Sysctls,
+};
+use crate::policy::readiness::service::{Facts, Finding};
 
-/// The routes of a macvlan device have this metric, so that the host's own traffic keeps its interface.
-const MACVLAN_METRIC: u32 = 4096;
+/// The IPv4 sysctls of a macvlan device, whatever the host's defaults are.
+const MACVLAN_SYSCTLS: [(&str, i32); 5] = [
+    ("arp_ignore", 1),
+    ("arp_announce", 2),
+    // The route back to a client leads through the parent.
+    ("arp_filter", 0),
+    ("rp_filter", 2),
+    // For the same reason, `proxy_arp` would make it answer for every neighbour.
+    ("medium_id", -1),
+];
 
 /// Name of the device that has the address.
 fn device_of(address: &Address) -> String {
@@ -23,41 +33,52 @@ fn device_of(address: &Address) -> String {
 }
 
 fn index_of(interface: &str) -> Result<u32, ServiceError> {
-    if_nametoindex(interface).map_err(|errno| match errno {
-        Errno::ENODEV => ServiceError::NoInterface(interface.to_owned()),
-        errno => ServiceError::io(interface)(errno),
+    if_nametoindex(interface).map_err(ServiceError::io(interface))
+}
+
+/// The addresses, and this host's network.
+pub(super) fn facts(addresses: &[Address]) -> Result<Facts, ServiceError> {
+    if addresses.is_empty() {
+        return Ok(Facts::default());
+    }
+    let mut links =
+        netlink::dump::links().map_err(ServiceError::io("the interfaces of this host"))?;
+    for link in &mut links {
+        // Not those of every guest's tap device.
+        if link.master.is_none() || addresses.iter().any(|it| it.interface == link.name) {
+            link.sysctls = sysctls_of(&link.name);
+        }
+    }
+    let floating = addresses.iter().map(|it| FloatingAddress {
+        cidr: Cidr {
+            ip: it.ip,
+            len: it.prefix_len,
+        },
+        interface: it.interface.clone(),
+        device: device_of(it),
+        mac: it.mac.map(|it| it.0),
+    });
+    let all = sysctls_of("all");
+    Ok(Facts {
+        addresses: floating.collect(),
+        network: Network { links, all },
+        ..Facts::default()
     })
 }
 
-/// The interface of this host that has `ip`.
-fn holder_of(ip: IpAddr) -> Result<Option<String>, ServiceError> {
-    let mut all = getifaddrs().map_err(ServiceError::io("the addresses of this host"))?;
-    let found = all.find(|it| {
-        it.address.is_some_and(|it| {
-            let v4 = it.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
-            v4.or(it.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip()))) == Some(ip)
-        })
-    });
-    Ok(found.map(|it| it.interface_name))
-}
-
-/// Checks that this host has the interfaces, and not the addresses.
-pub(super) fn check(addresses: &[Address]) -> Result<(), ServiceError> {
-    for &Address {
-        ip, ref interface, ..
-    } in addresses
-    {
-        index_of(interface)?;
-        if let Some(interface) = holder_of(ip)? {
-            return Err(ServiceError::AddressIsLocal { ip, interface });
-        }
+fn sysctls_of(device: &str) -> Sysctls {
+    let ipv4 = |key| Sysctl::ipv4(device, key).get().unwrap_or(0);
+    Sysctls {
+        arp_ignore: ipv4("arp_ignore"),
+        arp_filter: ipv4("arp_filter"),
+        rp_filter: ipv4("rp_filter"),
+        disable_ipv6: Sysctl::ipv6(device, "disable_ipv6").get(),
     }
-    Ok(())
 }
 
 /// Checks that nobody has the addresses, on this host or on the network.
 pub(super) fn probe(addresses: &[Address]) -> Result<(), ServiceError> {
-    check(addresses)?;
+    readiness::check_startable(&facts(addresses)?)?;
     for &Address {
         ip, ref interface, ..
     } in addresses
@@ -70,55 +91,114 @@ pub(super) fn probe(addresses: &[Address]) -> Result<(), ServiceError> {
     Ok(())
 }
 
-/// Adds and announces the addresses that this host does not have.
-pub(super) fn add_missing(addresses: &[Address]) -> Result<(), ServiceError> {
-    for address in addresses {
-        if holder_of(address.ip)?.is_some() {
-            continue;
-        }
-        let device = device_of(address);
-        match address.mac {
-            Some(mac) => add_macvlan(&device, &address.interface, mac)?,
-            // Otherwise removing the first address of a subnet removes the others, too.
-            None => raise(&device, "promote_secondaries", 1)?,
-        }
-        let metric = address.mac.map(|_| MACVLAN_METRIC);
-        let failed = ServiceError::io(format!("{} cannot be added to {device}", address.ip));
-        match netlink::add_address(index_of(&device)?, address, metric) {
+/// Adds and announces the addresses that this host does not have, and restores the settings that they need.
+pub(super) fn maintain(addresses: &[Address]) -> Result<(), ServiceError> {
+    let facts = facts(addresses)?;
+    for (address, floating) in addresses.iter().zip(&facts.addresses) {
+        let Some(plan) = facts.network.plan(floating) else {
+            let fault = AddressFault::NoInterface(address.interface.clone());
+            return Err(ServiceError::NotReady(Finding::Address(address.ip, fault)));
+        };
+        apply(address, &plan)?;
+    }
+    Ok(())
+}
+
+fn apply(address: &Address, plan: &Plan) -> Result<(), ServiceError> {
+    let (ip, device) = (address.ip, device_of(address));
+    match address.mac {
+        Some(mac) => add_macvlan(&device, address, mac)?,
+        None => keep_secondaries(&device)?,
+    }
+    for rival in &plan.rivals {
+        // It may have gone since.
+        restrict_arp(rival).ok();
+    }
+    let index = index_of(&device)?;
+    if plan.change == Change::Replace {
+        remove(std::slice::from_ref(address))?;
+    }
+    if plan.change != Change::Keep {
+        match netlink::add_address(index, address, plan.has_prefix_route) {
             Ok(()) | Err(Errno::EEXIST) => announce(std::slice::from_ref(address)),
-            Err(errno) => return Err(failed(errno)),
+            Err(errno) => {
+                return Err(ServiceError::io(format!(
+                    "{ip} cannot be added to {device}"
+                ))(errno));
+            }
+        }
+    }
+    match plan
+        .source_route
+        .map(|len| netlink::add_source_route(index, ip, len))
+    {
+        None => netlink::delete_source_route(ip),
+        // An interface that is down is reported, and does not stop the service.
+        Some(Ok(()) | Err(Errno::ENETDOWN)) => {}
+        Some(Err(errno)) => {
+            return Err(ServiceError::io(format!("no routing rule for {ip}"))(errno));
         }
     }
     Ok(())
 }
 
-fn add_macvlan(name: &str, parent: &str, mac: Mac) -> Result<(), ServiceError> {
+fn add_macvlan(name: &str, address: &Address, mac: Mac) -> Result<(), ServiceError> {
+    let parent = &address.interface;
     let failed = || ServiceError::io(format!("no macvlan device with {mac} on {parent}"));
     match netlink::add_macvlan(name, index_of(parent)?, mac) {
         Ok(()) | Err(Errno::EEXIST) => {}
         Err(errno) => return Err(failed()(errno)),
     }
-    // By default each interface answers ARP for all addresses of the host, and asks with any of them. Clients would
-    // learn the host's MAC address for the service, and the service's for the host.
-    for device in [parent, name] {
-        raise(device, "arp_ignore", 1)?;
-        raise(device, "arp_announce", 2)?;
+    for (key, value) in MACVLAN_SYSCTLS {
+        Sysctl::ipv4(name, key).set(value)?;
     }
-    // Loose: the route back to a client leads through the parent.
-    raise(name, "rp_filter", 2)?;
     // A host without IPv6 lacks the file.
-    fs::write(format!("/proc/sys/net/ipv6/conf/{name}/accept_ra"), "0").ok();
+    Sysctl::ipv6(name, "accept_ra").set(0).ok();
+    match address.ip.is_ipv4() {
+        true => restrict_arp(parent)?,
+        false => Sysctl::ipv6(name, "disable_ipv6").set(0)?,
+    }
     netlink::set_up(index_of(name)?).map_err(failed())
 }
 
-/// Sets an IPv4 sysctl of an interface to `value`, unless it is higher.
-fn raise(device: &str, key: &str, value: u8) -> Result<(), ServiceError> {
-    let path = format!("/proc/sys/net/ipv4/conf/{device}/{key}");
-    let raised = fs::read_to_string(&path).and_then(|old| match old.trim().parse::<u8>() {
-        Ok(old) if old >= value => Ok(()),
-        _ => fs::write(&path, value.to_string()),
-    });
-    raised.map_err(ServiceError::io(path))
+/// By default each interface answers ARP for all addresses of the host, and asks with any of them. Clients would learn
+/// the host's MAC address for the service.
+fn restrict_arp(device: &str) -> Result<(), ServiceError> {
+    Sysctl::ipv4(device, "arp_ignore").raise(1)?;
+    Sysctl::ipv4(device, "arp_announce").raise(2)
+}
+
+/// By default, removing the first address of a subnet removes the others, too.
+fn keep_secondaries(device: &str) -> Result<(), ServiceError> {
+    Sysctl::ipv4(device, "promote_secondaries").raise(1)
+}
+
+/// The path of a sysctl of an interface.
+struct Sysctl(String);
+
+impl Sysctl {
+    fn ipv4(device: &str, key: &str) -> Self {
+        Self(format!("/proc/sys/net/ipv4/conf/{device}/{key}"))
+    }
+
+    fn ipv6(device: &str, key: &str) -> Self {
+        Self(format!("/proc/sys/net/ipv6/conf/{device}/{key}"))
+    }
+
+    fn get(&self) -> Option<i32> {
+        fs::read_to_string(&self.0).ok()?.trim().parse().ok()
+    }
+
+    fn set(&self, value: i32) -> Result<(), ServiceError> {
+        if self.get() == Some(value) {
+            return Ok(());
+        }
+        fs::write(&self.0, value.to_string()).map_err(ServiceError::io(&self.0))
+    }
+
+    fn raise(&self, value: i32) -> Result<(), ServiceError> {
+        self.set(self.get().map_or(value, |old| old.max(value)))
+    }
 }
 
 /// Tells neighbours and switches where the addresses are.
@@ -136,8 +216,11 @@ pub(super) fn remove(addresses: &[Address]) -> Result<(), ServiceError> {
     each.fold(Ok(()), Result::and)
 }
 
-/// Removes their macvlan devices.
+/// Removes their routing rules and macvlan devices.
 pub(super) fn remove_devices(addresses: &[Address]) -> Result<(), ServiceError> {
+    for address in addresses {
+        netlink::delete_source_route(address.ip);
+    }
     let each = addresses.iter().filter(|it| it.mac.is_some());
     let each = each.map(|it| delete(it, netlink::delete_link));
     each.fold(Ok(()), Result::and)

@@ -6,9 +6,11 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
+use super::readiness::text::refusal;
 use crate::config::Mac;
 use crate::daemon::mapping::MapError;
 use crate::guests::Fault;
+use crate::policy::readiness::service::Finding;
 
 /// Each message is the reason that `status` shows.
 #[derive(Debug, Error)]
@@ -19,6 +21,8 @@ pub(in crate::daemon::hypervisor) enum ServiceError {
     TimedOut { program: String },
     #[error("{program} has failed: {said}")]
     Program { program: String, said: String },
+    #[error("{}", refusal(.0))]
+    NotReady(Finding),
     #[error("it runs already")]
     Runs,
     #[error("its keeper does not start; see the daemon's log")]
@@ -28,16 +32,10 @@ pub(in crate::daemon::hypervisor) enum ServiceError {
 
     #[error("{0}")]
     Map(MapError),
-    #[error("the kernel has no NBD driver (modprobe nbd)")]
-    NoDriver,
     #[error("volume {volume} is mapped by hand (twinadm unmap {resource}/{volume})")]
     MappedByHand { resource: String, volume: u16 },
     #[error("the block device of volume {volume} has failed")]
     DeviceLost { volume: u16 },
-    #[error("twinblkd has a mount namespace of its own, so the host would not see its mounts")]
-    PrivateMounts,
-    #[error("the mount point {} is busy: {mounted} is mounted there", path.display())]
-    MountPointBusy { path: PathBuf, mounted: String },
     #[error("no filesystem is recognised on volume {volume}")]
     NoFilesystem { volume: u16 },
     #[error("volume {volume} has {found}, not {wanted}")]
@@ -51,21 +49,9 @@ pub(in crate::daemon::hypervisor) enum ServiceError {
     #[error("{} was unmounted", .0.display())]
     Unmounted(PathBuf),
 
-    #[error("there is no network interface {0}")]
-    NoInterface(String),
-    #[error("{ip} is already an address of this host, on {interface}")]
-    AddressIsLocal { ip: IpAddr, interface: String },
     #[error("{ip} is in use on the network, by {mac}")]
     AddressInUse { ip: IpAddr, mac: Mac },
 
-    #[error("its units need systemd, with cgroup v2")]
-    NoSystemd,
-    #[error("systemd cannot load {unit}: {state}")]
-    UnitNotLoaded { unit: String, state: String },
-    #[error("{0} is enabled, so it starts at boot on any host (systemctl disable --now {0})")]
-    UnitEnabled(String),
-    #[error("{0} runs outside of the service (systemctl stop {0})")]
-    UnitRuns(String),
     #[error("{0} has failed (journalctl -u {0})")]
     UnitFailed(String),
     #[error("{0} has ended (journalctl -u {0})")]

@@ -138,7 +138,7 @@ impl Keeper {
         // Only now: the check of a filesystem may take minutes.
         addresses::probe(&config.addresses)?;
         self.note(|it| it.has_addresses = true)?;
-        addresses::add_missing(&config.addresses)?;
+        addresses::maintain(&config.addresses)?;
         for unit in &config.units {
             if self.pause(Duration::ZERO) {
                 self.start_unit(unit)?;
@@ -185,7 +185,7 @@ impl Keeper {
             self.check_units()?;
             mounts::check_mounted(&config.mounts, &self.record.devices)?;
             // A network manager removes the addresses that it does not know when it configures an interface.
-            addresses::add_missing(&config.addresses)?;
+            addresses::maintain(&config.addresses)?;
             if checks < EARLY_ANNOUNCEMENTS || checks % CHECKS_PER_ANNOUNCEMENT == 0 {
                 addresses::announce(&config.addresses);
             }

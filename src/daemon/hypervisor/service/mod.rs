@@ -20,6 +20,7 @@ mod mounts;
 mod neighbors;
 mod netlink;
 mod program;
+pub(in crate::daemon) mod readiness;
 mod record;
 mod units;
 
@@ -210,9 +211,7 @@ impl Service {
         if self.file.exists() {
             return Ok(());
         }
-        units::check(&self.config.units)?;
-        addresses::check(&self.config.addresses)?;
-        mounts::check(&self.config.mounts)
+        readiness::check_startable(&readiness::facts(&self.file, &self.config)?)
     }
 
     /// Whether the volume has a block device that has not failed.

@@ -13,11 +13,12 @@ use replicator::types::VolumeId;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use super::error::ServiceError;
-use super::program::{NO_TIMEOUT, run};
+use super::program::{NO_TIMEOUT, is_installed, run};
 use super::record::Record;
 use crate::config::Mount;
 use crate::daemon::os::nbd_device;
 use crate::daemon::os::polling::poll_until;
+use crate::policy::readiness::service::{Finding, Lack, MountFacts, MountFault};
 
 /// Time for what does no I/O on a volume.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,8 +43,12 @@ fn mounted() -> Result<Vec<Mounted>, ServiceError> {
     Ok(mounted_in(&String::from_utf8_lossy(&bytes)))
 }
 
+/// A path as mountinfo and fstab escape it.
+fn plain(field: &str) -> PathBuf {
+    field.replace("\\040", " ").replace("\\134", "\\").into()
+}
+
 fn mounted_in(mountinfo: &str) -> Vec<Mounted> {
-    let plain = |field: &str| field.replace("\\040", " ").replace("\\134", "\\").into();
     let lines = mountinfo.lines().filter_map(|line| {
         let (mount, filesystem) = line.split_once(" - ")?;
         Some(Mounted {
@@ -58,31 +63,84 @@ fn is_mounted(device: &Path) -> Result<bool, ServiceError> {
     Ok(mounted()?.iter().any(|it| it.source == device))
 }
 
-/// Checks that this host can mount the volumes.
-pub(super) fn check(mounts: &[Mount]) -> Result<(), ServiceError> {
+/// The state of the mount points. `is_here`: the service may have mounted them.
+pub(super) fn facts(mounts: &[Mount], is_here: bool) -> Result<Vec<MountFacts>, ServiceError> {
+    let fstab = fs::read("/etc/fstab").unwrap_or_default();
+    let at_boot = mounted_at_boot(&String::from_utf8_lossy(&fstab));
+    let each = mounts.iter().map(|Mount { path, .. }| {
+        let mounted = source_at(path)?;
+        let is_on_host = !is_here && mounted.is_none() && !is_below_volume(path)?;
+        Ok(MountFacts {
+            path: path.display().to_string(),
+            is_file: is_on_host && path.symlink_metadata().is_ok_and(|it| it.is_file()),
+            is_mounted_at_boot: at_boot.contains(path),
+            mounted,
+        })
+    });
+    each.collect()
+}
+
+fn is_below_volume(path: &Path) -> Result<bool, ServiceError> {
+    let is_volume = |it: &Mounted| it.source.to_string_lossy().starts_with("/dev/nbd");
+    Ok(mounted()?
+        .iter()
+        .any(|it| is_volume(it) && path.starts_with(&it.path)))
+}
+
+fn mounted_at_boot(fstab: &str) -> Vec<PathBuf> {
+    let lines = fstab.lines().filter(|it| !it.trim_start().starts_with('#'));
+    let paths = lines.filter_map(|line| {
+        let mut fields = line.split_whitespace();
+        let (path, options) = (fields.nth(1)?, fields.nth(1).unwrap_or_default());
+        let has = |option| options.split(',').any(|it| it == option);
+        (!has("noauto") || has("x-systemd.automount")).then(|| plain(path))
+    });
+    paths.collect()
+}
+
+/// What this host lacks to mount the volumes.
+pub(super) fn lacks(mounts: &[Mount]) -> Vec<Lack> {
+    let mut lacks = Vec::new();
     if mounts.is_empty() {
-        return Ok(());
+        return lacks;
     }
-    mounts.iter().try_for_each(|it| check_free(&it.path))?;
-    let has_module = || run("modprobe", &["--dry-run"], &["nbd"], TIMEOUT)?.success();
-    if !Path::new("/sys/module/nbd").exists() && has_module().is_err() {
-        return Err(ServiceError::NoDriver);
+    let has_module = |name: &str| match run("modprobe", &["--dry-run"], &[name], TIMEOUT) {
+        Ok(output) => output.code == Some(0),
+        Err(error) => matches!(error, ServiceError::TimedOut { .. }),
+    };
+    if !Path::new("/sys/module/nbd").exists() && !has_module("nbd") {
+        lacks.push(Lack::NbdDriver);
     }
     // Settings such as `PrivateTmp=` or `ProtectSystem=` for the daemon's unit give it one.
-    match ["self", "1"].map(|it| fs::read_link(format!("/proc/{it}/ns/mnt"))) {
-        [Ok(own), Ok(host)] if own != host => Err(ServiceError::PrivateMounts),
-        _ => Ok(()),
+    let namespaces = ["self", "1"].map(|it| fs::read_link(format!("/proc/{it}/ns/mnt")));
+    if matches!(namespaces, [Ok(own), Ok(host)] if own != host) {
+        lacks.push(Lack::HostMounts);
     }
+    let loaded = fs::read_to_string("/proc/filesystems").unwrap_or_default();
+    for Mount { fs_type, .. } in mounts {
+        let has_driver = loaded.split_whitespace().any(|it| it == fs_type)
+            || is_installed(&format!("mount.{fs_type}"))
+            || has_module(&format!("fs-{fs_type}"));
+        if !has_driver {
+            lacks.push(Lack::Filesystem(fs_type.clone()));
+        }
+        if !is_installed(&format!("fsck.{fs_type}")) {
+            lacks.push(Lack::Fsck(fs_type.clone()));
+        }
+    }
+    lacks
+}
+
+fn source_at(path: &Path) -> Result<Option<String>, ServiceError> {
+    let topmost = mounted()?.into_iter().rfind(|it| it.path == path);
+    Ok(topmost.map(|it| it.source.display().to_string()))
 }
 
 fn check_free(path: &Path) -> Result<(), ServiceError> {
-    match mounted()?.into_iter().rfind(|it| it.path == path) {
-        None => Ok(()),
-        Some(Mounted { path, source }) => {
-            let mounted = source.display().to_string();
-            Err(ServiceError::MountPointBusy { path, mounted })
-        }
-    }
+    source_at(path)?.map_or(Ok(()), |source| {
+        let busy = Finding::Mount(path.display().to_string(), MountFault::Busy(source));
+        Err(ServiceError::NotReady(busy))
+    })
 }
 
 /// Mounts `device`, if it has the right filesystem and that passes the check of a boot. Only for the keeper.
@@ -191,6 +249,15 @@ mod tests {
         let (path, source) = ("/srv/my files".into(), "/dev/nbd0".into());
         assert_eq!(mounted_in(line), [Mounted { path, source }]);
         let busy = check_free(Path::new("/proc")).unwrap_err();
-        assert!(matches!(busy, ServiceError::MountPointBusy { .. }));
+        assert!(matches!(
+            busy,
+            ServiceError::NotReady(Finding::Mount(_, MountFault::Busy(_)))
+        ));
+    }
+
+    #[test]
+    fn fstab_mounts_all_but_comments_and_noauto_at_boot() {
+        let fstab = " #/dev/a /a ext4\n/dev/b /b ext4 ro,noauto\n\n/dev/c\t/my\\040c/ xfs\n";
+        assert_eq!(mounted_at_boot(fstab), [Path::new("/my c")]);
     }
 }

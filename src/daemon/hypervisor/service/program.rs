@@ -89,6 +89,12 @@ pub(super) fn run(
     output.ok_or(ServiceError::TimedOut { program })
 }
 
+/// Whether [`run`] would find `program`.
+pub(super) fn is_installed(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
+}
+
 fn text_of(mut file: File) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.rewind()?;

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
+use nix::unistd::User;
 use replicator::io::clock;
 
 use super::error::ServiceError;
@@ -14,6 +15,7 @@ use super::record::StartedUnit;
 use crate::daemon::hypervisor::cgroup;
 use crate::daemon::hypervisor::qemu::SYSTEMD;
 use crate::daemon::os::polling::poll_until;
+use crate::policy::readiness::service::{Load, UnitFacts};
 
 /// Time for an answer of systemd, which gives none while it reloads.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(25);
@@ -25,8 +27,13 @@ const FROZEN_TIMEOUT: Duration = Duration::from_secs(1);
 const DEATH_TIMEOUT: Duration = Duration::from_secs(10);
 const DEATH_POLL: Duration = Duration::from_millis(100);
 
-const PROPERTIES: &str =
-    "--property=LoadState,UnitFileState,ActiveState,SubState,Job,NRestarts,ControlGroup";
+const PROPERTIES: &str = "--property=LoadState,UnitFileState,ActiveState,SubState,Job,NRestarts,ControlGroup,\
+    Id,FragmentPath,User,DynamicUser,RootDirectory,RootImage,BindsTo,PartOf,StopWhenUnneeded";
+
+/// The NFS server starts its client tracker, but does not stop it. The tracker then spins on its closed pipe, and keeps
+/// its database open.
+const NFS_SERVER: &str = "nfs-server.service";
+const NFS_TRACKER: &str = "nfsdcld.service";
 
 /// What `systemctl show` says about a unit.
 pub(super) struct UnitState {
@@ -67,17 +74,43 @@ impl UnitState {
         }
     }
 
-    fn check_startable(&self) -> Result<(), ServiceError> {
-        let (unit, state) = (self.name.clone(), self.get("LoadState").to_owned());
-        if state != "loaded" {
-            Err(ServiceError::UnitNotLoaded { unit, state })
-        } else if self.get("UnitFileState").starts_with("enabled") {
-            Err(ServiceError::UnitEnabled(unit))
-        } else if !self.is_dead() {
-            Err(ServiceError::UnitRuns(unit))
-        } else {
-            Ok(())
+    fn facts(&self) -> UnitFacts {
+        let (file, file_state) = (self.get("FragmentPath"), self.get("UnitFileState"));
+        UnitFacts {
+            name: self.name.clone(),
+            load: match self.get("LoadState") {
+                "loaded" => Load::Loaded,
+                "masked" => Load::Masked {
+                    is_runtime: file_state == "masked-runtime",
+                },
+                state => Load::Failed(state.to_owned()),
+            },
+            is_enabled: file_state.starts_with("enabled"),
+            is_active: !self.is_dead(),
+            volatile_file: file
+                .starts_with("/run/systemd/system/")
+                .then(|| file.to_owned()),
+            unknown_user: self.unknown_user().map(str::to_owned),
+            unbound_helper: None,
         }
+    }
+
+    fn unknown_user(&self) -> Option<&str> {
+        let user = self.get("User");
+        let is_of_host = ["DynamicUser", "RootDirectory", "RootImage"]
+            .iter()
+            .all(|it| matches!(self.get(it), "" | "no"));
+        let is_name = user.contains(|it: char| !it.is_ascii_digit());
+        (is_of_host && is_name && matches!(User::from_name(user), Ok(None))).then_some(user)
+    }
+
+    fn outlives(&self, unit: &str) -> bool {
+        let mut bound = ["BindsTo", "PartOf"]
+            .into_iter()
+            .flat_map(|it| self.get(it).split(' '));
+        self.get("LoadState") == "loaded"
+            && self.get("StopWhenUnneeded") != "yes"
+            && !bound.any(|it| it == unit)
     }
 }
 
@@ -110,13 +143,22 @@ fn states_in(said: &str, units: &[String]) -> Vec<UnitState> {
     each.collect()
 }
 
-/// Checks that the units exist, and that nobody else starts them.
-pub(super) fn check(units: &[String]) -> Result<(), ServiceError> {
-    let has_systemd = || Path::new(SYSTEMD).exists() && cgroup::unified_dir("/".as_ref()).is_some();
-    if !units.is_empty() && !has_systemd() {
-        return Err(ServiceError::NoSystemd);
-    }
-    show(units)?.iter().try_for_each(UnitState::check_startable)
+pub(super) fn has_systemd() -> bool {
+    Path::new(SYSTEMD).exists() && cgroup::unified_dir("/".as_ref()).is_some()
+}
+
+pub(super) fn facts(units: &[String]) -> Result<Vec<UnitFacts>, ServiceError> {
+    let each = show(units)?.into_iter().map(|state| {
+        let mut facts = state.facts();
+        if state.get("Id") == NFS_SERVER && !units.iter().any(|it| it == NFS_TRACKER) {
+            let tracker = show(&[NFS_TRACKER.to_owned()])?.pop();
+            facts.unbound_helper = tracker
+                .filter(|it| it.outlives(NFS_SERVER))
+                .map(|it| it.name);
+        }
+        Ok(facts)
+    });
+    each.collect()
 }
 
 /// A command that runs `program` in a scope, which systemd stops before the daemon when the host shuts down. `None`

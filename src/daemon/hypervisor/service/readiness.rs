@@ -1,0 +1,70 @@
+//! Collects what this host has of a service's needs, for the readiness monitor and for the check before a start.
+
+pub(super) mod text;
+
+use std::path::Path;
+
+use replicator::admin::{Code, Problem, ReadinessReport};
+
+use super::error::ServiceError;
+use super::{RecordFile, addresses, mounts, units};
+use crate::config::ServiceConfig;
+use crate::daemon::hypervisor::GUARDIANS;
+use crate::policy::readiness::service::{Effect, Facts, Finding, Lack, judge};
+
+/// Why this host could not run the service usably, whatever its role. It may wait for systemd, but never for a volume.
+pub(in crate::daemon) fn report(
+    run_dir: &Path,
+    node: &str,
+    resource: &str,
+    config: &ServiceConfig,
+) -> ReadinessReport {
+    let mut report = ReadinessReport::default();
+    match facts(&RecordFile::new(&run_dir.join(GUARDIANS), resource), config) {
+        Ok(facts) => {
+            for finding in judge(&facts) {
+                let list = match finding.effect() {
+                    Effect::NoStart | Effect::Unreachable => &mut report.obstacles,
+                    Effect::NoStartAfterBoot | Effect::Impaired => &mut report.warnings,
+                };
+                let problem = text::problem(&finding, node, resource, facts.is_here);
+                // Several addresses may share an interface.
+                if !list.contains(&problem) {
+                    list.push(problem);
+                }
+            }
+        }
+        Err(error) => {
+            let what = format!("{node} cannot check what the service {resource} needs: {error}");
+            report
+                .warnings
+                .push(Problem::new(Code::HostNotReady, what).about(resource));
+        }
+    }
+    report
+}
+
+/// Fails if one of the facts forbids a start.
+pub(super) fn check_startable(facts: &Facts) -> Result<(), ServiceError> {
+    let forbids = |it: &Finding| it.effect() == Effect::NoStart;
+    judge(facts)
+        .into_iter()
+        .find(forbids)
+        .map_or(Ok(()), |it| Err(ServiceError::NotReady(it)))
+}
+
+pub(super) fn facts(file: &RecordFile, config: &ServiceConfig) -> Result<Facts, ServiceError> {
+    let was_here = file.exists();
+    let mut facts = Facts {
+        mounts: mounts::facts(&config.mounts, was_here)?,
+        lacks: mounts::lacks(&config.mounts),
+        ..addresses::facts(&config.addresses)?
+    };
+    match config.units.is_empty() || units::has_systemd() {
+        true => facts.units = units::facts(&config.units)?,
+        false => facts.lacks.push(Lack::Systemd),
+    }
+    // It may have started or stopped meanwhile.
+    facts.is_here = was_here || file.exists();
+    Ok(facts)
+}
