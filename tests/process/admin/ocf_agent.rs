@@ -28,7 +28,9 @@ fn agent(cluster: &Cluster, node: usize, resource: &str, action: &str) -> Ran {
     let programs = cluster.dir.join("programs");
     if !programs.exists() {
         fs::create_dir(&programs).unwrap();
-        let notes = "#!/bin/sh\necho \"$*\" > \"$SCORE_FILE\"\n";
+        // On kvm-b it exits as it does without a connection to Pacemaker, which must change no action's result.
+        let notes = "#!/bin/sh\necho \"$*\" > \"$SCORE_FILE\"\n\
+                     case $SCORE_FILE in *kvm-b) exit 102 ;; esac\n";
         let program = programs.join("crm_attribute");
         write_with_mode(&program, notes, 0o755);
     }
