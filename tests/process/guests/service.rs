@@ -1,6 +1,8 @@
 //! A service that follows its volume between two hosts, each with a network namespace and a real systemd. It has no
 //! mount, which would need the kernel's NBD driver: `cargo xtask hosts --story services` has that.
 
+mod addresses;
+
 use std::fs;
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
@@ -67,7 +69,7 @@ impl Hosts {
             manager
         });
         let table = format!(
-            "[resource.{RES}.service]\nunits = ['first.service', 'second.service']\n\
+            "[resource.{RES}.service]\nunits = ['first.service', 'export.service', 'second.service']\n\
              address = [{{ ip = '{IP}/24', dev = 'lan', mac = '{MAC}' }}, {{ ip = '{IP6}/64', dev = 'lan' }}]\n"
         );
         let file = cluster.resource_file();
@@ -93,8 +95,28 @@ impl Hosts {
             );
             fs::write(dir.join(format!("{name}.service")), unit).unwrap();
         }
+        // Like the kernel's NFS server, it has no process, and its stop takes a moment.
+        let export = self.export_file(node);
+        let unit = format!(
+            "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/touch {0}\n\
+             ExecStop=/bin/sleep 0.3\nExecStop=/bin/rm {0}\n",
+            export.display()
+        );
+        fs::write(dir.join("export.service"), unit).unwrap();
         wait_until("systemd answers", LIMIT, || {
             self.on(node, &["systemctl", "daemon-reload"]).code == Some(0)
+        });
+    }
+
+    fn export_file(&self, node: usize) -> PathBuf {
+        self.cluster.dir.join(format!("export-{node}"))
+    }
+
+    /// Waits until the stop commands of the unit without processes have run to their end.
+    #[track_caller]
+    fn wait_unexported(&self, node: usize) {
+        wait_until("the export has ended", LIMIT, || {
+            !self.export_file(node).exists()
         });
     }
 
@@ -234,6 +256,7 @@ fn a_service_follows_its_volume_and_is_never_on_both_hosts() {
     hosts.wait_served(A);
     assert!(!is_running(old));
     assert!(!hosts.take_log().contains("+first@kvm-b"));
+    hosts.wait_unexported(B);
 
     // A restart of the daemon changes nothing. Without a peer it has no deadline.
     let old = hosts.process(A);
@@ -256,6 +279,7 @@ fn a_service_follows_its_volume_and_is_never_on_both_hosts() {
     hosts.cluster.wait_both_up_to_date(A);
     hosts.cluster.set_unplugged(&[A], true).unwrap();
     hosts.wait_served(B);
+    hosts.wait_unexported(A);
     hosts.cluster.set_unplugged(&[A], false).unwrap();
     hosts.cluster.wait_both_up_to_date(B);
 

@@ -152,8 +152,11 @@ impl Keeper {
 
     /// Starts a unit, and waits for as long as its own timeout allows.
     fn start_unit(&mut self, name: &str) -> Result<(), ServiceError> {
-        let (name, cgroup) = (name.to_owned(), None);
-        let unit = StartedUnit { name, cgroup };
+        let unit = StartedUnit {
+            name: name.to_owned(),
+            cgroup: None,
+            has_exited: false,
+        };
         self.note(|it| it.units.push(unit.clone()))?;
         units::start(&unit.name)?;
         while self.check_units()? && self.pause(START_POLL) {}
@@ -168,9 +171,9 @@ impl Keeper {
             return Ok(true);
         };
         for (nr, state) in states.iter().enumerate() {
-            let cgroup = state.cgroup();
-            if cgroup.is_some() && cgroup != self.record.units[nr].cgroup {
-                self.note(|it| it.units[nr].cgroup = cgroup)?;
+            let unit = state.update(&self.record.units[nr]);
+            if unit != self.record.units[nr] {
+                self.note(|it| it.units[nr] = unit)?;
             }
         }
         states.iter().try_for_each(units::UnitState::check_alive)?;

@@ -44,11 +44,14 @@ impl Failure {
 }
 
 /// A unit that was started.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StartedUnit {
     pub(super) name: String,
     /// Directory of its cgroup, once systemd has made one.
     pub(super) cgroup: Option<PathBuf>,
+    /// It is active without a process, as the kernel's NFS server is. Only its stop commands can end it.
+    #[serde(default)]
+    pub(super) has_exited: bool,
 }
 
 /// One run of a service.

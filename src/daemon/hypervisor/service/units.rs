@@ -27,6 +27,9 @@ const FROZEN_TIMEOUT: Duration = Duration::from_secs(1);
 const DEATH_TIMEOUT: Duration = Duration::from_secs(10);
 const DEATH_POLL: Duration = Duration::from_millis(100);
 
+/// How long the stop commands of a unit without processes may take after a fence.
+const STOP_COMMANDS_TIMEOUT: Duration = Duration::from_secs(30);
+
 const PROPERTIES: &str = "--property=LoadState,UnitFileState,ActiveState,SubState,Job,NRestarts,ControlGroup,\
     Id,FragmentPath,User,DynamicUser,RootDirectory,RootImage,BindsTo,PartOf,StopWhenUnneeded";
 
@@ -54,8 +57,26 @@ impl UnitState {
         matches!(self.get("ActiveState"), "inactive" | "failed") && !self.has_job()
     }
 
+    /// What a fence has to know about the unit, of which `known` was recorded.
+    pub(super) fn update(&self, known: &StartedUnit) -> StartedUnit {
+        let is_empty = |dir: PathBuf| match fs::read_to_string(dir.join("cgroup.events")) {
+            Ok(events) => events.contains("populated 0"),
+            Err(_) => !dir.exists(),
+        };
+        StartedUnit {
+            name: known.name.clone(),
+            cgroup: self.cgroup().or_else(|| known.cgroup.clone()),
+            has_exited: match self.get("ActiveState") {
+                "active" | "activating" => {
+                    self.get("SubState") == "exited" && self.cgroup().is_none_or(is_empty)
+                }
+                _ => known.has_exited,
+            },
+        }
+    }
+
     /// Directory of its cgroup.
-    pub(super) fn cgroup(&self) -> Option<PathBuf> {
+    fn cgroup(&self) -> Option<PathBuf> {
         let path = Path::new(self.get("ControlGroup"));
         // The root would be the whole host.
         cgroup::unified_dir(path.parent().and(Some(path))?)
@@ -192,7 +213,8 @@ pub(super) fn freeze(units: &[StartedUnit]) -> Result<(), ServiceError> {
     write_all(units, "cgroup.freeze", "1").map_err(ServiceError::io("a unit cannot be frozen"))
 }
 
-/// Kills the units. Their stop is queued first, so that systemd does not restart them.
+/// Kills the units. Their stop is queued first, so that systemd does not restart them. A unit that has exited is only
+/// stopped.
 pub(super) fn kill(units: &[StartedUnit]) {
     if units.is_empty() {
         return;
@@ -205,7 +227,10 @@ pub(super) fn kill(units: &[StartedUnit]) {
         let file = it.cgroup.as_ref().map(|dir| dir.join("cgroup.kill"));
         file.is_some_and(|file| fs::write(file, "1").is_ok())
     };
-    let others: Vec<_> = units.iter().filter(|it| !is_killed(it)).collect();
+    let others: Vec<_> = units
+        .iter()
+        .filter(|it| !it.has_exited && !is_killed(it))
+        .collect();
     for unit in others {
         // It fails for a unit without processes; `wait_until_dead` has the last word.
         systemctl(&["kill", "--signal=KILL"], &[&unit.name], FROZEN_TIMEOUT).ok();
@@ -216,10 +241,23 @@ pub(super) fn kill(units: &[StartedUnit]) {
     }
 }
 
-/// Waits until systemd has stopped units that were killed. What it starts for that, such as `ExecStop=`, is killed, too.
+/// Waits until systemd has stopped units that were killed. What it starts for that, such as `ExecStop=`, is killed, too;
+/// for a unit that has exited, only after [`STOP_COMMANDS_TIMEOUT`].
 pub(super) fn wait_until_dead(units: &[StartedUnit]) -> Result<(), ServiceError> {
+    if units.iter().any(|it| it.has_exited) && kill_until_dead(units, STOP_COMMANDS_TIMEOUT).is_ok()
+    {
+        return Ok(());
+    }
+    let all = units.iter().map(|it| StartedUnit {
+        has_exited: false,
+        ..it.clone()
+    });
+    kill_until_dead(&Vec::from_iter(all), DEATH_TIMEOUT)
+}
+
+fn kill_until_dead(units: &[StartedUnit], timeout: Duration) -> Result<(), ServiceError> {
     let names: Vec<_> = units.iter().map(|it| it.name.clone()).collect();
-    let deadline = clock::now().plus(DEATH_TIMEOUT);
+    let deadline = clock::now().plus(timeout);
     while let Some(alive) = show(&names)?.into_iter().find(|it| !it.is_dead()) {
         if clock::now() >= deadline {
             return Err(ServiceError::UnitStays(alive.name));
@@ -230,9 +268,12 @@ pub(super) fn wait_until_dead(units: &[StartedUnit]) -> Result<(), ServiceError>
     Ok(())
 }
 
-/// Writes to a file of each cgroup that still exists.
+/// Writes to a file of each cgroup that still exists, unless only stop commands can be in it.
 fn write_all(units: &[StartedUnit], file: &str, text: &str) -> io::Result<()> {
-    let dirs = units.iter().filter_map(|it| it.cgroup.as_ref());
+    let dirs = units
+        .iter()
+        .filter(|it| !it.has_exited)
+        .filter_map(|it| it.cgroup.as_ref());
     let written = dirs.map(|dir| match fs::write(dir.join(file), text) {
         Err(_) if !dir.exists() => Ok(()),
         written => written,
