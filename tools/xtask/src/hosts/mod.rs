@@ -18,6 +18,7 @@ mod image;
 mod lab;
 mod machine;
 mod network;
+mod nfs;
 mod options;
 mod pacemaker;
 mod pages;

@@ -9,7 +9,7 @@ use super::network::{HOSTS, NODES};
 use super::pages::Page;
 use super::steps::expect;
 
-const MANUAL: Page = Page {
+pub(super) const MANUAL: Page = Page {
     text: include_str!("../../../../docs/services.md"),
     differences: &[("100GiB", "256MiB")],
 };
@@ -28,7 +28,7 @@ const CLIENT: &str = include_str!("services_client.sh");
 const RESUMES_WITHIN_SECONDS: f64 = 10.0;
 
 /// Prints the name of a machine's interface on the LAN.
-const LAN: &str = "ip -o route show 192.168.1.0/24 | awk '{ print $3; exit }'";
+pub(super) const LAN: &str = "ip -o route show 192.168.1.0/24 | awk '{ print $3; exit }'";
 
 #[derive(Clone, Copy)]
 struct Service {
@@ -102,6 +102,15 @@ pub(super) fn make_volume_group(lab: &Lab) -> Result<()> {
 /// The command that sends a signal to a host's daemon.
 pub(super) fn signal_daemon(name: &str) -> String {
     format!("kill -{name} $(systemctl show -P MainPID twinblkd)")
+}
+
+/// The command that cuts a host off from the other nodes (`-I`), or ends that (`-D`).
+pub(super) fn filter_cluster(verb: &str) -> String {
+    format!(
+        "for chain in INPUT OUTPUT; do for protocol in tcp udp; do
+            iptables {verb} $chain -p $protocol -m multiport --ports 7790 -j DROP
+        done; done"
+    )
 }
 
 impl Service {
@@ -212,15 +221,8 @@ pub(super) fn cut_each(lab: &Lab) -> Result<()> {
 pub(super) fn fence(lab: &Lab) -> Result<()> {
     let service = SERVICES[0];
     let (host, ip) = (service.home, service.ip);
-    let filter = |verb| {
-        format!(
-            "for chain in INPUT OUTPUT; do for protocol in tcp udp; do
-                iptables {verb} $chain -p $protocol -m multiport --ports 7790 -j DROP
-            done; done"
-        )
-    };
     for (fault, repair) in [
-        (filter("-I"), filter("-D")),
+        (filter_cluster("-I"), filter_cluster("-D")),
         (signal_daemon("STOP"), signal_daemon("CONT")),
     ] {
         let start = format!("systemd-run --unit echoes bash ~/client echoes {ip}");

@@ -10,7 +10,7 @@ use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
-use super::{backups, container, conversion, pacemaker, protection, recovery, services};
+use super::{backups, container, conversion, nfs, pacemaker, protection, recovery, services};
 
 pub(super) struct Step {
     pub(super) name: &'static str,
@@ -67,6 +67,10 @@ pub(super) const STEPS: &[Step] = &[
     step("services-refusals", "a service does not start on a busy mount point, a damaged filesystem, and more", services::refusals),
     step("container", "a systemd-nspawn container on XFS moves off a busy filesystem, and fails over", container::run),
     step("services-backup", "back a running service up, and restore it", services::back_up),
+    step("nfs", "set up the kernel's NFS server by the manual, and a client that writes under a lock", nfs::set_up),
+    step("nfs-move", "move it to kvm-b: the lock follows, and nothing stays behind", nfs::move_away),
+    step("nfs-fence", "cut kvm-b off: its exports end", nfs::fence),
+    step("nfs-cut", "cut the power of kvm-a", nfs::cut_power),
     check("new-guest", "`create`, `virt-install`, `guest protect`, `guest release`", protection::new_guest),
     check("import", "map a volume, fill its partition by rsync, boot a guest from it", pacemaker::import),
     step("pcs", "put PostgreSQL under Pacemaker, and start a client", pacemaker::set_up),
@@ -124,6 +128,7 @@ pub(super) const STORIES: &[(&str, &str)] = &[
         "boot install cluster services doctor services-restart services-fence services-cut services-reboot \
          services-refusals container services-backup",
     ),
+    ("nfs", "boot install cluster nfs nfs-move nfs-fence nfs-cut"),
     (
         "backup",
         "boot install cluster backup backup-cut restore backup-timer rollback-cut",
