@@ -12,6 +12,7 @@ mod backups;
 mod console;
 mod container;
 mod conversion;
+mod defaults;
 mod error;
 mod guest;
 mod image;

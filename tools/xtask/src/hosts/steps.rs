@@ -10,7 +10,9 @@ use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
-use super::{backups, container, conversion, nfs, pacemaker, protection, recovery, services};
+use super::{
+    backups, container, conversion, defaults, nfs, pacemaker, protection, recovery, services,
+};
 
 pub(super) struct Step {
     pub(super) name: &'static str,
@@ -59,6 +61,13 @@ pub(super) const STEPS: &[Step] = &[
     step("cut-with-state", "set a boot entry and a TPM value, cut the power, find both on the peer", protection::cut_with_state),
     step("grow", "`resize --extend` the first disk while the guest writes", protection::grow),
     step("reboot-live", "reboot the guest's host, which moves it away and back", protection::reboot_live),
+    step("defaults-guest", "install a guest with a qcow2 image, the default network and an ISO image", defaults::guest),
+    step("defaults-protect", "`guest protect --yes` it, which also prepares the peer", defaults::protect),
+    step("defaults-refusals", "libvirt may not restore it, migrate it or start it on the peer", defaults::refusals),
+    step("defaults-reboot", "reboot the peer", defaults::reboot_peer),
+    step("defaults-disk", "`virsh attach-disk` is reported, and `guest protect` takes the disk in", defaults::add_disk),
+    step("defaults-cut", "cut the power, and find every write of both disks on the peer", defaults::cut_power),
+    step("defaults-thin", "`create` a volume in a thin pool", defaults::thin_pool),
     step("services", "set up Samba and PostgreSQL by the manual, and a client that writes to both", services::set_up),
     step("services-restart", "`reexec` and kill -9 a daemon under its service", services::restart_daemon),
     step("services-cut", "cut the power of each host; its service fails over, and later back", services::cut_each),
@@ -110,6 +119,11 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     (
         "protect",
         "boot uefi-guest install init relax protect cut-with-state grow reboot-live doctor new-guest",
+    ),
+    (
+        "defaults",
+        "boot defaults-guest install init relax defaults-protect defaults-refusals defaults-reboot \
+         defaults-disk defaults-cut defaults-thin doctor",
     ),
     (
         "recovery",
@@ -181,7 +195,6 @@ fn boot(lab: &Lab) -> Result<()> {
 fn install(lab: &Lab, dir: &str) -> Result<()> {
     each(&NODES, |node| {
         let (package, _) = daemon_of(node);
-        // Between releases the packages have the version number of the released ones.
         let apt = "apt-get install -qy --reinstall -o Dpkg::Use-Pty=0";
         let script = format!("{apt} {dir}/{package}.deb {dir}/twinblk-tools.deb");
         lab.run(node, &script).map(drop)
