@@ -14,6 +14,7 @@ use crate::daemon::commands::checks::{find_resource, holds_no_data};
 use crate::daemon::commands::guest::stop::had_guest;
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::hypervisor::host_check::HostCheck;
+use crate::daemon::hypervisor::service;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
@@ -77,6 +78,14 @@ pub(crate) fn assess_all(
     });
     let assess_one = |resource: &&ResourceConfig| {
         let name = resource.name.as_str();
+        if let Some(config) = resource.guest.as_ref().and_then(|it| it.service.as_ref()) {
+            let report =
+                service::readiness::report(settings.run_dir(), settings.name(), name, config);
+            return Some(Assessment {
+                report,
+                ..Assessment::default()
+            });
+        }
         let Some(GuestConfig { domain, .. }) = libvirt_guest(resource) else {
             return Some(Assessment::default());
         };
