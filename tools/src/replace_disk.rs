@@ -21,7 +21,7 @@ use crate::context::{Context, Failure};
 use crate::create_md::Forget;
 use crate::metadata::{Worth, worth};
 use crate::orders::{give, put_plan, snapshot};
-use crate::selector::Selector;
+use crate::selector::{Selector, VolumeName};
 use crate::{cli, create_md, local};
 
 /// Replaces a disk.
@@ -29,7 +29,8 @@ use crate::{cli, create_md, local};
 /// # Errors
 /// If the disk is another node's, the files name another one, data would be lost, or a step fails.
 pub(crate) fn replace_disk(context: &Context, arguments: &cli::ReplaceDisk) -> Result<u8, Failure> {
-    let (name, new) = (&arguments.resource, &arguments.disk);
+    let named = VolumeName::parse(&arguments.resource)?;
+    let (name, new) = (&named.resource.to_owned(), &arguments.disk);
     let config = context.load_config()?.config;
     let here = local::node_name(context, "replace-disk")?;
     if new.node != here {
@@ -44,7 +45,8 @@ pub(crate) fn replace_disk(context: &Context, arguments: &cli::ReplaceDisk) -> R
         let what = format!("no resource {name} on {here}");
         ErrorReport::new(ErrorId::NoSuchResource, what, "it is not configured")
     })?;
-    check_files(&config, resource, new)?;
+    named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
+    check_files(&config, resource, named.number, new)?;
     let there = Context {
         node: Some(here.clone()),
         ..context.clone()
@@ -117,12 +119,14 @@ pub(crate) fn replace_disk(context: &Context, arguments: &cli::ReplaceDisk) -> R
 fn check_files(
     config: &Config,
     resource: &ResourceConfig,
+    number: Option<u16>,
     new: &cli::NodeDisk,
 ) -> Result<(), ErrorReport> {
     let node = local::data_node(config, &new.node)?;
     let disks: Vec<PathBuf> = resource
         .volumes
         .iter()
+        .filter(|volume| number.is_none_or(|it| it == volume.id.0))
         .map(|volume| volume.replica(node).disk.clone())
         .collect();
     if disks.contains(&new.path) {
@@ -138,7 +142,7 @@ fn check_files(
     let why = format!("the files say {}", named.join(", "));
     Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why)
         .next(format!(
-            "write the new path as `disk` of {} into {name}'s file, on every node",
+            "write the new path as `disk` of {} into {name}'s file, then: twinadm apply",
             new.node
         ))
         .next(format!(
@@ -164,7 +168,7 @@ fn check_sizes(
             let what = format!("the disk of {name} is not replaced");
             let why = format!("{name} has {size}, but its file says size = \"{listed}\"");
             return Err(ErrorReport::new(ErrorId::DeviceTooSmall, what, why).next(format!(
-                "write size = \"{size}\" into its file, on every node; then run the command again"
+                "write size = \"{size}\" into its file, then: twinadm apply; then run the command again"
             )));
         }
     }

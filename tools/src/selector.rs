@@ -105,6 +105,57 @@ impl Selector {
     }
 }
 
+/// `RES` or `RES/VOL` in an argument that is a plain string.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VolumeName<'a> {
+    pub(crate) resource: &'a str,
+    pub(crate) number: Option<u16>,
+}
+
+impl<'a> VolumeName<'a> {
+    pub(crate) fn parse(text: &'a str) -> Result<Self, ErrorReport> {
+        let Some((resource, number)) = text.split_once('/') else {
+            return Ok(Self {
+                resource: text,
+                number: None,
+            });
+        };
+        let number = number.parse().map(Some).map_err(|_| {
+            let why = format!("`{number}` is not a volume number");
+            ErrorReport::new(
+                ErrorId::BadCommandLine,
+                format!("{text} names no volume"),
+                why,
+            )
+            .next("write RES or RES/VOL")
+        })?;
+        Ok(Self { resource, number })
+    }
+
+    /// The name of its NBD export.
+    pub(crate) fn export(self) -> String {
+        match self.number {
+            None | Some(0) => self.resource.to_owned(),
+            Some(number) => format!("{}/{number}", self.resource),
+        }
+    }
+
+    /// Its index among the resource's volumes, which have these `numbers`; without a number, that of the first.
+    pub(crate) fn index_in(
+        self,
+        mut numbers: impl Iterator<Item = u16>,
+    ) -> Result<usize, ErrorReport> {
+        let Self { resource, number } = self;
+        numbers
+            .position(|it| number.is_none_or(|own| own == it))
+            .ok_or_else(|| {
+                let what = format!("{resource} has no volume {}", number.unwrap_or(0));
+                ErrorReport::new(ErrorId::NoSuchPart, what, "it is not configured")
+                    .next(format!("twinadm status {resource}"))
+            })
+    }
+}
+
 /// A whole resource or `all`.
 ///
 /// # Errors

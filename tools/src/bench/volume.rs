@@ -10,7 +10,9 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Request, ResourceStatus, Response, Verb, exit};
+use replicator::admin::{
+    ErrorId, ErrorReport, Request, ResourceStatus, Response, Verb, VolumeStatus, exit,
+};
 use replicator::types::{ConnectionState, Role};
 
 use super::export::{Export, REGION_LEN};
@@ -22,6 +24,7 @@ use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::clock::{Deadline, POLL, pause};
 use crate::context::{Context, Failure};
 use crate::orders::{put_plan, snapshot, unexpected};
+use crate::selector::VolumeName;
 use replicator::admin::text::size;
 
 /// The cases measured on each [`Leg`], at the same places in the same order.
@@ -73,22 +76,25 @@ const LINK_TIME: Duration = Duration::from_secs(2);
 /// # Errors
 /// If the volume is in use or not whole, nobody said yes, or something fails on the way.
 pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<u8, Failure> {
-    let name = &arguments.resource;
+    let named = VolumeName::parse(&arguments.resource)?;
+    let (name, label) = (named.resource, named.export());
     let status = snapshot(context, Some(name))?;
     let resource = status.resources.first().ok_or_else(unexpected)?;
+    let selected =
+        &resource.volumes[named.index_in(resource.volumes.iter().map(|it| it.volume))?];
     let peer = check(resource, &status.node)?;
     if context.dry_run {
-        return put_plan(context, &plan(name, &peer));
+        return put_plan(context, &plan(&label, &peer));
     }
     if !context.yes {
         let what = format!("{name} is not measured until you confirm it");
         return Err(
-            ErrorReport::new(ErrorId::NeedsYes, what, plan(name, &peer).join("; "))
-                .next(format!("twinadm bench volume {name} --yes"))
+            ErrorReport::new(ErrorId::NeedsYes, what, plan(&label, &peer).join("; "))
+                .next(format!("twinadm bench volume {label} --yes"))
                 .into(),
         );
     }
-    let (socket, export) = export_of(resource).ok_or_else(unexpected)?;
+    let (socket, export) = export_of(selected).ok_or_else(unexpected)?;
     let mut cases = Vec::new();
     for leg in [Leg::Alone, Leg::Replicated] {
         // The daemon keeps the volume reserved until this is dropped.
@@ -110,7 +116,7 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
             await_peer(context, name)?;
         }
     }
-    if let Some(target) = disk_beside(context, resource) {
+    if let Some(target) = disk_beside(context, selected) {
         for job in &JOBS {
             context.tell(&format!("the disk: {job}"));
             let measured = target.run(job, arguments.time);
@@ -121,7 +127,7 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
     let link = link_of(context, &peer);
     let verdict = verdict(&cases, link);
     let target = format!(
-        "{name} on {}, protocol {}, peer {peer}",
+        "{label} on {}, protocol {}, peer {peer}",
         status.node,
         resource.protocol.word()
     );
@@ -183,17 +189,17 @@ fn plan(name: &str, peer: &str) -> Vec<String> {
     ]
 }
 
-/// The path of the NBD socket and the export name of the first volume.
-fn export_of(resource: &ResourceStatus) -> Option<(String, String)> {
-    let uri = resource.volumes.first()?.export.as_deref()?;
+/// The path of the NBD socket and the export name of a volume.
+fn export_of(volume: &VolumeStatus) -> Option<(String, String)> {
+    let uri = volume.export.as_deref()?;
     let (export, socket) = uri.strip_prefix("nbd+unix:///")?.split_once("?socket=")?;
     Some((socket.to_owned(), export.to_owned()))
 }
 
 /// A new file on the filesystem of the volume's backing file. `None` if the volume is on a device, where
 /// nothing else may be written, or if the file cannot be made.
-fn disk_beside(context: &Context, resource: &ResourceStatus) -> Option<Target> {
-    let disk = Path::new(resource.volumes.first()?.disk_path.as_deref()?);
+fn disk_beside(context: &Context, volume: &VolumeStatus) -> Option<Target> {
+    let disk = Path::new(volume.disk_path.as_deref()?);
     let told = |why: &str| {
         context.tell(&format!(
             "the disk alone is not measured: {why}; to measure a scratch volume: twinadm bench disk PATH"

@@ -84,8 +84,8 @@ pub struct BenchNet {
 /// `bench volume`.
 #[derive(Clone, Debug, Args)]
 pub struct BenchVolume {
-    /// A resource; its first volume is measured
-    #[arg(value_name = "RES")]
+    /// A volume, or a resource for its first one
+    #[arg(value_name = "RES[/VOL]")]
     pub resource: String,
     /// How long each of 21 cases is measured
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]

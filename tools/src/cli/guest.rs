@@ -25,7 +25,7 @@ pub enum Guest {
     /// After Ctrl-C or a failure, run the command again to continue.
     Release(Release),
     /// Print the XML that gives the resource to a libvirt domain as its disk; needs no daemon
-    #[command(name = "xml")]
+    #[command(name = "xml", mut_arg("resource", |it| it.value_name("RES[/VOL]").help("A resource, or one of its volumes")))]
     XmlOver(Over<OneResource>),
     /// [`Self::XmlOver`] with NBD.
     #[command(skip)]
@@ -132,8 +132,8 @@ pub struct IntoResource {
     /// Which disk.
     #[command(flatten)]
     pub disk: GuestDisk,
-    /// The resource that becomes the guest's disk
-    #[arg(long = "into", value_name = "RES")]
+    /// The resource, or one of its volumes, that becomes the guest's disk
+    #[arg(long = "into", value_name = "RES[/VOL]")]
     pub resource: String,
 }
 

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand, ValueEnum};
 /// `replace-disk`.
 #[derive(Clone, Debug, Args)]
 pub struct ReplaceDisk {
-    /// A resource
-    #[arg(value_name = "RES")]
+    /// A resource, or the volume that gets the disk; all its volumes are copied either way
+    #[arg(value_name = "RES[/VOL]")]
     pub resource: String,
     /// This node and its new disk
     #[arg(value_name = "NODE:/dev/...", value_parser = node_disk)]

@@ -21,6 +21,7 @@ use crate::context::Context;
 use crate::create_md::{check_no_writer, failed as path_failed, first_byte, is_device, is_same};
 use crate::local;
 use crate::orders::snapshot;
+use crate::selector::VolumeName;
 use crate::whose::{Heir, Order, check};
 
 /// A resource that starts a guest.
@@ -125,22 +126,22 @@ pub(super) fn check_no_other_guest(
         )))
 }
 
-/// Refuses the first volume of `resource` if it is another disk of the same guest.
+/// Refuses a volume that is another disk of the same guest.
 pub(super) fn check_export_unused(
     found: &Found<'_>,
-    resource: &ResourceConfig,
+    volume: VolumeName<'_>,
 ) -> Result<(), ErrorReport> {
-    let name = &resource.name;
-    let first = resource
-        .volumes
-        .first()
-        .map(|it| format!("{name}/{}", it.id.0));
-    let is_first = |source: &Source| matches!(source, Source::Export { name: it, .. } if it == name || Some(it) == first.as_ref());
+    let (resource, export) = (volume.resource, volume.export());
+    let is_it = |source: &Source| match source {
+        Source::Export { name, .. } => {
+            VolumeName::parse(name).is_ok_and(|it| it.export() == export)
+        }
+        Source::Path(_) | Source::Volume { .. } => false,
+    };
     let others = sources(&found.other_disks()).unwrap_or_default();
-    match others.iter().any(is_first) {
-        true => Err(used_twice(found, name).next(format!(
-            "for a further volume of {name}, put its disk from `twinadm guest xml {name}` into the definition"
-        ))),
+    match others.iter().any(is_it) {
+        true => Err(used_twice(found, &export)
+            .next(format!("or name another volume: --into {resource}/VOL"))),
         false => Ok(()),
     }
 }
@@ -167,16 +168,22 @@ fn used_twice(found: &Found<'_>, place: &str) -> ErrorReport {
 pub(super) fn check_resource(
     context: &Context,
     resource: &ResourceStatus,
+    named: VolumeName<'_>,
     found: &Found<'_>,
     socket: &Path,
     yes_lose: Option<&str>,
 ) -> Result<(), ErrorReport> {
     let (name, len) = (&resource.name, found.len()?);
-    let what = format!("{} is not copied into {name}", found.name());
+    let export = named
+        .number
+        .map_or(name.clone(), |it| format!("{name}/{it}"));
+    let what = format!("{} is not copied into {export}", found.name());
     let (domain, target) = (quoted(&found.disk.domain), quoted(&found.disk.target));
-    let [volume] = resource.volumes.as_slice() else {
-        return Err(unfit(&what, &format!("{name} has several volumes")));
-    };
+    if named.number.is_none() && resource.volumes.len() > 1 {
+        let report = unfit(&what, &format!("{name} has several volumes"));
+        return Err(report.next(format!("name one of them: --into {name}/VOL")));
+    }
+    let volume = &resource.volumes[named.index_in(resource.volumes.iter().map(|it| it.volume))?];
     if resource.role != Some(Role::Primary) {
         let report = unfit(&what, "it is not Primary on this node");
         return Err(report.next(format!("twinadm primary {name}")));
@@ -184,11 +191,11 @@ pub(super) fn check_resource(
     if let (Some(own), Some(disk)) = (found.path(), &volume.disk_path)
         && is_same(&own, Path::new(disk))
     {
-        return Err(past_mirror(&what, resource, found));
+        return Err(past_mirror(&what, resource, &export, found));
     }
     let size = volume.size_bytes.unwrap_or(0);
     if size != len {
-        return Err(other_size(&what, (name, size), (found.disk, len)));
+        return Err(other_size(&what, (&export, size), (found.disk, len)));
     }
     if volume.nbd_clients > 0 {
         return Err(unfit(&what, "another client has it open").next(format!(
@@ -199,15 +206,15 @@ pub(super) fn check_resource(
     if yes_lose == Some(&word) {
         return Ok(());
     }
-    context.tell(&format!("{name}: checking whether it is empty"));
-    let blank = Export::open(socket, name).and_then(|mut it| it.is_blank());
+    context.tell(&format!("{export}: checking whether it is empty"));
+    let blank = Export::open(socket, &named.export()).and_then(|mut it| it.is_blank());
     match blank.map_err(|error| unfit(&what, &format!("it cannot be read: {error}")))? {
         true => Ok(()),
         false => {
-            let why = format!("{name} holds data, which would be lost");
+            let why = format!("{export} holds data, which would be lost");
             let report = ErrorReport::new(ErrorId::NeedsYes, what, why);
             Err(report.next(format!(
-                "if nothing in {name} is needed: twinadm guest migrate-in {domain} {target} --into {name} \
+                "if nothing in {export} is needed: twinadm guest migrate-in {domain} {target} --into {export} \
                  --yes-lose={word}"
             )))
         }
@@ -215,7 +222,12 @@ pub(super) fn check_resource(
 }
 
 /// The error for a guest that writes to the resource's own disk.
-fn past_mirror(what: &str, resource: &ResourceStatus, found: &Found<'_>) -> ErrorReport {
+fn past_mirror(
+    what: &str,
+    resource: &ResourceStatus,
+    export: &str,
+    found: &Found<'_>,
+) -> ErrorReport {
     let name = &resource.name;
     let why = format!(
         "it is the disk of {name}: the guest writes to it directly, and the other node does not get these writes"
@@ -223,7 +235,7 @@ fn past_mirror(what: &str, resource: &ResourceStatus, found: &Found<'_>) -> Erro
     let peer = resource.peers.first().map_or("NODE", |it| &it.node);
     unfit(what, &why)
         .next("shut the guest down at once")
-        .next(format!("then: {}", DomainWords::of(found, name).bind))
+        .next(format!("then: {}", DomainWords::of(found, export).bind))
         .next(format!(
             "and copy everything to the other node: twinadm invalidate-remote {name} --peer {peer}"
         ))

@@ -26,6 +26,7 @@ use crate::cli::{Guest, OneResource, Transport};
 use crate::context::{Context, Failure};
 use crate::create_md::is_device;
 use crate::local;
+use crate::selector::VolumeName;
 
 /// Seconds for which QEMU waits for a daemon that is restarting.
 const RECONNECT_DELAY: u32 = 30;
@@ -59,15 +60,18 @@ pub(crate) fn guest(context: &Context, verb: &Guest) -> Result<u8, Failure> {
     }
 }
 
-/// Prints the disk element, one for each volume.
+/// Prints the disk element of the volume, or one for each volume of the resource.
 ///
 /// # Errors
 /// If the configuration is invalid or has no such resource.
 fn xml(context: &Context, arguments: &OneResource, transport: Transport) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
+    let named = VolumeName::parse(&arguments.resource)?;
     let resource = config
-        .resource(&arguments.resource)
-        .ok_or_else(|| local::no_such_resource(&arguments.resource))?;
+        .resource(named.resource)
+        .ok_or_else(|| local::no_such_resource(named.resource))?;
+    let index = named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
+    let count = named.number.map_or(resource.volumes.len(), |_| 1);
     let target = resource.guest.as_ref().and_then(|it| it.target.as_deref());
     let first = target.unwrap_or(TARGET);
     // A volume keeps its target when an earlier one is removed.
@@ -77,6 +81,8 @@ fn xml(context: &Context, arguments: &OneResource, transport: Transport) -> Resu
         for (nr, socket) in row
             .disk_places()
             .zip(&vhost_user::sockets(context, resource)?)
+            .skip(index)
+            .take(count)
         {
             context.put(&vhost_user::disk(socket, &target_after(first, nr)))?;
         }
@@ -88,7 +94,12 @@ fn xml(context: &Context, arguments: &OneResource, transport: Transport) -> Resu
     }
     let socket = socket_of(context, &config, &resource.name)?;
     let reconnects = reconnects();
-    for (nr, volume) in row.disk_places().zip(&resource.volumes) {
+    for (nr, volume) in row
+        .disk_places()
+        .zip(&resource.volumes)
+        .skip(index)
+        .take(count)
+    {
         let export = match nr {
             0 => resource.name.clone(),
             _ => format!("{}/{}", resource.name, volume.id.0),

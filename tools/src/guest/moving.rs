@@ -27,6 +27,7 @@ use crate::context::{Context, Failure};
 use crate::create_md::{check_no_writer, failed as path_failed};
 use crate::local;
 use crate::orders::{put_plan, snapshot, unexpected};
+use crate::selector::VolumeName;
 
 /// `guest migrate-in`.
 ///
@@ -38,28 +39,43 @@ pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Fail
         into: arguments,
         yes_lose,
     } = order;
-    let (config, name) = (context.load_config()?.config, &arguments.resource);
+    let config = context.load_config()?.config;
+    let named = VolumeName::parse(&arguments.resource)?;
+    let (name, export) = (named.resource, &named.export());
     let status = snapshot(context, Some(name))?;
     let resource = status.resources.first().ok_or_else(unexpected)?;
     let found = Found::look(&config, &status.node, &arguments.disk)?;
     vhost_user::check_copy(&found)?;
     let path = socket_of(context, &config, name)?;
     let backing =
-        |format| backing_of_export(&path, name, driver(format, EXPORT_TUNING), reconnects());
-    if found.running.is_some() && found.is_export(name, &path) {
+        |format| backing_of_export(&path, export, driver(format, EXPORT_TUNING), reconnects());
+    if found.running.is_some() && found.is_export(export, &path) {
         found.define(&backing(&found.defined.top.format))?;
-        context.tell_result(&format!("{} is {name} already", found.name()));
+        context.tell_result(&format!("{} is {export} already", found.name()));
         return Ok(exit::OK);
     }
-    let DomainWords { bind, .. } = DomainWords::of(&found, name);
+    let DomainWords { bind, .. } = DomainWords::of(&found, &arguments.resource);
     found.must_run(&format!(
-        "or, without a copy, only if {name} has its newest data: {bind}"
+        "or, without a copy, only if {export} has its newest data: {bind}"
     ))?;
-    if starter(context, &config, |it| it.name == *name)?.is_some() {
+    if starter(context, &config, |it| it.name == name)?.is_some() {
         let what = format!("{} is not copied into {name}", found.name());
         let why = format!(
             "{name} has a guest already: after a failure that guest would be started from an incomplete copy"
         );
+        let domain = &arguments.disk.domain;
+        if resource
+            .guest
+            .as_ref()
+            .is_some_and(|it| it.domain == *domain)
+            && named.number > Some(0)
+        {
+            let next = format!(
+                "to copy it to a new volume: twinadm guest protect {}",
+                quoted(domain)
+            );
+            return Err(unfit(&what, &why).next(next).into());
+        }
         return Err(unfit(&what, &why)
             .next(format!(
                 "twinadm down {name} on both nodes, take [resource.{name}.guest] out of its files"
@@ -72,34 +88,32 @@ pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Fail
     let node = config.node(local::data_node(&config, &status.node)?);
     let other = defined_with_export(node, name, &arguments.disk.domain);
     check_no_other_guest(context, &found, name, other)?;
-    if let Some(resource) = config.resource(name) {
-        check_export_unused(&found, resource)?;
-    }
-    check_resource(context, resource, &found, &path, yes_lose.as_deref())?;
+    check_export_unused(&found, named)?;
+    check_resource(context, resource, named, &found, &path, yes_lose.as_deref())?;
     check_encryption(context, &found)?;
     let backing = backing("raw");
     if context.dry_run {
         return put_plan(
             context,
             &[format!(
-                "{}: copied into {name} while it runs",
+                "{}: copied into {export} while it runs",
                 found.name()
             )],
         );
     }
     context.tell(&format!(
-        "{}: copying it into {name}; the guest keeps running",
+        "{}: copying it into {export}; the guest keeps running",
         found.name()
     ));
     found.copy_to(&backing).map_err(|it| {
         it.next(format!(
-            "the guest continues on its old disk; the copy in {name} is incomplete: never `bind` it, but run this \
+            "the guest continues on its old disk; the copy in {export} is incomplete: never `bind` it, but run this \
              command again"
         ))
     })?;
     found.define_copy(&backing)?;
     context.tell_result(&format!(
-        "{} is {name} now; the old disk is kept as it was at this moment, and is not used any more\n\
+        "{} is {export} now; the old disk is kept as it was at this moment, and is not used any more\n\
          next: when it suits, shut the guest down and start it (a reboot from within is not enough): only then it \
          waits while a daemon restarts, and can follow {name} to the other host (/usr/share/doc/twinblk/guests.md)",
         found.name()
@@ -167,18 +181,21 @@ pub(crate) fn bind(
     arguments: &IntoResource,
     transport: Transport,
 ) -> Result<u8, Failure> {
-    let (config, name) = (context.load_config()?.config, &arguments.resource);
+    let config = context.load_config()?.config;
+    let named = VolumeName::parse(&arguments.resource)?;
+    let (name, export) = (named.resource, &named.export());
     let resource = config
         .resource(name)
         .ok_or_else(|| local::no_such_resource(name))?;
     let found = Found::here(context, &config, &arguments.disk)?;
-    found.must_be_off(&DomainWords::of(&found, name).migrate_in)?;
+    found.must_be_off(&DomainWords::of(&found, &arguments.resource).migrate_in)?;
     let node = local::data_node(&config, &local::node_name(context, "guest")?)?;
     check_heir(context, (resource, node), &found)?;
     let other = defined_with_export(config.node(node), name, &arguments.disk.domain);
     check_no_other_guest(context, &found, name, other)?;
-    check_export_unused(&found, resource)?;
-    let volume = resource.volumes.first().ok_or_else(unexpected)?;
+    check_export_unused(&found, named)?;
+    let index = named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
+    let volume = &resource.volumes[index];
     let new = NewSource {
         data: &volume.replica(node).disk,
         resource: Some(name),
@@ -187,13 +204,13 @@ pub(crate) fn bind(
     if transport == Transport::VhostUser {
         let sockets = vhost_user::sockets(context, resource)?;
         vhost_user::check_disk(&found, &format)?;
-        let backing = vhost_user::backing(sockets.first().ok_or_else(unexpected)?);
-        return redefine(context, &found, &backing, name);
+        let backing = vhost_user::backing(sockets.get(index).ok_or_else(unexpected)?);
+        return redefine(context, &found, &backing, export);
     }
     let driver = driver(&format, " error_policy='stop'");
     let socket = socket_of(context, &config, name)?;
-    let backing = backing_of_export(&socket, name, driver, reconnects());
-    let code = redefine(context, &found, &backing, name)?;
+    let backing = backing_of_export(&socket, export, driver, reconnects());
+    let code = redefine(context, &found, &backing, export)?;
     if let Some(other) = found
         .defined
         .read_error_policy

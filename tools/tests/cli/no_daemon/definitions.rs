@@ -89,10 +89,36 @@ fn bind_keeps_the_tuning_and_the_format_or_refuses() {
     for part in [
         &format!("{driver} error_policy='stop'/>"),
         "name='vm-web'",
+        "snapshot='no'",
         "<serial>a&amp;b</serial>",
     ] {
         assert!(new.contains(part), "{part} in {new}");
     }
+}
+
+#[test]
+fn a_further_volume_is_named_by_its_number() {
+    let Some(scratch) = host(|_| domain("web", &disk("block", "<source dev='/dev/drbd7'/>")))
+    else {
+        return;
+    };
+    let at = scratch.path("").display().to_string();
+    let volume = |id: u16, more: &str| {
+        scratch.sparse(&format!("kvm-a.{id}.img"), MIB);
+        format!(
+            "[[resource.db.volume]]\nid = {id}\nsize = '1MiB'\ndisk = {{ kvm-a = '{at}kvm-a.{id}.img', kvm-b = '/b/{id}.img' }}\n{more}\n"
+        )
+    };
+    let volumes = volume(0, "meta = { kvm-a = '/a/db.md', kvm-b = '/b/db.md' }") + &volume(3, "");
+    scratch.write("etc/resources.d/db.toml", volumes);
+    let printed = guest(&scratch, &["xml", "db/3"]);
+    assert_eq!(printed.out.matches("<disk ").count(), 1, "{printed:?}");
+    assert_contains!(printed.out, "name='db/3'", "dev='vdb'", "snapshot='no'");
+    for (volume, code) in [("db/x", 2), ("db/1", 7), ("db/3", 0)] {
+        let ran = guest(&scratch, &["bind", "web", "vda", "--into", volume]);
+        assert_eq!(ran.code, code, "{ran:?}");
+    }
+    assert_contains!(defined(&scratch), "name='db/3'");
 }
 
 #[test]
@@ -180,7 +206,7 @@ fn the_printed_disk_validates_and_reconnects_where_libvirt_can() {
     };
     let disk = guest(&scratch, &["xml", "vm-web"]).out;
     let xml = format!(
-        "<domain type='test'><name>new</name><memory>65536</memory><iothreads>1</iothreads>\
+        "<domain type='test'><name>new</name><memory>65536</memory>\
          <os><type>hvm</type></os><devices>{disk}</devices></domain>"
     );
     scratch.write("new.xml", xml);
