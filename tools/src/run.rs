@@ -10,7 +10,7 @@ use clap::CommandFactory;
 use clap::error::ErrorKind;
 use replicator::admin::{self, ErrorId, ErrorReport, exit};
 
-use crate::cli::{self, Cli, Verb};
+use crate::cli::{self, CommandLine, Verb};
 use crate::context::{Context, Failure, Output};
 use crate::drbd::commands::{self, VolumeQuery};
 use crate::interrupt::{exit_on_interrupt, exit_on_termination};
@@ -28,22 +28,22 @@ use crate::{
 /// Runs `twinadm` with these arguments, of which the first is the program's name; returns the exit code.
 #[must_use]
 pub fn main(arguments: Vec<OsString>) -> u8 {
-    let cli = match cli::help::parse(&arguments) {
+    let cli: CommandLine = match cli::help::parse_as(&arguments) {
         Ok(cli) => cli,
         Err(error) => return refuse(&cli::from_drbd::with_tip(error), &arguments),
     };
     let mut context = Context::new(&cli.globals);
-    if wants_json(&cli.verb) {
+    if matches!(&cli.command, cli::Command::Verb(verb) if wants_json(verb)) {
         context.output = Output::Json;
     }
     // The demo has to end its children first, and `top` to restore the terminal: they handle signals
     // themselves.
-    match cli.verb {
-        Verb::Demo(_) | Verb::Top(_) => {}
-        Verb::Backup(_) => exit_on_termination(),
+    match cli.command {
+        cli::Command::Verb(Verb::Demo(_) | Verb::Top(_)) => {}
+        cli::Command::Verb(Verb::Backup(_)) => exit_on_termination(),
         _ => exit_on_interrupt(),
     }
-    match run(&context, &cli.verb) {
+    match run(&context, &cli.command) {
         Ok(code) | Err(Failure::Told(code)) => code,
         Err(Failure::ReaderGone) => exit::OK,
         Err(Failure::Report(report)) => {
@@ -53,7 +53,18 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
     }
 }
 
-fn run(context: &Context, verb: &Verb) -> Result<u8, Failure> {
+fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
+    match command {
+        cli::Command::Verb(verb) => run_verb(context, verb),
+        cli::Command::VolumeAdd(it, flags) if flags.attach => guest::attach_volume(context, it),
+        cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
+        cli::Command::Backup(cli::BackupCommand::Unschedule(it)) => {
+            crate::backup::unschedule(context, &it.resource)
+        }
+    }
+}
+
+fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
     if context.dry_run
         && let Some(step) = only_step(verb)
     {
@@ -303,7 +314,7 @@ fn usage_report(text: &str) -> ErrorReport {
 /// The program that an unknown verb stands for. It gets everything behind the verb unchanged. Of the options
 /// before it, it gets the configuration directory, so that a `twinadm` which it calls finds the same files.
 fn external(arguments: &[OsString]) -> Option<(PathBuf, Command)> {
-    let line = Cli::command().allow_external_subcommands(true);
+    let line = CommandLine::command().allow_external_subcommands(true);
     let matches = line.try_get_matches_from(arguments).ok()?;
     let (verb, rest) = matches.subcommand()?;
     let program = find_program(verb)?;

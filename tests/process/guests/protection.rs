@@ -1,5 +1,7 @@
 //! `guest protect` and `guest release` with real guests, each killed after every change that it makes.
 
+mod further_disks;
+
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::os::unix::process::ExitStatusExt;
@@ -24,12 +26,18 @@ const RESOURCE: &str = "vm-o-db--1-";
 
 const DISK_LEN: u64 = 8 << 20;
 
-/// Runs the real `virsh`. After a change that it has not seen before, it kills the process `VICTIM`.
+/// Runs the real `virsh`. After a change that it has not seen before, it kills the process `VICTIM`. If there is a
+/// script `before-resume`, it runs that instead.
 const VIRSH: &str = r#"#!/bin/sh
 dir=$(dirname "$0")
+if [ -e "$dir/before-resume" ]; then
+    PATH=${PATH#*:}
+    case " $* " in *' resume '*) . "$dir/before-resume"; esac
+    exec virsh "$@"
+fi
 PATH=${PATH#*:} virsh "$@"
 status=$?
-case " $* " in *' define '* | *' start '* | *' blockcopy '* | *blockjob' --'[ap]* | *' destroy '* | *' autostart '*)
+case " $* " in *' define '* | *' start '* | *' blockcopy '* | *blockjob' --'[ap]* | *' destroy '* | *' autostart '* | *' attach-device '*)
     mkdir "$dir/seen-$(echo "$*" | cksum | tr -d ' ')" 2> /dev/null && kill -KILL "$VICTIM"
 esac
 exit $status
@@ -54,7 +62,7 @@ impl Story {
         }
         cluster.bring_up();
         let dir = cluster.dir.to_path_buf();
-        for name in ["old", "a", "b", "out", "bin"] {
+        for name in ["old", "a", "bin"] {
             fs::create_dir(dir.join(name)).unwrap();
         }
         fs::write(dir.join("bin/virsh"), VIRSH).unwrap();
@@ -103,7 +111,7 @@ impl Story {
              <os><type machine='pc'>hvm</type></os><features><acpi/></features>\
              <devices><controller type='usb' model='none'/>\
              <disk type='file'><source file='{old}/boot.img'/><target dev='vda'/></disk>\
-             <disk type='volume'><driver type='qcow2' discard='unmap'/><source pool='old' volume='top.qcow2'/>\
+             <disk type='volume'><driver type='qcow2'/><source pool='old' volume='top.qcow2'/>\
                <target dev='vdb'/></disk>\
              <disk type='file' device='cdrom'><source file='{old}/cd.iso'/><target dev='hdc'/></disk>\
              {more}</devices></domain>"
@@ -253,7 +261,9 @@ fn a_guest_is_protected_and_released_wherever_the_commands_are_killed() {
     unfit_guests_are_refused(&story);
     a_running_guest_is_protected(&story);
     a_running_guest_is_released(&story);
-    a_guest_that_is_off_is_protected_and_fails_over(&mut story);
+    a_guest_that_is_off_is_protected(&story);
+    further_disks::are_taken_in(&story);
+    the_guest_fails_over(&mut story);
 }
 
 fn unfit_guests_are_refused(story: &Story) {
@@ -288,9 +298,18 @@ fn unfit_guests_are_refused(story: &Story) {
     story.define(&format!(
         "<disk type='file'><driver type='qcow2'/><source file='{huge}'/><target dev='vdc'/></disk>"
     ));
-    let too_small = ran(story.protect(&[]));
-    assert!(too_small.code != Some(0), "{too_small:?}");
-    assert_contains!(too_small.stderr, "TiB", "--pool");
+    // A filesystem may not allow such a file, however sparse it is.
+    let is_possible = File::create(story.dir.join("probe"))
+        .unwrap()
+        .set_len(60 << 40)
+        .is_ok();
+    let plan = ran(story.protect(&["-n"]));
+    assert_eq!(plan.code == Some(14), is_possible, "{plan:?}");
+    assert_contains!(
+        plan.stderr,
+        "TiB",
+        if is_possible { "may grow" } else { "--pool" }
+    );
     story.define("");
     let shared = format!(
         "<disk type='file'><source file='{}'/><target dev='vda'/></disk>",
@@ -300,10 +319,24 @@ fn unfit_guests_are_refused(story: &Story) {
     assert_contains!(refusal(), "other uses its disk vda");
     story.virsh(&["undefine", "other"]);
 
-    let plan = ran(story.protect(&["-n"])).stdout;
+    let plan = ran(story.protect(&["-n"]));
+    let cloned = program(
+        "cp",
+        &[
+            "--reflink=always",
+            &story.path("old/boot.img"),
+            &story.path("probe"),
+        ],
+    );
+    assert_eq!(
+        plan.stderr.matches("cannot take snapshots").count(),
+        if cloned.code == Some(0) { 0 } else { 2 },
+        "{plan:?}"
+    );
     assert_contains!(
-        plan,
+        plan.stdout,
         &format!("copy vdb to {RESOURCE}/1"),
+        "kvm-b: mkdir -p",
         "define it on kvm-b"
     );
     assert_eq!(fs::read_dir(story.dir.join("a")).unwrap().count(), 0);
@@ -397,9 +430,17 @@ fn a_running_guest_is_released(story: &Story) {
     );
     let known = story.hosts.libvirt(B).virsh(&["list", "--all", "--name"]);
     assert_eq!(known.ok().trim(), "");
+    assert!(
+        !story
+            .virsh(&["dumpxml", "--inactive", DOMAIN])
+            .contains("snapshot=")
+    );
+    let cluster = &story.hosts.cluster;
+    cluster.follow(A, &said, "twinadm secondary");
+    cluster.adm(A, &["status", RESOURCE]).exits(7);
 }
 
-fn a_guest_that_is_off_is_protected_and_fails_over(story: &mut Story) {
+fn a_guest_that_is_off_is_protected(story: &Story) {
     story.virsh(&["destroy", DOMAIN]);
     let (kills, _) = story.finish(|| story.protect(&["--resource=again"]), || ());
     assert!(kills >= 2, "the start and the end of its QEMU");
@@ -411,15 +452,28 @@ fn a_guest_that_is_off_is_protected_and_fails_over(story: &mut Story) {
     );
     assert_contains!(ran(story.protect(&[])).exits(0), "protected already");
 
-    // A guest that was set up by hand has a table without the key.
+    // A guest that was set up by hand has a table without the key, and disks that allow snapshots.
+    let definition = || story.virsh(&["dumpxml", DOMAIN]);
+    fs::write(
+        story.dir.join("guest.xml"),
+        definition().replace(" snapshot='no'", ""),
+    )
+    .unwrap();
+    story.virsh(&["define", &story.path("guest.xml")]);
     let file = story.dir.join("etc/resources.d/again.toml");
     edit(&file, |text| text.replace("replicate-state = true", ""));
     story.hosts.cluster.adm_on_both(&["adjust"]);
     assert_contains!(ran(story.protect(&[])).exits(0), "it starts on kvm-b");
     assert_contains!(fs::read_to_string(&file).unwrap(), "replicate-state = true");
+    assert_eq!(definition().matches("snapshot='no'").count(), 2);
+}
 
+fn the_guest_fails_over(story: &mut Story) {
     story.hosts.lose(A);
-    story.wait_for_writes("b/again.img", 3);
+    let has_booted = || counters(&story.dir.join("b/again.img")).0 == 4;
+    wait_until("it has booted", LIMIT, has_booted);
+    story.wait_for_writes("b/again.img", 4);
+    further_disks::assert_on_peer(story);
     story.assert_second_disk("b/again.1.img");
     let alone = story
         .hosts

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::Cli;
+use super::CommandLine;
 
 /// Options that ask for what the verb does anyway: it does not negotiate with the peer, and a resize copies nothing.
 const IMPLIED: &[(&str, &str)] = &[
@@ -214,7 +214,7 @@ const REQUIRED: &[(&str, &str)] = &[
 /// The command line in twinadm's order, if it has `drbdadm`'s: that takes the options of a verb before it, too, as in
 /// `drbdadm -- --force primary r0`.
 pub(super) fn rearranged(arguments: &[OsString]) -> Option<Vec<OsString>> {
-    let command = Cli::command();
+    let command = CommandLine::command();
     let (program, mut rest) = arguments.split_first()?;
     let (mut line, mut options) = (vec![program.clone()], Vec::new());
     let verb = loop {

@@ -1,13 +1,13 @@
 //! The help of `twinadm`: all verbs in groups, and each verb with its own options. Pure.
 //!
-//! The texts are those of [`Cli`], which manual pages and completions use, too. Only the order is defined here.
+//! The texts are those of the verbs' types, which manual pages and completions use, too. Only the order is defined here.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use clap::{Args, Command, CommandFactory, FromArgMatches};
+use clap::{Args, Command, CommandFactory, Parser};
 
-use super::{Cli, EXIT_CODES, from_drbd};
+use super::{Cli, CommandLine, EXIT_CODES, from_drbd};
 
 /// `help`.
 #[derive(Clone, Debug, Args)]
@@ -170,35 +170,50 @@ const WIDTH: usize = 96;
 /// Column in which the description of a verb begins.
 const INDENT: usize = 20;
 
-/// Reads a command line.
+/// Reads a command line of version 0.2.0.
 ///
 /// # Errors
 /// If the arguments are not a valid command line, or ask for help.
 pub fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    parse_as(arguments)
+}
+
+pub(crate) fn parse_as<P: Parser>(arguments: &[OsString]) -> Result<P, clap::Error> {
     parse_as_typed(arguments).or_else(|error| match from_drbd::rearranged(arguments) {
         Some(arguments) if error.use_stderr() => parse_as_typed(&arguments),
         _ => Err(error),
     })
 }
 
-fn parse_as_typed(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    let mut command = command();
+fn parse_as_typed<P: Parser>(arguments: &[OsString]) -> Result<P, clap::Error> {
+    let mut command = for_prompt(P::command());
     let mut matches = command.try_get_matches_from_mut(arguments)?;
-    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+    P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
 }
 
 /// The command line with the help texts for the prompt.
 #[must_use]
 pub fn command() -> Command {
-    own_options("Options of every verb, such as --node and -o json: twinadm help options")
-        .help_template("{before-help}")
-        .before_help(overview())
-        .before_long_help(all())
+    for_prompt(CommandLine::command())
+}
+
+fn for_prompt(top: Command) -> Command {
+    with_own_options(
+        top,
+        "Options of every verb, such as --node and -o json: twinadm help options",
+    )
+    .help_template("{before-help}")
+    .before_help(overview())
+    .before_long_help(all())
 }
 
 /// The command line with only its own options shown for each verb; `words` end each help text.
 #[must_use]
 pub fn own_options(words: &str) -> Command {
+    with_own_options(CommandLine::command(), words)
+}
+
+fn with_own_options(top: Command, words: &str) -> Command {
     fn ended(verb: Command, words: &str) -> Command {
         verb.after_help(words.to_owned())
             .mut_subcommands(|verb| ended(verb, words))
@@ -207,8 +222,7 @@ pub fn own_options(words: &str) -> Command {
         let is_global = argument.is_global_set();
         argument.hide(is_global)
     };
-    Cli::command()
-        .mut_args(hidden)
+    top.mut_args(hidden)
         .mut_subcommands(|verb| ended(verb, words))
 }
 
@@ -231,7 +245,7 @@ pub fn overview() -> String {
 /// The help page of all verbs, each with what it does.
 #[must_use]
 pub fn all() -> String {
-    let cli = Cli::command();
+    let cli = CommandLine::command();
     let mut text = String::from("Usage: twinadm [OPTIONS] VERB ...\n");
     for group in GROUPS {
         _ = writeln!(text, "\n{}", group.title);
@@ -248,7 +262,7 @@ pub fn all() -> String {
 /// The options that every verb has.
 #[must_use]
 pub fn options() -> String {
-    let cli = Cli::command();
+    let cli = CommandLine::command();
     let globals = cli
         .get_arguments()
         .filter(|argument| argument.is_global_set());
@@ -302,7 +316,7 @@ mod tests {
 
     #[test]
     fn every_verb_is_in_exactly_one_group() {
-        let cli = Cli::command();
+        let cli = CommandLine::command();
         let verbs = cli.get_subcommands().filter(|verb| !verb.is_hide_set());
         let mut verbs: Vec<&str> = verbs.map(Command::get_name).collect();
         let grouped = GROUPS.iter().flat_map(|group| group.verbs);
@@ -323,7 +337,7 @@ mod tests {
         );
         for typed in GROUPS.iter().flat_map(|group| group.common) {
             let mut words = typed.split([' ', '|']);
-            let cli = Cli::command();
+            let cli = CommandLine::command();
             let verb = cli.find_subcommand(words.next().unwrap()).expect(typed);
             for word in words {
                 let option = word

@@ -6,6 +6,7 @@ use clap::Parser;
 
 pub use self::backup::{Backup, BackupCreate, BackupVerb, Restore};
 pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
+pub(crate) use self::command::{BackupCommand, Command, CommandLine};
 pub use self::configuring::{Adjust, Apply, Check, Dump, DumpFormat};
 pub use self::drill::{Drill, DrillIsolate};
 pub use self::explaining::{History, Quorum, WhatIf, WhatIfKill, Why};
@@ -39,6 +40,7 @@ pub use self::volumes::{Resize, Unmap, VolumeAdd, VolumeDel, VolumeVerb};
 
 mod backup;
 mod bench;
+mod command;
 mod configuring;
 mod drill;
 mod explaining;
@@ -68,9 +70,10 @@ held, 14 --dry-run: changes pending, 130 interrupted.";
 /// Default directory of the daemon's control socket.
 pub const RUN_DIR: &str = "/run/twinblk";
 
+// The command line of version 0.2.0. Later verbs and flags are in `command.rs`.
 /// Manages twinblk: replicated volumes for KVM guests.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "twinadm", version, after_help = EXIT_CODES, arg_required_else_help = true, disable_help_subcommand = true)]
+#[command(name = "twinadm", version = replicator::admin::version::full(), after_help = EXIT_CODES, arg_required_else_help = true, disable_help_subcommand = true)]
 pub struct Cli {
     #[command(flatten)]
     #[allow(missing_docs, reason = "clap would take the text for the program's")]

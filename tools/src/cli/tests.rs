@@ -12,6 +12,23 @@ fn parse(line: &str) -> Result<Cli, clap::Error> {
 #[test]
 fn the_tree_is_sound() {
     Cli::command().debug_assert();
+    CommandLine::command().debug_assert();
+}
+
+#[test]
+fn a_later_flag_is_parsed_and_explained_with_its_verb() {
+    let line = "twinadm volume add r --size 1MiB --attach -n";
+    let parsed = CommandLine::try_parse_from(line.split(' ')).unwrap();
+    assert!(parsed.globals.dry_run);
+    assert!(
+        matches!(parsed.command, Command::VolumeAdd(add, flags) if add.size == Some(1 << 20) && flags.attach)
+    );
+    assert!(parse(line).is_err(), "the released type would drop it");
+    let help = help::of_verb(&["volume", "add"].map(str::to_owned)).unwrap();
+    assert!(
+        help.starts_with("Add a volume") && help.contains("--attach"),
+        "{help}"
+    );
 }
 
 #[test]
@@ -249,7 +266,7 @@ fn every_command_of_the_pages_for_operators_is_one() {
             .unwrap_or(after.len());
         let words = after[..end].split_whitespace();
         let line: Vec<&str> = std::iter::once("twinadm").chain(words).collect();
-        if let Err(error) = Cli::try_parse_from(&line) {
+        if let Err(error) = CommandLine::try_parse_from(&line) {
             panic!("{line:?}: {error}");
         }
         commands += 1;

@@ -50,6 +50,14 @@ pub struct VolumeAdd {
     pub pools: Vec<Pool>,
 }
 
+/// Further flags of `volume add`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct VolumeAddFlags {
+    /// Also give it to the resource's libvirt guest, running or not, as its next disk; run this on the Primary
+    #[arg(long)]
+    pub(crate) attach: bool,
+}
+
 /// `resize`.
 #[derive(Clone, Debug, Args)]
 pub struct Resize {

@@ -149,10 +149,7 @@ impl Libvirt {
         let mut command = self.virsh();
         command.args(["define", "/dev/stdin"]);
         self.run(command, definition, "define", Command::spawn)?;
-        // libvirt syncs the file, but not its name. Its session instance keeps definitions elsewhere.
-        File::open("/etc/libvirt/qemu")
-            .and_then(|it| it.sync_all())
-            .ok();
+        sync_definitions();
         Ok(())
     }
 
@@ -170,7 +167,9 @@ impl Libvirt {
         attach(disk).or_else(|report| {
             let anywhere = without_address(disk, target).filter(|it| it != disk);
             attach(&anywhere.ok_or(report)?)
-        })
+        })?;
+        sync_definitions();
+        Ok(())
     }
 
     /// Runs a verb that changes something, for as long as that takes, with `input` as its standard input.
@@ -286,6 +285,13 @@ impl Libvirt {
             false => Err(failed(verb, &reason(&output.stderr))),
         }
     }
+}
+
+/// libvirt syncs the file of a definition, but not its name. Only the system instance has this directory.
+fn sync_definitions() {
+    File::open("/etc/libvirt/qemu")
+        .and_then(|it| it.sync_all())
+        .ok();
 }
 
 /// Major and minor number of a version such as `11.3.0`.

@@ -21,6 +21,7 @@ use twinblk::guests::definition::{Backing, VHOST_USER, escaped, with_backing, wi
 pub(crate) use self::defined::{check_no_snapshot, defined_with};
 pub(crate) use self::format::image_format;
 pub(crate) use self::libvirt::Libvirt;
+pub(crate) use self::protection::attach_volume;
 pub(crate) use self::saved::check_not_saved;
 use crate::cli::{Guest, OneResource, Transport};
 use crate::context::{Context, Failure};

@@ -9,7 +9,7 @@ use clap_complete::Shell;
 use replicator::admin::exit;
 use twinblk::config::{Config, Earlier, load_usable};
 
-use crate::cli::{self, Cli};
+use crate::cli::{self, CommandLine};
 use crate::context::{Context, Failure};
 
 /// What an argument names.
@@ -55,7 +55,7 @@ fn names_of(config: &Config, wanted: Names) -> Vec<&str> {
 
 /// What the last word may name, and the configuration directory if the words before it name one.
 fn expected(words: &[String]) -> (Option<Names>, Option<PathBuf>) {
-    let mut command = Cli::command();
+    let mut command = CommandLine::command();
     command.build();
     let Some((last, before)) = words.split_last() else {
         return (None, None);
@@ -118,7 +118,7 @@ fn names_in(argument: &Arg) -> Option<Names> {
 
 fn script(shell: Shell) -> String {
     let mut text = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "twinadm", &mut text);
+    clap_complete::generate(shell, &mut CommandLine::command(), "twinadm", &mut text);
     let words = without_hidden(&String::from_utf8_lossy(&text));
     match shell {
         Shell::Bash => words.replace("complete -F _twinadm ", "complete -F _twinadm_names ") + BASH,
@@ -136,7 +136,7 @@ fn script(shell: Shell) -> String {
 
 /// Removes the hidden verbs, which clap offers as well.
 fn without_hidden(script: &str) -> String {
-    let command = Cli::command();
+    let command = CommandLine::command();
     let hidden = command.get_subcommands().filter(|it| it.is_hide_set());
     let hidden: Vec<&str> = hidden.map(Command::get_name).collect();
     let offers = |line: &str, name: &str| {
@@ -188,7 +188,7 @@ fn fish() -> String {
     let ask =
         "(timeout 0.2 twinadm __complete -- (commandline -opc)[2..] (commandline -ct) 2>/dev/null)";
     let mut text = format!("complete -c twinadm -f -a \"{ask}\"\n");
-    for name in options_with_names(&Cli::command()) {
+    for name in options_with_names(&CommandLine::command()) {
         text += &format!("complete -c twinadm -l {name} -x -a \"{ask}\"\n");
     }
     text

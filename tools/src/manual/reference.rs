@@ -10,7 +10,7 @@ use replicator::admin::Code;
 use serde_json::Value;
 use twinblk::config::{FileKind, ResourceConfig, SourceFile, parse};
 
-use crate::cli::Cli;
+use crate::cli::CommandLine;
 
 const SCHEMA: &str = include_str!("../schema/config.json");
 
@@ -211,7 +211,7 @@ fn every_command_on_a_page_is_accepted() {
             commands += 1;
             let words = ["twinadm"].into_iter().chain(command.split_whitespace());
             // clap returns the text of `--help` as an error, too.
-            if let Err(error) = Cli::try_parse_from(words)
+            if let Err(error) = CommandLine::try_parse_from(words)
                 && error.use_stderr()
             {
                 refused.push(format!("{name}: twinadm {command}: {}", error.kind()));

@@ -12,6 +12,7 @@ use replicator::types::{NodeId, VolumeId};
 use twinblk::config::size_text;
 
 use super::mirrored::{Mirrored, put_done};
+use super::new_volumes::read;
 use super::pool::{self, Place};
 use crate::config_edit::{ConfigFile, Table, per_node};
 use crate::context::{Context, Failure};
@@ -41,13 +42,12 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAdd) -> Resul
             }
         });
     };
-    let mirrored = Mirrored::read(context, name, &format!("{name} gets no further volume"))?;
-    let places = pool::places_beside(&mirrored.config, &arguments.pools, &mirrored.resource)?;
-    let addition = Addition::new(&mirrored, selector.volume, size, &places)?;
-    let steps = addition.look(context)?;
     if context.dry_run {
-        return put_plan(context, &steps);
+        return put_plan(context, &check_addition(context, arguments, size)?);
     }
+    let mirrored = read(context, name)?;
+    let addition = Addition::of(&mirrored, arguments, size)?;
+    addition.look(context)?;
     addition.make(context)?;
     let label = format!("{name}/{}", addition.volume.0);
     let message = match addition.has_joined {
@@ -55,6 +55,22 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAdd) -> Resul
         false => format!("{label} was added: empty, in sync, and exported under this name"),
     };
     put_done(context, name, !addition.has_joined, &message)
+}
+
+/// The steps of [`add_volume`] with this `size`.
+///
+/// # Errors
+/// What it would refuse.
+pub(crate) fn check_addition(
+    context: &Context,
+    arguments: &cli::VolumeAdd,
+    size: u64,
+) -> Result<Vec<String>, Failure> {
+    let mirrored = read(
+        context,
+        arguments.volume.resource.as_deref().unwrap_or_default(),
+    )?;
+    Ok(Addition::of(&mirrored, arguments, size)?.look(context)?)
 }
 
 /// A volume that is to be added with new disks, or was added before.
@@ -68,6 +84,15 @@ pub(super) struct Addition<'a> {
 }
 
 impl<'a> Addition<'a> {
+    fn of(
+        mirrored: &'a Mirrored,
+        arguments: &cli::VolumeAdd,
+        size: u64,
+    ) -> Result<Self, ErrorReport> {
+        let places = pool::places_beside(&mirrored.config, &arguments.pools, &mirrored.resource)?;
+        Self::new(mirrored, arguments.volume.volume, size, &places)
+    }
+
     /// Without a `number` the volume gets the one after the last volume of the view, so that an interrupted command is
     /// continued.
     pub(super) fn new(

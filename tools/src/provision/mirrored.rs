@@ -375,7 +375,7 @@ fn is_mirrored(status: &ResourceStatus) -> bool {
 }
 
 /// Prints the result in the form that a daemon's answer gets.
-pub(super) fn put_done(
+pub(crate) fn put_done(
     context: &Context,
     name: &str,
     changed: bool,

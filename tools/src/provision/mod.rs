@@ -47,11 +47,12 @@ use crate::orders::{snapshot, unexpected};
 use crate::selector::Selector;
 use crate::wait::{Goal, wait};
 
-pub(crate) use add_volume::add_volume;
+pub(crate) use add_volume::{add_volume, check_addition};
 pub(crate) use adopt::adopt;
 pub(crate) use create::create;
 pub(crate) use disks::run_disks_part;
 pub(crate) use filesystem::{create_directory, free_bytes, try_reflink};
+pub(crate) use mirrored::put_done;
 pub(crate) use new_resource::{
     NewResource, check_resource, check_thin_resource, ensure_resource, ensure_thin_resource,
 };

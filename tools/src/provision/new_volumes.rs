@@ -20,7 +20,7 @@ pub(crate) struct NewVolume {
     pub(crate) data_bytes: u64,
 }
 
-fn read(context: &Context, name: &str) -> Result<Mirrored, Failure> {
+pub(super) fn read(context: &Context, name: &str) -> Result<Mirrored, Failure> {
     Mirrored::read(context, name, &format!("{name} gets no further volume"))
 }
 

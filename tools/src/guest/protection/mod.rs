@@ -8,6 +8,7 @@
 //! A command that is run again finds its position in the state of guest and resource, and in a small journal. The disks
 //! that a guest leaves are only read.
 
+mod attach;
 mod domain;
 mod image;
 mod intake;
@@ -27,6 +28,7 @@ use replicator::admin::text::quoted;
 use replicator::types::{Failover, HostRequirement};
 use twinblk::config::Config;
 
+pub(crate) use self::attach::attach_volume;
 use self::domain::Domain;
 use self::plan::{Facts, Plan, is_on};
 use self::preparation::Preparation;
@@ -119,7 +121,7 @@ pub(super) fn release(context: &Context, arguments: &Release) -> Result<u8, Fail
     let resource = &plan.journal.resource;
     if hosts.config.resource(resource).is_some() {
         context.tell_result(&format!(
-            "{resource} is kept, and is no longer used; to remove it: twinadm secondary {resource}; twinadm remove {resource} --yes"
+            "{resource} is kept, and is no longer used; to remove it: twinadm secondary {resource}; then: twinadm remove {resource} --yes"
         ));
     }
     Ok(exit::OK)

@@ -1,0 +1,101 @@
+//! The open successors of [`Cli`](super::Cli) and [`Verb`], which outside programs construct and match exhaustively.
+//!
+//! Parser, help, man pages and completion all use [`CommandLine`]. A new verb, or a released one with new flags, is a
+//! variant of [`Command`], a line of [`EXTENSIONS`], and an arm of [`Command::from_arg_matches`].
+
+use clap::builder::Resettable;
+use clap::{ArgMatches, Args, FromArgMatches, Parser, Subcommand};
+
+use super::volumes::VolumeAddFlags;
+use super::{EXIT_CODES, Globals, OneResource, Verb, VolumeAdd};
+
+/// Adds flags or verbs to a command.
+type Extension = fn(clap::Command) -> clap::Command;
+
+/// The additions to version 0.2.0, each with the words of the verb that it extends; none for the top level.
+const EXTENSIONS: &[(&[&str], Extension)] = &[
+    (&["volume", "add"], VolumeAddFlags::augment_args),
+    (&["backup"], BackupCommand::augment_subcommands),
+];
+
+/// Manages twinblk: replicated volumes for KVM guests.
+#[derive(Clone, Debug, Parser)]
+#[command(name = "twinadm", version = replicator::admin::version::full(), after_help = EXIT_CODES, arg_required_else_help = true, disable_help_subcommand = true)]
+pub(crate) struct CommandLine {
+    #[command(flatten)]
+    pub(crate) globals: Globals,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// One verb with its arguments.
+#[derive(Clone, Debug)]
+pub(crate) enum Command {
+    /// A verb that is as in version 0.2.0.
+    Verb(Verb),
+    VolumeAdd(VolumeAdd, VolumeAddFlags),
+    Backup(BackupCommand),
+}
+
+/// Further verbs of `backup`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Expect no more backups of a resource, which ends W0315; disable its timer first
+    Unschedule(OneResource),
+}
+
+impl FromArgMatches for Command {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let (mut words, mut own) = (Vec::new(), matches);
+        while let Some((word, inner)) = own.subcommand() {
+            words.push(word);
+            own = inner;
+        }
+        Ok(match words[..] {
+            ["volume", "add"] => Self::VolumeAdd(read(own)?, read(own)?),
+            ["backup", "unschedule"] => Self::Backup(BackupCommand::Unschedule(read(own)?)),
+            _ => Self::Verb(read(matches)?),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = read(matches)?;
+        Ok(())
+    }
+}
+
+impl Subcommand for Command {
+    fn augment_subcommands(top: clap::Command) -> clap::Command {
+        let released = Verb::augment_subcommands(top);
+        EXTENSIONS.iter().fold(released, |top, (words, extension)| {
+            extended(top, words, *extension)
+        })
+    }
+
+    fn augment_subcommands_for_update(top: clap::Command) -> clap::Command {
+        Self::augment_subcommands(top)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        let top = Self::augment_subcommands(clap::Command::default());
+        top.find_subcommand(name).is_some()
+    }
+}
+
+fn read<T: FromArgMatches>(matches: &ArgMatches) -> Result<T, clap::Error> {
+    T::from_arg_matches(matches)
+}
+
+fn extended(command: clap::Command, words: &[&str], extension: Extension) -> clap::Command {
+    let Some((word, rest)) = words.split_first() else {
+        // clap would describe the verb by the doc comment of the extension.
+        let [about, long_about] =
+            [command.get_about(), command.get_long_about()].map(|it| Resettable::from(it.cloned()));
+        return extension(command).about(about).long_about(long_about);
+    };
+    // `mut_subcommand` would change the order of the verbs.
+    command.mut_subcommands(|verb| match verb.get_name() == *word {
+        true => extended(verb, rest, extension),
+        false => verb,
+    })
+}
