@@ -304,6 +304,10 @@ impl Network {
             }
             _ => Vec::new(),
         };
+        // A bridge without uplinks is for this host's guests, and gets its carrier with the first of them.
+        if link.kind == LinkKind::Bridge && below.is_empty() {
+            return Ok(());
+        }
         // A veth device leads to a container, unless it is the only way out.
         if below.iter().any(|it| it.kind != LinkKind::Veth) {
             below.retain(|it| it.kind != LinkKind::Veth);
@@ -484,6 +488,13 @@ mod tests {
             host.check(&address, false),
             Err(AddressFault::NoCarrier("eth5".into()))
         );
+    }
+
+    #[test]
+    fn a_bridge_for_guests_only_needs_no_carrier() {
+        let mut host = network(&["10.0.0.1/24"]);
+        (host.links[0].kind, host.links[0].state) = (LinkKind::Bridge, LinkState::NoCarrier);
+        assert_eq!(host.check(&on_eth0("10.0.0.50/24", None), false), Ok(()));
     }
 
     #[test]
