@@ -5,5 +5,6 @@ use std::process::ExitCode;
 use twinblk::daemon;
 
 fn main() -> ExitCode {
+    replicator::admin::version::set_commit(option_env!("TWINBLK_COMMIT"));
     daemon::data_node_main()
 }

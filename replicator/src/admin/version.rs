@@ -21,7 +21,7 @@ pub fn full() -> &'static str {
     WITH_COMMIT.get().map_or(RELEASE, String::as_str)
 }
 
-/// The commit; `None` after a build without git.
+/// The commit; `None` unless the build had it in `TWINBLK_COMMIT`, which `cargo xtask` sets.
 #[must_use]
 pub fn commit() -> Option<&'static str> {
     full().split_once('+').map(|(_, commit)| commit)

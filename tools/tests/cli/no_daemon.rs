@@ -422,9 +422,14 @@ fn errors_are_json_when_asked() {
 #[test]
 fn version_needs_no_daemon() {
     let ran = Scratch::new().twinadm(&["version"]);
+    // `cargo xtask` sets it for the build and for the tests.
+    let commit = std::env::var("TWINBLK_COMMIT").map_or(String::new(), |it| format!("+{it}"));
     assert_eq!(
         (ran.code, ran.out),
-        (0, format!("twinadm {}\n", env!("CARGO_PKG_VERSION")))
+        (
+            0,
+            format!("twinadm {}{commit}\n", env!("CARGO_PKG_VERSION"))
+        )
     );
 }
 

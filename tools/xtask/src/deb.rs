@@ -8,8 +8,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
 
-use crate::{Outcome, cockpit, copy, run};
+use crate::{Outcome, cockpit, copy, run, version};
 
 /// One package.
 struct Package {
@@ -206,7 +207,9 @@ fn pack(
         fs::remove_dir_all(&tree).map_err(|error| error.to_string())?;
     }
     fill(&tree).map_err(|error| format!("{name}: {error}"))?;
-    let file = tree.with_file_name(format!("{name}_{VERSION}_{architecture}.deb"));
+    remove_earlier(&profile.out(), name).map_err(|error| format!("{name}: {error}"))?;
+    let version = &*VERSION;
+    let file = tree.with_file_name(format!("{name}_{version}_{architecture}.deb"));
     let mut pack = Command::new("dpkg-deb");
     // Packages for tests are not kept, so packing must only be fast.
     pack.args(match profile {
@@ -221,11 +224,23 @@ fn pack(
     Ok(is_made)
 }
 
+/// Removes the files of a package from earlier builds, so that `NAME_*.deb` names only one.
+fn remove_earlier(out: &Path, name: &str) -> std::io::Result<()> {
+    for entry in fs::read_dir(out)? {
+        let path = entry?.path();
+        let file = path.file_name().unwrap_or_default().to_string_lossy();
+        if file.starts_with(&format!("{name}_")) && file.ends_with(".deb") {
+            fs::remove_file(&path)?;
+        }
+    }
+    Ok(())
+}
+
 const CONSOLE: &str = "cockpit-twinblk";
 
 const MAINTAINER: &str = "twinblk maintainers <maintainers@twinblk.invalid>";
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+static VERSION: LazyLock<String> = LazyLock::new(|| version::of_packages(&run::root()));
 
 fn lay_out(package: &Package, programs: &Path, tree: &Path) -> std::io::Result<()> {
     let from = run::root().join("tools/packaging");
@@ -304,10 +319,11 @@ fn lay_out_console(page: &Path, tree: &Path) -> std::io::Result<()> {
         put(&page.join(&path), &installed.join(&path), 0o644)?;
     }
     lay_out_licenses(&tree.join("usr/share/doc").join(CONSOLE))?;
+    let version = &*VERSION;
     let control = format!(
-        "Package: {CONSOLE}\nVersion: {VERSION}\nArchitecture: all\nSection: admin\nPriority: optional\n\
+        "Package: {CONSOLE}\nVersion: {version}\nArchitecture: all\nSection: admin\nPriority: optional\n\
          Maintainer: {MAINTAINER}\nInstalled-Size: {}\n\
-         Depends: cockpit-system (>= 287), twinblk-tools (= {VERSION})\nSuggests: cockpit-ws\n\
+         Depends: cockpit-system (>= 287), twinblk-tools (= {version})\nSuggests: cockpit-ws\n\
          Description: replicated volumes for KVM guests: the page for Cockpit\n \
          Shows nodes, resources and problems, and runs the daily commands.\n \
          It includes Preact and PatternFly: see licenses.txt beside the page.\n",
@@ -375,16 +391,17 @@ fn control(package: &Package, tree: &Path) -> std::io::Result<String> {
         .and_then(|it| it.trim().rsplit(' ').next())
         .unwrap_or("2.36")
         .to_owned();
+    let version = &*VERSION;
     let own = match package.depends {
         "" => String::new(),
-        name => format!(", {name} (= {VERSION})"),
+        name => format!(", {name} (= {version})"),
     };
     let recommends = match package.recommends {
         "" => String::new(),
         names => format!("Recommends: {names}\n"),
     };
     Ok(format!(
-        "Package: {}\nVersion: {VERSION}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
+        "Package: {}\nVersion: {version}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
          Maintainer: {MAINTAINER}\nInstalled-Size: {}\n\
          Depends: libc6 (>= {libc}), libgcc-s1{own}\n{recommends}Description: {}\n \
          Mirrors block volumes between two hosts in userspace, serves them to guests over\n \

@@ -32,6 +32,7 @@ mod share;
 mod shellcheck;
 mod targets;
 mod unpacked;
+mod version;
 mod watchdog;
 mod zoo;
 

@@ -4,9 +4,11 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
 use crate::counts::Counts;
 use crate::failures::Failures;
+use crate::version;
 
 /// The top of the work tree.
 pub(crate) fn root() -> PathBuf {
@@ -35,6 +37,11 @@ pub(crate) fn tree_number() -> u64 {
 pub(crate) fn cargo(line: &str) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(line.split_whitespace()).current_dir(root());
+    // Once, so that a commit during a long run does not have its programs replaced.
+    static COMMIT: LazyLock<Option<String>> = LazyLock::new(|| version::commit(&root()));
+    if let Some(commit) = &*COMMIT {
+        command.env(version::COMMIT_VARIABLE, commit);
+    }
     // These variables are those of this program, set by cargo. If they differ, `ring` is built again.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::error::{Error, Result, at, succeed};
 use super::{guest, image};
-use crate::{deb, run};
+use crate::{deb, run, version};
 
 /// The last release, from which the upgrade starts.
 const RELEASED_COMMIT: &str = "42b3211952ea";
@@ -88,6 +88,7 @@ fn build_released() -> Result<PathBuf> {
         let mut tar = Command::new("tar");
         succeed(tar.current_dir(&source).arg("-xf").arg(&archive))?;
         let mut cargo = run::cargo("run --quiet --locked --package xtask -- deb");
+        cargo.env(version::COMMIT_VARIABLE, RELEASED_COMMIT);
         succeed(cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target))
     })?;
     Ok(target.join("deb"))
