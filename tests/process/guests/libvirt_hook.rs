@@ -2,15 +2,14 @@
 //! the hook, so the others show that it lets twinblk's own starts and migrations pass.
 
 use std::fs;
-use std::process::Command;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::{DOMAIN, Hosts, LIMIT, hook_file};
-use crate::support::cluster::{A, B, RES, Setup};
+use crate::support::cluster::{A, B, NAMES, RES, Setup};
 use crate::support::libvirt::Libvirt;
-use crate::support::programs::{run, wait_for, wait_until};
+use crate::support::programs::wait_until;
 
 impl Hosts {
     /// Runs a virsh that the hook must refuse, and returns the message.
@@ -21,21 +20,6 @@ impl Hosts {
         said
     }
 
-    /// Runs the commands with which `advice` ends.
-    #[track_caller]
-    fn follow_on(&self, node: usize, advice: &str) {
-        let (_, commands) = advice.trim().rsplit_once(": ").unwrap();
-        for command in commands.split(" && ") {
-            let mut shell = Command::new("sh");
-            shell.env("LIBVIRT_DEFAULT_URI", self.libvirt(node).uri());
-            match command.strip_prefix("twinadm ") {
-                Some(words) => self.cluster.adm(node, &Vec::from_iter(words.split(' '))),
-                None => run(shell.args(["-c", command])),
-            }
-            .ok();
-        }
-    }
-
     /// What `doctor` finds with this id.
     fn doctor_findings(&self, id: &str) -> Vec<Value> {
         let said = self.cluster.adm(A, &["doctor", "-o", "json"]).stdout;
@@ -43,15 +27,6 @@ impl Hosts {
         let checks = said["checks"].as_array().unwrap().iter();
         let found = checks.flat_map(|it| it["found"].as_array().unwrap());
         found.filter(|it| it["id"] == id).cloned().collect()
-    }
-
-    /// The first step for the problem of `node` that contains `words`, if it has one.
-    fn step_for(&self, node: usize, words: &str) -> Option<String> {
-        let said = self.cluster.adm(node, &["status", "--json"]).stdout;
-        let said: Value = serde_json::from_str(&said).unwrap();
-        let mut problems = said["cluster"]["self_check"].as_array()?.iter();
-        let found = problems.find(|it| it["what"].as_str().unwrap().contains(words))?;
-        Some(found["next"][0].as_str().unwrap().to_owned())
     }
 }
 
@@ -62,6 +37,15 @@ fn libvirts_own_tools_are_refused_or_reported_with_advice_that_works() {
     let Some(mut hosts) = Hosts::migratable(&Setup::default().timing("default")) else {
         return;
     };
+    for node in [A, B] {
+        let profile = hosts.cluster.dir.join(format!("{}.profile", NAMES[node]));
+        let uri = hosts.libvirt(node).uri();
+        fs::write(
+            profile,
+            format!("virsh() {{ command virsh -c '{uri}' \"$@\"; }}\n"),
+        )
+        .unwrap();
+    }
     definitions_are_compared_for_the_next_start(&hosts);
     renamed_and_undefined_guests_are_reported(&hosts);
     the_setup_is_checked(&hosts);
@@ -72,13 +56,15 @@ fn libvirts_own_tools_are_refused_or_reported_with_advice_that_works() {
     hosts.wait_boots(A, 1);
 
     hosts.libvirt(A).virsh(&["managedsave", DOMAIN]).ok();
-    hosts.follow_on(A, &hosts.refused(A, &["start", DOMAIN]));
+    let said = hosts.refused(A, &["start", DOMAIN]);
+    hosts.cluster.follow(A, &said, "virsh start");
     hosts.wait_boots(A, 2);
 
     let memory = hosts.cluster.dir.join("memory").display().to_string();
     hosts.libvirt(A).virsh(&["save", DOMAIN, &memory]).ok();
     hosts.refused(A, &["restore", &memory]);
-    hosts.follow_on(B, &hosts.refused(B, &["start", DOMAIN]));
+    let said = hosts.refused(B, &["start", DOMAIN]);
+    hosts.cluster.follow(B, &said, "twinadm move");
     hosts.wait_boots(B, 3);
     let history = hosts.cluster.adm(B, &["history", RES]).ok();
     assert_contains!(history, "refuses to start web");
@@ -87,7 +73,8 @@ fn libvirts_own_tools_are_refused_or_reported_with_advice_that_works() {
     wait_until("libvirt has noticed its end", LIMIT, || {
         hosts.libvirt(B).virsh(&["domstate", DOMAIN]).ok().trim() == "shut off"
     });
-    hosts.follow_on(B, &hosts.refused(B, &["start", DOMAIN]));
+    let said = hosts.refused(B, &["start", DOMAIN]);
+    hosts.cluster.follow(B, &said, "twinadm primary");
     hosts.wait_boots(B, 4);
     hosts.libvirts[B] = None;
     let state = hosts.start_libvirt(B).virsh(&["domstate", DOMAIN]).ok();
@@ -138,16 +125,13 @@ fn renamed_and_undefined_guests_are_reported(hosts: &Hosts) {
         .libvirt(B)
         .virsh(&["domrename", DOMAIN, "Jo's shop"])
         .ok();
-    let problems = [(A, "was undefined"), (B, "renamed to Jo's shop")];
-    for (node, words) in problems {
-        let step = wait_for(words, LIMIT, || hosts.step_for(node, words));
+    for (node, words) in [(A, "was undefined"), (B, "renamed to Jo's shop")] {
+        let problem = hosts.cluster.wait_problem(node, "W0322", words);
         hosts.cluster.adm(node, &["status", "--check"]).exits(12);
-        hosts.follow_on(node, &step);
+        hosts.cluster.follow(node, &problem.next[0], "virsh");
     }
-    for (node, words) in problems {
-        wait_until("it is repaired", LIMIT, || {
-            hosts.step_for(node, words).is_none()
-        });
+    for node in [A, B] {
+        hosts.cluster.wait_no_problem(node, "W0322");
     }
 }
 
@@ -158,8 +142,9 @@ fn the_setup_is_checked(hosts: &Hosts) {
     fs::write(defaults.join("libvirt-guests"), "ON_SHUTDOWN=suspend").unwrap();
     let found = hosts.doctor_findings("W0322");
     assert_eq!(found.len(), 2, "{found:?}");
-    for finding in found {
-        hosts.follow_on(B, finding["next"][0].as_str().unwrap());
+    for (finding, start) in found.iter().zip(["/", "sed"]) {
+        let step = finding["next"][0].as_str().unwrap();
+        hosts.cluster.follow(A, step, start);
     }
     assert_eq!(hosts.doctor_findings("W0322"), Vec::<Value>::new());
 }
