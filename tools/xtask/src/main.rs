@@ -132,7 +132,7 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "lvm",
-        summary: "the real programs on real logical volumes, in an emulated machine: snapshots, backup, --release",
+        summary: "the real programs on real logical volumes, in an emulated machine: snapshots, routes, backup, --release",
         run: lvm::lvm,
     },
     Verb {
