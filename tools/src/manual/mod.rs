@@ -16,7 +16,7 @@ use replicator::admin::{ErrorId, ErrorReport, Response, Verb, exit};
 use serde_json::json;
 
 pub(crate) use self::complete::{completions, names};
-use crate::cli::{self, Cli};
+use crate::cli::{self, CommandLine};
 use crate::client::ask_within;
 use crate::context::{Context, Failure, Output};
 
@@ -61,7 +61,7 @@ pub(crate) fn man(context: &Context, arguments: &cli::Man) -> Result<u8, Failure
         cli::EXIT_CODES
     );
     clap_mangen::generate_to(cli::help::own_options(&end), directory)
-        .and_then(|()| clap_mangen::Man::new(Cli::command()).generate_to(directory))
+        .and_then(|()| clap_mangen::Man::new(CommandLine::command()).generate_to(directory))
         .and_then(|_| {
             name_exit_codes(directory)?;
             let mut pages = pages::all().into_iter();
