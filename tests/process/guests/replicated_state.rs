@@ -110,6 +110,26 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
         assert_eq!(fs::metadata(file).unwrap().mode() & 0o777, 0o600);
     }
 
+    let (marked, file) = (definition(&hosts, A), hosts.cluster.dir.join("edited.xml"));
+    for (text, is_noted) in [
+        (marked.replace(" snapshot='no'", ""), true),
+        (marked, false),
+    ] {
+        fs::write(&file, text).unwrap();
+        hosts
+            .libvirt(A)
+            .virsh(&["define", file.to_str().unwrap()])
+            .ok();
+        wait_until(
+            "doctor notes only a disk that allows snapshots",
+            LIMIT,
+            || {
+                let said = hosts.cluster.adm(B, &["doctor"]).stdout;
+                said.contains("vda of web lacks snapshot='no'") == is_noted
+            },
+        );
+    }
+
     set_title(&hosts, A, "edited");
     let has_edit = |hosts: &Hosts| definition(hosts, B).contains("<title>edited<");
     wait_until("the edit follows", LIMIT, || has_edit(&hosts));

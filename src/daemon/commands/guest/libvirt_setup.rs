@@ -1,15 +1,20 @@
-//! What `doctor` finds in the setup of this host's libvirt: a missing hook, and libvirt-guests that saves guests.
+//! What `doctor` finds in the setup of this host's libvirt: a missing hook, libvirt-guests that saves guests, and disks
+//! that allow its snapshots.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use nix::unistd::{AccessFlags, access};
 use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorReport, exit};
 
-use super::libvirt_hook::libvirt_domain;
+use super::libvirt_hook::{libvirt_domain, served};
 use crate::daemon::hypervisor::domains::Domains;
 use crate::daemon::os::state_file;
+use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::guests::definition::{Inventory, Source, allows_snapshots};
+use crate::policy::libvirt_hook::Served;
 
 /// First argument of a `twinblkd` that prints the hook's script.
 pub(crate) const PRINT_HOOK: &str = "--print-libvirt-hook";
@@ -31,6 +36,37 @@ pub(crate) fn libvirt_findings(settings: &Settings) -> Vec<ErrorReport> {
     let hook = missing_hook(settings, &root.join(HOOK_FILE));
     let saving = GUESTS_FILES.map(|it| saving_at_shutdown(settings.name(), &root.join(it)));
     [hook].into_iter().chain(saving).flatten().collect()
+}
+
+/// Notes on the protected guests of this Primary with a volume that lacks `snapshot='no'`.
+pub(crate) fn unmarked_disks(
+    settings: &Settings,
+    board: &Board,
+    definitions: &BTreeMap<String, String>,
+) -> Vec<ErrorReport> {
+    let mut resources = settings.resources().all();
+    resources
+        .retain(|it| board.read(|board| served(board, it.id(), settings.node())) == Served::Here);
+    let guests = resources.iter().filter_map(|it| it.guest.as_ref());
+    let notes = guests.filter(|it| it.replicate_state).filter_map(|guest| {
+        let (domain, definition) = definitions.get_key_value(&guest.domain)?;
+        let disks = Inventory::of(definition).ok()?.disks.into_iter();
+        let mut volumes = disks.filter(|it| matches!(it.source, Some(Source::Export { .. })));
+        let disk = volumes.find(|it| allows_snapshots(definition, &it.target))?;
+        let what = format!("{} of {domain} lacks snapshot='no'", disk.target);
+        let why =
+            "after a disk-only snapshot by libvirt, the guest's writes would not be replicated";
+        let next = format!(
+            "on {}: twinadm guest protect {}",
+            settings.name(),
+            quoted(domain)
+        );
+        Some(ErrorReport {
+            exit: exit::OK,
+            ..ErrorReport::new(Code::LibvirtUnguarded, what, why).next(next)
+        })
+    });
+    notes.collect()
 }
 
 fn missing_hook(settings: &Settings, file: &Path) -> Option<ErrorReport> {

@@ -23,7 +23,7 @@ use super::version::version;
 use crate::controller::Timing;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::guest::libvirt_hook::libvirt_domain;
-use crate::daemon::commands::guest::libvirt_setup::libvirt_findings;
+use crate::daemon::commands::guest::libvirt_setup::{libvirt_findings, unmarked_disks};
 use crate::daemon::hooks::findings::hook_findings;
 use crate::daemon::hypervisor::domains::Domains;
 use crate::daemon::hypervisor::memory::guest_memory;
@@ -59,6 +59,7 @@ pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Repor
     let unflushed = disks
         .iter()
         .filter(|disk| is_unflushed(Path::new(SYS), disk));
+    let definitions = next_definitions(settings);
     Ok(Response::Host(Box::new(HostReport {
         schema: HOST_SCHEMA.to_owned(),
         daemon: version(settings),
@@ -93,6 +94,7 @@ pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Repor
             hook_findings(settings),
             lvm_findings(settings),
             libvirt_findings(settings),
+            unmarked_disks(settings, board, &definitions),
         ]
         .concat(),
         votes: board.read(|board| board.vote_took).map(|took| VotesReport {
@@ -110,7 +112,7 @@ pub(crate) fn describe_host(settings: &Settings, board: &Board, reporter: &Repor
             .ok()
             .and_then(|it| memory_in(&it)),
         guest_memory_bytes: guest_memory(settings),
-        guests: guests_to_start(settings, board),
+        guests: guests_to_start(settings, board, &definitions),
     })))
 }
 
@@ -157,18 +159,26 @@ fn lvm_findings(settings: &Settings) -> Vec<ErrorReport> {
     findings.collect()
 }
 
-/// The guests that start here if the other node dies, as they are defined for their next start.
-fn guests_to_start(settings: &Settings, board: &Board) -> Vec<GuestReport> {
+/// The guests' definitions by name. The board has a running guest as it runs, and learns of an edit only within a minute.
+fn next_definitions(settings: &Settings) -> BTreeMap<String, String> {
     let resources = settings.resources().all();
-    // The board has a running guest as it runs, and learns of a new definition only within a minute.
     let domains = resources.iter().filter_map(|it| libvirt_domain(it));
     let domains: Vec<_> = domains.map(str::to_owned).collect();
-    let definitions = Domains::of(settings)
+    Domains::of(settings)
         .definitions(&domains)
-        .into_iter()
-        .flatten();
+        .unwrap_or_default()
+}
+
+/// The guests that start here if the other node dies, as they are defined for their next start.
+fn guests_to_start(
+    settings: &Settings,
+    board: &Board,
+    definitions: &BTreeMap<String, String>,
+) -> Vec<GuestReport> {
+    let resources = settings.resources().all();
     let builds: BTreeMap<_, _> = definitions
-        .map(|(name, it)| (name, build_of(&it)))
+        .iter()
+        .map(|(name, it)| (name, build_of(it)))
         .collect();
     board.read(|board| {
         let guests = resources.iter().filter_map(|resource| {
