@@ -20,6 +20,17 @@ pub struct ReadError {
     pub cause: Cause,
 }
 
+impl ReadError {
+    /// The remedy, if a limit of the system is to blame and not the file.
+    pub(crate) fn limit_remedy(&self) -> Option<&'static str> {
+        match &self.cause {
+            #[cfg(feature = "identity")]
+            Cause::Io(error) => crate::system_error::limit_remedy(error),
+            _ => None,
+        }
+    }
+}
+
 /// Why a file cannot be used. It displays as a clause about the file: "it is a directory".
 #[derive(Debug)]
 pub enum Cause {

@@ -11,7 +11,6 @@ use super::source::{FileKind, SourceFile};
 use super::usable::{Earlier, Usable, select};
 use super::{Checked, lexical, parse};
 use crate::input_file::{self, Cause, ReadError, Text};
-use crate::system_error::limit_remedy;
 
 /// Longest file read; a cluster file has some KiB, a resource file less.
 const FILE_LEN_MAX: u64 = 4 << 20;
@@ -284,9 +283,7 @@ fn unreadable(kind: FileKind, error: &ReadError) -> Diagnostic {
                         DIR), or just try twinblk: twinadm demo";
             (ErrorId::ConfigUnreadable, Some(next))
         }
-        Cause::Io(error) if limit_remedy(error).is_some() => {
-            (ErrorId::ConfigUnreadable, limit_remedy(error))
-        }
+        _ if error.limit_remedy().is_some() => (ErrorId::ConfigUnreadable, error.limit_remedy()),
         Cause::NotText => (
             ErrorId::ConfigSyntax,
             Some("restore the file, for example from the other node"),
