@@ -279,8 +279,7 @@ fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorRep
         let seen = board.read(|board| votes_seen(board, &resource));
         if serves && seen < VoterSet::MAJORITY {
             let why = format!(
-                "it serves {}, and needs a majority of the voters to serve it again, but too few voters with a \
-                 vote answer",
+                "it serves {}, and has no quorum to serve it again after the restart",
                 resource.name
             );
             return Err(
