@@ -8,7 +8,7 @@
 mod log;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
@@ -26,6 +26,7 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::settings::Settings;
 use crate::system_error;
 
+const ENABLED_TIMERS: &str = "/etc/systemd/system/timers.target.wants";
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn dir(settings: &Settings) -> PathBuf {
@@ -105,16 +106,11 @@ fn read(settings: &Settings, resource: &str) -> BackupLog {
     if let Some(log) = text.ok().and_then(|it| serde_json::from_str(&it).ok()) {
         return log;
     }
-    // Neither an upgrade nor a damaged file may silence an alarm.
-    let mut log = BackupLog::default();
-    if let Some(unix_seconds) = last_backup(settings, resource) {
-        log.record(default_schedule(resource), 0);
-        log.record(
-            BackupEvent::Succeeded { unix_seconds },
-            unix_seconds.saturating_mul(1000),
-        );
-    }
-    log
+    let timer = Path::new(ENABLED_TIMERS).join(format!("twinblk-backup@{resource}.timer"));
+    let of_time = |time| BackupLog::of_time(resource, time, timer.is_symlink());
+    last_backup(settings, resource)
+        .map(of_time)
+        .unwrap_or_default()
 }
 
 /// Changes the log durably. Returns whether it has changed.

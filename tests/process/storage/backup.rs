@@ -456,6 +456,15 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
     );
     assert_eq!(pair.assert_whole(&dir), [1, 2, 3]);
 
+    // A fresh backup ends the alarm only once the old ones are dropped.
+    let timer = |age, keep| pair.try_backup(A, &dir, &["--scheduled", age, "--keep", keep]);
+    timer("0", "3").exits(1);
+    pair.cluster.wait_problem(A, "W0315", "are not dropped");
+    assert_contains!(timer("12h", "3").exits(1), "are not dropped");
+    timer("12h", "1").ok();
+    pair.cluster.wait_no_problem(A, "W0315");
+    assert_eq!(pair.assert_whole(&dir), [4]);
+
     let (base, top) = (image(&dir, 1, 0), image(&dir, 2, 0));
     let overwrite = |path: &Path, at| open_for_writing(path).write_all_at(b"rot", at).unwrap();
     let outside = image(&pair.dir, 1, 0);

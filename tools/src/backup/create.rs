@@ -70,10 +70,6 @@ fn create_if_due(context: &Context, arguments: &cli::BackupCreate, status: &Stat
         // Clocks differ, but a backup from far in the future must not stop the schedule.
         let age = time.abs_diff(unix_millis() / 1000);
         let (due, old) = (arguments.scheduled?.as_secs(), duration(age));
-        if is_alarmed && age < due {
-            // The directory is back, or a host that was away has made this backup.
-            note_success(time);
-        }
         match peer.filter(|_| !is_alarmed) {
             Some(peer) if age < due.saturating_mul(PRIMARY_AGE_FACTOR) => Some(format!(
                 "the last one is {old} old, and {peer} is its Secondary"
@@ -91,7 +87,7 @@ fn create_if_due(context: &Context, arguments: &cli::BackupCreate, status: &Stat
         .as_ref()
         .map(|dir| newest(dir, status, arguments.full));
     let seen = seen.transpose()?.flatten();
-    if let Some(why) = why_not_due(&seen) {
+    if let Some(why) = why_not_due(&seen).filter(|_| !is_alarmed || context.dry_run) {
         return skip(why);
     }
     if context.dry_run {
@@ -108,7 +104,15 @@ fn create_if_due(context: &Context, arguments: &cli::BackupCreate, status: &Stat
         dir => dir?,
     };
     let previous = newest(&dir, status, arguments.full)?;
+    let expire = || retention::expire(&dir, arguments.keep.map_or(usize::MAX, usize::from));
     if let Some(why) = why_not_due(&previous) {
+        // The directory is back, or only the dropping of old backups has failed.
+        if is_alarmed && let Some(time) = previous.and_then(|it| unix_seconds(&it.time)) {
+            for number in expire()? {
+                context.tell(&format!("backup {number} is dropped"));
+            }
+            note_success(time);
+        }
         return skip(why);
     }
     let previous = previous.filter(|_| !arguments.full);
@@ -157,7 +161,7 @@ fn create_if_due(context: &Context, arguments: &cli::BackupCreate, status: &Stat
     ));
     let subject = format!("backup {}", manifest.number);
     warn_of_omissions(context, status, &subject, &manifest.omissions);
-    let dropped = retention::expire(&dir, arguments.keep.map_or(usize::MAX, usize::from));
+    let dropped = expire();
     if context.output == Output::Json {
         let dropped = dropped.as_deref().unwrap_or_default();
         context.put_json(&json!({ "backup": manifest, "dropped": dropped }), false)?;

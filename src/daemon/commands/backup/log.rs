@@ -25,7 +25,7 @@ pub(super) struct Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BackupLog(Vec<Entry>);
 
-/// The schedule that is assumed where version 0.2.0, which names none, has recorded a backup.
+/// The schedule that is assumed for a timer of version 0.2.0, which names none.
 pub(super) fn default_schedule(resource: &str) -> BackupEvent {
     BackupEvent::Scheduled {
         age_seconds: DEFAULT_AGE_SECONDS,
@@ -34,6 +34,19 @@ pub(super) fn default_schedule(resource: &str) -> BackupEvent {
 }
 
 impl BackupLog {
+    /// From the time that version 0.2.0 has recorded. It did so for one-off backups too, but only a timer recorded 0.
+    pub(super) fn of_time(resource: &str, unix_seconds: u64, has_timer: bool) -> Self {
+        let mut log = Self::default();
+        if has_timer || unix_seconds == 0 {
+            log.record(default_schedule(resource), 0);
+        }
+        log.record(
+            BackupEvent::Succeeded { unix_seconds },
+            unix_seconds.saturating_mul(1000),
+        );
+        log
+    }
+
     pub(super) fn entries(&self) -> &[Entry] {
         &self.0
     }

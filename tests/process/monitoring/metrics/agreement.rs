@@ -432,6 +432,17 @@ fn a_scheduled_backup_that_fails_or_is_overdue_is_reported_on_both_hosts() {
             "--snapshot-size=1GiB",
         ]
     };
+    // Version 0.2.0 recorded 0 for a timer without success, and a time for any backup.
+    let old_record = watched.cluster.state_dir(A).join("backups/vm-web.time");
+    fs::create_dir(old_record.parent().unwrap()).unwrap();
+    // The peer must not get a record that is about to be replaced.
+    watched.cluster.terminate(B, DEADLINE);
+    fs::write(&old_record, "0\n").unwrap();
+    watched.cluster.wait_problem(A, "W0315", "is overdue");
+    fs::write(&old_record, "1700000000\n").unwrap();
+    watched.cluster.wait_no_problem(A, "W0315");
+    watched.cluster.rejoin(B);
+
     watched.cluster.adm(A, &backup("12h")).exits(1);
     for node in [A, B] {
         watched.expect(node, "W0315", WARNING, "backup of vm-web failed on kvm-a");
