@@ -12,7 +12,7 @@ const WRITER: &str = r#"
 import fcntl, os, time
 file = os.open("/srv/client/records", os.O_WRONLY | os.O_CREAT | os.O_SYNC)
 fcntl.lockf(file, fcntl.LOCK_EX)
-with open("/root/journal", "wb", buffering=0) as journal:
+with open("journal", "wb", buffering=0) as journal:
     for nr in range(10000):
         os.write(file, b"%d\n" % nr)
         journal.write(b"%d\n" % nr)
@@ -42,7 +42,7 @@ pub(super) fn set_up(lab: &Lab) -> Result<()> {
     let client = format!(
         "cat > writer <<'END'{WRITER}END
         touch journal; mount --mkdir -t nfs4 -o timeo=100 192.168.1.52:/ /srv/client
-        systemd-run --unit writer python3 ~/writer"
+        systemd-run --unit writer --same-dir python3 writer"
     );
     lab.run(Arbitrator, &client)?;
     lab.run_on(&NODES, "sync")?;
