@@ -20,6 +20,7 @@ use nix::unistd::{Whence, ftruncate, lseek};
 use thiserror::Error;
 
 use super::buffer::{BUFFER_ALIGN, BufferPool};
+use super::nowait::Nowait;
 use super::op::{FileRoute, IoFile};
 use super::unmapping::{self, Unmapping};
 use super::{BackendKind, sys};
@@ -238,18 +239,18 @@ impl Disk {
                 sys::block_device_len(&file).map_err(|errno| error(&errno.into()))?
             }
         };
-        let route = if in_memory {
-            FileRoute::Inline
-        } else {
-            probe_route(&file)
-        };
         let number = DiskNumber::of(&found);
+        let (route, nowait) = match number {
+            DiskNumber::BlockDevice(number) => (FileRoute::Ring, Nowait::of_device(number)),
+            DiskNumber::File { .. } if in_memory => (FileRoute::Inline, Nowait::trusted()),
+            DiskNumber::File { .. } => (probe_route(&file), Nowait::Never),
+        };
         let unmapping = match number {
             DiskNumber::File { .. } => unmapping::of_file(&file, len),
             DiskNumber::BlockDevice(number) => unmapping::of_device(number),
         };
         Ok(Self {
-            file: IoFile::new(OwnedFd::from(file), route),
+            file: IoFile::with_nowait(OwnedFd::from(file), route, nowait),
             number,
             kind,
             len: ByteLen(len),
@@ -417,13 +418,17 @@ impl Disk {
         self.unmapping
     }
 
+    pub(super) fn set_unmapping(&mut self, unmapping: Unmapping) {
+        self.unmapping = unmapping;
+    }
+
     /// The handle for operations on the device.
     #[must_use]
     pub fn file(&self) -> &IoFile {
         &self.file
     }
 
-    /// The mechanism that carries out its operations if the event loop uses `of_loop`; `status` shows it.
+    /// The mechanism that carries out its operations if the event loop uses `of_loop`.
     #[must_use]
     pub fn backend(&self, of_loop: BackendKind) -> BackendKind {
         of_loop.for_route(self.file.route)
@@ -492,8 +497,8 @@ fn check_sectors(path: &Path, file: &File) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Finds out whether a ring can work on the file without a kernel thread for each operation: whether the file supports
-/// `RWF_NOWAIT`. Only the error for "not supported" means no; a device that would wait, or fails, supports it.
+/// Finds out whether a filesystem has asynchronous direct I/O, of which `RWF_NOWAIT` is the sign. Without it a ring would
+/// write one request at a time. Only the error for "not supported" means no; a file that would wait, or fails, has it.
 fn probe_route(file: &File) -> FileRoute {
     let mut buffer = BufferPool::new().take(BUFFER_ALIGN);
     match sys::read_nowait(file, buffer.as_mut()) {

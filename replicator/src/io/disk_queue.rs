@@ -9,9 +9,9 @@ use core::ops::Range;
 
 use super::Backend;
 use super::buffer::{AlignedBuf, BUFFER_ALIGN, BufferPool};
-use super::disk::{Disk, DiskKind, disk_error, of_flush};
+use super::disk::{Disk, DiskKind, DiskNumber, disk_error, of_flush};
 use super::op::{Completion, FileRoute, Op, Token, ZeroMode};
-use super::unmapping::Unmapping;
+use super::unmapping::{self, Unmapping};
 use super::zeroed::{Holes, KnownExtent, Zeroed};
 use crate::engine::{DiskCommand, DiskReply};
 use crate::types::{
@@ -285,15 +285,33 @@ impl DiskQueue {
         self.devices.iter().flatten().any(Device::may_unmap_later)
     }
 
-    /// Checks the devices of [`Self::may_unmap_later`] again.
+    /// Device numbers of the devices of [`Self::may_unmap_later`].
+    #[must_use]
+    pub fn not_unmapping(&self) -> Vec<u64> {
+        let number = |device: &Device| match device.disk.number() {
+            DiskNumber::BlockDevice(number) if device.may_unmap_later() => Some(number),
+            _ => None,
+        };
+        self.devices.iter().flatten().filter_map(number).collect()
+    }
+
+    /// Takes what [`unmapping::of_device`] has found for the block device with this number.
+    pub fn note_unmapping(&mut self, number: u64, found: Unmapping) {
+        for Device { disk, zeroing, .. } in self.devices.iter_mut().flatten() {
+            if disk.number() == DiskNumber::BlockDevice(number) {
+                disk.set_unmapping(found);
+                *zeroing = Zeroing {
+                    punch_refused: found == Unmapping::Nothing,
+                    zero_refused: false,
+                };
+            }
+        }
+    }
+
+    /// Checks the devices of [`Self::may_unmap_later`] again. May block.
     pub fn look_at_unmapping(&mut self) {
-        let those = self
-            .devices
-            .iter_mut()
-            .flatten()
-            .filter(|it| it.may_unmap_later());
-        for Device { disk, zeroing, .. } in those {
-            zeroing.punch_refused = disk.look_at_unmapping() == Unmapping::Nothing;
+        for number in self.not_unmapping() {
+            self.note_unmapping(number, unmapping::of_device(number));
         }
     }
 

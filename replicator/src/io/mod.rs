@@ -16,6 +16,7 @@ mod file_pool;
 mod file_work;
 pub mod inherited;
 pub mod meta_queue;
+mod nowait;
 pub mod op;
 pub mod pidfd;
 pub mod portable;

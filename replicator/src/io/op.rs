@@ -11,6 +11,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, Shutdown, SockaddrStorage, send};
 
 use super::buffer::AlignedBuf;
+use super::nowait::Nowait;
 use super::send_batch::SendBatch;
 use super::sys;
 use super::zeroed::KnownExtent;
@@ -29,7 +30,7 @@ pub struct OpKey(pub(super) Key);
 /// How operations on one file are carried out; decided when it is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileRoute {
-    /// On the ring, if there is one: the file supports `RWF_NOWAIT`, so the ring needs no thread for each operation.
+    /// On the ring, if there is one: a block device, or a file with asynchronous direct I/O.
     Ring,
     /// By threads: on the ring, each operation would occupy a kernel thread anyway.
     Threads,
@@ -40,29 +41,38 @@ pub enum FileRoute {
 /// An open file or block device.
 #[derive(Clone, Debug)]
 pub struct IoFile {
-    fd: Arc<OwnedFd>,
+    open: Arc<OpenFile>,
     /// How operations on it are carried out.
     pub route: FileRoute,
+}
+
+/// What all handles of a file share.
+#[derive(Debug)]
+struct OpenFile {
+    fd: OwnedFd,
+    nowait: Nowait,
 }
 
 impl IoFile {
     /// Takes an open descriptor.
     #[must_use]
     pub fn new(fd: OwnedFd, route: FileRoute) -> Self {
-        Self {
-            fd: Arc::new(fd),
-            route,
-        }
+        Self::with_nowait(fd, route, Nowait::trusted())
+    }
+
+    pub(super) fn with_nowait(fd: OwnedFd, route: FileRoute, nowait: Nowait) -> Self {
+        let open = Arc::new(OpenFile { fd, nowait });
+        Self { open, route }
     }
 
     pub(super) fn raw(&self) -> RawFd {
-        self.fd.as_raw_fd()
+        self.open.fd.as_raw_fd()
     }
 }
 
 impl AsFd for IoFile {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.fd.as_fd()
+        self.open.fd.as_fd()
     }
 }
 
@@ -270,6 +280,15 @@ impl Op {
         }
     }
 
+    /// Whether a read or write may be tried with NOWAIT. `None` for other operations: a ring always leaves flushes and
+    /// zeroing to its workers.
+    pub(super) fn nowait(&self) -> Option<&Nowait> {
+        match self {
+            Self::Read { file, .. } | Self::Write { file, .. } => Some(&file.open.nowait),
+            _ => None,
+        }
+    }
+
     /// How the operation is carried out; `None` for socket operations.
     pub(super) fn route(&self) -> Option<FileRoute> {
         match self {
@@ -278,6 +297,10 @@ impl Op {
                 mode: ZeroMode::Discard,
                 ..
             } => Some(FileRoute::Threads),
+            // A ring runs `fallocate` in 64 queues by a hash of the inode, where a hung file would hold up others.
+            Self::Zero { file, .. } if matches!(file.open.nowait, Nowait::Never) => {
+                Some(FileRoute::Threads)
+            }
             _ => self.file().map(|file| file.route),
         }
     }

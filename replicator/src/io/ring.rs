@@ -138,6 +138,8 @@ struct Pending {
     token: Token,
     op: Op,
     moved: usize,
+    /// A kernel worker starts it, without a try on this thread ([`super::nowait`]).
+    by_worker: bool,
     message: Option<Box<MessageHeader>>,
 }
 
@@ -230,7 +232,10 @@ impl Ring {
         if matches!(pending.op, Op::Send { .. }) && pending.message.is_none() {
             pending.message = Some(self.messages.pop().unwrap_or_default());
         }
-        let entry = pending.entry(self.counts_moved).user_data(key.to_u64());
+        let mut entry = pending.entry(self.counts_moved).user_data(key.to_u64());
+        if pending.by_worker {
+            entry = entry.flags(squeue::Flags::ASYNC);
+        }
         // SAFETY: every pointer in the entry is into heap memory owned by the `Pending` (its
         // buffer, payload, batch, boxed header or boxed address), which stays in the slab, whatever
         // moves around it, until the completion of this key is reaped or the ring is dropped, and
@@ -364,6 +369,9 @@ impl Ring {
             tracing::error!(key = key.to_u64(), "completion of an unknown operation");
             return;
         };
+        if result < 0 && !self.closing && pending.reroute(Errno::from_raw(-result)) {
+            return self.push_op(key);
+        }
         let result = match usize::try_from(result) {
             // A flush is never repeated: the first one may have consumed the error, and the success of a second
             // one would prove nothing.
@@ -444,6 +452,7 @@ impl Ring {
         self.note_submitted(&op);
         let key = self.ops.insert(Pending {
             token,
+            by_worker: op.nowait().is_some_and(|it| !it.begin()),
             op,
             moved: 0,
             message: None,
@@ -592,6 +601,23 @@ impl MessageHeader {
 }
 
 impl Pending {
+    /// Leaves a read or write to a worker if `errno` only refuses its NOWAIT; returns whether it did. The block layer
+    /// refuses before the disk sees the request, so no failed write is repeated (promise 6). The same error from a
+    /// worker is the disk's own.
+    fn reroute(&mut self, errno: Errno) -> bool {
+        let Some(nowait) = self.op.nowait().filter(|_| !self.by_worker) else {
+            return false;
+        };
+        match errno {
+            Errno::EOPNOTSUPP => nowait.note_refusal(),
+            // The device is suspended, or its queue is full. Further tries would spin for as long.
+            Errno::EAGAIN => {}
+            _ => return false,
+        }
+        self.by_worker = true;
+        true
+    }
+
     /// The submission for what is left of the operation. `all`: the kernel continues until everything is moved.
     fn entry(&mut self, all: bool) -> squeue::Entry {
         let moved = self.moved;

@@ -8,7 +8,7 @@ use crate::{run, unpacked};
 
 /// One of Debian's kernels.
 pub(crate) struct Kernel {
-    /// The package that depends on the release's current kernel image.
+    /// The package that depends on the release's current kernel image; or that of one image, with a `*` for the release.
     package: &'static str,
     /// The directory in which it is unpacked.
     dir: &'static str,
@@ -20,6 +20,14 @@ pub(crate) struct Kernel {
 pub(crate) const SMALL: Kernel = Kernel {
     package: "linux-image-cloud-amd64",
     dir: "guest-kernel",
+    parts: &[],
+};
+
+/// The first kernel of Debian 13, also in the backports of Debian 12. Its io_uring fails a request if the device has lost
+/// NOWAIT.
+pub(crate) const LINUX_6_12_43: Kernel = Kernel {
+    package: "linux-image-6.12.43+*-cloud-amd64",
+    dir: "kernel-6.12.43",
     parts: &[],
 };
 
@@ -61,6 +69,13 @@ impl Kernel {
     }
 
     fn image_package(&self) -> Option<String> {
+        if let Some((start, end)) = self.package.split_once('*') {
+            let names = run::output(Command::new("apt-cache").args(["pkgnames", start]))?;
+            return names
+                .lines()
+                .find(|it| it.ends_with(end))
+                .map(str::to_owned);
+        }
         let said = run::output(Command::new("apt-cache").args(["depends", self.package]))?;
         said.lines()
             .filter_map(|line| line.trim().strip_prefix("Depends:"))

@@ -1,5 +1,6 @@
 use super::super::buffer::BufferPool;
 use super::super::disk::Disk;
+use super::super::op::IoFile;
 use super::super::tests::scratch::Scratch;
 use super::*;
 
@@ -10,11 +11,17 @@ fn flushing(ring: &mut Ring) -> Key {
     let op = Op::Sync {
         file: disk.file().clone(),
     };
+    submitted(ring, op)
+}
+
+/// An operation whose completion the test makes up.
+fn submitted(ring: &mut Ring, op: Op) -> Key {
     ring.note_submitted(&op);
     ring.ops.insert(Pending {
         token: Token(7 << 40),
         op,
         moved: 0,
+        by_worker: false,
         message: None,
     })
 }
@@ -97,4 +104,63 @@ fn completions_that_were_set_aside_come_with_the_next_turn_at_once() {
     let wait = Wait::at_most(Duration::from_secs(3600));
     ring.turn(wait, &mut done).expect("a turn");
     assert_eq!(done.len(), 1);
+}
+
+fn trusted_file(scratch: &Scratch) -> IoFile {
+    let path = scratch.file("data", 4096);
+    let file = std::fs::File::options().read(true).write(true).open(path);
+    IoFile::new(file.unwrap().into(), FileRoute::Ring)
+}
+
+fn write_of(file: &IoFile, fill: u8, durable: bool) -> Op {
+    Op::Write {
+        file: file.clone(),
+        offset: 0,
+        payload: vec![fill; 4096].into(),
+        durable,
+    }
+}
+
+#[test]
+fn reads_and_writes_whose_nowait_is_refused_are_carried_out_by_a_worker() {
+    let Ok(mut ring) = Ring::new() else { return };
+    let scratch = Scratch::on_disk();
+    let file = trusted_file(&scratch);
+    for (fill, errno, durable) in [
+        (1, Errno::EAGAIN, false),
+        (2, Errno::EOPNOTSUPP, false),
+        (3, Errno::EOPNOTSUPP, true),
+    ] {
+        let read = Op::Read {
+            file: file.clone(),
+            offset: 0,
+            buf: BufferPool::new().take(4096),
+        };
+        let [_, read] = [write_of(&file, fill, durable), read].map(|op| {
+            let (key, mut done) = (submitted(&mut ring, op), Vec::new());
+            ring.complete(key, -(errno as i32), &mut done);
+            assert!(ring.ops.get(key).unwrap().by_worker);
+            while done.is_empty() {
+                ring.turn(Wait::default(), &mut done).unwrap();
+            }
+            assert_eq!(done[0].count(), Ok(4096));
+            done.remove(0).op
+        });
+        assert!(matches!(&read, Op::Read { buf, .. } if buf.as_ref() == [fill; 4096]));
+        assert_eq!(read.nowait().unwrap().begin(), errno == Errno::EAGAIN);
+    }
+}
+
+/// Promise 6.
+#[test]
+fn a_write_that_the_disk_itself_failed_is_not_repeated() {
+    let Ok(mut ring) = Ring::new() else { return };
+    let scratch = Scratch::on_disk();
+    let file = trusted_file(&scratch);
+    for (errno, by_worker) in [(Errno::EIO, false), (Errno::EOPNOTSUPP, true)] {
+        let (key, mut done) = (submitted(&mut ring, write_of(&file, 1, false)), Vec::new());
+        ring.ops.get_mut(key).unwrap().by_worker = by_worker;
+        ring.complete(key, -(errno as i32), &mut done);
+        assert_eq!((done[0].count(), ring.in_flight()), (Err(errno), 0));
+    }
 }

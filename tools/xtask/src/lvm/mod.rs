@@ -25,6 +25,10 @@ const LVM: Machine = Machine {
         "dm-persistent-data",
         "dm-bio-prison",
         "dm-thin-pool",
+        "dm-log",
+        "dm-region-hash",
+        "dm-mirror",
+        "dm-writecache",
         "nbd",
     ],
     // One for each of two volume groups.
@@ -40,6 +44,14 @@ const LVM: Machine = Machine {
 const SNAPSHOTS: Machine = Machine {
     name: "lvm-snapshots",
     story: include_str!("snapshots.sh"),
+    ..LVM
+};
+
+/// The same machine, with a story about volumes that change while they are open.
+const ROUTES: Machine = Machine {
+    name: "lvm-routes",
+    story: include_str!("routes.sh"),
+    kernel: &kernel::LINUX_6_12_43,
     ..LVM
 };
 
@@ -60,6 +72,7 @@ const BACKUP_EXTRAS: Extras = Extras {
 pub(crate) fn lvm(arguments: &[String]) -> Outcome {
     match arguments {
         [story, rest @ ..] if story == "snapshots" => machine::play(&SNAPSHOTS, rest),
+        [story, rest @ ..] if story == "routes" => machine::play(&ROUTES, rest),
         [story, rest @ ..] if story == "backup" => {
             machine::play_with(&BACKUP, &BACKUP_EXTRAS, rest)
         }

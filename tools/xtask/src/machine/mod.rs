@@ -72,10 +72,12 @@ pub(crate) fn play_with(machine: &Machine, extras: &Extras, arguments: &[String]
     let line = "build --locked -p twinblk -p twinblk-tools --bins";
     let mut build = run::cargo(line);
     build.args(is_release.then_some("--release"));
-    if !run::passes(&mut build)? {
-        return Ok(false);
-    }
-    let image = Image::make_with(machine, extras, &run::target_dir().join(profile), &[])?;
+    let programs = match std::env::var_os("TWINBLK_TEST_PROGRAMS") {
+        Some(built) => PathBuf::from(built),
+        None if run::passes(&mut build)? => run::target_dir().join(profile),
+        None => return Ok(false),
+    };
+    let image = Image::make_with(machine, extras, &programs, &[])?;
     let mut command = image.qemu("host", "")?;
     listen(&mut command, machine.limit, |_| {})
 }

@@ -1,0 +1,67 @@
+# Logical volumes lose NOWAIT, discards and Write Zeroes while they are open, and no replica fails.
+# shellcheck shell=dash source=tools/xtask/src/machine/common.sh
+. /common.sh
+export DM_DISABLE_UDEV=1
+
+sum() { dd if="$1" bs=1M count=2 iflag=direct 2> /dev/null | md5sum; }
+# Each call also writes to a new extent, and so to the metadata.
+extent=0
+serves() {
+  extent=$((extent + 1))
+  head -c 2097152 /dev/urandom > /data
+  try blkdiscard -l 1048576 /dev/nbd0
+  try dd if=/data of=/dev/nbd0 bs=256K oflag=direct conv=fsync
+  try dd if=/data of=/dev/nbd0 bs=4K count=1 seek=$((extent * 1024)) oflag=direct
+  for disk in /dev/nbd0 /dev/vg-a/vm /dev/vg-b/vm; do
+    [ "$(sum $disk)" = "$(md5sum < /data)" ] || fail "$disk has other data"
+  done
+  grep Failed /run/kvm-?/log && fail "a replica has failed"
+}
+# After this many requests the Primary tries NOWAIT again.
+end_backoff() { try dd if=/dev/nbd0 of=/dev/null bs=4K count=1030 iflag=direct; }
+
+mkdir -p /etc/lvm
+echo 'devices { global_filter = [ "r|^/dev/nbd|" ] }  activation { monitoring = 0 }
+  global { thin_check_executable = "" use_lvmpolld = 0 }' > /etc/lvm/lvm.conf
+configure
+try uname -r
+try vgcreate -q vg-a /dev/vda
+try vgcreate -q vg-b /dev/vdb
+for node in kvm-a kvm-b arb; do start $node; done
+for group in vg-a vg-b; do try lvcreate -q -y -T -L 64M $group/pool; done
+try a create vm --size 32MiB --pool kvm-a:vg-a --pool kvm-b:vg-b
+try a wait-sync vm
+try nbd-client -unix /run/kvm-a/nbd/vm.sock -name vm -block-size 512 /dev/nbd0
+serves
+
+chapter a thick snapshot
+try a snapshot create vm one --timeout 60s
+serves
+try a snapshot remove vm one
+end_backoff
+
+chapter a cache
+try lvcreate -q -y -an -L 32M -n fast vg-a
+try lvconvert -q -y --type writecache --cachevol fast --cachesettings block_size=512 vg-a/vm
+try dd if=/dev/nbd0 of=/dev/null bs=4K count=1 iflag=direct
+serves
+try lvconvert -q -y --uncache vg-a/vm
+end_backoff
+
+chapter pvmove of data and metadata
+# The mirror stays until the first look at its progress, which never comes.
+lvm pvmove -q --atomic --alloc anywhere -i +900 /dev/vda:0-63 /dev/vda:128-250 &
+is_moving() { dmsetup deps -o devname vg--a-vm | grep -q pvmove; }
+for _ in $(seq 60); do is_moving && break; sleep 1; done
+try is_moving
+serves
+try lvm pvmove --abort
+serves
+
+chapter doctor finds nothing wrong with a thin volume
+try a create thin --size 8MiB --pool kvm-a:vg-a/pool --pool kvm-b:vg-b/pool
+try a wait-sync thin
+a doctor 2>&1 | tee /said
+grep -q 'io_uring available' /said || fail "doctor finds fault with the kernel"
+
+echo "STORY PASSED"
