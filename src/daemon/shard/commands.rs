@@ -1,7 +1,5 @@
 //! Carries out commands from the rest of the daemon.
 
-use std::sync::atomic::Ordering;
-
 use core::ops::ControlFlow;
 
 use replicator::engine::{AdminRequest, Input};
@@ -9,6 +7,7 @@ use replicator::types::slab::Key;
 use replicator::types::{BlockIndex, BlockRange, ResourceId, ViewNumber, VolumeRow};
 
 use super::api::{ResourceSetup, ShardCommand, ShardEvent};
+use super::disk::VolumeChange;
 use super::event_loop::Shard;
 use super::handover::{Moved, MovedTo};
 use super::resources::Resource;
@@ -37,7 +36,7 @@ impl Shard {
             }
             ShardCommand::Measure { resource, meta } => {
                 if let Some(key) = resources.key_of(resource) {
-                    self.disks.measure(resources, key, meta);
+                    self.disks.measure(io, resources, key, meta);
                 }
             }
             ShardCommand::LendMeta { resource, answer } => {
@@ -75,12 +74,16 @@ impl Shard {
                 begun,
                 answer,
             } => {
-                // The thread that asked may have given up; it then keeps the old row of volumes.
-                let is_wanted = !begun.swap(true, Ordering::AcqRel);
-                let key = resources.live_key_of(resource).filter(|_| is_wanted);
-                let taken =
-                    key.is_some_and(|key| self.disks.take_volumes(io, resources, key, row, disks));
-                answer.try_send(taken).ok();
+                let change = VolumeChange {
+                    row,
+                    disks,
+                    begun,
+                    answer,
+                };
+                match resources.live_key_of(resource) {
+                    Some(key) => self.disks.change_volumes(io, resources, key, change),
+                    None => change.end(false),
+                }
             }
             ShardCommand::Surveyed { survey, holes } => {
                 self.disks.on_surveyed(io.now(), survey, holes.as_ref());
@@ -257,10 +260,9 @@ impl Shard {
     /// Drops a removed resource once nothing can land on its devices any more. It keeps its id until then, so that
     /// its `Removed` event cannot be taken for that of another instance.
     pub(super) fn end_removal(&mut self, key: Key) {
-        // The devices are closed before the removal is reported. That may hang, which is noticed only on a shard that
-        // has the resource.
+        // The devices are closed before the removal is reported.
         if self.resources.get(key).is_some_and(Resource::is_removing)
-            && self.disks.try_remove(key)
+            && self.disks.try_remove(&self.io, &self.resources, key)
             && let Some(resource) = self.resources.remove(key)
         {
             self.clients.remove_resource(key);

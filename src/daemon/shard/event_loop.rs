@@ -124,6 +124,7 @@ impl Shard {
                 self.on_completion(completion);
                 self.work();
             }
+            self.end_disk_jobs();
             self.meet_deadlines();
             self.drive_links(PeerLinks::retry_starved);
             self.frontends().resume_waiting();
@@ -226,6 +227,13 @@ impl Shard {
         self.end_removal(key);
     }
 
+    fn end_disk_jobs(&mut self) {
+        while let Some(key) = self.disks.end_next_job(&mut self.io, &mut self.resources) {
+            self.work();
+            self.end_removal(key);
+        }
+    }
+
     fn meet_deadlines(&mut self) {
         while let Some(key) = self.resources.next_due(self.io.now()) {
             self.links.dial(&mut self.io, &mut self.resources, key);
@@ -238,7 +246,7 @@ impl Shard {
                 }
                 Timer::Unmapping(key) => {
                     self.disks
-                        .on_unmapping_timer(&mut self.io, &mut self.resources, key)
+                        .on_unmapping_timer(&self.io, &self.resources, key)
                 }
                 Timer::Memory => self.buffers.on_timer(),
                 Timer::Link(timer) => {
@@ -314,13 +322,17 @@ impl Shard {
             return;
         };
         resource.note_change();
-        self.disks.on_event(key, resource, &event, blamed);
         let resource = resource.setup().resource;
-        if event == Event::VolumeClosed {
+        let event = self
+            .disks
+            .on_event(&self.io, &self.resources, key, event, blamed);
+        if event == Some(Event::VolumeClosed) {
             self.frontends().on_volume_closed(key);
         }
         self.frontends().on_resource_changed(key);
-        self.io.tell(ShardEvent::Engine { resource, event });
+        if let Some(event) = event {
+            self.io.tell(ShardEvent::Engine { resource, event });
+        }
     }
 
     fn poll_leases(&mut self) {

@@ -5,6 +5,7 @@ mod backup;
 mod bad_disks;
 mod devices;
 pub(crate) mod foreign_disks;
+mod hung_filesystems;
 mod inner_volumes;
 mod invalidate;
 mod large_volumes;

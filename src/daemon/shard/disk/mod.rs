@@ -1,11 +1,14 @@
 //! The devices of a shard's resources: attaching them, their operations, and releasing them.
 
 mod attach;
+mod jobs;
 mod open;
 mod outside_writes;
 mod owner_check;
 mod replica;
 mod survey;
+
+use std::sync::atomic::Ordering;
 
 use core::time::Duration;
 
@@ -13,14 +16,16 @@ use replicator::engine::{AdminRequest, AttachRequest, DiskCommand, Event, Input,
 use replicator::io::{BufferPool, Completion, Disk, Holes, Op, OpenError};
 use replicator::types::slab::Key;
 use replicator::types::{
-    ByteLen, DiskError, DiskState, Instant, OpId, ReplicaMark, ResourceId, VolumeRow,
+    ByteLen, DeviceIdentity, DiskError, DiskState, Instant, OpId, ReplicaMark, ResourceId,
 };
 
-use super::api::{AttachSetup, ShardSetup};
+use super::api::{AttachSetup, ShardEvent, ShardSetup};
 use super::reactor::{KeyMap, Reactor, Timer};
 use super::resources::{Resource, Resources};
 use crate::disk_identity::Identified;
 use attach::Attacher;
+pub(super) use jobs::VolumeChange;
+use jobs::{Jobs, Lengths, Outcome, off_shard};
 pub(super) use open::open_devices;
 use open::row_len;
 pub use open::{Devices, Opener};
@@ -35,6 +40,7 @@ pub(super) struct Disks {
     replicas: KeyMap<Replica>,
     attacher: Attacher,
     surveyor: Surveyor,
+    jobs: Jobs,
     /// Buffers for disk operations; bounded by the engines' own limits.
     pool: BufferPool,
     boot_id: u128,
@@ -46,6 +52,7 @@ impl Disks {
             replicas: KeyMap::default(),
             attacher: Attacher::new(setup.node, opener),
             surveyor: Surveyor::default(),
+            jobs: Jobs::new(),
             pool: BufferPool::new(),
             boot_id: setup.boot_id,
         }
@@ -56,9 +63,10 @@ impl Disks {
         self.replicas.insert(key, Replica::default());
     }
 
-    /// Closes the devices of a resource and forgets it, unless operations may still land on them (R14). Returns
-    /// whether it has done so.
-    pub(super) fn try_remove(&mut self, key: Key) -> bool {
+    /// Has the devices of a removed resource closed once no operation can land on them (R14), and then forgets it.
+    /// Returns whether it is forgotten.
+    pub(super) fn try_remove(&mut self, io: &Reactor, resources: &Resources, key: Key) -> bool {
+        self.begin_job(io, resources, key);
         let is_idle = self.replicas.get(key).is_some_and(Replica::is_idle);
         is_idle && self.replicas.remove(key).is_some()
     }
@@ -133,11 +141,11 @@ impl Disks {
     ) {
         self.attacher.note_thread_ended(id);
         let Some(key) = resources.key_of(id) else {
-            return;
+            return off_shard(move || drop(devices));
         };
         let Some(attaching) = self.attacher.take(key, order) else {
             // These were opened for an earlier attach; if there is a newer one, it makes its own try.
-            drop(devices);
+            off_shard(move || drop(devices));
             return self.try_attach(io, resources, key);
         };
         let (Some(replica), Some(resource)) = (self.replicas.get_mut(key), resources.get_mut(key))
@@ -180,49 +188,118 @@ impl Disks {
         resources.push(key, Input::Admin(AdminRequest::Attach(Box::new(request))));
     }
 
-    /// Adds volumes behind those that the resource has, or removes some that have not joined yet. Returns whether that
-    /// was possible.
-    pub(super) fn take_volumes(
+    /// Begins to add volumes behind those that the resource has, or to remove some that have not joined yet.
+    pub(super) fn change_volumes(
         &mut self,
         io: &mut Reactor,
         resources: &mut Resources,
         key: Key,
-        row: VolumeRow,
-        disks: Vec<Disk>,
-    ) -> bool {
+        change: VolumeChange,
+    ) {
+        let Some(replica) = self.replicas.get_mut(key).filter(|it| it.is_open()) else {
+            return self.take_volumes(io, resources, key, change, Vec::new(), None);
+        };
+        if let Some(earlier) = replica.wanted().change.replace(change) {
+            earlier.end(false);
+        }
+        self.begin_job(io, resources, key);
+    }
+
+    /// Makes the change if that is possible now, and answers it.
+    fn take_volumes(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+        key: Key,
+        mut change: VolumeChange,
+        identities: Vec<DeviceIdentity>,
+        lengths: Option<Lengths>,
+    ) {
         let (Some(replica), Some(resource)) = (self.replicas.get_mut(key), resources.get_mut(key))
         else {
-            return false;
+            return change.end(false);
         };
+        let row = change.row.clone();
+        // The thread that asked may have given up; it then keeps the old row of volumes.
+        let is_wanted = !change.begun.swap(true, Ordering::AcqRel) && !resource.is_removing();
         // Devices that are being opened or closed belong to the old row.
         let busy = self.attacher.is_pending(key) || replica.is_letting_go();
         let stay = resource.setup().row.count().min(row.count());
-        let fits = stay + disks.len() == row.count();
-        if busy
+        let fits = stay + change.disks.len() == row.count();
+        if !is_wanted
+            || busy
             || !fits
             || !resource.engine().may_take_row(&row)
-            || !replica.set_row(&row, stay, disks)
+            || !replica.set_row(&mut change, stay)
         {
-            return false;
+            return change.end(false);
         }
         resource.set_row(row.clone());
-        let devices = row.by_place(replica.identities());
+        let devices = row.by_place(identities);
         for request in [AdminRequest::Volumes(row), AdminRequest::Devices(devices)] {
             resources.push(key, Input::Admin(request));
         }
         self.tell_unmapping(io, resources, key);
-        self.measure(resources, key, None);
-        true
+        tell_lengths(resources, key, lengths);
+        change.end(true);
     }
 
-    /// Tells the engine how long its devices are now. `meta_len`: first make a metadata file at least this long.
-    pub(super) fn measure(&self, resources: &mut Resources, key: Key, meta_len: Option<ByteLen>) {
-        if let (Some(replica), Some(resource)) = (self.replicas.get(key), resources.get_mut(key))
-            && let Some((device, meta)) = replica.measure(&resource.setup().row, meta_len)
-        {
-            resource.note_change();
-            resources.push(key, Input::Admin(AdminRequest::Measured { device, meta }));
+    /// Has the engine told how long its devices are now. `meta_len`: first make a metadata file at least this long.
+    pub(super) fn measure(
+        &mut self,
+        io: &Reactor,
+        resources: &Resources,
+        key: Key,
+        meta_len: Option<ByteLen>,
+    ) {
+        if let Some(wanted) = self.replicas.get_mut(key).map(Replica::wanted) {
+            (wanted.measure, wanted.meta_len) = (true, wanted.meta_len.max(meta_len));
         }
+        self.begin_job(io, resources, key);
+    }
+
+    /// Begins the next job of a resource, if one is due.
+    fn begin_job(&mut self, io: &Reactor, resources: &Resources, key: Key) {
+        if let (Some(replica), Some(resource)) = (self.replicas.get_mut(key), resources.get(key))
+            && let Some(job) = replica.begin_job(resource)
+        {
+            self.jobs.begin(io, key, job);
+        }
+    }
+
+    /// Takes the outcome of a job that has ended, and returns its resource.
+    pub(super) fn end_next_job(
+        &mut self,
+        io: &mut Reactor,
+        resources: &mut Resources,
+    ) -> Option<Key> {
+        let (key, outcome) = self.jobs.next_ended()?;
+        let owners = self.replicas.get_mut(key).zip(resources.get_mut(key));
+        let (replica, resource) = owners.expect("a resource stays until its job has ended");
+        resource.note_change();
+        if let Some(event) = replica.end_job() {
+            let resource = resource.setup().resource;
+            io.tell(ShardEvent::Engine { resource, event });
+        }
+        match outcome {
+            Outcome::Closed => self.try_attach(io, resources, key),
+            Outcome::Measured(lengths) => tell_lengths(resources, key, lengths),
+            Outcome::Unmapping(found) => {
+                if let Some(queue) = replica.open_queue_mut() {
+                    for (number, unmapping) in found {
+                        queue.note_unmapping(number, unmapping);
+                    }
+                }
+                self.tell_unmapping(io, resources, key);
+            }
+            Outcome::Inspected {
+                change,
+                identities,
+                lengths,
+            } => self.take_volumes(io, resources, key, change, identities, lengths),
+        }
+        self.begin_job(io, resources, key);
+        Some(key)
     }
 
     pub(super) fn meta_disk(&self, key: Key) -> Option<&Disk> {
@@ -289,8 +366,8 @@ impl Disks {
             return;
         };
         let refuses_to_unmap = replica.on_disk(io, completion, |input| resources.push(key, input));
-        if let Some(resource) = resources.get_mut(key) {
-            replica.close_when_idle(resource);
+        if replica.is_letting_go() {
+            self.begin_job(io, resources, key);
         }
         if refuses_to_unmap {
             self.tell_unmapping(io, resources, key);
@@ -308,8 +385,8 @@ impl Disks {
             return;
         };
         replica.on_meta(io, completion, |input| resources.push(key, input));
-        if let Some(resource) = resources.get_mut(key) {
-            replica.close_when_idle(resource);
+        if replica.is_letting_go() {
+            self.begin_job(io, resources, key);
         }
     }
 
@@ -321,17 +398,20 @@ impl Disks {
         self.replicas.get_mut(key)?.take_blame(*op)
     }
 
-    /// Follows an event of a resource's engine. `blamed`: [`Self::take_blame`] for the input that caused it.
+    /// Follows an event of a resource's engine, and returns it unless it is reported later. `blamed`:
+    /// [`Self::take_blame`] for the input that caused it.
     pub(super) fn on_event(
         &mut self,
+        io: &Reactor,
+        resources: &Resources,
         key: Key,
-        resource: &mut Resource,
-        event: &Event,
+        event: Event,
         blamed: Option<usize>,
-    ) {
-        if let Some(replica) = self.replicas.get_mut(key) {
-            replica.on_event(resource, event, blamed);
-        }
+    ) -> Option<Event> {
+        let name = resources.get(key)?.name();
+        let event = self.replicas.get_mut(key)?.on_event(name, event, blamed);
+        self.begin_job(io, resources, key);
+        event
     }
 
     /// Takes notice of a mark that an engine has the voter store record.
@@ -357,16 +437,11 @@ impl Disks {
     }
 
     /// Checks again those devices of a resource that freed nothing.
-    pub(super) fn on_unmapping_timer(
-        &mut self,
-        io: &mut Reactor,
-        resources: &mut Resources,
-        key: Key,
-    ) {
-        if let Some(queue) = self.replicas.get_mut(key).and_then(Replica::open_queue_mut) {
-            queue.look_at_unmapping();
-            self.tell_unmapping(io, resources, key);
+    pub(super) fn on_unmapping_timer(&mut self, io: &Reactor, resources: &Resources, key: Key) {
+        if let Some(replica) = self.replicas.get_mut(key) {
+            replica.wanted().unmapping = true;
         }
+        self.begin_job(io, resources, key);
     }
 
     /// See [`Surveyor::survey_to_await`].
@@ -404,5 +479,11 @@ impl Disks {
             );
         }
         self.attacher.check_invariants(resources);
+    }
+}
+
+fn tell_lengths(resources: &mut Resources, key: Key, lengths: Option<Lengths>) {
+    if let Some(Lengths { device, meta }) = lengths {
+        resources.push(key, Input::Admin(AdminRequest::Measured { device, meta }));
     }
 }

@@ -96,6 +96,8 @@ impl Opening {
         identified.filled = own.is_some_and(|own| {
             is_filled(&own, &devices.0) || may_be_written(&self.socket, &own, &devices.0)
         });
+        // Devices that are too short are closed on this thread.
+        row_len(&self.expected.row, disks, &devices.0)?;
         Ok(Box::new((devices, identified)))
     }
 }

@@ -4,15 +4,13 @@ use replicator::engine::{Event, Input};
 use replicator::io::disk::DiskKind;
 use replicator::io::{
     BackendKind, BufferPool, Completion, Disk, DiskQueue, IoFile, KnownExtent, MetaQueue,
-    OpenError, Unmapping,
+    OpenError, Unmapping, unmapping,
 };
 use replicator::types::slab::Key;
-use replicator::types::{
-    BLOCK_LEN, BlockCount, ByteLen, DeviceIdentity, DiskError, DiskState, OpId, ReplicaMark,
-    VolumeRow,
-};
+use replicator::types::{BLOCK_LEN, DiskError, DiskState, OpId, ReplicaMark, VolumeRow};
 
-use super::open::{Devices, whole_blocks};
+use super::jobs::{Job, Outcome, VolumeChange, Wanted, measure};
+use super::open::Devices;
 use super::outside_writes::LastRecord;
 use crate::config::size_text;
 use crate::daemon::shard::api::{AttachFailure, OpenDevices, ResourceSetup, ShardEvent};
@@ -27,6 +25,10 @@ pub(crate) struct Replica {
     meta: Option<MetaQueue>,
     /// The engine has released its devices; they are closed after the last operation on them.
     letting_go: bool,
+    /// The engine's refusal of the devices. It is reported once they are closed, since its remedy may need them.
+    refusal: Option<Event>,
+    wanted: Wanted,
+    has_job: bool,
     /// Which record of its metadata is valid once the replica has ended.
     last_record: LastRecord,
     attach_error: Option<AttachFailure>,
@@ -100,9 +102,10 @@ impl Replica {
         self.letting_go
     }
 
-    /// Whether no operation can land on its devices any more (R14).
+    /// Whether no operation can land on its devices any more (R14), and no job uses them.
     pub(super) fn is_idle(&self) -> bool {
-        self.disk.as_ref().is_none_or(|it| it.in_flight() == 0)
+        !self.has_job
+            && self.disk.as_ref().is_none_or(|it| it.in_flight() == 0)
             && self.meta.as_ref().is_none_or(|it| it.in_flight() == 0)
     }
 
@@ -174,13 +177,14 @@ impl Replica {
         self.last_record.note(mark);
     }
 
+    /// Follows an event of its engine, and returns it unless it is to be reported later.
     pub(super) fn on_event(
         &mut self,
-        resource: &mut Resource,
-        event: &Event,
+        name: &str,
+        event: Event,
         blamed: Option<usize>,
-    ) {
-        match event {
+    ) -> Option<Event> {
+        match &event {
             Event::Attached(Ok(_)) => {
                 self.attach_error = None;
                 self.failed_place = None;
@@ -188,7 +192,10 @@ impl Replica {
             }
             Event::Attached(Err(error)) => {
                 self.attach_error = Some(AttachFailure::Engine(error.clone()));
-                self.let_go(resource);
+                if self.is_open() {
+                    (self.letting_go, self.refusal) = (true, Some(event));
+                    return None;
+                }
             }
             // When the metadata area failed, no volume's disk is blamed.
             Event::DiskFailed(error) => {
@@ -198,47 +205,122 @@ impl Replica {
                     _ => blamed,
                 };
             }
-            Event::Detached => self.let_go(resource),
-            event => log_finding(resource.name(), event),
+            Event::Detached => self.letting_go |= self.is_open(),
+            event => log_finding(name, event),
         }
+        Some(event)
     }
 
-    /// Releases the devices. They stay open and locked until no operation can land on them any more (R14); only
-    /// then has the engine got all its completions.
-    fn let_go(&mut self, resource: &mut Resource) {
-        self.letting_go = true;
-        self.close_when_idle(resource);
+    pub(super) fn wanted(&mut self) -> &mut Wanted {
+        &mut self.wanted
     }
 
-    pub(super) fn close_when_idle(&mut self, resource: &mut Resource) {
-        if self.letting_go && self.is_idle() {
-            self.letting_go = false;
-            if let Some(disks) = self.disk.take() {
-                self.last_record
-                    .keep(&resource.setup().nbd_socket, disks.disks());
+    /// The job to begin now, if any. [`Self::end_job`] has to follow.
+    pub(super) fn begin_job(&mut self, resource: &Resource) -> Option<Job> {
+        if self.has_job {
+            return None;
+        }
+        let job = match self.letting_go || resource.is_removing() {
+            true => {
+                if let Some(change) = std::mem::take(&mut self.wanted).change {
+                    change.end(false);
+                }
+                self.closing_job(resource.setup())
             }
-            self.meta = None;
-            resource.note_change();
-        }
+            false => self
+                .change_job()
+                .or_else(|| self.measuring_job(&resource.setup().row))
+                .or_else(|| self.unmapping_job()),
+        };
+        self.has_job = job.is_some();
+        job
     }
 
-    /// Keeps the first `stay` disks and adds `disks`, which together are those of `row`. Returns `false` if a disk that
-    /// would leave is busy.
-    pub(super) fn set_row(&mut self, row: &VolumeRow, stay: usize, disks: Vec<Disk>) -> bool {
+    /// Returns the event that has waited for the job.
+    pub(super) fn end_job(&mut self) -> Option<Event> {
+        self.has_job = false;
+        self.letting_go &= self.is_open();
+        self.refusal.take_if(|_| !self.letting_go)
+    }
+
+    /// The devices stay open and locked until no operation can land on them any more (R14); only then has the engine
+    /// got all its completions.
+    fn closing_job(&mut self, setup: &ResourceSetup) -> Option<Job> {
+        if !self.is_idle() {
+            return None;
+        }
+        let disks: Vec<Disk> = self.disk.take()?.disks().cloned().collect();
+        let meta = self.meta.take().map(|it| it.disk().clone());
+        let record = self.letting_go.then_some(self.last_record);
+        let socket = setup.nbd_socket.clone();
+        Some(Box::new(move || {
+            if let Some(record) = record {
+                record.keep(&socket, disks.iter());
+            }
+            drop((disks, meta));
+            Outcome::Closed
+        }))
+    }
+
+    fn measuring_job(&mut self, row: &VolumeRow) -> Option<Job> {
+        if !std::mem::take(&mut self.wanted.measure) {
+            return None;
+        }
+        let (row, meta_len) = (row.clone(), self.wanted.meta_len.take());
+        let disk = self.queue()?.disk(row.growing().unwrap_or(0))?.clone();
+        let meta = self.meta_disk()?.clone();
+        Some(Box::new(move || {
+            Outcome::Measured(measure(&row, &disk, &meta, meta_len))
+        }))
+    }
+
+    fn unmapping_job(&mut self) -> Option<Job> {
+        if !std::mem::take(&mut self.wanted.unmapping) {
+            return None;
+        }
+        let numbers = self.queue()?.not_unmapping().into_iter();
+        let found = numbers.map(|number| (number, unmapping::of_device(number)));
+        Some(Box::new(move || Outcome::Unmapping(found.collect())))
+    }
+
+    /// Inspects the devices of the new row before it is taken, so that the engine learns of both at once.
+    fn change_job(&mut self) -> Option<Job> {
+        let change = self.wanted.change.take()?;
+        let stay = change.row.count().saturating_sub(change.disks.len());
+        let disk_at = |place: usize| {
+            let queue = self.queue()?;
+            match place.checked_sub(stay) {
+                Some(nr) => change.disks.get(nr).cloned(),
+                None => queue.disk(place).cloned(),
+            }
+        };
+        let disks: Vec<Disk> = change.row.disk_places().filter_map(disk_at).collect();
+        let measured = disk_at(change.row.growing().unwrap_or(0)).zip(self.meta_disk().cloned());
+        Some(Box::new(move || Outcome::Inspected {
+            identities: disks
+                .iter()
+                .map(|it| disk_identity::of(it.file()))
+                .collect(),
+            lengths: measured.and_then(|(disk, meta)| measure(&change.row, &disk, &meta, None)),
+            change,
+        }))
+    }
+
+    /// Keeps the first `stay` disks and adds those of `change`, which gets the disks that leave instead. Returns `false`
+    /// if one of these is busy.
+    pub(super) fn set_row(&mut self, change: &mut VolumeChange, stay: usize) -> bool {
+        let row = &change.row;
         if let Some(queue) = &mut self.disk {
+            let mut leaving: Vec<Disk> = queue.disks().cloned().collect();
             if !queue.may_release_for(row) || !queue.leave(stay) {
                 return false;
             }
-            queue.join(row.clone(), disks);
+            queue.join(row.clone(), std::mem::take(&mut change.disks));
+            leaving.retain(|old| queue.disks().all(|it| it.number() != old.number()));
+            change.disks = leaving;
         }
         self.failed_place.take_if(|place| *place >= row.count());
         true
-    }
-
-    /// What the system says that the data devices are.
-    pub(super) fn identities(&self) -> Vec<DeviceIdentity> {
-        let disks = self.disk.iter().flat_map(DiskQueue::disks);
-        disks.map(|disk| disk_identity::of(disk.file())).collect()
     }
 
     pub(super) fn meta_disk(&self) -> Option<&Disk> {
@@ -246,36 +328,6 @@ impl Replica {
             .as_ref()
             .filter(|_| !self.letting_go)
             .map(MetaQueue::disk)
-    }
-
-    /// The usable lengths of the row of volumes and of the metadata area. `meta_len`: first make a metadata file at
-    /// least this long.
-    pub(super) fn measure(
-        &self,
-        row: &VolumeRow,
-        meta_len: Option<ByteLen>,
-    ) -> Option<(ByteLen, ByteLen)> {
-        let last = row.growing().unwrap_or(0);
-        let (disk, meta) = (self.disk.as_ref()?.disk(last)?, self.meta.as_ref()?.disk());
-        // A file that cannot get that space is reported as too short, whatever its length: the command that needs it is
-        // refused then, and nothing begins that would make this replica fail.
-        let most = meta_len.and_then(|len| {
-            let error = meta.lengthen(len).err()?;
-            tracing::warn!(%error, "a metadata file cannot be extended");
-            Some(ByteLen(len.0.saturating_sub(BLOCK_LEN)))
-        });
-        match (disk.measure(), meta.measure()) {
-            (Ok(device), Ok(meta)) => {
-                let device = row
-                    .end_with(BlockCount::whole_blocks_in(whole_blocks(device)))
-                    .bytes();
-                Some((device, most.map_or(meta, |most| meta.min(most))))
-            }
-            (Err(error), _) | (_, Err(error)) => {
-                tracing::warn!(%error, "the size of a device cannot be read");
-                None
-            }
-        }
     }
 
     /// Whether zeroing is faster than writing on the volume at `place`, both here and on the peer.
@@ -317,14 +369,17 @@ impl Replica {
         let disks = self.queue();
         let is_given_up = self.letting_go || state == DiskState::Failed;
         DiskStatus {
-            state,
-            io_backend: disks
-                .and_then(|queue| queue.disk(0))
-                .map(|disk| disk.backend(of_loop).word()),
+            // Commands wait for `Diskless` before they hand the devices to other programs.
+            state: match state {
+                DiskState::Diskless if self.refusal.is_some() => DiskState::Attaching,
+                DiskState::Diskless if self.letting_go => DiskState::Detaching,
+                state => state,
+            },
+            io_backend: disks.map(|_| of_loop.word()),
             attach_error: self.attach_error.clone(),
             failed_place: self.failed_place,
             disk_failure: self.disk_failure,
-            unfinished: is_given_up && !self.is_idle(),
+            unfinished: is_given_up && self.is_open() && !self.is_idle(),
             devices: disks
                 .zip(self.meta.as_ref())
                 .map(|(disks, meta)| OpenDevices {
