@@ -156,11 +156,22 @@ fn the_driver_of_libblkio_writes_and_reads() {
         u64::from(transport.get_config().unwrap().capacity),
         64 * MIB / 512
     );
+    let long: Vec<u8> = Vec::from_iter(0..251).repeat(512 * 280);
+    assert!(long.len() > vhost_blk::REQUEST_LEN_MAX);
     let mut queues = VirtioBlkQueue::<()>::setup_queues(&mut *transport, 2, 64).unwrap();
     // The buffer only lends its addresses to the file, so that the test needs no mapping.
     let (file, mut buffer) = (memory_file(8192), vec![0; 8192]);
     transport
         .map_mem_region(buffer.as_ptr().addr(), 8192, file.as_raw_fd(), 0)
+        .unwrap();
+    let (long_file, mut long_buffer) = (memory_file(long.len() as u64), vec![0; long.len()]);
+    transport
+        .map_mem_region(
+            long_buffer.as_ptr().addr(),
+            long.len(),
+            long_file.as_raw_fd(),
+            0,
+        )
         .unwrap();
     let finish = |queue: &mut VirtioBlkQueue<'_, ()>, nr: usize| {
         if queue.avail_notif_needed() {
@@ -182,6 +193,19 @@ fn the_driver_of_libblkio_writes_and_reads() {
     file.read_exact_at(&mut buffer, 0).unwrap();
     assert!(buffer == [[5; 4096], [0; 4096]].concat());
     assert!(cluster.attach(A).read(MIB, 8192).unwrap() == buffer);
+
+    // As UEFI does: one descriptor, far longer than the device's limits allow.
+    let offset = 3 * MIB + 512;
+    long_file.write_all_at(&long, 0).unwrap();
+    queues[0].write(offset, &long_buffer, ()).unwrap();
+    finish(&mut queues[0], 0);
+    long_file.write_all_at(&long_buffer, 0).unwrap();
+    queues[1].read(offset, &mut long_buffer, ()).unwrap();
+    finish(&mut queues[1], 1);
+    long_file.read_exact_at(&mut long_buffer, 0).unwrap();
+    assert!(long_buffer == long);
+    let on_peer = fs::read(cluster.disk(B)).unwrap();
+    assert!(on_peer[usize::try_from(offset).unwrap()..].starts_with(&long));
 }
 
 #[test]

@@ -5,10 +5,12 @@ use vm_memory::GuestMemoryMmap;
 use crate::chain::Chain;
 use crate::error::RingError;
 use crate::message::QUEUES_MAX;
+use crate::transfer::{Direction, Transfer};
 
 /// Unit of all offsets and lengths, in bytes.
 pub const SECTOR_LEN: u64 = 512;
-/// Longest read or write in bytes. The limits that the guest is told keep it below this.
+/// Longest read or write of a [`Request`], in bytes. A guest that ignores the limits it is told may ask for more, and the
+/// disk then gets several requests.
 pub const REQUEST_LEN_MAX: usize = 32 << 20;
 /// With header and status, a request fits QEMU's default queue without an indirect table.
 const SEGMENTS_MAX: u32 = 126;
@@ -19,7 +21,7 @@ const BLOCK_SECTORS: u8 = 8;
 const RANGE_SECTORS_MAX: u32 = 1 << 21;
 /// Length of the serial number.
 pub(crate) const ID_LEN: usize = 20;
-const HEADER_LEN: usize = 16;
+pub(crate) const HEADER_LEN: usize = 16;
 /// Length of the range of a discard or of zeroes.
 const RANGE_LEN: usize = 16;
 
@@ -115,6 +117,8 @@ pub enum Request<B> {
 /// What a chain asks for.
 pub(crate) enum Parsed<B> {
     Request(Request<B>),
+    /// A read or write: its first part, and what is left after that.
+    Transfer(Request<B>, Option<Transfer>),
     Id,
     /// It is answered without the disk.
     Answer(Status),
@@ -148,28 +152,19 @@ impl Disk {
             .len()
             .checked_sub(1)
             .ok_or(RingError::Layout)?;
-        let place = |len: usize| {
-            self.offset_of(sector, len as u64)
-                .filter(|_| len <= REQUEST_LEN_MAX)
+        let mut transfer = |direction, len: usize| {
+            let Some(offset) = self.offset_of(sector, len as u64) else {
+                return Ok(Some(Parsed::Answer(Status::IoError)));
+            };
+            let transfer = Transfer::new(direction, offset, len);
+            let first = transfer.request(memory, chain, pool)?;
+            Ok(first.map(|first| Parsed::Transfer(first, transfer.rest())))
         };
         let fua = self.is_write_through;
         Ok(Some(match (kind, given, wanted) {
             (kind::READ | kind::WRITE, 0, 0) => Parsed::Answer(Status::Ok),
-            (kind::READ, 0, len) => match place(len) {
-                Some(offset) if pool.reserve_read(len) => {
-                    Parsed::Request(Request::Read { offset, len })
-                }
-                Some(_) => return Ok(None),
-                None => Parsed::Answer(Status::IoError),
-            },
-            (kind::WRITE, len, 0) => match place(len).map(|offset| (offset, pool.take(len))) {
-                Some((offset, Some(mut data))) => {
-                    chain.readable.read(memory, HEADER_LEN, data.as_mut())?;
-                    Parsed::Request(Request::Write { offset, data, fua })
-                }
-                Some((_, None)) => return Ok(None),
-                None => Parsed::Answer(Status::IoError),
-            },
+            (kind::READ, 0, len) => return transfer(Direction::Read, len),
+            (kind::WRITE, len, 0) => return transfer(Direction::Write { fua }, len),
             (kind::READ | kind::WRITE, ..) => Parsed::Answer(Status::IoError),
             (kind::FLUSH, ..) => Parsed::Request(Request::Flush),
             (kind::GET_ID, ..) => Parsed::Id,

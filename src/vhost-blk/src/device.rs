@@ -1,5 +1,6 @@
 //! One connection: its messages, its queues, and the requests under way.
 
+use std::collections::VecDeque;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use crate::inflight::Inflight;
 use crate::memory::REGIONS_MAX;
 use crate::message::{Message, QUEUES_MAX, QueueMessage, decode};
 use crate::queue::{Queue, Shared};
+use crate::transfer::Transfer;
 
 /// Most requests of a device that are taken and not published. Further ones wait in their rings.
 pub const IN_FLIGHT_MAX: usize = 1024;
@@ -80,6 +82,8 @@ struct Pending {
     status: Status,
     /// Bytes of data that were written to its buffers.
     written: usize,
+    /// What is left of a long read or write after the part that is under way.
+    rest: Option<Transfer>,
 }
 
 /// What the client knows of the size of the disk, and how it learns of a new one.
@@ -112,6 +116,8 @@ pub struct Device {
     pending: Vec<Pending>,
     free: Vec<Tag>,
     completed: Vec<Tag>,
+    /// Long reads and writes between two parts. They continue even on a halted device, or its queues could not stop.
+    unfinished: VecDeque<(Tag, Transfer)>,
     /// The queue whose position the client waits for.
     stopping: Option<u8>,
     is_halted: bool,
@@ -140,6 +146,7 @@ impl Device {
             pending: Vec::new(),
             free: Vec::new(),
             completed: Vec::new(),
+            unfinished: VecDeque::new(),
             stopping: None,
             is_halted: false,
             is_shut_down: false,
@@ -202,15 +209,16 @@ impl Device {
     /// Whether [`Self::take`] may find a request.
     #[must_use]
     pub fn has_requests(&self) -> bool {
-        self.may_take()
-            && self.in_flight() < IN_FLIGHT_MAX
-            && self.queues.iter().any(|it| it.is_kicked)
+        !self.unfinished.is_empty()
+            || self.may_take()
+                && self.in_flight() < IN_FLIGHT_MAX
+                && self.queues.iter().any(|it| it.is_kicked)
     }
 
-    /// Number of requests that are taken and not published.
+    /// Number of requests that are taken and not published. A long one does not count between its parts.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.pending.len() - self.free.len()
+        self.pending.len() - self.free.len() - self.unfinished.len()
     }
 
     /// Takes the next request. Those that an earlier connection has left come first in their queue.
@@ -218,7 +226,10 @@ impl Device {
     /// # Errors
     /// If the client's memory is lost.
     pub fn take<P: Pool>(&mut self, pool: &mut P) -> Result<Taken<P::Buffer>, Error> {
-        let taken = self.take_next(pool);
+        let taken = match self.take_part(pool) {
+            Some(taken) => Ok(taken),
+            None => self.take_next(pool),
+        };
         // Otherwise the zeroes that replace lost memory would be written to the disk.
         self.shared.check()?;
         Ok(taken.unwrap_or_else(|error| {
@@ -234,14 +245,18 @@ impl Device {
     pub fn complete(&mut self, tag: Tag, reply: Reply<'_>) {
         let pending = &mut self.pending[usize::from(tag)];
         let (memory, buffers) = (self.shared.memory.table(), &pending.chain.writable);
+        let at = pending.written;
         (pending.status, pending.written) = match reply {
             Reply::Done => (Status::Ok, 0),
-            Reply::Data(data) if buffers.write(memory, &self.shared.log, 0, data).is_ok() => {
-                (Status::Ok, data.len())
+            Reply::Data(data) if buffers.write(memory, &self.shared.log, at, data).is_ok() => {
+                (Status::Ok, at + data.len())
             }
             Reply::Data(_) | Reply::Failed => (Status::IoError, 0),
         };
-        self.completed.push(tag);
+        match pending.rest.take() {
+            Some(rest) if pending.status == Status::Ok => self.unfinished.push_back((tag, rest)),
+            _ => self.completed.push(tag),
+        }
     }
 
     /// Gives the completed requests back to the guest, and answers a client that waits for a queue to stop. To be
@@ -259,6 +274,7 @@ impl Device {
                 chain,
                 status,
                 written,
+                ..
             } = &self.pending[usize::from(tag)];
             let last = chain.writable.len() - 1;
             chain
@@ -299,6 +315,28 @@ impl Device {
         self.capacity.len.is_some() && !self.is_halted && !self.shared.log.is_awaited()
     }
 
+    /// Takes the next part of a long read or write, if one is unfinished.
+    fn take_part<P: Pool>(&mut self, pool: &mut P) -> Option<Taken<P::Buffer>> {
+        let (tag, transfer) = self.unfinished.pop_front()?;
+        let pending = &mut self.pending[usize::from(tag)];
+        let part = transfer.request(self.shared.memory.table(), &pending.chain, pool);
+        Some(match part {
+            Ok(Some(request)) => {
+                pending.rest = transfer.rest();
+                Taken::Request(tag, request)
+            }
+            Ok(None) => {
+                self.unfinished.push_front((tag, transfer));
+                Taken::Denied
+            }
+            // The client has removed the memory of its buffers meanwhile.
+            Err(_) => {
+                self.complete(tag, Reply::Failed);
+                Taken::Answered
+            }
+        })
+    }
+
     fn take_next<P: Pool>(&mut self, pool: &mut P) -> Result<Taken<P::Buffer>, RingError> {
         let Some(len) = self.capacity.len.filter(|_| self.has_requests()) else {
             return Ok(Taken::Nothing);
@@ -329,11 +367,15 @@ impl Device {
             };
             queue.consume(shared, head);
             self.free.pop();
-            (pending.queue, pending.head) = (queue.index(), head);
+            (pending.queue, pending.head, pending.written) = (queue.index(), head, 0);
             match parsed {
                 Parsed::Request(request) => return Ok(Taken::Request(tag, request)),
+                Parsed::Transfer(first, rest) => {
+                    pending.rest = rest;
+                    return Ok(Taken::Request(tag, first));
+                }
                 Parsed::Answer(status) => {
-                    (pending.status, pending.written) = (status, 0);
+                    pending.status = status;
                     self.completed.push(tag);
                 }
                 Parsed::Id => {

@@ -11,6 +11,7 @@
 //! | `memory` | the guest's memory, and the dirty log of a live migration |
 //! | `inflight` | the requests under way, in memory that outlives this process |
 //! | `chain`, `block` | descriptor chains, and the requests in them |
+//! | `transfer` | cuts a long read or write into parts |
 //! | `queue` | one virtqueue |
 //! | `device` | one connection |
 //!
@@ -32,6 +33,7 @@ mod message;
 mod queue;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 pub use block::{Pool, REQUEST_LEN_MAX, Request, SECTOR_LEN};
 pub use device::{Device, IN_FLIGHT_MAX, Reply, Tag, Taken};

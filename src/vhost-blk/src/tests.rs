@@ -616,3 +616,54 @@ fn a_malformed_message_ends_the_connection() {
         assert!(error.contains(said), "{request:?}: {error}");
     }
 }
+
+/// Offers a write of the whole disk. Its buffers are all the same memory.
+fn offer_long_write(rig: &mut Rig) {
+    let (layout, count) = (Layout::of(0), 64);
+    rig.driver.write(layout.header(0), &words(&[1, 0, 0xff]));
+    let mut chain = vec![(layout.header(0), 16, NEXT, 1)];
+    chain.extend((0..count).map(|nr| (MEMORY_LEN / 2, 16 << 20, NEXT, nr + 2)));
+    chain.push((layout.header(0) + 16, 1, WRITE, 0));
+    rig.driver.describe(layout.table, &chain);
+    rig.driver.offer(0, 0);
+}
+
+#[test]
+fn a_long_request_holds_one_part_at_a_time_and_its_queue_stops_after_the_last() {
+    let mut rig = Rig::new();
+    offer_long_write(&mut rig);
+    let mut end = 0;
+    while end < DISK_LEN {
+        let (tag, Request::Write { offset, data, .. }) = rig.request() else {
+            panic!("no write");
+        };
+        assert_eq!((offset, data.len()), (end, 4 << 20));
+        if end == 0 {
+            rig.driver
+                .send(FrontendReq::GET_VRING_BASE, &words(&[0]), &[])
+                .unwrap();
+        }
+        end += data.len() as u64;
+        assert_eq!((rig.take(), rig.driver.answer(0)), (Taken::Nothing, None));
+        assert_eq!(
+            rig.driver.receive().unwrap_err().kind(),
+            ErrorKind::WouldBlock
+        );
+        rig.finish(tag, Reply::Done);
+        let starved = rig.device.borrow_mut().take(&mut Heap(false)).unwrap();
+        assert_eq!(starved == Taken::Denied, end < DISK_LEN);
+    }
+    assert_eq!(rig.driver.answer(0).unwrap().status, 0);
+    assert_eq!(rig.driver.receive().unwrap().0[4], 1);
+}
+
+#[test]
+fn a_long_request_ends_with_its_first_failed_part() {
+    let mut rig = Rig::new();
+    offer_long_write(&mut rig);
+    for reply in [Reply::Done, Reply::Failed] {
+        rig.finish(rig.request().0, reply);
+    }
+    assert_eq!(rig.driver.answer(0).unwrap().status, 1);
+    assert_eq!(rig.round_trip(Command::Flush, Reply::Done).1.status, 0);
+}
