@@ -261,14 +261,16 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
             let why = format!(
                 "kernel.io_uring_disabled is {disabled}: each operation costs a system call"
             );
-            findings.push(ErrorReport::new(ErrorId::NoRing, what, why));
+            let next =
+                format!("on {node}: sysctl kernel.io_uring_disabled=0, then: twinadm reexec");
+            findings.push(ErrorReport::new(ErrorId::NoRing, what, why).next(next));
         } else if numbers_of(release).is_some_and(|it| it < KERNEL_MIN) {
             let what = format!("the kernel of {node} is {release}");
             let why = "writes cost less from 6.1 on";
             // Only a note: nothing is wrong with this kernel.
             findings.push(ErrorReport {
                 exit: replicator::admin::exit::OK,
-                ..ErrorReport::new(ErrorId::NoRing, what, why)
+                ..ErrorReport::new(ErrorId::NoRing, what, why).next("use Linux 6.1 or newer")
             });
         }
     }
@@ -278,9 +280,12 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
         .filter(|it| it.io_backend.as_deref() == Some("portable"));
     if let Some(resource) = portable.next().filter(|_| findings.is_empty()) {
         let what = format!("{} does not use io_uring on {}", resource.name, status.node);
-        let why = "the daemon is not allowed to use it (perhaps by a container's filter), or the disk's filesystem \
-                   does not support it";
-        findings.push(ErrorReport::new(ErrorId::NoRing, what, why));
+        let why = "the kernel refused io_uring when the daemon started: a seccomp filter, a security module or a \
+                   sysctl forbade it then, or the kernel lacks it";
+        let report = ErrorReport::new(ErrorId::NoRing, what, why)
+            .next("read the kernel's error: journalctl -u twinblkd --grep io_uring")
+            .next("allow io_uring in the daemon's unit or container, and restart the daemon");
+        findings.push(report);
     }
     let releases: BTreeSet<_> = hosts
         .iter()

@@ -293,6 +293,15 @@ fn an_old_kernel_is_a_note_and_a_half_shut_ring_is_none() {
 }
 
 #[test]
+fn a_daemon_without_a_ring_is_not_sent_to_a_sysctl_that_is_right() {
+    let mut status = healthy();
+    status.resources[0].io_backend = Some("portable".to_owned());
+    let findings = kernels(&status, &[]).findings;
+    assert_eq!(findings[0].id, "W0193");
+    assert!(findings[0].next.iter().all(|it| !it.contains("sysctl")));
+}
+
+#[test]
 fn a_missing_watchdog_is_a_finding_only_where_one_is_expected() {
     let watchdog = |why: Option<&str>| WatchdogStatus {
         armed: why.is_none(),
