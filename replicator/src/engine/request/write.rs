@@ -657,8 +657,29 @@ impl Engine {
 
     pub(crate) fn on_activity_log_written(&mut self, out: &mut Outbox) {
         self.disk.end_log_transaction();
+        self.submit_hot_writes(out);
         self.pump_activity_log(out);
         self.pump_quiesce(out);
+    }
+
+    /// Submits every waiting write whose extents are hot, wherever it is in the queue. A full log would otherwise evict
+    /// an extent that later writes wait for, and pay a flush round and a transaction to get it back.
+    ///
+    /// Writes overtake only at the end of a transaction, and the next one is for the oldest write, so none starves
+    /// (interleavings F19). Each holds the lock of its blocks, so their order does not matter.
+    fn submit_hot_writes(&mut self, out: &mut Outbox) {
+        let mut position = 0;
+        while self.local_usable()
+            && !self.leaving()
+            && let Some(key) = self.guests.queues.cold.get(position).copied()
+        {
+            if self.try_hot(key) {
+                self.guests.queues.cold.remove(position);
+                self.submit_write(key, true, out);
+            } else {
+                position += 1;
+            }
+        }
     }
 
     /// Whether only this disk may have some acknowledged writes (protocol A): they are on their way to the peer, or

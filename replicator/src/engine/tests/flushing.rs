@@ -236,6 +236,22 @@ fn a_full_activity_log_closes_the_epoch_by_itself() {
 }
 
 #[test]
+fn a_full_activity_log_brings_in_an_extent_once_for_all_writes_that_wait_for_it() {
+    const EXTENTS: u64 = 6;
+    let mut pair = Pair::in_sync_shaped(FEW_SLOTS);
+    let transactions = |pair: &Pair| pair.nodes[0].engine.snapshot().counters.activity_log_writes;
+    let before = transactions(&pair);
+    let blocks = (0..20 * EXTENTS).map(|nr| nr % EXTENTS * 1024 + nr);
+    let writes: Vec<_> = blocks.map(|block| pair.write(A, block, 1)).collect();
+    pair.run();
+    for request in writes {
+        assert_eq!(pair.answer(request), Some(Ok(GuestReply::Done)));
+    }
+    assert!(transactions(&pair) - before <= EXTENTS);
+    pair.assert_replicas_equal();
+}
+
+#[test]
 fn a_flush_that_cannot_be_answered_does_not_stop_the_activity_log() {
     // interleavings F19: the lease is over, a flush waits for it, and the log is full.
     let mut pair = Pair::in_sync_shaped(FEW_SLOTS);
