@@ -58,6 +58,7 @@ fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
         cli::Command::Verb(verb) => run_verb(context, verb),
         cli::Command::VolumeAdd(it, flags) if flags.attach => guest::attach_volume(context, it),
         cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
+        cli::Command::GuestHandoff(it) => guest::run_handoff(context, it),
         cli::Command::Backup(cli::BackupCommand::Unschedule(it)) => {
             crate::backup::unschedule(context, &it.resource)
         }

@@ -27,12 +27,12 @@ const RESOURCE: &str = "vm-o-db--1-";
 const DISK_LEN: u64 = 8 << 20;
 
 /// Runs the real `virsh`. After a change that it has not seen before, it kills the process `VICTIM`. If there is a
-/// script `before-resume`, it runs that instead.
+/// script `before-pivot`, it runs that instead.
 const VIRSH: &str = r#"#!/bin/sh
 dir=$(dirname "$0")
-if [ -e "$dir/before-resume" ]; then
+if [ -e "$dir/before-pivot" ]; then
     PATH=${PATH#*:}
-    case " $* " in *' resume '*) . "$dir/before-resume"; esac
+    case " $* " in *' --pivot '*) . "$dir/before-pivot"; esac
     exec virsh "$@"
 fi
 PATH=${PATH#*:} virsh "$@"
@@ -131,9 +131,14 @@ impl Story {
         self.hosts.cluster.adm_command(A, &words)
     }
 
+    /// A `PATH` that begins with [`VIRSH`].
+    fn search_path(&self) -> String {
+        format!("{}:{}", self.path("bin"), std::env::var("PATH").unwrap())
+    }
+
     /// Runs the command until [`VIRSH`] kills it, or `is_time` holds. `None` if it was killed.
     fn interrupted(&self, twinadm: Command, is_time: impl Fn() -> bool) -> Option<String> {
-        let path = format!("{}:{}", self.path("bin"), std::env::var("PATH").unwrap());
+        let path = self.search_path();
         let log = File::create(self.dir.join("said")).unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", r#"VICTIM=$$ exec "$0" "$@""#]);

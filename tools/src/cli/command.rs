@@ -7,7 +7,7 @@ use clap::builder::Resettable;
 use clap::{ArgMatches, Args, FromArgMatches, Parser, Subcommand};
 
 use super::volumes::VolumeAddFlags;
-use super::{EXIT_CODES, Globals, OneResource, Verb, VolumeAdd};
+use super::{EXIT_CODES, Globals, GuestHandoff, OneResource, Verb, VolumeAdd};
 
 /// Adds flags or verbs to a command.
 type Extension = fn(clap::Command) -> clap::Command;
@@ -16,6 +16,9 @@ type Extension = fn(clap::Command) -> clap::Command;
 const EXTENSIONS: &[(&[&str], Extension)] = &[
     (&["volume", "add"], VolumeAddFlags::augment_args),
     (&["backup"], BackupCommand::augment_subcommands),
+    (&[], |top| {
+        top.subcommand(GuestHandoff::augment_args(clap::Command::new("guest-handoff")).hide(true))
+    }),
 ];
 
 /// Manages twinblk: replicated volumes for KVM guests.
@@ -35,6 +38,7 @@ pub(crate) enum Command {
     Verb(Verb),
     VolumeAdd(VolumeAdd, VolumeAddFlags),
     Backup(BackupCommand),
+    GuestHandoff(GuestHandoff),
 }
 
 /// Further verbs of `backup`.
@@ -54,6 +58,7 @@ impl FromArgMatches for Command {
         Ok(match words[..] {
             ["volume", "add"] => Self::VolumeAdd(read(own)?, read(own)?),
             ["backup", "unschedule"] => Self::Backup(BackupCommand::Unschedule(read(own)?)),
+            ["guest-handoff"] => Self::GuestHandoff(read(own)?),
             _ => Self::Verb(read(matches)?),
         })
     }

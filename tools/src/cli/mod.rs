@@ -11,6 +11,7 @@ pub use self::configuring::{Adjust, Apply, Check, Dump, DumpFormat};
 pub use self::drill::{Drill, DrillIsolate};
 pub use self::explaining::{History, Quorum, WhatIf, WhatIfKill, Why};
 pub use self::globals::{ColorChoice, Globals, OutputForm};
+pub(crate) use self::guest::GuestHandoff;
 pub use self::guest::{
     CopyInto, CopyTo, Guest, GuestDisk, IntoResource, Over, Protect, Release, ToPath, Transport,
 };

@@ -1,9 +1,9 @@
 //! Runs `virsh` to talk to libvirt.
 
+use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, IsTerminal, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::net::UnixStream;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -32,20 +32,12 @@ const RECONNECT_SINCE: (u32, u32) = (9, 2);
 /// Runs the commands `$2` with the libvirt at `$1`, then `$3` whatever became of them. libvirt replaces a definition by a
 /// rename, which it does not make durable.
 ///
-/// In between it exchanges a line with its parent on standard output, or waits `$4` seconds if the parent is gone.
-const PIVOT_SCRIPT: &str = r#"trap '' PIPE
-virsh --quiet --connect "$1" "$2" > /dev/null; status=$?
+/// Further arguments are a command that has to succeed before `$3`.
+const PIVOT_SCRIPT: &str = r#"virsh --quiet --connect "$1" "$2"; status=$?
 sync /etc/libvirt/qemu 2> /dev/null
-echo && read -r _ <&1 || sleep "$4"
-[ -z "$3" ] || virsh --quiet --connect "$1" "$3" > /dev/null
+(shift 3; "$@") || exit
+[ -z "$3" ] || virsh --quiet --connect "$1" "$3"
 exit $status"#;
-
-/// What has to happen after a pivot, before the guest writes again.
-pub(super) struct BeforeResume<'a> {
-    pub(super) run: &'a dyn Fn() -> Result<(), ErrorReport>,
-    /// How long the guest stays paused instead, if this program is killed.
-    pub(super) fallback_delay: Duration,
-}
 
 /// One host's libvirt.
 pub(crate) struct Libvirt {
@@ -186,7 +178,8 @@ impl Libvirt {
     }
 
     /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to no
-    /// new disk before its definition durably names that, and leaves all old disks at one point in time.
+    /// new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
+    /// paused if the command `before_resume` fails.
     ///
     /// This goes on if the program is killed, and keeps `lock` open until it has ended.
     pub(super) fn pivot(
@@ -195,7 +188,7 @@ impl Libvirt {
         targets: &[String],
         pauses: bool,
         lock: Option<File>,
-        before_resume: Option<BeforeResume<'_>>,
+        before_resume: &[OsString],
     ) -> Result<(), ErrorReport> {
         let domain = quoted(uuid);
         let around = |verb: &str| pauses.then(|| format!("{verb} {domain}"));
@@ -207,22 +200,11 @@ impl Libvirt {
         script.args(["-c", PIVOT_SCRIPT, "pivot", &self.uri, &commands.join("; ")]);
         script.arg(around("resume").unwrap_or_default());
         script.stdin(lock.map_or_else(Stdio::null, Stdio::from));
-        let delay = before_resume
-            .as_ref()
-            .map_or(0, |it| it.fallback_delay.as_secs());
-        script.arg(delay.to_string()).process_group(0);
-        let unusable = |error| no_virsh(&error);
-        let (mut ours, theirs) = UnixStream::pair().map_err(unusable)?;
-        script.stdout(OwnedFd::from(theirs)).stderr(Stdio::piped());
-        let child = script.spawn().map_err(unusable)?;
-        // Closes our copy of the script's end, so that its death ends the read. Its status then tells of that.
-        drop(script);
-        ours.read_exact(&mut [0]).ok();
-        let prepared = before_resume.map_or(Ok(()), |it| (it.run)());
-        ours.write_all(b"\n").ok();
-        let output = child.wait_with_output().map_err(unusable)?;
+        script.args(before_resume);
+        let output = script.stdout(Stdio::null()).process_group(0).output();
+        let output = output.map_err(|error| no_virsh(&error))?;
         match output.status.success() {
-            true => prepared,
+            true => Ok(()),
             false => Err(failed("blockjob", &reason(&output.stderr))),
         }
     }

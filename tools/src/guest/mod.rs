@@ -21,7 +21,7 @@ use twinblk::guests::definition::{Backing, VHOST_USER, escaped, with_backing, wi
 pub(crate) use self::defined::{check_no_snapshot, defined_with};
 pub(crate) use self::format::image_format;
 pub(crate) use self::libvirt::Libvirt;
-pub(crate) use self::protection::attach_volume;
+pub(crate) use self::protection::{attach_volume, run_handoff};
 pub(crate) use self::saved::check_not_saved;
 use crate::cli::{Guest, OneResource, Transport};
 use crate::context::{Context, Failure};
@@ -199,7 +199,7 @@ fn virt_install_options(export: &str, socket: &Path, reconnects: bool) -> String
     };
     format!(
         "source.protocol=nbd,source.name={export},source.host.transport=unix,source.host.socket={path},\
-         driver.name=qemu,driver.type=raw,cache=none,discard=unmap,error_policy=stop,bus=virtio{reconnect}"
+         driver.name=qemu,driver.type=raw,cache=none,discard=unmap,error_policy=stop,snapshot=no,bus=virtio{reconnect}"
     )
 }
 
@@ -255,6 +255,12 @@ mod tests {
         assert_eq!([0, 1, 15].map(|nr| names("vda", nr)), ["vda", "vdb", "vdp"]);
         assert_eq!([1, 2].map(|nr| names("sdy", nr)), ["sdz", "sdaa"]);
         assert_eq!(names("hd1", 1), "hd1b");
+    }
+
+    #[test]
+    fn a_new_guest_gets_no_snapshots_of_its_volume() {
+        let options = virt_install_options("vm-web", Path::new("/a,b"), false);
+        assert!(options.contains(",snapshot=no,"), "{options}");
     }
 
     #[test]

@@ -151,6 +151,7 @@ fn without_hidden(script: &str) -> String {
         if line.trim_start().starts_with("opts=") {
             for name in &hidden {
                 line = line.replace(&format!(" {name} "), " ");
+                line = line.replace(&format!(" {name}\""), "\"");
             }
         }
         kept += &line;

@@ -25,22 +25,24 @@ pub(super) fn are_taken_in(story: &Story) {
         story.virsh(&["attach-disk", DOMAIN, &image, target, scope]);
     };
     attach(DISKS[0]);
-    let (script, seen) = (story.path("bin/before-resume"), story.path("on-peer"));
-    let peer = story.hosts.libvirt(B).uri();
-    fs::write(
-        &script,
-        format!("virsh -c '{peer}' domblklist {} > '{seen}'", story.uuid),
-    )
-    .unwrap();
-    story.finish(|| story.protect(&[]), || ());
-    assert_contains!(fs::read_to_string(seen).unwrap(), "again/2");
-    fs::remove_file(script).unwrap();
+    the_guest_waits_for_a_peer_that_takes_no_definition(story);
 
     attach(DISKS[1]);
     attach(DISKS[2]);
     // What a command leaves that ends before it has set the length.
     fs::write(story.dir.join("b/again.3.img"), "").unwrap();
-    let (kills, _) = story.finish(|| story.protect(&[]), || story.assert_runs_as(&process));
+    let after_kill = || {
+        story.assert_runs_as(&process);
+        let [here, there] =
+            [A, B].map(|it| story.hosts.libvirt(it).virsh(&["domblklist", DOMAIN]).ok());
+        for volume in here
+            .split_whitespace()
+            .filter(|it| it.starts_with("again/"))
+        {
+            assert_contains!(there, volume);
+        }
+    };
+    let (kills, _) = story.finish(|| story.protect(&[]), after_kill);
     assert!(kills >= 3, "the definition, the copy and the pivot");
     story.assert_runs_as(&process);
 
@@ -54,6 +56,22 @@ pub(super) fn are_taken_in(story: &Story) {
         let line = format!("qemu-io -d virtio-disk{disk}/virtio-backend \"{command}\"");
         story.virsh(&["qemu-monitor-command", DOMAIN, "--hmp", &line]);
     }
+}
+
+fn the_guest_waits_for_a_peer_that_takes_no_definition(story: &Story) {
+    let obstacle = story
+        .hosts
+        .cluster
+        .state_dir(B)
+        .join("guests/again/domain.xml");
+    let script = story.path("bin/before-pivot");
+    fs::write(&script, format!("mkdir '{}'", obstacle.display())).unwrap();
+    let mut protect = story.protect(&[]);
+    protect.env("PATH", story.search_path());
+    assert_contains!(ran(protect).stderr, "stays paused");
+    assert_eq!(story.virsh(&["domstate", DOMAIN]).trim(), "paused");
+    fs::remove_file(script).unwrap();
+    fs::remove_dir(obstacle).unwrap();
 }
 
 pub(super) fn assert_on_peer(story: &Story) {

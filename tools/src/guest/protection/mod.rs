@@ -10,6 +10,7 @@
 
 mod attach;
 mod domain;
+mod handoff;
 mod image;
 mod intake;
 mod journal;
@@ -30,6 +31,7 @@ use twinblk::config::Config;
 
 pub(crate) use self::attach::attach_volume;
 use self::domain::Domain;
+pub(crate) use self::handoff::run_handoff;
 use self::plan::{Facts, Plan, is_on};
 use self::preparation::Preparation;
 use self::steps::{Executor, place};

@@ -13,13 +13,14 @@ use twinblk::guests::definition::{
 };
 
 use super::domain::{Domain, RunState};
+use super::handoff::Handoff;
 use super::image::Image;
 use super::journal::{Hold, Journal, JournalFile, sync_parent};
 use super::switchover::{Action, Transfer, next_action};
 use crate::clock::{POLL, pause};
 use crate::context::Context;
 use crate::create_md::{failed, is_device};
-use crate::guest::libvirt::{BeforeResume, Libvirt};
+use crate::guest::libvirt::Libvirt;
 use crate::guest::{backing_of_export, backing_of_path, driver, reconnects, with_storage};
 use crate::orders::unexpected;
 use crate::progress::CopyProgress;
@@ -38,12 +39,6 @@ const BLOCKCOPY: [&str; 6] = [
 /// Longest pause between two questions about a copy. Each is a process.
 const POLL_MAX: Duration = Duration::from_secs(1);
 
-/// Within this time the daemon normally sends a changed definition to its peer by itself.
-const STATE_DELAY: Duration = Duration::from_secs(5);
-
-/// Returns once the peer has the guest's present definition.
-pub(super) type SendState<'a> = &'a dyn Fn() -> Result<(), ErrorReport>;
-
 /// Moves the disks of one guest.
 pub(super) struct Mover<'a> {
     pub(super) context: &'a Context,
@@ -51,8 +46,8 @@ pub(super) struct Mover<'a> {
     pub(super) uuid: &'a str,
     pub(super) file: &'a JournalFile,
     pub(super) journal: &'a mut Journal,
-    /// For a guest that fails over meanwhile. With its old definition the peer would go back to the old disks.
-    pub(super) send_state: Option<SendState<'a>>,
+    /// For a guest that fails over meanwhile.
+    pub(super) handoff: Option<Handoff<'a>>,
 }
 
 impl Mover<'_> {
@@ -85,17 +80,12 @@ impl Mover<'_> {
                     return Err(copy_ended(&domain, why));
                 }
             }
-            let result = self.carry_out(&domain, &action, transfers);
+            let result = self.carry_out(&domain, &action);
             taken.push((action, result));
         }
     }
 
-    fn carry_out(
-        &mut self,
-        domain: &Domain,
-        action: &Action,
-        all: &[Transfer],
-    ) -> Result<(), ErrorReport> {
+    fn carry_out(&mut self, domain: &Domain, action: &Action) -> Result<(), ErrorReport> {
         match action {
             Action::ResolveVolume { target, path } => {
                 let is_device = is_device(Path::new(path));
@@ -118,14 +108,13 @@ impl Mover<'_> {
             }
             Action::StartMirror(transfer) => self.start_mirror(domain, transfer),
             Action::Wait(targets) => self.wait(targets),
-            Action::Pivot(targets) => self.pivot(domain, targets, all),
+            Action::Pivot(targets) => self.pivot(domain, targets),
             Action::Define(transfers) => self.define(domain, transfers),
             Action::EndHold(hold) => {
                 match hold {
                     _ if domain.state != RunState::Paused => {}
                     Hold::Paused => {
-                        // The last step reports a failure. The guest does not wait for a peer that is away.
-                        self.inform_peer().ok();
+                        self.handoff.map_or(Ok(()), Handoff::allow_resume)?;
                         self.libvirt.change(&["resume"], &[self.uuid], "")?;
                     }
                     Hold::Started if self.has_run()? => {}
@@ -137,15 +126,10 @@ impl Mover<'_> {
     }
 
     fn inform_peer(&self) -> Result<(), ErrorReport> {
-        self.send_state.map_or(Ok(()), |send| send())
+        self.handoff.map_or(Ok(()), Handoff::send)
     }
 
-    fn pivot(
-        &mut self,
-        domain: &Domain,
-        targets: &[String],
-        all: &[Transfer],
-    ) -> Result<(), ErrorReport> {
+    fn pivot(&mut self, domain: &Domain, targets: &[String]) -> Result<(), ErrorReport> {
         // The guest is not paused for a peer that takes no definition.
         self.inform_peer()?;
         let pauses = domain.state == RunState::Running;
@@ -153,18 +137,10 @@ impl Mover<'_> {
             self.journal.hold = Some(Hold::Paused);
         }
         self.note_in_use(targets)?;
-        let publish = || {
-            let domain = Domain::read(self.libvirt, self.uuid)?;
-            self.define(&domain, all.iter().filter(|it| it.is_done(&domain)))?;
-            self.inform_peer()
-        };
-        let before_resume = self.send_state.map(|_| BeforeResume {
-            run: &publish,
-            fallback_delay: STATE_DELAY,
-        });
+        let before_resume = self.handoff.map(Handoff::command).unwrap_or_default();
         let lock = self.file.lock_handle();
         self.libvirt
-            .pivot(self.uuid, targets, pauses, lock, before_resume)
+            .pivot(self.uuid, targets, pauses, lock, &before_resume)
     }
 
     fn define<'t>(

@@ -12,8 +12,9 @@ use twinblk::config::MigrationConfig;
 use twinblk::guests::definition::{Source, with_snapshots};
 
 use super::domain::{Domain, RunState};
+use super::handoff::Handoff;
 use super::journal::{Journal, JournalFile, Task};
-use super::mover::{Mover, SendState};
+use super::mover::Mover;
 use super::plan::{Facts, Plan, Step, check_guest};
 use super::survey::Hosts;
 use super::switchover::Transfer;
@@ -184,7 +185,11 @@ impl<'a> Executor<'a> {
                 }
                 let fails_over = self.facts.is_managed_by(&resource)
                     && matches!(self.journal.task, Task::Protect { .. });
-                let send: SendState<'_> = &|| self.hosts.send_state(&resource, &domain);
+                let handoff = Handoff {
+                    hosts: self.hosts,
+                    resource: &resource,
+                    domain: &domain,
+                };
                 let (file, journal) = (self.file, &mut self.journal);
                 Mover {
                     context,
@@ -192,7 +197,7 @@ impl<'a> Executor<'a> {
                     uuid,
                     file,
                     journal,
-                    send_state: fails_over.then_some(send),
+                    handoff: fails_over.then_some(handoff),
                 }
                 .run(transfers)?;
             }

@@ -37,7 +37,7 @@ pub(super) enum Action {
         target: String,
         path: String,
     },
-    /// Add this disk of the running guest to its definition.
+    /// Add this disk of the running guest to its definition. That comes last: until the pivot, the peer cannot start it.
     Persist(String),
     /// Copy a disk that the running guest gets only at its next start, and put the copy into the definition.
     CopyImage(Transfer, Image),
@@ -84,11 +84,7 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Refusa
     for transfer in pending {
         let target = &transfer.target;
         let (disk, defined) = match (domain.disk(target), domain.defined.disk(target)) {
-            (Some(disk), Some(defined)) => (disk, defined),
-            (Some(disk), None) => {
-                preparation.get_or_insert(Action::Persist(target.clone()));
-                (disk, disk)
-            }
+            (Some(disk), defined) => (disk, defined),
             (None, Some(_)) => {
                 // `qemu-img` would follow the backing chain in the image, which the definition may override.
                 let has_chain =
@@ -102,7 +98,9 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Refusa
             (None, None) => return Err(Refusal::DiskGone(target.clone())),
         };
         match &disk.mirror {
-            _ if disk.source != defined.source => return Err(Refusal::Edited(target.clone())),
+            _ if defined.is_some_and(|it| it.source != disk.source) => {
+                return Err(Refusal::Edited(target.clone()));
+            }
             _ if disk.is_vhost_user => return Err(Refusal::VhostUser(target.clone())),
             Some(job) if job.destination.as_ref() != Some(&transfer.to) => {
                 return Err(Refusal::BlockJob(target.clone()));
@@ -116,7 +114,11 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Refusa
     if domain.state == RunState::Other {
         return Err(Refusal::NotSteady);
     }
-    for (.., defined) in disks.iter().filter(|it| it.2.is_pool_volume) {
+    for defined in disks
+        .iter()
+        .filter_map(|it| it.2)
+        .filter(|it| it.is_pool_volume)
+    {
         let target = defined.target.clone();
         let Some(Source::Path(path)) = defined.source.clone() else {
             return Err(Refusal::VolumeWithoutPath(target));
@@ -130,7 +132,10 @@ fn next_to_copy(domain: &Domain, pending: &[&Transfer]) -> Result<Action, Refusa
         (Some(action), _) => action,
         _ if domain.state == RunState::Off => Action::StartPaused,
         (_, Some((transfer, ..))) => Action::StartMirror((*transfer).clone()),
-        _ if mirrors.all(|it| it.is_ready) => Action::Pivot(targets),
+        _ if mirrors.all(|it| it.is_ready) => match disks.iter().find(|it| it.2.is_none()) {
+            Some((transfer, ..)) => Action::Persist(transfer.target.clone()),
+            None => Action::Pivot(targets),
+        },
         _ => Action::Wait(targets),
     })
 }

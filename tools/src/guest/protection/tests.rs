@@ -174,6 +174,10 @@ fn a_guest_whose_disks_are_volumes_keeps_them() {
 fn a_disk_that_only_the_guest_or_only_its_definition_has_is_copied_too() {
     let mut facts = begun();
     facts.domain.defined.disks.truncate(1);
+    mirror(&mut facts, 0, true);
+    mirror(&mut facts, 1, false);
+    assert!(matches!(next(&facts, None), Action::Wait(_)));
+    mirror(&mut facts, 1, true);
     assert_eq!(next(&facts, None), Action::Persist("vdb".to_owned()));
     let mut facts = begun();
     facts.domain.live.as_mut().unwrap().disks.truncate(1);
