@@ -132,7 +132,9 @@ fn check_files(
     if disks.contains(&new.path) {
         return Ok(());
     }
-    let name = &resource.name;
+    let name = number.map_or(resource.name.clone(), |it| {
+        format!("{}/{it}", resource.name)
+    });
     let what = format!(
         "{} is not the disk of {name} on {}",
         new.path.display(),
