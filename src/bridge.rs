@@ -96,17 +96,7 @@ pub fn order<B>(
     Order::Engine(kind)
 }
 
-/// The file beside a resource's NBD `socket` by which `guest protect` announces that the process `pid` is about to copy
-/// a thin disk. Zeroes then become holes on the connections that it opens.
-///
-/// libvirt opens the destination of a copy with the settings of its source, which are fixed while the guest runs. Without
-/// `discard` and `detect_zeroes` among them, QEMU would allocate the whole volume.
-#[must_use]
-pub fn sparse_marker(socket: &str, pid: i32) -> String {
-    format!("{socket}.sparse-{pid}")
-}
-
-/// The request with the same result for readers, but zeroes need no space. See [`sparse_marker`].
+/// The request with the same result for readers, but zeroes need no space. See `config::sparse_marker`.
 pub fn sparse<B: AsRef<[u8]>>(mut kind: RequestKind<B>) -> RequestKind<B> {
     /// QEMU copies in units of this size. Smaller holes would only fragment the disk.
     static HOLE: [u8; 64 << 10] = [0; 64 << 10];

@@ -55,6 +55,7 @@ pub use load::{
 };
 pub use log_level::parse_log_level;
 pub use meta_place::MetaPlace;
+pub use nbd::sparse_marker;
 pub use quantity::{parse_duration, parse_rate, parse_size};
 pub use schedule::Schedule;
 pub use service::ServiceConfig;

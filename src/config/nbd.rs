@@ -193,6 +193,16 @@ impl NbdConfig {
     }
 }
 
+/// The file beside a resource's NBD `socket` by which `guest protect` announces that the process `pid` is about to copy
+/// a thin disk. Zeroes then become holes on the connections that it opens.
+///
+/// libvirt opens the destination of a copy with the settings of its source, which are fixed while the guest runs. Without
+/// `discard` and `detect_zeroes` among them, QEMU would allocate the whole volume.
+#[must_use]
+pub fn sparse_marker(socket: &str, pid: i32) -> String {
+    format!("{socket}.sparse-{pid}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::{CertificateSubject, Config, FileKind, NbdAllow, SourceFile, parse};

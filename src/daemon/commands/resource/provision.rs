@@ -307,7 +307,7 @@ mod tests {
         for path in [
             "/dev/vg0/vm-web",
             "/srv/images/vm-web.img",
-            "/home/jo/.local/Jo's Büro (2)/vm-web.img",
+            "/srv/.local/Jo's Büro (2)/vm-web.img",
         ] {
             assert!(judge(NodeId::A, DiskOrigin::New, path, size), "{path}");
             assert!(judge(NodeId::A, DiskOrigin::Named, path, size), "{path}");

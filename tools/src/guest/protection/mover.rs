@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::BLOCK_LEN;
-use twinblk::bridge::sparse_marker;
+use twinblk::config::sparse_marker;
 use twinblk::guests::definition::{
     Backing, Source, disk_with, with_volume_path, without_encryption,
 };

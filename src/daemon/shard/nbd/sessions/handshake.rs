@@ -12,7 +12,7 @@ use replicator::io::Socket;
 use replicator::types::slab::Key;
 
 use super::Sessions;
-use crate::bridge::sparse_marker;
+use crate::config::sparse_marker;
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::shard::api::NbdAccess;
 use crate::daemon::shard::frontend::{
