@@ -20,8 +20,10 @@ use crate::support::programs::{am_root, have, hold_for, program, wait_for};
 
 const HEALTHY: &str = "vm-mail";
 const DISK_LEN: usize = 16 << 20;
-/// More than the queue of a loop device holds.
-const DEPTH: u64 = 192;
+/// Requests on each connection.
+const DEPTH: u64 = 64;
+/// Connections that read: together they fill the queue of a loop device.
+const READERS: usize = 3;
 
 /// A filesystem on a loop device.
 struct Mount(PathBuf);
@@ -76,8 +78,9 @@ fn a_hung_disk_stalls_only_its_own_resource(mkfs: &str) {
     symlink(meta, cluster.meta(A)).unwrap();
     cluster.bring_up();
     bring_up(&cluster, HEALTHY);
-    let [mut guest, mut neighbour] = [RES, HEALTHY]
-        .map(|name| Nbd::attach(&cluster.export_socket(A, name), name, 4 * PATIENCE).unwrap());
+    let attach = |name| Nbd::attach(&cluster.export_socket(A, name), name, 4 * PATIENCE).unwrap();
+    let [mut guest, mut neighbour] = [RES, HEALTHY].map(attach);
+    let mut readers = [RES; READERS].map(attach);
     // Its extent is in the activity log afterwards, so that further writes go straight to the disk.
     guest.write(0, &vec![1; 4 << 20]).unwrap();
 
@@ -91,13 +94,19 @@ fn a_hung_disk_stalls_only_its_own_resource(mkfs: &str) {
     }
     guest.send().unwrap();
     neighbour.write(8192, &[3; 4096]).unwrap();
-    // XFS leaves a write to a worker if the file's times change, but never a read.
-    for nr in 0..DEPTH {
-        let (offset, len) = (nr * 8192 + 4096, 4096);
-        guest.submit(ClientCommand::Read { offset, len }).unwrap();
+    // Reads take another path through a filesystem, and find the disk's queue full.
+    for reader in &mut readers {
+        for nr in 0..DEPTH {
+            let (offset, len) = (nr * 8192 + 4096, 4096);
+            reader.submit(ClientCommand::Read { offset, len }).unwrap();
+        }
+        reader.send().unwrap();
     }
-    for _ in 0..2 * DEPTH {
+    for _ in 0..DEPTH {
         guest.success().unwrap();
+        for reader in &mut readers {
+            assert_eq!(reader.success().unwrap().1, [1; 4096]);
+        }
     }
     cluster.wait_field(A, "/volumes/0/disk", "Failed");
     assert_eq!(guest.read(8192, 4096).unwrap(), [2; 4096]);
