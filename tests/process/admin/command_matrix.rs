@@ -55,6 +55,8 @@ const LOOKS: &[&str] = &[
     "backup list DIR/none",
     "backup verify DIR/none",
     "backup prune DIR/none --keep 1",
+    "backup unschedule vm-web",
+    "volume add vm-web --size 1MiB --attach",
     "restore DIR/none --into vm-web",
     "bench volume vm-web",
     "bench disk DIR/spare.img --time 10ms",
