@@ -53,6 +53,11 @@ pub enum Command {
 pub enum Reply {
     /// Whether a host could run a guest or service.
     Readiness(ReadinessReport),
+    /// The answer to [`ReadinessStep::Fingerprints`].
+    Fingerprints {
+        /// In the order of the question; `None` for a file that cannot be read.
+        files: Vec<Option<(u64, u32)>>,
+    },
     /// A guest, for the other host.
     GuestDescription(GuestDescription),
     /// An answer that version 0.2.0 knows. All others are final.

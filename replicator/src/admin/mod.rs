@@ -62,7 +62,7 @@ pub use provision::{
     Allocation, DiskOrder, DiskOrigin, NodePath, PartOrder, PartReport, PartStep, RememberedView,
     RemoveStep, SizedDisk,
 };
-pub use readiness::{GuestDescription, ReadinessReport, ReadinessStep};
+pub use readiness::{GuestDescription, GuestFile, ReadinessReport, ReadinessStep};
 pub use report::{ErrorReport, exit};
 pub use request::{
     ChangeEffect, ConfigChange, ConfigDigest, DRILL_DELAY, MaxRate, NewDisk, Request, Response,

@@ -21,6 +21,8 @@ pub enum ReadinessStep {
         home: String,
         agreed: Vec<String>,
     },
+    /// Answered by the length and a checksum of each of these files.
+    Fingerprints { paths: Vec<String> },
     /// Answered by a [`GuestDescription`].
     Describe { domain: String },
     /// Send one of the description's `files`, which must still have `len` bytes. They follow one line of progress.
@@ -53,6 +55,21 @@ pub struct ReadinessReport {
 pub struct GuestDescription {
     /// Its definition for the next start, without secrets.
     pub definition: String,
-    /// Length and mode of each local file that it only reads, by path.
-    pub files: BTreeMap<String, (u64, u32)>,
+    /// Each local file that it only reads, by path.
+    pub files: BTreeMap<String, GuestFile>,
+}
+
+/// A file that can be copied to the other host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct GuestFile {
+    /// Its length in bytes.
+    pub len: u64,
+    /// Its permissions.
+    pub mode: u32,
+    /// Name of its owner.
+    pub user: String,
+    /// Name of its group.
+    pub group: String,
 }

@@ -10,8 +10,8 @@ use replicator::types::ResourceId;
 use super::scheduler::{IDLE, Monitor};
 use crate::config::ResourceConfig;
 use crate::daemon::commands::guest::check::reaches_peer;
-use crate::daemon::commands::guest::readiness::assess_all;
-use crate::daemon::hypervisor::host_check::HostCheck;
+use crate::daemon::commands::guest::readiness::{HostCheck, assess_all};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_state::primary_of;
 use crate::daemon::state::readiness::FailedMigration;
@@ -26,6 +26,7 @@ const INTERVAL_WITH_PROBLEM: Duration = Duration::from_secs(3);
 pub(crate) struct ReadinessMonitor {
     settings: Arc<Settings>,
     board: Board,
+    peers: Arc<PeerClient>,
     check: HostCheck,
     interval: Duration,
     /// The version of the configured resources at the last pass.
@@ -35,10 +36,11 @@ pub(crate) struct ReadinessMonitor {
 }
 
 impl ReadinessMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, peers: &Arc<PeerClient>) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            peers: Arc::clone(peers),
             check: HostCheck::new(settings),
             interval: IDLE,
             followed: None,
@@ -102,7 +104,13 @@ impl Monitor for ReadinessMonitor {
         } else {
             IDLE
         };
-        let assessments = assess_all(&self.settings, &self.board, &mut self.check, &all);
+        let assessments = assess_all(
+            &self.settings,
+            &self.board,
+            Some(&self.peers),
+            &mut self.check,
+            &all,
+        );
         for (resource, assessment) in all.into_iter().zip(assessments) {
             // A libvirt that does not answer is a problem of its own, and ends none.
             let Some(mut report) = assessment.map(|it| it.report) else {

@@ -26,7 +26,9 @@ pub(crate) fn problem(finding: &Finding, subject: &Subject<'_>) -> Problem {
     let word = quoted(domain);
     let edit = format!("on {home}: virsh edit {word}");
     match finding {
-        Finding::NotReplicated { store, is_local } => {
+        Finding::NotReplicated {
+            store, is_local, ..
+        } => {
             let what = format!(
                 "{domain} writes to {} ({}), which is not replicated",
                 store.target, store.place
@@ -48,7 +50,18 @@ pub(crate) fn problem(finding: &Finding, subject: &Subject<'_>) -> Problem {
             };
             Problem::new(Code::DiskNotReplicated, what)
                 .why(why)
-                .steps([step])
+                .steps([step].into_iter().chain((*is_local && store.place.starts_with("/dev/")).then(|| {
+                    "if it is a LUN that both hosts reach, <shareable/> in its <disk> lets the guest move".to_owned()
+                })))
+        }
+        Finding::OtherResource(store) => {
+            let what = format!(
+                "{} of {domain} is {}, which belongs to another resource",
+                store.target, store.place
+            );
+            Problem::new(Code::DiskNotReplicated, what)
+                .why("it does not move with the guest, and the guest's backups leave it out")
+                .steps(["give the guest a new disk by `twinadm volume add --attach`, copy the data inside the guest, and detach the old one"])
         }
         Finding::NotPersistent(store) => {
             let what = format!(
@@ -73,6 +86,7 @@ pub(crate) fn problem(finding: &Finding, subject: &Subject<'_>) -> Problem {
             let effect = match lack {
                 _ if *prevents_start => format!("{node} cannot start {domain}"),
                 Lack::LostAtBoot => format!("after its next boot {node} cannot start {domain}"),
+                Lack::Differs => format!("{node} would start {domain} with other data"),
                 Lack::NoLink => format!("{domain} has no network on {node}"),
                 _ => format!("{node} may be unable to start {domain}"),
             };
@@ -134,10 +148,16 @@ pub(crate) fn state(need: &Need, lack: &Lack) -> String {
     match (lack, need) {
         (Lack::Missing, _) => "is missing".to_owned(),
         (Lack::Inactive, _) => "is not started".to_owned(),
-        (Lack::LostAtBoot, Need::File { .. }) => "is in a temporary directory".to_owned(),
+        (Lack::LostAtBoot, Need::File { .. } | Need::Directory(_)) => {
+            "is in a temporary directory".to_owned()
+        }
         (Lack::LostAtBoot, Need::HugePages { .. }) => "is not reserved at boot".to_owned(),
         (Lack::LostAtBoot, _) => "has no autostart".to_owned(),
         (Lack::NoLink, _) => "is down or has no carrier".to_owned(),
+        (Lack::Differs, _) => "differs between the hosts".to_owned(),
+        (Lack::Unreachable { directory, .. }, _) => {
+            format!("is below {directory}, which QEMU's user may not enter")
+        }
         (Lack::InUse, _) => "is in use".to_owned(),
         (Lack::Silent, _) => "is on a filesystem that does not answer".to_owned(),
         (Lack::Rejected(why), _) => format!("is not usable: {why}"),
@@ -177,6 +197,18 @@ fn manual_step(
         }
         (Need::File { .. }, Lack::LostAtBoot) => {
             "move it to a lasting directory, and name that in the guest".to_owned()
+        }
+        (Need::File { path, .. }, Lack::Differs) if *offers_copy => format!(
+            "on {node}: mv --backup=numbered {} {}; then, on {home}: twinadm guest protect {} --yes",
+            quoted(path),
+            quoted(&format!("{path}.old")),
+            quoted(domain)
+        ),
+        (Need::Directory(_), Lack::LostAtBoot) => {
+            format!("let {node} create it at boot, by a line in /etc/tmpfiles.d/")
+        }
+        (_, Lack::Unreachable { directory, uid }) => {
+            format!("on {node}: setfacl -m u:{uid}:x {}", quoted(directory))
         }
         (Need::Network(name), _) => define("net", name),
         (Need::NetworkFilter(name), _) => define("nwfilter", name),

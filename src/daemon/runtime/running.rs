@@ -524,7 +524,11 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.board,
             &node.peers,
         )),
-        Box::new(ReadinessMonitor::new(&node.settings, &node.board)),
+        Box::new(ReadinessMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.peers,
+        )),
         Box::new(MappingMonitor::new(&node.board, &node.mapper)),
         Box::new(ProblemMonitor::new(&node.board, &node.reporter)),
     ];

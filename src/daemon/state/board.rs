@@ -592,8 +592,8 @@ pub(crate) struct Probed {
     pub(crate) tcp_error: Option<String>,
     pub(crate) tcp_error_there: Option<String>,
     pub(crate) takeover_blockers: Vec<Problem>,
-    /// The disks of its guests that are not replicated. One that is only plugged in is in no definition here.
-    pub(crate) unreplicated: Vec<Problem>,
+    /// Its findings about readiness that this node repeats.
+    pub(crate) readiness: Vec<Problem>,
     pub(crate) serves: Vec<String>,
 }
 

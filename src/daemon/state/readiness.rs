@@ -8,7 +8,7 @@ use super::board::{BoardState, Presence};
 use super::settings::Settings;
 use crate::daemon::os::state_file;
 
-/// The problems of all resources that are up here, and the unreplicated disks of which only the peer knows.
+/// The problems of all resources that are up here, and those of which only the peer knows.
 pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {
     let up = board
         .resources
@@ -18,7 +18,7 @@ pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {
     let mut all: Vec<_> = reports
         .flat_map(|it| it.obstacles.iter().chain(&it.warnings))
         .collect();
-    for theirs in board.probed.iter().flat_map(|it| &it.unreplicated) {
+    for theirs in board.probed.iter().flat_map(|it| &it.readiness) {
         if all.iter().all(|it| it.what != theirs.what) {
             all.push(theirs);
         }

@@ -134,13 +134,15 @@ pub(crate) struct Store {
     pub(crate) export: Option<String>,
     /// The definition says that other hosts reach the same data.
     pub(crate) is_shared: bool,
+    /// The file, device or volume of the host that it is.
+    pub(crate) backing: Option<Need>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StoreKind {
     /// A disk that `guest protect` can take in.
     Disk,
-    /// A LUN, a floppy, persistent memory, or a drive on QEMU's command line.
+    /// A LUN, persistent memory, or a drive on QEMU's command line.
     Device,
     Directory,
 }
@@ -197,6 +199,7 @@ impl Footprint {
             place: place.to_owned(),
             export: None,
             is_shared: false,
+            backing: Some(Need::Path(place.to_owned())),
         });
     }
 
@@ -329,11 +332,20 @@ impl Footprint {
         let source = child(disk, "source");
         let is_empty = device != "disk"
             && source.is_none_or(|it| Source::of(it).is_none() && !it.has_children());
-        if device == "cdrom" || has("readonly") || has("transient") || is_empty {
+        // A floppy is a medium like a CD: if the guest does write to it, the hosts' files differ, which is reported.
+        if matches!(device, "cdrom" | "floppy") || has("readonly") || has("transient") || is_empty {
             return true;
         }
         let mut chain = core::iter::successors(Some(disk), |it| child(*it, "backingStore"));
         let export = chain.find_map(|it| match Source::of(child(it, "source")?)? {
+            // A resource's socket has its name, and the first volume as its default export.
+            Source::Export { name, socket } if name.is_empty() => Some(
+                socket?
+                    .rsplit('/')
+                    .next()?
+                    .strip_suffix(".sock")?
+                    .to_owned(),
+            ),
             Source::Export { name, socket } => socket.map(|_| name),
             Source::Path(_) | Source::Volume { .. } => None,
         });
@@ -348,7 +360,13 @@ impl Footprint {
             target: target_of(disk).unwrap_or_default().to_owned(),
             place: place_in(source),
             export,
-            is_shared: has("shareable") || is_remote,
+            // That is how a LUN of a SAN is declared. A shareable file may well be local.
+            is_shared: is_remote || has("shareable") && disk.attribute("type") == Some("block"),
+            backing: match source.and_then(Source::of) {
+                Some(Source::Path(path)) => Some(Need::Path(path)),
+                Some(Source::Volume { pool, volume }) => Some(Need::PoolVolume { pool, volume }),
+                _ => None,
+            },
         });
         is_export && disk.attribute("type") == Some("network")
     }

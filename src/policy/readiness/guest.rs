@@ -7,6 +7,8 @@ use crate::guests::definition::needs::{Footprint, Need, Store, StoreKind};
 /// A guest, by its definitions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Guest {
+    /// Name of the resource with which it fails over.
+    pub(crate) resource: Option<String>,
     /// For its next start.
     pub(crate) defined: Footprint,
     /// As it runs on the host in question.
@@ -37,6 +39,13 @@ pub(crate) enum Lack {
     /// Down, or without carrier.
     NoLink,
     InUse,
+    /// The host that runs the guest has other content under this name.
+    Differs,
+    /// QEMU's user, with this id, may not enter a directory above it.
+    Unreachable {
+        directory: String,
+        uid: u32,
+    },
     /// Its filesystem hangs.
     Silent,
     /// libvirt's or the kernel's own words.
@@ -79,7 +88,13 @@ pub(crate) enum Finding {
         prevents_start: bool,
     },
     /// `is_local`: the data stay behind when the guest changes hosts.
-    NotReplicated { store: Store, is_local: bool },
+    NotReplicated {
+        store: Store,
+        is_local: bool,
+        prevents_start: bool,
+    },
+    /// A volume of a resource that moves and fails over on its own.
+    OtherResource(Store),
     /// The guest has this volume only until it ends.
     NotPersistent(Store),
 }
@@ -106,8 +121,8 @@ impl Guest {
 
     /// What [`assess`] has to know about a host.
     pub(crate) fn questions(&self) -> impl Iterator<Item = Need> {
-        let paths = self.stores().filter(|it| it.place.starts_with('/'));
-        (self.defined.needs.iter().cloned()).chain(paths.map(|it| Need::Path(it.place.clone())))
+        let backings = self.stores().filter_map(|it| it.backing.as_ref());
+        self.defined.needs.iter().chain(backings).cloned()
     }
 
     /// Bytes that its start would take from the pool of huge pages of this size.
@@ -139,29 +154,13 @@ impl Host {
         }
         found
     }
-
-    fn replicates(&self, store: &Store) -> bool {
-        let resource = store.export.as_ref().and_then(|it| it.split('/').next());
-        // The empty name is the default export of the resource's own socket.
-        resource.is_some_and(|name| name.is_empty() || self.resources.iter().any(|it| it == name))
-    }
 }
 
 /// Everything that keeps `host` from running `guest` whole. `all`: the guests that it must be able to run at once.
 pub(crate) fn assess(guest: &Guest, all: &[Guest], host: &Host) -> Vec<Finding> {
     let mut findings = Vec::new();
     for store in guest.stores() {
-        let finding = if !host.replicates(store) {
-            let fact = host.fact(&Need::Path(store.place.clone()));
-            let is_local = !store.is_shared && fact.is_none_or(|it| it.supply != Supply::Remote);
-            let store = store.clone();
-            (is_local || store.kind != StoreKind::Directory)
-                .then_some(Finding::NotReplicated { store, is_local })
-        } else {
-            let is_defined = (guest.defined.stores.iter())
-                .any(|it| it.export == store.export || it.target == store.target);
-            (!is_defined).then(|| Finding::NotPersistent(store.clone()))
-        };
+        let finding = assess_store(store, guest, host);
         findings.extend(finding.filter(|it| !findings.contains(it)));
     }
     for fact in host.facts_behind(&guest.defined.needs) {
@@ -172,6 +171,26 @@ pub(crate) fn assess(guest: &Guest, all: &[Guest], host: &Host) -> Vec<Finding> 
         }));
     }
     findings
+}
+
+fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<Finding> {
+    let is_defined = (guest.defined.stores.iter())
+        .any(|it| it.target == store.target || it.export.is_some() && it.export == store.export);
+    let resource = store.export.as_ref().and_then(|it| it.split('/').next());
+    if let Some(resource) = resource.filter(|name| host.resources.iter().any(|it| it == name)) {
+        return match guest.resource.as_ref().is_none_or(|it| it == resource) {
+            true => (!is_defined).then(|| Finding::NotPersistent(store.clone())),
+            false => Some(Finding::OtherResource(store.clone())),
+        };
+    }
+    let facts = host.facts_behind(store.backing.as_slice());
+    let is = |supply| facts.iter().any(|it| it.supply == supply);
+    let is_local = !store.is_shared && !is(Supply::Remote);
+    (is_local || store.kind != StoreKind::Directory).then(|| Finding::NotReplicated {
+        store: store.clone(),
+        is_local,
+        prevents_start: is_defined && is(Supply::Lacking(Lack::Missing)) && !host.has_start_hook,
+    })
 }
 
 fn lack(fact: &Fact, guest: &Guest, all: &[Guest]) -> Option<Lack> {
@@ -220,7 +239,12 @@ fn prevents_start(need: &Need, lack: &Lack, host: &Host) -> bool {
             | Need::HugePages { .. }
     );
     match lack {
-        Lack::LostAtBoot | Lack::NoLink | Lack::InUse | Lack::Contended { .. } => false,
+        Lack::LostAtBoot
+        | Lack::NoLink
+        | Lack::Differs
+        | Lack::Unreachable { .. }
+        | Lack::Contended { .. } => false,
+        Lack::InUse => true,
         Lack::Missing
         | Lack::Inactive
         | Lack::Silent
@@ -232,18 +256,17 @@ fn prevents_start(need: &Need, lack: &Lack, host: &Host) -> bool {
 impl Finding {
     /// Whether a start on this host would fail now.
     pub(crate) fn prevents_start(&self) -> bool {
-        matches!(
-            self,
-            Self::Unmet {
-                prevents_start: true,
-                ..
+        match self {
+            Self::Unmet { prevents_start, .. } | Self::NotReplicated { prevents_start, .. } => {
+                *prevents_start
             }
-        )
+            Self::OtherResource(_) | Self::NotPersistent(_) => false,
+        }
     }
 
     /// Whether a move from this host would leave the data of a disk behind.
     pub(crate) fn prevents_departure(&self) -> bool {
-        matches!(self, Self::NotReplicated { store, is_local: true } if store.kind != StoreKind::Directory)
+        matches!(self, Self::NotReplicated { store, is_local: true, .. } if store.kind != StoreKind::Directory)
     }
 
     /// What would end it; empty if that is up to the administrator. `can_copy`: whether the other host has a file.
@@ -284,6 +307,7 @@ mod tests {
             is_active: false,
         };
         Guest {
+            resource: Some("vm-web".into()),
             defined,
             live: None,
         }
@@ -297,7 +321,7 @@ mod tests {
         };
         Host {
             facts: facts.iter().map(fact).collect(),
-            resources: vec!["vm-web".into()],
+            resources: vec!["vm-web".into(), "data".into()],
             has_start_hook: false,
         }
     }
@@ -309,6 +333,7 @@ mod tests {
             place: place.into(),
             export: export.map(Into::into),
             is_shared: false,
+            backing: Some(Need::Path(place.into())),
         }
     }
 
@@ -335,17 +360,22 @@ mod tests {
             (Supply::Present, true),
             (Supply::Remote, false),
         ] {
+            let prevents_start = supply == Supply::Lacking(Lack::Missing);
             let found = assess(&web, &[], &host(&[(&path, supply)]));
             assert_eq!(
                 found,
                 [Finding::NotReplicated {
                     store: disk("/data", None),
-                    is_local
+                    is_local,
+                    prevents_start
                 }]
             );
             assert_eq!(found[0].prevents_departure(), is_local);
             assert_eq!(found[0].remedies(|_| true), []);
         }
+        let apart = disk("data", Some("data"));
+        let found = assess(&guest(&[], core::slice::from_ref(&apart)), &[], &host(&[]));
+        assert_eq!(found, [Finding::OtherResource(apart)]);
         let foreign = guest(&[], &[disk("x", Some("vm-webshop"))]);
         assert!(assess(&foreign, &[], &host(&[]))[0].prevents_departure());
     }

@@ -129,7 +129,7 @@ fn what_a_guest_needs_is_provided_and_its_loss_is_reported() {
     let refusal = || cluster.adm(A, &["move", SHOP, NAMES[B]]).exits(4);
     assert_contains!(
         refusal(),
-        "E0430",
+        "E0477",
         "the network desk is not started",
         "a.iso is missing"
     );
@@ -139,10 +139,10 @@ fn what_a_guest_needs_is_provided_and_its_loss_is_reported() {
         A,
         &["attach-disk", "shop", &path("extra.img"), "vdb", "--live"],
     );
-    assert_contains!(refusal(), "does not have all data", "vdb");
+    assert_contains!(refusal(), "would stay behind", "vdb");
     assert_eq!(hosts.processes(A, "shop"), process);
 
-    cluster.wait_problem(A, "W0244", "desk");
+    cluster.wait_problem(A, "W0320", "desk");
     cluster.wait_problem(B, "W0321", "on kvm-a: twinadm guest protect shop");
     assert_contains!(
         cluster.adm(A, &["what-if", "kill", NAMES[A]]).stdout,
@@ -156,16 +156,19 @@ fn what_a_guest_needs_is_provided_and_its_loss_is_reported() {
 
     // The guest cannot unplug a disk.
     virsh(A, &["destroy", "shop"]);
-    for start in ["virsh net-start", "twinadm guest protect"] {
+    let follow = |start| {
         let problem = cluster.wait_problem(B, "W0320", start);
         cluster.follow(B, &problem.next.join("\n"), start);
-    }
+    };
+    follow("virsh net-start");
+    // A copy by hand that was cut off.
+    fs::write(&copy, &content[..1 << 20]).unwrap();
+    cluster.wait_problem(B, "W0320", "a.iso differs");
+    fs::remove_file(&copy).unwrap();
+    cluster.wait_problem(B, "W0320", "a.iso is missing");
+    follow("twinadm guest protect");
     assert!(fs::read(&copy).unwrap() == content);
-    cluster.wait_no_problem(B, "W0321");
-    wait_until("the standby is ready", 3 * LIMIT, || {
-        !cluster
-            .adm(A, &["what-if", "kill", NAMES[A]])
-            .stdout
-            .contains("would not be started")
-    });
+    for (node, id) in [(B, "W0321"), (B, "W0320"), (A, "W0320")] {
+        cluster.wait_no_problem(node, id);
+    }
 }

@@ -173,6 +173,10 @@ pub(crate) fn place_of(
     let failed = placement_file.trial(name).failed;
     let failed =
         failed.map(|why| format!("{why}; once that is fixed, on that node: twinadm up {name}"));
+    let obstacle = board.read(|board| {
+        let readiness = &board.resources.get(&resource.id())?.guest.readiness;
+        Some(readiness.obstacles.first()?.what.clone())
+    });
     let (shown, automation, can_start) = board.read(|board| {
         let known = board.resources.get(&resource.id());
         let guest = known.and_then(|it| it.guest.shown.as_ref());
@@ -192,7 +196,7 @@ pub(crate) fn place_of(
         guest_fails: match resource.guest.is_some() && !can_start {
             true if resource.service().is_some() => Some("`status` there says why"),
             true => Some(placement::CANNOT_START),
-            false => failed.as_deref(),
+            false => obstacle.as_deref().or(failed.as_deref()),
         },
         went: &went,
         failback: &placement::wish_text(&wish_of(settings, resource)),

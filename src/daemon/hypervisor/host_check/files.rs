@@ -3,6 +3,7 @@
 //! A file server that is gone blocks everybody who asks for its files, so each path has a thread, and never two.
 
 use std::collections::BTreeSet;
+use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -11,36 +12,45 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+use nix::sys::stat::{major, minor};
+use nix::sys::statfs::{FUSE_SUPER_MAGIC, TMPFS_MAGIC, statfs};
+use nix::unistd::{Gid, User, getgrouplist};
 
+use super::kernel::{entries, text};
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::guests::definition::needs::Need;
 use crate::policy::readiness::guest::{Fact, Lack, Supply};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The magic numbers of NFS, CIFS, SMB2, CephFS, GFS2, OCFS2, and FUSE as GlusterFS uses it.
-const SHARED_FILESYSTEMS: [u32; 7] = [
+/// The magic numbers of NFS, CIFS, SMB2, CephFS, GFS2, and OCFS2.
+const SHARED_FILESYSTEMS: [u32; 6] = [
     0x6969,
     0xff53_4d42,
     0xfe53_4d42,
     0x00c3_6400,
     0x0116_1970,
     0x7461_636f,
-    0x6573_5546,
 ];
+
+/// The types of FUSE mounts that have a server.
+const SHARED_FUSE: [&str; 3] = ["fuse.glusterfs", "fuse.ceph-fuse", "fuse.sshfs"];
+
+/// Bytes at each end of a file that its fingerprint covers. Formats with more keep their dates or checksums there.
+const SAMPLE_LEN: u32 = 1 << 20;
 
 /// Where helpers of QEMU are installed, apart from `PATH`.
 const HELPER_DIRECTORIES: [&str; 2] = ["/usr/libexec", "/usr/lib/qemu"];
 
 /// The facts about those of `needs` that are files.
-pub(super) fn facts(needs: &[Need]) -> impl Iterator<Item = Fact> {
-    needs.iter().filter_map(|need| {
+pub(super) fn facts(needs: &[Need], qemu_uid: u32) -> impl Iterator<Item = Fact> {
+    needs.iter().filter_map(move |need| {
         let (supply, implied) = match need {
             Need::File { path, .. } | Need::Directory(path) | Need::Path(path) => {
                 let (need, place) = (need.clone(), path.clone());
-                let answer =
-                    unless_hung(path, REPLY_TIMEOUT, move || look(&need, Path::new(&place)));
+                let answer = unless_hung(path, REPLY_TIMEOUT, move || {
+                    look(&need, Path::new(&place), qemu_uid)
+                });
                 answer.unwrap_or((Supply::Lacking(Lack::Silent), None))
             }
             Need::Program(name) if is_installed(name) => (Supply::Present, None),
@@ -88,7 +98,7 @@ fn unless_hung<T: Send + 'static>(
     })
 }
 
-fn look(need: &Need, path: &Path) -> (Supply, Option<Need>) {
+fn look(need: &Need, path: &Path, qemu_uid: u32) -> (Supply, Option<Need>) {
     let metadata = match fs::metadata(path) {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -101,22 +111,98 @@ fn look(need: &Need, path: &Path) -> (Supply, Option<Need>) {
     let filesystem = statfs(path).ok().map(|it| it.filesystem_type());
     let is_shared = filesystem
         .and_then(|it| u32::try_from(it.0).ok())
-        .is_some_and(|it| SHARED_FILESYSTEMS.contains(&it));
+        .is_some_and(|it| SHARED_FILESYSTEMS.contains(&it))
+        || filesystem == Some(FUSE_SUPER_MAGIC) && is_shared_fuse(metadata.dev());
+    // Debian empties /tmp at boot, also where it is on a disk.
+    let is_volatile = filesystem == Some(TMPFS_MAGIC) || path.starts_with("/tmp");
     let rejected = |why: &str| Supply::Lacking(Lack::Rejected(why.to_owned()));
     let supply = match need {
         Need::Directory(_) if !metadata.is_dir() => rejected("it is not a directory"),
         Need::File { .. } if metadata.is_dir() => rejected("it is a directory"),
-        // Debian empties /tmp at boot, also where it is on a disk.
-        Need::File { .. }
-            if filesystem == Some(TMPFS_MAGIC) || path.parent() == Some(Path::new("/tmp")) =>
-        {
+        Need::File { .. } if is_volatile => Supply::Lacking(Lack::LostAtBoot),
+        Need::Directory(_) if is_volatile && !is_created_at_boot(path) => {
             Supply::Lacking(Lack::LostAtBoot)
         }
         _ if is_shared => Supply::Remote,
+        // libvirt gives QEMU's user the file, but not the way to it.
+        Need::File { .. } => {
+            closed_directory(path, qemu_uid).map_or(Supply::Present, |directory| {
+                Supply::Lacking(Lack::Unreachable {
+                    directory,
+                    uid: qemu_uid,
+                })
+            })
+        }
         _ => Supply::Present,
     };
     let is_qcow2 = matches!(need, Need::File { is_qcow2: true, .. }) && metadata.is_file();
     (supply, is_qcow2.then(|| backing_file(path)).flatten())
+}
+
+fn is_shared_fuse(device: u64) -> bool {
+    let number = format!(" {}:{} ", major(device), minor(device));
+    let mounts = text("/proc/self/mountinfo");
+    let mut own = mounts.lines().filter(|it| it.contains(&number));
+    own.any(|line| line.split(' ').any(|it| SHARED_FUSE.contains(&it)))
+}
+
+fn is_created_at_boot(directory: &Path) -> bool {
+    let directory = directory.canonicalize().unwrap_or_default();
+    let lists = ["/etc/tmpfiles.d", "/usr/lib/tmpfiles.d"]
+        .into_iter()
+        .flat_map(|it| entries(it.as_ref()));
+    let mut lists = lists.chain(["/proc/self/mounts".into()]).map(text);
+    let names_it = |line: &str| {
+        line.split_whitespace()
+            .nth(1)
+            .is_some_and(|it| Path::new(it).starts_with(&directory))
+    };
+    directory == Path::new("/tmp") || lists.any(|it| it.lines().any(names_it))
+}
+
+/// A directory above `file` that the user may not enter. One with an ACL is taken to admit the user.
+fn closed_directory(file: &Path, uid: u32) -> Option<String> {
+    let is_member = |gid| {
+        let user = User::from_uid(uid.into()).ok()??;
+        Some(
+            getgrouplist(&CString::new(user.name).ok()?, user.gid)
+                .ok()?
+                .contains(&Gid::from(gid)),
+        )
+    };
+    let is_closed = |directory: &&Path| {
+        let admits = |it: fs::Metadata| {
+            it.mode() & 0o1 != 0
+                || it.uid() == uid
+                || it.mode() & 0o10 != 0 && is_member(it.gid()) == Some(true)
+        };
+        !fs::metadata(directory).is_ok_and(admits)
+            && rustix::fs::getxattr(*directory, "system.posix_acl_access", &mut [0_u8; 0][..])
+                .is_err()
+    };
+    let file = file.canonicalize().ok().filter(|_| uid != 0)?;
+    Some(
+        file.ancestors()
+            .skip(1)
+            .find(is_closed)?
+            .display()
+            .to_string(),
+    )
+}
+
+/// Length and checksum by which the hosts compare a regular file.
+pub(crate) fn fingerprint(path: &str) -> Option<(u64, u32)> {
+    let own = path.to_owned();
+    unless_hung(path, REPLY_TIMEOUT, move || {
+        let len = fs::metadata(&own).ok().filter(fs::Metadata::is_file)?.len();
+        let (file, sample_len) = (File::open(own).ok()?, len.min(SAMPLE_LEN.into()));
+        let (mut sample, mut sum) = (vec![0; sample_len.try_into().ok()?], 0);
+        for offset in [0, len - sample_len] {
+            file.read_exact_at(&mut sample, offset).ok()?;
+            sum = crc32c::crc32c_append(sum, &sample);
+        }
+        Some((len, sum))
+    })?
 }
 
 /// The local backing file that the header of a qcow2 image names.
@@ -145,6 +231,21 @@ fn is_installed(program: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_must_be_reachable_and_a_directory_must_outlast_a_boot() {
+        use std::os::unix::fs::PermissionsExt;
+        let dir = test_common::TestDir::under("/tmp".as_ref(), "guest-files");
+        let file = dir.join("a.iso");
+        fs::write(&file, "a").unwrap();
+        for (mode, closed) in [(0o700, Some(dir.display().to_string())), (0o711, None)] {
+            fs::set_permissions(&dir, fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(closed_directory(&file, 64_999), closed);
+        }
+        let supply = |path: &Path| look(&Need::Directory(String::new()), path, 0).0;
+        assert_eq!(supply(&dir), Supply::Lacking(Lack::LostAtBoot));
+        assert_eq!(supply("/tmp".as_ref()), Supply::Present);
+    }
 
     #[test]
     fn a_path_that_hangs_holds_one_thread_and_delays_no_other() {

@@ -11,7 +11,7 @@ use crate::daemon::hypervisor::virsh::Virsh;
 use crate::daemon::state::settings::Settings;
 use crate::guests::Fault;
 use crate::guests::definition::needs::{Need, network_needs};
-use crate::guests::definition::pool_path;
+use crate::guests::definition::{pool_path, security_label};
 use crate::policy::readiness::guest::{Fact, Lack, Supply};
 
 /// Time for an answer. libvirt may first have to ask a new QEMU what it can do.
@@ -51,6 +51,16 @@ impl HostLibvirt {
             ]
         });
         self.ask_pairs(&questions.collect::<Vec<_>>())
+    }
+
+    /// The user as whom guests run.
+    pub(super) fn qemu_uid(&self) -> Result<u32, Fault> {
+        let label = security_label(&self.ask(&["capabilities"])?, "dac").unwrap_or_default();
+        Ok(label
+            .split(':')
+            .next()
+            .and_then(|it| it.parse().ok())
+            .unwrap_or(0))
     }
 
     /// The facts about those of `needs` that are objects of libvirt.

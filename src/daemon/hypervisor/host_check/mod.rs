@@ -7,12 +7,14 @@ mod libvirt;
 mod tests;
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::Instant;
 
+pub(crate) use self::files::fingerprint;
 pub(crate) use self::libvirt::{HostLibvirt, is_reachable};
 use super::memory::guest_memory;
 use crate::daemon::state::settings::Settings;
@@ -34,6 +36,7 @@ pub(crate) struct HostCheck {
     /// Each of these would cost a `virsh` of its own in every survey.
     accepted: Vec<(Need, Instant)>,
     packages: [Option<i64>; 2],
+    qemu_uid: Option<u32>,
 }
 
 impl HostCheck {
@@ -42,6 +45,7 @@ impl HostCheck {
             libvirt: HostLibvirt::of(settings),
             accepted: Vec::new(),
             packages: [None; 2],
+            qemu_uid: None,
         }
     }
 
@@ -49,6 +53,7 @@ impl HostCheck {
     pub(crate) fn guests(&self, domains: &[&str]) -> Result<Vec<Option<Guest>>, Fault> {
         let guest = |[defined, present]: [String; 2]| {
             Some(Guest {
+                resource: None,
                 defined: Footprint::of(&defined)
                     .ok()
                     .filter(|_| !defined.is_empty())?,
@@ -72,6 +77,7 @@ impl HostCheck {
         let is_same = core::mem::replace(&mut self.packages, packages) == packages;
         self.accepted
             .retain(|(_, at)| is_same && clock::now().since(*at) < ACCEPTED_FOR);
+        self.qemu_uid.take_if(|_| self.accepted.is_empty());
         let mut facts: Vec<Fact> = Vec::new();
         let mut asked: Vec<_> = guests.iter().flat_map(Guest::questions).collect();
         for _ in 0..DEPTH_MAX {
@@ -82,7 +88,10 @@ impl HostCheck {
                 }
             }
             let mut found = self.libvirt.objects(&needs)?;
-            found.extend(files::facts(&needs));
+            if self.qemu_uid.is_none() && needs.iter().any(|it| matches!(it, Need::File { .. })) {
+                self.qemu_uid = Some(self.libvirt.qemu_uid()?);
+            }
+            found.extend(files::facts(&needs, self.qemu_uid.unwrap_or(0)));
             for need in needs {
                 let supply = self
                     .ask_libvirt(&need)?
@@ -129,10 +138,12 @@ impl HostCheck {
 }
 
 fn has_start_hook(hooks: &Path) -> bool {
-    let mut further = fs::read_dir(hooks.join("qemu.d"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    hooks.join("qemu").exists()
-        || further.any(|it| !it.file_name().to_string_lossy().contains("twinblk"))
+    let is_foreign = |it: &PathBuf| {
+        it.file_name()
+            .is_some_and(|it| !it.to_string_lossy().contains("twinblk"))
+    };
+    let mut all = kernel::entries(&hooks.join("qemu.d"))
+        .filter(is_foreign)
+        .chain([hooks.join("qemu")]);
+    all.any(|it| fs::metadata(it).is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0))
 }

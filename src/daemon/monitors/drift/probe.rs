@@ -200,19 +200,32 @@ fn compare(own: &Status, theirs: &Status, seen: bool) -> Probed {
         tcp_error: None,
         tcp_error_there: this_node.and_then(|it| it.tcp_error.clone()),
         takeover_blockers: takeover_blockers(own, theirs),
-        unreplicated: (theirs.cluster.self_check.iter())
-            .filter(|it| {
-                it.is(Code::DiskNotReplicated)
-                    && served
-                        .clone()
-                        .any(|own| Some(&own.name) == it.resource.as_ref())
-            })
-            .cloned()
-            .collect(),
+        readiness: readiness_problems(own, theirs),
         serves: (served.map(|it| it.name.clone()))
             .filter(|name| own.cluster.without_file.contains(name))
             .collect(),
     }
+}
+
+/// What only the peer knows: as a standby what it lacks, and as a Primary which disks are plugged into its guest. Each
+/// kind travels in one direction, so nothing comes back.
+fn readiness_problems(own: &Status, theirs: &Status) -> Vec<Problem> {
+    let serves = |status: &Status, problem: &Problem| {
+        (status.resources.iter())
+            .any(|it| it.role == Some(Role::Primary) && Some(&it.name) == problem.resource.as_ref())
+    };
+    let travels = |it: &&Problem| match (serves(own, it), serves(theirs, it)) {
+        (true, false) => it.is(Code::HostNotReady),
+        (false, true) => it.is(Code::DiskNotReplicated),
+        _ => false,
+    };
+    theirs
+        .cluster
+        .self_check
+        .iter()
+        .filter(travels)
+        .cloned()
+        .collect()
 }
 
 /// The problems of the peer that would keep it from taking over a resource that is served here. Those that this node
@@ -234,7 +247,6 @@ fn takeover_blockers(own: &Status, theirs: &Status) -> Vec<Problem> {
             | Code::AutomationFrozen
             | Code::NoWatchdog
             | Code::HookUnusable
-            | Code::HostNotReady
             | Code::GuestTrouble => true,
             Code::ArbitratorLost | Code::ArbitratorCopied | Code::UdpBlocked => {
                 own.cluster.voters_seen == own.cluster.voters

@@ -172,14 +172,18 @@ fn whatever_the_guest_writes_to_is_a_store_and_no_file_to_copy() {
         &format!(
             "<disk type='network'>{volume}<encryption><secret uuid='u'/></encryption></disk>\
              <disk type='file'><source file='/overlay'/><backingStore>{volume}</backingStore></disk>\
-             <disk type='file'><source file='/data'/></disk>\
+             <disk type='file'><source file='/data'/><shareable/></disk>\
              <disk type='network'><source protocol='rbd' name='p/i'><host name='mon'/></source></disk>\
              <disk device='floppy'><source file='/floppy'/></disk>\
+             <disk type='block' device='lun'><source dev='/dev/san'/><shareable/></disk>\
              <memory model='nvdimm'><source><path>/pmem</path></source></memory>\
              <filesystem><source dir='/share'/></filesystem>"
         ),
     );
-    assert_eq!(found.needs, [Need::Secret("u".into()), path("/share")]);
+    assert_eq!(
+        found.needs,
+        [Need::Secret("u".into()), file("/floppy"), path("/share")]
+    );
     let stores = found
         .stores
         .iter()
@@ -190,7 +194,7 @@ fn whatever_the_guest_writes_to_is_a_store_and_no_file_to_copy() {
         ("/overlay", StoreKind::Disk, true, false),
         ("/data", StoreKind::Disk, false, false),
         ("p/i", StoreKind::Disk, false, true),
-        ("/floppy", StoreKind::Device, false, false),
+        ("/dev/san", StoreKind::Device, false, true),
         ("/pmem", StoreKind::Device, false, false),
         ("/share", StoreKind::Directory, false, false),
     ];

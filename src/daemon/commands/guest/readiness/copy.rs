@@ -10,9 +10,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
+use nix::unistd::{Group, User};
 use replicator::admin::text::{resync_line, size};
 use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, GuestDescription, ReadinessStep, Response, ResyncStatus,
+    Call, Command, ErrorId, ErrorReport, GuestDescription, GuestFile, ReadinessStep, Response,
+    ResyncStatus,
 };
 use replicator::io::clock;
 
@@ -35,6 +37,26 @@ const RESERVE_LEN: u64 = 64 << 20;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// `None` unless it is a regular file.
+pub(super) fn describe_file(path: &str) -> Option<GuestFile> {
+    let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
+    let mut file = GuestFile::default();
+    (file.len, file.mode) = (metadata.len(), metadata.mode());
+    file.user.extend(
+        User::from_uid(metadata.uid().into())
+            .ok()
+            .flatten()
+            .map(|it| it.name),
+    );
+    file.group.extend(
+        Group::from_gid(metadata.gid().into())
+            .ok()
+            .flatten()
+            .map(|it| it.name),
+    );
+    Some(file)
+}
+
 /// Sends one of the guest's files, and no other.
 pub(super) fn send(
     guest: &GuestDescription,
@@ -43,7 +65,7 @@ pub(super) fn send(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let what = format!("{path} is not sent");
-    if guest.files.get(path).is_none_or(|it| it.0 != len) || answers.wire().is_none() {
+    if guest.files.get(path).is_none_or(|it| it.len != len) || answers.wire().is_none() {
         let why = "only a file that the guest reads is sent, unchanged, and only to the other host";
         return Err(ErrorReport::new(ErrorId::BadRequest, what, why));
     }
@@ -78,13 +100,13 @@ pub(super) fn fetch(
     peers: &PeerClient,
     domain: &str,
     path: &str,
-    (len, mode): (u64, u32),
+    source: &GuestFile,
     voice: &mut Voice<'_>,
 ) -> io::Result<()> {
     // Two guests may have the same image.
     static COPYING: Mutex<()> = Mutex::new(());
     let _alone = COPYING.lock().unwrap_or_else(PoisonError::into_inner);
-    let target = Path::new(path);
+    let (target, len) = (Path::new(path), source.len);
     if target.exists() {
         return Ok(());
     }
@@ -119,7 +141,17 @@ pub(super) fn fetch(
         .open(&partial)?;
     let copied = receive(&mut wire, &file, len, voice).and_then(|()| {
         expect_answer(&mut wire)?;
-        file.set_permissions(Permissions::from_mode(mode & 0o644))?;
+        // libvirt does not give QEMU's user the files of QEMU's own arguments.
+        let uid = User::from_name(&source.user)
+            .ok()
+            .flatten()
+            .map(|it| it.uid.as_raw());
+        let gid = Group::from_name(&source.group)
+            .ok()
+            .flatten()
+            .map(|it| it.gid.as_raw());
+        std::os::unix::fs::fchown(&file, uid, gid)?;
+        file.set_permissions(Permissions::from_mode(source.mode & 0o644))?;
         file.sync_all()?;
         fs::hard_link(&partial, target)
     });

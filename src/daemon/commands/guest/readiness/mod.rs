@@ -13,20 +13,27 @@ use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::commands::checks::{find_resource, holds_no_data};
 use crate::daemon::commands::guest::stop::had_guest;
 use crate::daemon::commands::progress::Voice;
-use crate::daemon::hypervisor::host_check::HostCheck;
+pub(crate) use crate::daemon::hypervisor::host_check::HostCheck;
+use crate::daemon::hypervisor::host_check::fingerprint;
 use crate::daemon::hypervisor::service;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::readiness::{Subject, problem};
 use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_state::primary_of;
+use crate::daemon::state::guest_state::{is_heard, primary_of};
 use crate::daemon::state::settings::Settings;
 use crate::guests::Fault;
-use crate::policy::readiness::guest::{Finding, assess};
+use crate::guests::definition::needs::Need;
+use crate::policy::readiness::guest::{Fact, Finding, Guest, Host, Lack, Supply, assess};
 
 /// How long a move waits for the peer's assessment. Without one it goes on.
 const ASSESS_TIMEOUT: Duration = Duration::from_secs(15);
+
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Most paths in one request, which has 16 KiB.
+const PATHS_MAX: usize = 16;
 
 /// The readiness of this host for one resource's guest or service.
 #[derive(Default)]
@@ -61,20 +68,42 @@ fn libvirt_guest(resource: &ResourceConfig) -> Option<&GuestConfig> {
 }
 
 /// Assesses this host for all of `resources` at once. `None` for a guest about which libvirt does not answer.
+/// With `peers`, read-only files are compared with those of the Primary.
 pub(crate) fn assess_all(
     settings: &Settings,
     board: &Board,
+    peers: Option<&PeerClient>,
     check: &mut HostCheck,
     resources: &[&ResourceConfig],
 ) -> Vec<Option<Assessment>> {
-    let domains: Vec<_> = resources
+    let home_of = |resource: &ResourceConfig| {
+        let primary = board.read(|board| primary_of(board, resource.id()));
+        primary.map_or(settings.name(), |(_, node)| settings.node_name(node))
+    };
+    let (owners, domains): (Vec<&ResourceConfig>, Vec<_>) = resources
         .iter()
-        .filter_map(|it| Some(libvirt_guest(it)?.domain.as_str()))
-        .collect();
+        .filter_map(|it| Some((*it, libvirt_guest(it)?.domain.as_str())))
+        .unzip();
     let surveyed = check.guests(&domains).and_then(|guests| {
         // A domain that is not defined is a problem of its own.
-        let guests: Vec<_> = guests.into_iter().map(Option::unwrap_or_default).collect();
-        Ok((check.survey(settings, &guests)?, guests))
+        let guests = guests.into_iter().zip(&owners).map(|(guest, owner)| Guest {
+            resource: Some(owner.name.clone()),
+            ..guest.unwrap_or_default()
+        });
+        let guests: Vec<_> = guests.collect();
+        let mut host = check.survey(settings, &guests)?;
+        if let Some(peers) = peers.filter(|_| board.read(|board| is_heard(board, settings.peer())))
+        {
+            let theirs = guests
+                .iter()
+                .zip(&owners)
+                .filter(|(_, owner)| home_of(owner) != settings.name());
+            let needs: Vec<_> = theirs
+                .flat_map(|(it, _)| it.defined.needs.clone())
+                .collect();
+            compare_files(peers, &needs, &mut host);
+        }
+        Ok((host, guests))
     });
     let assess_one = |resource: &&ResourceConfig| {
         let name = resource.name.as_str();
@@ -91,8 +120,7 @@ pub(crate) fn assess_all(
         };
         let (host, guests) = surveyed.as_ref().ok()?;
         let guest = &guests[domains.iter().position(|it| it == domain)?];
-        let primary = board.read(|board| primary_of(board, resource.id()));
-        let home = primary.map_or(settings.name(), |(_, node)| settings.node_name(node));
+        let home = home_of(resource);
         let subject = Subject {
             domain,
             node: settings.name(),
@@ -108,8 +136,50 @@ pub(crate) fn assess_all(
     resources.iter().map(assess_one).collect()
 }
 
+/// Marks the files behind `needs` that have other content on the peer.
+fn compare_files(peers: &PeerClient, needs: &[Need], host: &mut Host) {
+    let path_of = |fact: &Fact| match (&fact.need, &fact.supply) {
+        (Need::File { path, .. }, Supply::Present) => Some(path.clone()),
+        _ => None,
+    };
+    let all: Vec<_> = host
+        .facts_behind(needs)
+        .into_iter()
+        .filter_map(path_of)
+        .collect();
+    for paths in all.chunks(PATHS_MAX) {
+        let step = ReadinessStep::Fingerprints {
+            paths: paths.to_vec(),
+        };
+        let Ok(Reply::Fingerprints { files }) =
+            peers.ask_peer(Command::Readiness(step), COMPARE_TIMEOUT)
+        else {
+            return;
+        };
+        for (path, theirs) in paths.iter().zip(files) {
+            if theirs
+                .zip(fingerprint(path))
+                .is_some_and(|(theirs, own)| theirs != own)
+            {
+                let facts = host
+                    .facts
+                    .iter_mut()
+                    .filter(|it| path_of(it).as_ref() == Some(path));
+                facts.for_each(|it| it.supply = Supply::Lacking(Lack::Differs));
+            }
+        }
+    }
+}
+
 fn assess_now(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Assessment> {
-    assess_all(settings, board, &mut HostCheck::new(settings), &[resource]).pop()?
+    assess_all(
+        settings,
+        board,
+        None,
+        &mut HostCheck::new(settings),
+        &[resource],
+    )
+    .pop()?
 }
 
 /// Refuses a move that would leave a disk of the guest behind, or stop a guest or service that the peer cannot start.
@@ -145,7 +215,7 @@ pub(crate) fn check_ready_to_move(
         }
         let why: Vec<_> = problems.iter().map(|it| it.what.as_str()).collect();
         let report = ErrorReport::new(
-            ErrorId::GuestStays,
+            ErrorId::PeerCannotRunGuest,
             format!("{name} stays on {here}: {because}"),
             why.join("; "),
         );
@@ -159,10 +229,7 @@ pub(crate) fn check_ready_to_move(
     if guest.service.is_none()
         && let Some(own) = assess_now(settings, board, resource)
     {
-        refuse(
-            &own.ties,
-            format!("{there} does not have all data of {domain}"),
-        )?;
+        refuse(&own.ties, format!("a disk of {domain} would stay behind"))?;
     }
     if !runs {
         return Ok(());
@@ -227,6 +294,9 @@ pub(crate) fn answer_readiness(
             prepare::prepare(settings, peers, &subject, agreed, &mut Voice::new(answers))
                 .map(Reply::Readiness)
         }
+        ReadinessStep::Fingerprints { paths } => Ok(Reply::Fingerprints {
+            files: paths.iter().map(|it| fingerprint(it)).collect(),
+        }),
         ReadinessStep::Describe { domain } => {
             prepare::describe(settings, domain).map(Reply::GuestDescription)
         }

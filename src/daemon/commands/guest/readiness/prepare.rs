@@ -1,20 +1,19 @@
 //! Gives this host what a guest of either host needs, as far as that is harmless: networks, directories, read-only files.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::slice::from_ref;
 use std::time::Duration;
 
 use replicator::admin::text::size;
 use replicator::admin::{
-    Command, ErrorId, ErrorReport, GuestDescription, ReadinessReport, ReadinessStep, Reply,
+    Code, Command, ErrorId, ErrorReport, GuestDescription, Problem, ReadinessReport, ReadinessStep,
+    Reply,
 };
 
 use super::{Assessment, copy, libvirt_failed};
 use crate::daemon::commands::progress::Voice;
-use crate::daemon::hypervisor::host_check::HostCheck;
+use crate::daemon::hypervisor::host_check::{HostCheck, fingerprint};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::readiness::{Subject, step, virsh_words};
@@ -43,13 +42,9 @@ pub(super) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescrip
         // The other host should mount a file server, and not get a copy beneath the mount point.
         if let (Need::File { path, .. }, Supply::Present | Supply::Lacking(Lack::LostAtBoot)) =
             (&fact.need, &fact.supply)
-            && let Ok(metadata) = fs::metadata(path)
-            && metadata.is_file()
+            && let Some(file) = copy::describe_file(path)
         {
-            description.files.insert(
-                path.clone(),
-                (metadata.len(), metadata.permissions().mode()),
-            );
+            description.files.insert(path.clone(), file);
         }
     }
     Ok(description)
@@ -59,7 +54,7 @@ fn guest_of(description: &GuestDescription) -> Result<Guest, Fault> {
     let unreadable = |error| Fault::Said(format!("the definition cannot be read: {error}"));
     Ok(Guest {
         defined: Footprint::of(&description.definition).map_err(unreadable)?,
-        live: None,
+        ..Guest::default()
     })
 }
 
@@ -104,16 +99,15 @@ pub(super) fn prepare(
         Remedy::CopyFile(path) => format!(
             "{} ({})",
             step(remedy, subject.node),
-            size(description.files[path].0)
+            size(description.files[path].len)
         ),
         _ => step(remedy, subject.node),
     };
     let survey = |check: &mut HostCheck| {
-        let mut findings = assess(
-            &guest,
-            &[],
-            &check.survey(settings, from_ref(&guest)).map_err(failed)?,
-        );
+        let mut host = check.survey(settings, from_ref(&guest)).map_err(failed)?;
+        // No guest is called protected on the strength of what a hook might do.
+        host.has_start_hook = false;
+        let mut findings = assess(&guest, &[], &host);
         // The disks are what `protect` is about to replicate.
         findings.retain(|it| !matches!(it, Finding::NotReplicated { store, .. } | Finding::NotPersistent(store) if store.kind == StoreKind::Disk));
         let remedies: BTreeSet<_> = findings.iter().flat_map(remedies_of).collect();
@@ -133,7 +127,7 @@ pub(super) fn prepare(
                     peers,
                     subject.domain,
                     path,
-                    description.files[path],
+                    &description.files[path],
                     voice,
                 ),
                 Remedy::CreateDirectory(path) => copy::create_directories(Path::new(path)),
@@ -151,9 +145,30 @@ pub(super) fn prepare(
     }
     let (findings, remedies) = survey(&mut check)?;
     let mut report = Assessment::of(&findings, subject, None).report;
+    if subject.home != subject.node {
+        report.warnings.extend(other_copies(&guest, subject));
+    }
     report.remedies = remedies.iter().map(words).collect();
     report.needs_operator = findings
         .iter()
         .any(|it| it.prevents_start() && remedies_of(it).is_empty());
     Ok(report)
+}
+
+/// This host's own files under the names of disks that a protected guest is about to take in. The guest may have
+/// written to them before a failover.
+fn other_copies(guest: &Guest, subject: &Subject<'_>) -> Vec<Problem> {
+    let Subject {
+        domain, node, home, ..
+    } = subject;
+    let stores = &guest.defined.stores;
+    let is_protected = stores.iter().any(|it| it.export.is_some());
+    let disks = stores
+        .iter()
+        .filter(|it| is_protected && it.kind == StoreKind::Disk && it.export.is_none());
+    let here = disks.filter(|it| it.place.starts_with('/') && fingerprint(&it.place).is_some());
+    here.map(|disk| {
+        let what = format!("{node} has a file {}, too; {} gets only the data of that on {home}", disk.place, disk.target);
+        Problem::new(Code::DiskNotReplicated, what).steps([format!("if {domain} has ever run on {node}, look there for newer data before you delete the file")])
+    }).collect()
 }
