@@ -153,7 +153,7 @@ groups:
       - alert: ResourceProblem
         expr: >-
           max by (job, instance, resource, id)
-          (twinblk_problem{id!~"E03.*|E050[34]|W0107|W014[05]|W015[025]|W0315"}) == 1
+          (twinblk_problem{id!~"E03.*|E050[34]|W0107|W014[05]|W015[025]"}) == 1
           unless on (job, resource) max by (job, resource) (twinblk_volume_uptodate_copies) < 2
         for: 15m
         labels: {severity: warning}
@@ -239,12 +239,13 @@ groups:
           summary: 'twinblk: the replicas of {{ $labels.resource }} were not compared for weeks'
           runbook: W0173
 
+      # For daily backups. The time is 0 from the first scheduled run until a backup succeeds, which `for` waits for.
       - alert: BackupStale
-        expr: max by (job, resource) (twinblk_problem{id="W0315"}) == 1
-        for: 15m
+        expr: time() - max by (job, resource) (twinblk_backup_last_success_timestamp_seconds) > 36 * 3600
+        for: 12h
         labels: {severity: warning}
         annotations:
-          summary: 'twinblk: the scheduled backup of {{ $labels.resource }} has failed, or is overdue'
+          summary: 'twinblk: the last good backup of {{ $labels.resource }} is more than two days old'
           runbook: W0315
 
       - alert: NotPreferred

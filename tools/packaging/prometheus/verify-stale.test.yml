@@ -26,18 +26,17 @@ tests:
             exp_annotations:
               summary: 'twinblk: the replicas of once were not compared for weeks'
               runbook: W0173
-  - name: a backup that both hosts miss is one alert, and an old one-off backup is none
+  - name: the newest backup that either host knows of counts
     interval: 1d
     input_series:
-      - {series: 'twinblk_backup_last_success_timestamp_seconds{job="twinblk", instance="a", resource="db"}', values: '1x9'}
-      - {series: 'twinblk_problem{job="twinblk", instance="a", resource="web", id="W0315"}', values: '1x9'}
-      - {series: 'twinblk_problem{job="twinblk", instance="b", resource="web", id="W0315"}', values: '1x9'}
+      - {series: 'twinblk_backup_last_success_timestamp_seconds{job="twinblk", instance="a", resource="web"}', values: '0x9'}
+      - {series: 'twinblk_backup_last_success_timestamp_seconds{job="twinblk", instance="b", resource="web"}', values: '0+86400x4 345600x4'}
     alert_rule_test:
-      - {eval_time: 3d, alertname: ResourceProblem}
-      - eval_time: 3d
+      - {eval_time: 5d, alertname: BackupStale}
+      - eval_time: 7d
         alertname: BackupStale
         exp_alerts:
           - exp_labels: {severity: warning, job: twinblk, resource: web}
             exp_annotations:
-              summary: 'twinblk: the scheduled backup of web has failed, or is overdue'
+              summary: 'twinblk: the last good backup of web is more than two days old'
               runbook: W0315
