@@ -17,8 +17,9 @@ use crate::daemon::state::guest_state::primary_of;
 use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::settings::Settings;
 
-/// With the copy of a changed definition before it, and the peer's probe after it, a change shows within 30 s.
-const INTERVAL: Duration = Duration::from_secs(10);
+/// With the copy of a changed definition before it, and the peer's probe after it, a change shows within 30 s. A pass
+/// costs one or two `virsh`, however many guests there are.
+const INTERVAL: Duration = Duration::from_secs(15);
 
 /// While there is a problem somebody may be waiting for its end.
 const INTERVAL_WITH_PROBLEM: Duration = Duration::from_secs(3);
