@@ -243,9 +243,12 @@ impl IdleGuest {
         let child = Command::new(&program)
             .args(["-f", "raw", &uri])
             .stdin(Stdio::piped())
-            .stdout(Stdio::null())
+            .stdout(Stdio::piped())
             .spawn();
-        let guest = Self(child.unwrap());
+        let mut guest = Self(child.unwrap());
+        // Its prompt. The record is there before the end of the handshake, in which it would not survive its daemon.
+        let output = guest.0.stdout.as_mut().unwrap();
+        std::io::Read::read_exact(output, &mut [0]).unwrap();
         let record = socket.with_file_name(format!(".{RES}.guests"));
         let line = format!(" {} ", guest.0.id());
         wait_for("it has the volume", LIMIT, || {
