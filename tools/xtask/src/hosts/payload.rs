@@ -11,8 +11,9 @@ use crate::{deb, run, version};
 /// The last release, from which the upgrade starts.
 const RELEASED_COMMIT: &str = "42b3211952ea";
 
-/// Mounts the disk in a machine.
-pub(super) const MOUNT: &str = "mount -r /dev/disk/by-id/virtio-payload /mnt";
+/// Mounts the disk in a machine, whose agent may answer before udev has made the link.
+pub(super) const MOUNT: &str = "udevadm wait --timeout 300 /dev/disk/by-id/virtio-payload
+    mount -r /dev/disk/by-id/virtio-payload /mnt";
 
 /// Where a machine finds its contents.
 pub(super) const CURRENT: &str = "/mnt/current";
