@@ -24,14 +24,16 @@
         .set SOFT_OFF, 0x2000
         .set PCI_ADDRESS, 0xcf8
         .set PCI_DATA, 0xcfc
-        # The legacy registers of the added disk, and its queue of 256 entries.
+        # The legacy registers of the added disk, and its queue. That has 256 to 1,024 descriptors, depending on
+        # QEMU's version, and the indexes lie behind them.
         .set VIRTIO, 0xe000
         .set QUEUE_PAGE, VIRTIO + 8
+        .set QUEUE_SIZE, VIRTIO + 12
         .set QUEUE_NOTIFY, VIRTIO + 16
         .set DEVICE_STATUS, VIRTIO + 18
-        .set QUEUE, 0xb000
-        .set AVAILABLE_INDEX, QUEUE + 0x1002
-        .set USED_INDEX, QUEUE + 0x2002
+        .set QUEUE, 0x1000
+        .set AVAILABLE_INDEX, QUEUE + 2
+        .set USED_INDEX, QUEUE + 0x1002
         # A request's header precedes its data, and its status follows.
         .set HEADER, BUFFER - 16
         .set STATUS, BUFFER + BLOCK_LEN
@@ -139,7 +141,7 @@ write_added:
         xor eax, eax
         out dx, al
         mov di, QUEUE
-        mov cx, 0x3000
+        mov cx, 0x6000
         rep stosb
         mov di, HEADER
         mov cl, 16
@@ -161,14 +163,17 @@ write_added:
         mov word ptr [di + 16], STATUS
         mov byte ptr [di + 24], 1
         mov byte ptr [di + 28], 2
-        inc byte ptr [AVAILABLE_INDEX]
+        mov dx, QUEUE_SIZE
+        in ax, dx
+        imul di, ax, 16
+        inc byte ptr [di + AVAILABLE_INDEX]
         mov dx, QUEUE_NOTIFY
         xor ax, ax
         out dx, ax
 pending:
         sti
         hlt
-        cmp byte ptr [USED_INDEX], 0
+        cmp byte ptr [di + USED_INDEX], 0
         je pending
         mov al, 'A'
         cmp byte ptr [STATUS], 0
