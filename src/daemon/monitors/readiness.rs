@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{Code, Problem, ReadinessReport};
+use replicator::io::clock;
 use replicator::types::ResourceId;
 
 use super::scheduler::{IDLE, Monitor};
@@ -23,6 +24,9 @@ const INTERVAL: Duration = Duration::from_secs(15);
 
 /// While there is a problem somebody may be waiting for its end.
 const INTERVAL_WITH_PROBLEM: Duration = Duration::from_secs(3);
+
+/// But a problem may stand for weeks, so a slow host pauses this many times as long as a pass takes, up to [`INTERVAL`].
+const PAUSE_FACTOR: u32 = 20;
 
 pub(crate) struct ReadinessMonitor {
     settings: Arc<Settings>,
@@ -105,6 +109,7 @@ impl Monitor for ReadinessMonitor {
         } else {
             IDLE
         };
+        let began = clock::now();
         let assessments = assess_all(
             &self.settings,
             &self.board,
@@ -118,7 +123,8 @@ impl Monitor for ReadinessMonitor {
                 continue;
             };
             if report != ReadinessReport::default() {
-                self.interval = INTERVAL_WITH_PROBLEM;
+                let pause = clock::now().since(began) * PAUSE_FACTOR;
+                self.interval = pause.clamp(INTERVAL_WITH_PROBLEM, INTERVAL);
             }
             report.warnings.extend(self.failed_migration(resource));
             let id = resource.id();
