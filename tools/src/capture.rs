@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use crate::clock::{Deadline, POLL, pause};
+use crate::context::clock::{Deadline, POLL, pause};
 
 /// What a program printed, and how it ended.
 #[derive(Debug)]

@@ -11,19 +11,23 @@ use clap::error::ErrorKind;
 use replicator::admin::{self, ErrorId, ErrorReport, exit};
 
 use crate::cli::{self, CommandLine, Verb};
+use crate::client::orders;
+use crate::client::orders::give;
+use crate::client::wait;
+use crate::client::wait::Goal;
+use crate::commands::cluster::{config_verbs, identity, nodes, reexec, verify, voter};
+use crate::commands::drbd::import;
+use crate::commands::drbd::queries::{self, VolumeQuery};
+use crate::commands::observe::{doctor, events, explain, status, support, top};
+use crate::commands::role::{drill, force, split_brain};
+use crate::commands::{bench, demo, drbd, manual, schema};
+use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
 use crate::context::{Context, Failure, Output};
-use crate::drbd::commands::{self, VolumeQuery};
-use crate::interrupt::{exit_on_interrupt, exit_on_termination};
-use crate::orders::give;
-use crate::show::message::error_json;
-use crate::show::words;
-use crate::wait::Goal;
-use crate::{
-    adjust, apply, bench, config_verbs, create_md, demo, doctor, drbd, drill, events, explain,
-    force, guest, identity, import_drbd, manual, metadata, nodes, orders, provision, reexec,
-    replace_disk, resync_snapshot, schema, snapshot, split_brain, status, support, top, verify,
-    voter, wait,
-};
+use crate::operations::config::{adjust, apply};
+use crate::operations::replica::{create_md, metadata};
+use crate::operations::{guest, provision, replace_disk, resync_snapshot, snapshot};
+use crate::render::message::error_json;
+use crate::render::words;
 
 /// Runs `twinadm` with these arguments, of which the first is the program's name; returns the exit code.
 #[must_use]
@@ -60,7 +64,7 @@ fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
         cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
         cli::Command::GuestHandoff(it) => guest::run_handoff(context, it),
         cli::Command::Backup(cli::BackupCommand::Unschedule(it)) => {
-            crate::backup::unschedule(context, &it.resource)
+            crate::operations::backup::unschedule(context, &it.resource)
         }
     }
 }
@@ -121,8 +125,8 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         Verb::ResumeIo(it) => give(context, &it.resources, |resource, _| {
             admin::Verb::ResumeIo { resource }
         }),
-        Verb::Backup(arguments) => crate::backup::backup(context, arguments),
-        Verb::Restore(arguments) => crate::backup::restore(context, arguments),
+        Verb::Backup(arguments) => crate::operations::backup::backup(context, arguments),
+        Verb::Restore(arguments) => crate::operations::backup::restore(context, arguments),
         Verb::Resync(arguments) => orders::resync(context, arguments),
         Verb::Verify(arguments) => verify::verify(context, arguments),
         Verb::Invalidate(it) => give(context, from_ref(&it.resource), |resource, _| {
@@ -196,18 +200,18 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         Verb::DisksHalf => provision::run_disks_part(context),
         Verb::Remove(arguments) => provision::remove(context, arguments),
         Verb::RemoveHalf(arguments) => provision::run_remove_part(context, arguments),
-        Verb::ImportDrbd(arguments) => import_drbd::import_drbd(context, arguments),
+        Verb::ImportDrbd(arguments) => import::import_drbd(context, arguments),
         Verb::CreateMd(arguments) => create_md::create_md(context, arguments),
         Verb::DumpMd(arguments) => metadata::dump_md(context, arguments),
         Verb::ShowGi(arguments) => metadata::show_gi(context, arguments),
         Verb::WipeMd(arguments) => metadata::wipe_md(context, arguments),
         Verb::RepairMd(arguments) => metadata::repair_md(context, arguments),
         Verb::WipeDrbdMd(arguments) => drbd::wipe::wipe(context, arguments),
-        Verb::Status(it) if it.statistics => commands::status_with_statistics(context, it),
+        Verb::Status(it) if it.statistics => queries::status_with_statistics(context, it),
         Verb::Status(arguments) => status::status(context, arguments),
         Verb::Top(arguments) => top::top(context, arguments),
         Verb::Role(arguments) => status::word(context, arguments, words::role),
-        Verb::Cstate(arguments) => commands::cstate(context, arguments),
+        Verb::Cstate(arguments) => queries::cstate(context, arguments),
         Verb::Dstate(arguments) => status::word(context, arguments, words::dstate),
         Verb::WaitConnect(arguments) => wait::wait(context, arguments, Goal::Connected),
         Verb::WaitSync(arguments) => wait::wait(context, arguments, Goal::InSync),
@@ -215,14 +219,14 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         Verb::Guest(verb) => guest::guest(context, verb),
         Verb::Doctor => doctor::doctor(context),
         Verb::SupportBundle(arguments) => support::bundle(context, arguments),
-        Verb::ShResources => commands::resources(context),
-        Verb::ShResource(arguments) => commands::resource(context, arguments),
-        Verb::ShLlDev(it) => commands::volumes(context, it, VolumeQuery::Disk),
-        Verb::ShMdDev(it) => commands::volumes(context, it, VolumeQuery::MetaDisk),
-        Verb::ShMdIdx(it) => commands::volumes(context, it, VolumeQuery::MetaIndex),
-        Verb::ShIp(arguments) => commands::addresses(context, arguments),
-        Verb::ShNop => commands::nop(context),
-        Verb::Dump(it) if !it.resources.is_empty() => commands::dump(context, it),
+        Verb::ShResources => queries::resources(context),
+        Verb::ShResource(arguments) => queries::resource(context, arguments),
+        Verb::ShLlDev(it) => queries::volumes(context, it, VolumeQuery::Disk),
+        Verb::ShMdDev(it) => queries::volumes(context, it, VolumeQuery::MetaDisk),
+        Verb::ShMdIdx(it) => queries::volumes(context, it, VolumeQuery::MetaIndex),
+        Verb::ShIp(arguments) => queries::addresses(context, arguments),
+        Verb::ShNop => queries::nop(context),
+        Verb::Dump(it) if !it.resources.is_empty() => queries::dump(context, it),
         Verb::Dump(arguments) => config_verbs::dump(context, arguments),
         Verb::Schema(arguments) => schema::schema(context, arguments),
         Verb::Check(arguments) => config_verbs::check(context, arguments),

@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use twinblk::config::{Rate, parse_rate, parse_size};
 
 use super::duration;
-use crate::backup::restore_point;
-use crate::selector::one_resource;
+use crate::cli::selector::one_resource;
+use crate::operations::backup::restore_point;
 
 /// `backup`.
 #[derive(Clone, Debug, Args)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use crate::selector::{Selector, whole_resource};
+use crate::cli::selector::{Selector, whole_resource};
 
 /// `adjust`.
 #[derive(Clone, Debug, Args)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use super::duration;
-use crate::selector::Selector;
+use crate::cli::selector::Selector;
 
 /// `top`.
 #[derive(Clone, Debug, Args)]

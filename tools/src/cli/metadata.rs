@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::StateDir;
-use crate::selector::{Selector, with_volume};
+use crate::cli::selector::{Selector, with_volume};
 
 /// `create-md`.
 #[derive(Clone, Debug, Args)]

@@ -1,5 +1,8 @@
 //! The verbs and options of the command line. A verb that is not implemented is not here, and so refused as unknown.
 
+pub(crate) mod demo;
+pub(crate) mod selector;
+
 use std::time::Duration;
 
 use clap::Parser;

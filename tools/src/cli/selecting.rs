@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use crate::selector::{Selector, whole_resource, with_peer, with_volume};
+use crate::cli::selector::{Selector, whole_resource, with_peer, with_volume};
 
 /// Resources.
 #[derive(Clone, Debug, Args)]

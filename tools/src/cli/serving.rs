@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::selector::{Selector, whole_resource};
+use crate::cli::selector::{Selector, whole_resource};
 
 /// `primary`.
 #[derive(Clone, Debug, Args)]

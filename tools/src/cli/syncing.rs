@@ -5,7 +5,7 @@ use replicator::admin::MaxRate;
 use twinblk::config::Rate;
 
 use super::{OneResource, discard};
-use crate::selector::{Selector, one_resource, whole_resource};
+use crate::cli::selector::{Selector, one_resource, whole_resource};
 
 /// `resync`.
 #[derive(Clone, Debug, Args)]

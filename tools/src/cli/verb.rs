@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 
+use super::demo::DemoArgs;
 use super::{
     Adjust, Adopt, Apply, Bench, Check, CompleteNames, Completions, ConfirmFenced, Create,
     CreateMd, Drill, Dump, Events2, Forceable, Guest, Help, History, IdentityVerb, ImportDrbd,
@@ -10,7 +11,6 @@ use super::{
     Schema, Selected, SnapshotVerb, SplitBrain, Status, SupportBundle, Top, UndoResync, Unmap,
     Verify, VolumeVerb, Volumes, VoterVerb, WhatIf, Why, WipeMd,
 };
-use crate::demo::DemoArgs;
 
 /// One verb.
 #[derive(Clone, Debug, Subcommand)]

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::migrating::{Pool, pool};
-use crate::selector::{Selector, one_volume};
+use crate::cli::selector::{Selector, one_volume};
 
 /// `volume`.
 #[derive(Clone, Debug, Subcommand)]
@@ -76,7 +76,7 @@ pub struct Resize {
 #[derive(Clone, Debug, Args)]
 pub struct Unmap {
     /// A resource or one of its volumes, or `all`
-    #[arg(required = true, value_name = "RES[/VOL]", value_parser = crate::selector::with_volume)]
+    #[arg(required = true, value_name = "RES[/VOL]", value_parser = crate::cli::selector::with_volume)]
     pub volumes: Vec<Selector>,
     /// Also if the device is in use: its I/O fails, and what is not written yet is lost
     #[arg(long)]

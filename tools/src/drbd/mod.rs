@@ -4,16 +4,13 @@
 //! ```text
 //! text (`.res`) | xml (`drbdadm dump-xml`) → Statement → model, options: hosts, volumes, options of each resource
 //! metadata: the superblock, and where DRBD's device ends on its disk
-//! commands, wipe: the verbs for DRBD's scripts, and for its leftover metadata
 //! ```
 
-pub(crate) mod commands;
 pub mod metadata;
 pub mod model;
 pub(crate) mod options;
 pub mod statement;
 pub mod text;
-pub(crate) mod wipe;
 pub mod xml;
 
 use statement::{Mistake, Statement};

@@ -1,0 +1,430 @@
+//! Predicts from the status what the daemon would refuse, so that a dry run says so instead of listing steps
+//! that would never be taken. Pure. What depends on the other voters, or on clients that may still leave,
+//! only the daemon can find out.
+
+use replicator::admin::text::size;
+use replicator::admin::{ErrorId, ErrorReport, PeerStatus, ResourceStatus, Verb};
+use replicator::types::{ConnectionState, DiskState, Role};
+
+/// The refusal that `node` would give to an order about this resource, if it can be predicted.
+pub(crate) fn refusal(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
+    let early = [unknown_name, not_up, not_mirrored, wrong_way];
+    if let Some(report) = early.iter().find_map(|it| it(verb, node, resource)) {
+        return Some(report);
+    }
+    let name = &resource.name;
+    let serves = resource.role == Some(Role::Primary);
+    // If its own disk has failed, or was detached since, guests use the peer's data.
+    let is_away = || {
+        let mut disks = resource.volumes.iter().filter_map(|volume| volume.disk);
+        disks.any(|disk| matches!(disk, DiskState::Failed | DiskState::Diskless))
+    };
+    match verb {
+        Verb::Primary { force: false, .. } if !serves => {
+            let peer = primary_there(resource)?;
+            let what = format!("{node} may not become Primary for {name}");
+            let report =
+                ErrorReport::new(ErrorId::PeerIsPrimary, what, format!("{peer} is Primary"));
+            Some(report.next(format!("twinadm move {name} {node}")))
+        }
+        Verb::Detach { .. } if serves && !is_away() && !is_mirrored(resource) => {
+            let what = format!("{name} stays attached on {node}");
+            let why = "it is Primary here, and no other disk can serve its guests";
+            let report = ErrorReport::new(ErrorId::LastGoodCopy, what, why);
+            Some(report.next(format!("twinadm wait-sync {name}")))
+        }
+        Verb::VolumeDel { volume, .. } if resource.view.is_some() && !resource.held => {
+            let what = format!("{name}/{volume} is not removed");
+            let why = format!("a node serves {name}, or may begin to");
+            let report = ErrorReport::new(ErrorId::StillServed, what, why);
+            let primary = resource.view_primary.as_deref().unwrap_or(node);
+            Some(report.next(format!("twinadm secondary {name} --node {primary}")))
+        }
+        Verb::Invalidate { from, .. } if serves => {
+            let what = format!("refusing `invalidate {name} --from {from}` on {node}");
+            Some(served_here(what, node, resource))
+        }
+        Verb::InvalidateRemote { peer, .. } if primary_there(resource) == Some(peer.as_str()) => {
+            let what = format!("refusing `invalidate {name} --from {node}` on {peer}");
+            let why = format!("{peer} is Primary: its guests read and write this data");
+            let report = ErrorReport::new(ErrorId::LastGoodCopy, what, why);
+            let step = format!("twinadm move {name} {node}, then run the command again");
+            Some(report.next(step))
+        }
+        Verb::Map { .. } if !serves => {
+            let (what, why) = (
+                format!("{name} is not mapped on {node}"),
+                "this node is not its Primary",
+            );
+            Some(ErrorReport::new(ErrorId::NotServedHere, what, why))
+        }
+        Verb::SuspendIo { .. } if !serves => {
+            let what = format!("no writes to {name} are held on {node}");
+            let Some(peer) = primary_there(resource) else {
+                let why = format!("{node} is not Primary, so no guest writes here");
+                return Some(ErrorReport::new(ErrorId::NoPrimary, what, why));
+            };
+            let why = format!("{peer} is Primary, so guests write there");
+            let report = ErrorReport::new(ErrorId::PeerIsPrimary, what, why);
+            Some(report.next(format!("run the command with --node {peer}")))
+        }
+        _ => None,
+    }
+}
+
+/// The peer that serves the resource.
+fn primary_there(resource: &ResourceStatus) -> Option<&str> {
+    let mut peers = resource.peers.iter();
+    let peer = peers.find(|peer| peer.role == Role::Primary)?;
+    Some(&peer.node)
+}
+
+/// Whether guests of this Primary could go on with a peer's disks.
+fn is_mirrored(resource: &ResourceStatus) -> bool {
+    let is_whole = |peer: &PeerStatus| {
+        let mut disks = peer.volumes.iter().map(|volume| volume.disk);
+        peer.connection == ConnectionState::Connected && disks.all(|it| it == DiskState::UpToDate)
+    };
+    resource.peers.iter().any(is_whole)
+}
+
+/// The refusal of an order that names a node, a peer or a volume which does not exist.
+fn unknown_name(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
+    let name = &resource.name;
+    let is_peer = |wanted: &str| resource.peers.iter().any(|it| it.node == wanted);
+    let has_volume = |wanted: u16| resource.volumes.iter().any(|it| it.volume == wanted);
+    let refused = |id, what: String| Some(ErrorReport::new(id, what, "it is not configured"));
+    match verb {
+        Verb::Connect {
+            peer: Some(peer), ..
+        }
+        | Verb::Disconnect {
+            peer: Some(peer), ..
+        }
+        | Verb::Invalidate { from: peer, .. }
+        | Verb::InvalidateRemote { peer, .. }
+            if !is_peer(peer) =>
+        {
+            let what = format!("{peer} is not the peer of {node}");
+            refused(ErrorId::NoSuchPart, what)
+        }
+        Verb::Attach {
+            volume: Some(volume),
+            ..
+        }
+        | Verb::Detach {
+            volume: Some(volume),
+            ..
+        }
+        | Verb::Resize {
+            volume: Some(volume),
+            ..
+        }
+        | Verb::VolumeDel { volume, .. }
+            if !has_volume(*volume) =>
+        {
+            refused(
+                ErrorId::NoSuchPart,
+                format!("{name} has no volume {volume}"),
+            )
+        }
+        Verb::Move { to, .. }
+        | Verb::Verify {
+            keep: Some(to),
+            stop: false,
+            ..
+        } if to != node && !is_peer(to) => {
+            refused(ErrorId::NoSuchNode, format!("there is no data node {to}"))
+        }
+        _ => None,
+    }
+}
+
+/// The refusal of an order that a resource takes only while it is up on `node`.
+fn not_up(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
+    let needs_it = match verb {
+        Verb::Attach { .. }
+        | Verb::Detach { .. }
+        | Verb::Connect { .. }
+        | Verb::Disconnect { .. }
+        | Verb::Primary { .. }
+        | Verb::Secondary { .. }
+        | Verb::Verify { .. }
+        | Verb::Resize { .. }
+        | Verb::Invalidate { .. }
+        | Verb::PauseSync { .. }
+        | Verb::ResumeSync { .. }
+        | Verb::Resync { .. }
+        | Verb::ResyncFirst { .. }
+        | Verb::SuspendIo { .. }
+        | Verb::ResumeIo { .. } => true,
+        Verb::Move { to, .. } => to == node,
+        _ => false,
+    };
+    if resource.up || !needs_it {
+        return None;
+    }
+    let name = &resource.name;
+    let what = format!("{name} is not up on {node}");
+    let why = "it has no disk and no connection here";
+    let report = ErrorReport::new(ErrorId::NotUp, what, why);
+    Some(report.next(format!("twinadm up {name}")))
+}
+
+/// The refusal of an order that only a Primary with a connected peer can carry out.
+fn not_mirrored(verb: &Verb, _node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
+    let name = &resource.name;
+    let what = match verb {
+        Verb::Verify { stop: false, .. } => format!("{name} is not compared"),
+        Verb::Resize { .. } => format!("{name} is not resized"),
+        _ => return None,
+    };
+    let mut peers = resource.peers.iter();
+    if resource.role == Some(Role::Primary) {
+        let away = peers.find(|it| it.connection != ConnectionState::Connected)?;
+        let why = format!("{} is not connected", away.node);
+        let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
+        return Some(report.next(format!("twinadm connect {name}")));
+    }
+    if peers.any(|it| it.role == Role::Primary) {
+        return None;
+    }
+    let why = "only the Primary can do this, and as far as is known here no node is Primary";
+    Some(ErrorReport::new(ErrorId::NoPrimary, what, why))
+}
+
+/// The refusal of a repair that would keep the other copy, and of a size that would cut data off.
+fn wrong_way(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
+    let name = &resource.name;
+    match verb {
+        Verb::Verify {
+            keep: Some(keep),
+            stop: false,
+            ..
+        } => {
+            let serves = resource.role == Some(Role::Primary);
+            let there = primary_there(resource).filter(|_| !serves);
+            let primary = there.unwrap_or(node);
+            if keep == primary {
+                return None;
+            }
+            let what = format!("{name} is not repaired");
+            let why = format!(
+                "{primary} is Primary, so its blocks would be written over those of {keep}"
+            );
+            let report = ErrorReport::new(ErrorId::WouldDiscard, what, why);
+            Some(report.next(format!(
+                "twinadm move {name} {keep}, then run the command again"
+            )))
+        }
+        Verb::Resize {
+            size: Some(wanted),
+            volume,
+            ..
+        } => {
+            let own = resource
+                .volumes
+                .iter()
+                .rfind(|it| volume.is_none_or(|nr| nr == it.volume));
+            let now = own?.size_bytes?;
+            if *wanted >= now {
+                return None;
+            }
+            let what = format!("{name} stays {}", size(now));
+            let why = format!(
+                "{} is smaller: guests may have data beyond that",
+                size(*wanted)
+            );
+            Some(ErrorReport::new(ErrorId::WouldShrink, what, why))
+        }
+        _ => None,
+    }
+}
+
+/// The refusal of an order that would take away data which guests are using.
+fn served_here(what: String, node: &str, resource: &ResourceStatus) -> ErrorReport {
+    let why = format!("{node} is Primary: its guests read and write this data");
+    let moves = resource.peers.first().map(|peer| {
+        let (name, peer) = (&resource.name, &peer.node);
+        format!("twinadm move {name} {peer}, then run the command again")
+    });
+    let report = ErrorReport::new(ErrorId::LastGoodCopy, what, why);
+    match moves {
+        Some(moves) => report.next(moves),
+        None => report,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::exit;
+
+    use super::*;
+    use crate::render::samples::{down, healthy};
+
+    fn id(verb: &Verb, resource: &ResourceStatus) -> Option<String> {
+        refusal(verb, "kvm-a", resource).map(|report| report.id)
+    }
+
+    #[test]
+    fn an_order_for_a_name_that_does_not_exist_is_no_plan() {
+        let status = healthy();
+        let here = &status.resources[1];
+        let orders = |node: &str, volume: u16| {
+            let (resource, node) = (|| "vm-web".to_owned(), || node.to_owned());
+            [
+                Verb::Connect {
+                    resource: resource(),
+                    peer: Some(node()),
+                },
+                Verb::Disconnect {
+                    resource: resource(),
+                    peer: Some(node()),
+                },
+                Verb::InvalidateRemote {
+                    resource: resource(),
+                    peer: node(),
+                    yes_discard: None,
+                },
+                Verb::Move {
+                    resource: resource(),
+                    to: node(),
+                    passed_on: false,
+                    restart: false,
+                },
+                Verb::Resize {
+                    resource: resource(),
+                    volume: Some(volume),
+                    size: None,
+                },
+                Verb::Attach {
+                    resource: resource(),
+                    volume: Some(volume),
+                },
+            ]
+        };
+        for order in orders("nosuch", 9) {
+            let report = refusal(&order, "kvm-a", here).unwrap();
+            assert_eq!(report.exit, exit::NOT_FOUND, "{order:?}");
+        }
+        for order in orders("kvm-b", 0) {
+            assert_eq!(id(&order, here), None, "{order:?}");
+        }
+    }
+
+    #[test]
+    fn a_resource_that_is_down_takes_no_order_but_up_and_down() {
+        let resource = || "vm-web".to_owned();
+        let refused = [
+            Verb::Secondary {
+                resource: resource(),
+                force: false,
+            },
+            Verb::Disconnect {
+                resource: resource(),
+                peer: None,
+            },
+            Verb::Move {
+                resource: resource(),
+                to: "kvm-a".to_owned(),
+                passed_on: false,
+                restart: false,
+            },
+        ];
+        for order in refused {
+            assert_eq!(id(&order, &down()).as_deref(), Some("E0405"), "{order:?}");
+        }
+        let up = Verb::Up {
+            resource: resource(),
+        };
+        assert_eq!(id(&up, &down()), None);
+    }
+
+    #[test]
+    fn only_a_primary_with_its_peer_compares_and_grows_and_never_the_wrong_way() {
+        let verify = |keep: Option<&str>| Verb::Verify {
+            resource: "vm-web".to_owned(),
+            repair: keep.is_some(),
+            stop: false,
+            keep: keep.map(str::to_owned),
+        };
+        let resize = |size| Verb::Resize {
+            resource: "vm-web".to_owned(),
+            volume: None,
+            size: Some(size),
+        };
+        // vm-db is served by the peer, vm-web here.
+        let status = healthy();
+        let [there, here] = &status.resources[..] else {
+            panic!("two resources");
+        };
+        let refused = |id: &str| Some(id.to_owned());
+        let now = here.volumes[0].size_bytes.unwrap();
+        assert_eq!(id(&resize(now + 4096), here), None);
+        assert_eq!(id(&resize(now - 4096), here), refused("E0451"));
+        for (resource, primary, other) in [(here, "kvm-a", "kvm-b"), (there, "kvm-b", "kvm-a")] {
+            assert_eq!(id(&verify(None), resource), None);
+            assert_eq!(id(&verify(Some(primary)), resource), None);
+            assert_eq!(id(&verify(Some(other)), resource), refused("E0203"));
+            assert_eq!(id(&verify(Some("nosuch")), resource), refused("E0702"));
+        }
+        let mut alone = here.clone();
+        alone.peers[0].connection = ConnectionState::StandAlone;
+        let mut unserved = here.clone();
+        unserved.role = Some(Role::Secondary);
+        for order in [verify(None), resize(now + 4096)] {
+            assert_eq!(id(&order, &alone), refused("E0602"), "{order:?}");
+            assert_eq!(id(&order, &unserved), refused("E0423"), "{order:?}");
+        }
+    }
+
+    #[test]
+    fn what_the_daemon_would_refuse_is_no_plan() {
+        let name = || "vm-web".to_owned();
+        let primary = |force| Verb::Primary {
+            resource: name(),
+            force,
+            yes_lose: None,
+        };
+        let detach = Verb::Detach {
+            resource: name(),
+            volume: None,
+        };
+        let invalidate = Verb::Invalidate {
+            resource: name(),
+            from: "kvm-b".to_owned(),
+            yes_discard: None,
+        };
+        let invalidate_remote = Verb::InvalidateRemote {
+            resource: name(),
+            peer: "kvm-b".to_owned(),
+            yes_discard: None,
+        };
+        let suspend = Verb::SuspendIo { resource: name() };
+        // vm-db is served by the peer, vm-web here.
+        let status = healthy();
+        let [there, here] = &status.resources[..] else {
+            panic!("two resources");
+        };
+        let refused = |id: &str| Some(id.to_owned());
+        assert_eq!(id(&primary(false), there), refused("E0412"));
+        assert_eq!(id(&primary(true), there), None, "the daemon weighs that");
+        assert_eq!(id(&primary(false), here), None, "it is so already");
+        assert_eq!(id(&primary(false), &down()), refused("E0405"));
+        assert_eq!(id(&invalidate, here), refused("E0408"));
+        assert_eq!(id(&invalidate_remote, there), refused("E0408"));
+        assert_eq!(id(&invalidate_remote, here), None);
+        assert_eq!(id(&suspend, there), refused("E0412"));
+        assert_eq!(id(&suspend, here), None);
+        assert_eq!(id(&detach, here), None, "the peer's disk serves");
+        let mut alone = here.clone();
+        alone.peers[0].volumes[0].disk = DiskState::Outdated;
+        assert_eq!(id(&detach, &alone), refused("E0408"));
+        for order in [&detach, &invalidate] {
+            assert_eq!(id(order, there), None);
+        }
+        let mut detached = here.clone();
+        detached.volumes[0].disk = Some(DiskState::Diskless);
+        assert_eq!(id(&detach, &detached), None, "it is so already");
+    }
+}

@@ -1,0 +1,167 @@
+//! Finds the node and the replicas that a verb is about if it works on this machine's own files, with or without a
+//! daemon.
+
+use std::path::Path;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Response, Verb};
+use replicator::types::NodeId;
+use twinblk::config::{Config, ResourceConfig, VolumeConfig};
+
+use crate::cli;
+use crate::cli::selector::Selector;
+use crate::client::ask_within;
+use crate::context::Context;
+
+/// Name of the node whose devices are here: that of the daemon that answers, or else the one of `--node`, or else
+/// this host's name.
+///
+/// # Errors
+/// If `--node` names a node whose devices are on another host.
+pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorReport> {
+    let anyone = Context {
+        node: None,
+        ..context.clone()
+    };
+    let Ok(Response::Version(daemon)) = ask_within(&anyone, Duration::ZERO, Verb::Version) else {
+        return named_here(context, verb);
+    };
+    match &context.node {
+        Some(named) if *named != daemon.node => {
+            let what = format!("{verb} for {named} cannot be run from here");
+            let why = format!(
+                "this is {}, but the devices of {named} are on {named}",
+                daemon.node
+            );
+            Err(
+                ErrorReport::new(ErrorId::NodeUnreachable, what, why).next(format!(
+                    "on {named}: twinadm {verb} RES; or here, with the --run-dir of its daemon"
+                )),
+            )
+        }
+        _ => Ok(daemon.node),
+    }
+}
+
+/// The node's name if no daemon answers. Refuses `--node` if this host's own name is that of another node: the paths
+/// are the same on both hosts, the disks are not. Nodes on loopback are all on this machine.
+fn named_here(context: &Context, verb: &str) -> Result<String, ErrorReport> {
+    let named = context.local_node();
+    let host = Context {
+        node: None,
+        ..context.clone()
+    }
+    .local_node();
+    let config = context.load_usable().ok();
+    let config = config.map(|it| it.checked.config);
+    let is_other = |it: &Config| !it.is_loopback() && it.node_id(&host).is_some();
+    let is_meant = named == host || context.run_dir != Path::new(cli::RUN_DIR);
+    if is_meant || !config.as_ref().is_some_and(is_other) {
+        return Ok(named);
+    }
+    let what = format!("{verb} for {named} cannot be run from here");
+    let why =
+        format!("this host is {host}, and no daemon answers here that could forward the command");
+    Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why)
+        .next(format!("on {named}: run the same command without --node")))
+}
+
+/// The data node called `name`.
+///
+/// # Errors
+/// If there is none.
+pub(crate) fn data_node(config: &Config, name: &str) -> Result<NodeId, ErrorReport> {
+    match config.node_id(name) {
+        Some(node) if node.is_data() => Ok(node),
+        Some(_) => Err(ErrorReport::new(
+            ErrorId::ArbitratorHoldsNoData,
+            format!("{name} has no metadata"),
+            "it is the arbitrator and holds no data",
+        )),
+        None => Err(no_such_node(config, name)),
+    }
+}
+
+/// The error for `name`, which is this host's name or that of `--node`.
+pub(crate) fn no_such_node(config: &Config, name: &str) -> ErrorReport {
+    let names: Vec<_> = config.nodes.iter().map(|node| node.name.as_str()).collect();
+    let what = format!("no node is called {name}");
+    let why = format!("the configuration has {}", names.join(", "));
+    let Some(like) = config.node_like(name) else {
+        return ErrorReport::new(ErrorId::NoSuchNode, what, why);
+    };
+    let why = format!("{why}; capitals and the domain count");
+    ErrorReport::new(ErrorId::NoSuchNode, what, why)
+        .next(format!("run the command again with --node {like}"))
+}
+
+/// The replica that this node has of a resource: all its volumes, with one metadata area.
+pub(crate) struct Replica<'c> {
+    pub(crate) resource: &'c ResourceConfig,
+    /// Its first volume. The settings beside that apply to all volumes.
+    pub(crate) first: &'c VolumeConfig,
+    /// Only volumes other than the first were selected.
+    pub(crate) further: bool,
+}
+
+/// The name for messages: `RES/VOL`, or `RES` if there are several volumes.
+pub(crate) fn label(resource: &ResourceConfig) -> String {
+    match resource.volumes.as_slice() {
+        [only] => format!("{}/{}", resource.name, only.id.0),
+        _ => resource.name.clone(),
+    }
+}
+
+/// The replicas of the selected volumes, each once, in the order of the selectors.
+///
+/// # Errors
+/// If a selector matches nothing.
+pub(crate) fn replicas<'c>(
+    config: &'c Config,
+    selectors: &[Selector],
+) -> Result<Vec<Replica<'c>>, ErrorReport> {
+    let mut targets: Vec<Replica<'c>> = Vec::new();
+    for selector in selectors {
+        let resources: Vec<&ResourceConfig> = match &selector.resource {
+            None => config.resources.iter().collect(),
+            Some(name) => vec![
+                config
+                    .resource(name)
+                    .ok_or_else(|| no_such_resource(name))?,
+            ],
+        };
+        for resource in resources {
+            let fits = |volume: &&VolumeConfig| selector.volume.is_none_or(|id| volume.id.0 == id);
+            let found = resource.volumes.iter().find(fits);
+            let (Some(found), Some(first)) = (found, resource.volumes.first()) else {
+                return Err(no_such_volume(&resource.name, selector.volume));
+            };
+            let further = found.id != first.id;
+            match targets
+                .iter_mut()
+                .find(|it| it.resource.name == resource.name)
+            {
+                Some(known) => known.further &= further,
+                None => targets.push(Replica {
+                    resource,
+                    first,
+                    further,
+                }),
+            }
+        }
+    }
+    Ok(targets)
+}
+
+pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
+    let what = format!("no resource is called {name}");
+    ErrorReport::new(ErrorId::NoSuchResource, what, "it is not configured")
+        .next("twinadm dump shows what is configured")
+}
+
+fn no_such_volume(resource: &str, volume: Option<u16>) -> ErrorReport {
+    let volume = volume.unwrap_or_default();
+    let what = format!("{resource} has no volume {volume}");
+    ErrorReport::new(ErrorId::NoSuchPart, what, "it is not configured")
+        .next("twinadm dump shows what is configured")
+}

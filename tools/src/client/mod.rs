@@ -1,0 +1,236 @@
+//! The client's side of the control socket.
+
+pub(crate) mod foreseen;
+pub(crate) mod local;
+pub(crate) mod orders;
+pub(crate) mod standing;
+pub(crate) mod unknown_resource;
+pub(crate) mod wait;
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use replicator::admin::{
+    Call, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Request, Response, Verb,
+};
+
+use crate::context::Context;
+use crate::context::clock::{Deadline, POLL, pause};
+
+/// How long to retry while the socket is missing or refuses: a daemon that restarts is back by then.
+pub const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
+
+/// How long a daemon may take to answer a request that needs no waiting. After that a daemon that is stopped
+/// or hangs counts as unreachable.
+const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+
+/// One request and its answers.
+pub struct Conversation {
+    socket: PathBuf,
+    reader: BufReader<UnixStream>,
+}
+
+impl Conversation {
+    /// Connects and sends the request. Each answer may take `wait` and 5 s more; `None`: as long as it likes.
+    ///
+    /// # Errors
+    /// If no daemon accepts the request.
+    pub fn begin(
+        run_dir: &Path,
+        patience: Duration,
+        request: &Request,
+        wait: Option<Duration>,
+    ) -> Result<Self, ErrorReport> {
+        Self::open(run_dir, patience, &request.clone().into(), wait)
+    }
+
+    fn open(
+        run_dir: &Path,
+        patience: Duration,
+        request: &Call,
+        wait: Option<Duration>,
+    ) -> Result<Self, ErrorReport> {
+        let socket = run_dir.join("control.sock");
+        let stream = connect(&socket, patience)?;
+        let mut line = serde_json::to_string(request)
+            .map_err(|error| unreachable_daemon(&socket, &error.into()))?;
+        line.push('\n');
+        let timeout = wait.map(|wait| wait.saturating_add(ANSWER_PATIENCE));
+        stream
+            .set_read_timeout(timeout)
+            .and_then(|()| stream.set_write_timeout(Some(ANSWER_PATIENCE)))
+            .and_then(|()| (&stream).write_all(line.as_bytes()))
+            .map_err(|error| unreachable_daemon(&socket, &error))?;
+        Ok(Self {
+            socket,
+            reader: BufReader::new(stream),
+        })
+    }
+
+    /// The next line of the answer.
+    ///
+    /// # Errors
+    /// The error that the daemon reports, or that it is gone, silent or not understood.
+    pub fn next_answer(&mut self) -> Result<Response, ErrorReport> {
+        match self.next_line()? {
+            Response::Error(report) => Err(report),
+            response => Ok(response),
+        }
+    }
+
+    fn next_line<T: serde::de::DeserializeOwned>(&mut self) -> Result<T, ErrorReport> {
+        let mut line = Vec::new();
+        let limit = u64::try_from(RESPONSE_LEN_MAX).unwrap_or(u64::MAX);
+        let read = (&mut self.reader).take(limit).read_until(b'\n', &mut line);
+        match read {
+            Ok(_) if line.last() == Some(&b'\n') => {}
+            Ok(_) => return Err(self.gone("the connection ended in the middle of the answer")),
+            Err(error) if is_timeout(&error) => return Err(self.silent()),
+            Err(error) => return Err(self.gone(&error.to_string())),
+        }
+        serde_json::from_slice(&line).map_err(|error| self.nonsense(&error.to_string()))
+    }
+
+    /// The final answer; `progress` is called with each message before it, but not with a repetition: the daemon sends
+    /// those only to show that it is alive.
+    ///
+    /// # Errors
+    /// See [`Self::next_answer`].
+    pub fn finish(mut self, mut progress: impl FnMut(&str)) -> Result<Response, ErrorReport> {
+        let mut last = None;
+        loop {
+            match self.next_answer()? {
+                Response::Progress { message } if last.as_ref() == Some(&message) => {}
+                Response::Progress { message } => progress(last.insert(message)),
+                response if response.is_final() => return Ok(response),
+                _ => return Err(self.nonsense("it sent an event that was not requested")),
+            }
+        }
+    }
+
+    /// The error for an answer that does not fit the request.
+    #[must_use]
+    pub fn nonsense(&self, why: &str) -> ErrorReport {
+        let what = format!("the answer on {} is not understood", self.socket.display());
+        ErrorReport::new(ErrorId::BadRequest, what, why)
+    }
+
+    fn gone(&self, why: &str) -> ErrorReport {
+        let what = format!("the daemon behind {} went away", self.socket.display());
+        ErrorReport::new(ErrorId::DaemonGone, what, why)
+    }
+
+    fn silent(&self) -> ErrorReport {
+        let what = format!(
+            "the daemon behind {} does not answer",
+            self.socket.display()
+        );
+        ErrorReport::new(
+            ErrorId::DaemonUnreachable,
+            what,
+            "it accepted the request, but sends no answer",
+        )
+        .next("check whether twinblkd is stopped or hangs, and read its log")
+    }
+}
+
+/// Sends a request that the daemon answers at once. A daemon that hangs is given up after `--timeout`, but
+/// after 5 s at the latest.
+///
+/// # Errors
+/// See [`Conversation`].
+pub fn ask(context: &Context, verb: Verb) -> Result<Response, ErrorReport> {
+    ask_within(context, CONNECT_PATIENCE, verb)
+}
+
+/// Like [`ask`], but waits for a missing socket as long as `patience` says.
+///
+/// # Errors
+/// See [`Conversation`].
+pub fn ask_within(
+    context: &Context,
+    patience: Duration,
+    verb: Verb,
+) -> Result<Response, ErrorReport> {
+    let request = Request {
+        node: context.node.clone(),
+        ..verb.into()
+    };
+    let conversation =
+        Conversation::begin(&context.run_dir, patience, &request, Some(Duration::ZERO))?;
+    if let Some(timeout) = context.timeout {
+        let timeout = timeout.clamp(POLL, ANSWER_PATIENCE);
+        let stream = conversation.reader.get_ref();
+        stream
+            .set_read_timeout(Some(timeout))
+            .map_err(|error| unreachable_daemon(&conversation.socket, &error))?;
+    }
+    conversation.finish(|message| context.tell(message))
+}
+
+/// Sends any request, and returns its final answer. Each line of that may take `wait` and 5 s more.
+///
+/// # Errors
+/// See [`Conversation`].
+pub fn call(context: &Context, call: &Call, wait: Duration) -> Result<Reply, ErrorReport> {
+    let mut conversation =
+        Conversation::open(&context.run_dir, CONNECT_PATIENCE, call, Some(wait))?;
+    loop {
+        match conversation.next_line()? {
+            Reply::Response(Response::Progress { message }) => context.tell(&message),
+            Reply::Response(Response::Error(report)) => return Err(report),
+            reply => return Ok(reply),
+        }
+    }
+}
+
+fn connect(socket: &Path, patience: Duration) -> Result<UnixStream, ErrorReport> {
+    let deadline = Deadline::after(Some(patience));
+    loop {
+        match UnixStream::connect(socket) {
+            Ok(stream) => return Ok(stream),
+            Err(error) if may_come(&error) && !deadline.is_over() => pause(POLL),
+            Err(error) => return Err(unreachable_daemon(socket, &error)),
+        }
+    }
+}
+
+/// Whether a daemon that is starting or restarting causes this error.
+fn may_come(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused | io::ErrorKind::WouldBlock
+    )
+}
+
+fn is_timeout(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
+    )
+}
+
+fn unreachable_daemon(socket: &Path, error: &io::Error) -> ErrorReport {
+    let what = format!("no daemon answers on {}", socket.display());
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            let what = format!("you may not use {}", socket.display());
+            ErrorReport::new(ErrorId::Permission, what, "permission denied")
+                .next("run it as the daemon's user, or as root")
+                .next("to let USER read the status: adduser USER twinblk")
+        }
+        io::ErrorKind::NotFound => ErrorReport::new(
+            ErrorId::DaemonUnreachable,
+            what,
+            "the socket does not exist",
+        ),
+        io::ErrorKind::ConnectionRefused => ErrorReport::new(
+            ErrorId::DaemonUnreachable,
+            what,
+            "the daemon that created it is not running any more",
+        ),
+        _ => ErrorReport::new(ErrorId::DaemonUnreachable, what, error.to_string()),
+    }
+}

@@ -1,0 +1,303 @@
+//! Verbs that change a resource: send the order, wait, and print the result.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Request, Response, Status, Verb, exit};
+use serde_json::json;
+
+use crate::cli;
+use crate::cli::selector::Selector;
+use crate::client::foreseen::refusal;
+use crate::client::unknown_resource::{NOT_CONFIGURED, explained};
+use crate::client::{CONNECT_PATIENCE, Conversation, ask};
+use crate::context::{Context, Failure, Output};
+use crate::render::dry_run::plan;
+
+/// How long an order may wait for something that can still arrive.
+const ORDER_WAIT: Duration = Duration::from_secs(30);
+
+/// How long `resize` and `volume add` may take: a disk that cannot deallocate is filled with zeroes where it
+/// is new. What is not finished by then continues all the same.
+const RESIZE_WAIT: Duration = Duration::from_secs(3600);
+
+/// How many resources are brought up or made Primary at a time. The voters write for all of them together. With
+/// `--node`, each first `primary` takes two of the 16 places that a daemon has for requests between nodes.
+const AT_ONCE: usize = 4;
+
+/// `resync`: sets the rate limit, or which resources are copied first.
+///
+/// # Errors
+/// As [`give`].
+pub(crate) fn resync(context: &Context, arguments: &cli::Resync) -> Result<u8, Failure> {
+    let resources = &arguments.resources;
+    let mut code = exit::OK;
+    if let Some(max_rate) = arguments.max_rate {
+        code = give(context, resources, |resource, _| Verb::Resync {
+            resource,
+            max_rate,
+        })?;
+    }
+    if arguments.first || arguments.max_rate.is_none() {
+        let this = give(context, resources, |resource, _| Verb::ResyncFirst {
+            resource,
+        })?;
+        code = first_failure(code, this);
+    }
+    Ok(code)
+}
+
+/// `volume del`: asks for confirmation first, since only people know which guests of other hosts have the volume.
+///
+/// # Errors
+/// As [`give`], or if this is not confirmed.
+pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Result<u8, Failure> {
+    let selector = &arguments.volume;
+    let name = selector.resource.as_deref().unwrap_or_default();
+    let label = format!("{name}/{}", selector.volume.unwrap_or_default());
+    let step = format!("remove {label}, which no guest of any host needs any more");
+    if !context.dry_run && !context.agrees(&step) {
+        let what = format!("{label} is not removed: this was not confirmed");
+        let why = "afterwards no client can open it, also none on other hosts";
+        let report = ErrorReport::new(ErrorId::NeedsYes, what, why);
+        return Err(report
+            .next(format!("twinadm volume del {label} --yes"))
+            .into());
+    }
+    crate::operations::provision::remove_volume(context, selector)
+}
+
+/// Gives an order for each selected resource: what `make` returns for its name and selector. If one fails, the others
+/// are still tried; the first failure decides the exit code. Answers are printed in the order of the resources.
+///
+/// # Errors
+/// If the daemon cannot be reached or a selector fits nothing.
+pub(crate) fn give(
+    context: &Context,
+    selectors: &[Selector],
+    make: impl Fn(String, &Selector) -> Verb,
+) -> Result<u8, Failure> {
+    let mut code = exit::OK;
+    let mut under_way: VecDeque<(_, String)> = VecDeque::new();
+    for (name, selector) in expand(context, selectors)? {
+        let verb = make(name.clone(), selector);
+        if context.dry_run {
+            code = after(context, code, show_plan(context, &verb, &name))?;
+            continue;
+        }
+        // A resource that was named twice would refuse the second order while it carries out the first.
+        while (under_way.len() >= at_once(&verb) || under_way.iter().any(|(_, it)| *it == name))
+            && let Some((begun, name)) = under_way.pop_front()
+        {
+            code = after(context, code, end(context, begun, &name))?;
+        }
+        under_way.push_back((begin(context, verb), name));
+    }
+    for (begun, name) in under_way {
+        code = after(context, code, end(context, begun, &name))?;
+    }
+    Ok(code)
+}
+
+/// How many orders of this kind may be under way at a time. Others load disks or stop guests, or people want to end
+/// them halfway.
+fn at_once(verb: &Verb) -> usize {
+    match verb {
+        Verb::Up { .. } | Verb::Primary { force: false, .. } => AT_ONCE,
+        _ => 1,
+    }
+}
+
+/// The exit code after one more order, whose error is printed.
+fn after(context: &Context, code: u8, ended: Result<u8, Failure>) -> Result<u8, Failure> {
+    let this = match ended {
+        Ok(code) => code,
+        Err(Failure::Report(report)) => {
+            context.tell_error(&report);
+            report.exit
+        }
+        Err(failure) => return Err(failure),
+    };
+    Ok(first_failure(code, this))
+}
+
+/// The exit code of several steps so far, after the next one: that of the first failure; without one, whether anything
+/// would change.
+pub(crate) fn first_failure(before: u8, this: u8) -> u8 {
+    if before == exit::OK || (before == exit::PENDING && this != exit::OK) {
+        this
+    } else {
+        before
+    }
+}
+
+/// Gives an order for the resource `name`.
+///
+/// # Errors
+/// The error that the daemon reports, or if it cannot be reached.
+pub(crate) fn give_one(context: &Context, name: &str, verb: Verb) -> Result<u8, Failure> {
+    if context.dry_run {
+        show_plan(context, &verb, name)
+    } else {
+        end(context, begin(context, verb), name)
+    }
+}
+
+/// The names of the selected resources.
+///
+/// # Errors
+/// If the daemon cannot be reached.
+pub(crate) fn names(context: &Context, selectors: &[Selector]) -> Result<Vec<String>, Failure> {
+    let targets = expand(context, selectors)?;
+    Ok(targets.into_iter().map(|(name, _)| name).collect())
+}
+
+/// The selected resources; for `all`, those that the daemon knows.
+fn expand<'s>(
+    context: &Context,
+    selectors: &'s [Selector],
+) -> Result<Vec<(String, &'s Selector)>, Failure> {
+    let mut targets = Vec::new();
+    for selector in selectors {
+        match &selector.resource {
+            Some(name) => targets.push((name.clone(), selector)),
+            None => {
+                let all = snapshot(context, None)?.resources;
+                targets.extend(all.into_iter().map(|resource| (resource.name, selector)));
+            }
+        }
+    }
+    Ok(targets)
+}
+
+/// Sends an order; [`end`] waits for its answer.
+fn begin(context: &Context, verb: Verb) -> Result<Conversation, ErrorReport> {
+    let usual = match verb {
+        Verb::Resize { .. } | Verb::VolumeAdd { .. } => RESIZE_WAIT,
+        _ => ORDER_WAIT,
+    };
+    let wait = context.timeout.unwrap_or(usual);
+    let request = Request {
+        verb,
+        node: context.node.clone(),
+        timeout_ms: Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
+    };
+    Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, Some(wait))
+}
+
+fn end(
+    context: &Context,
+    begun: Result<Conversation, ErrorReport>,
+    name: &str,
+) -> Result<u8, Failure> {
+    let answer = begun
+        .and_then(|it| it.finish(|message| context.tell(&with_name(name, message))))
+        .map_err(|report| explained(context, name, report))?;
+    let Response::Done { changed, message } = answer else {
+        return Err(unexpected().into());
+    };
+    match context.output {
+        Output::Plain => context.tell(&with_name(name, &message)),
+        Output::Json => {
+            let done = json!({ "resource": name, "changed": changed, "message": message });
+            context.put_json(&done, true)?;
+        }
+    }
+    Ok(exit::OK)
+}
+
+/// Puts the name of the resource before a message that does not contain it, since there may be messages about
+/// several.
+fn with_name(name: &str, message: &str) -> String {
+    if message.split([' ', ':', ',']).any(|word| word == name) {
+        message.to_owned()
+    } else {
+        format!("{name}: {message}")
+    }
+}
+
+fn show_plan(context: &Context, verb: &Verb, name: &str) -> Result<u8, Failure> {
+    let status = snapshot(context, Some(name))?;
+    let mut resources = status.resources.iter();
+    if let Some(refused) = resources.find_map(|it| refusal(verb, &status.node, it)) {
+        return Err(refused.into());
+    }
+    let steps: Vec<String> = status
+        .resources
+        .iter()
+        .flat_map(|resource| plan(verb, resource))
+        .collect();
+    put_plan(context, &steps)
+}
+
+/// Prints what would change; the exit code says whether anything would.
+///
+/// # Errors
+/// If nobody reads it.
+pub(crate) fn put_plan(context: &Context, steps: &[String]) -> Result<u8, Failure> {
+    match context.output {
+        Output::Plain => {
+            for step in steps {
+                context.put(&format!("{step}\n"))?;
+            }
+        }
+        Output::Json => context.put_json(&json!({ "would": steps }), true)?,
+    }
+    Ok(if steps.is_empty() {
+        exit::OK
+    } else {
+        exit::PENDING
+    })
+}
+
+/// The daemon's status, of one resource or all.
+///
+/// # Errors
+/// If the daemon cannot be reached or there is no such resource.
+pub(crate) fn snapshot(context: &Context, resource: Option<&str>) -> Result<Status, ErrorReport> {
+    let verb = Verb::Status {
+        resource: resource.map(str::to_owned),
+    };
+    let answer = ask(context, verb).map_err(|report| match resource {
+        Some(name) => explained(context, name, report),
+        None => report,
+    })?;
+    let Response::Status(mut status) = answer else {
+        return Err(unexpected());
+    };
+    if let Some(name) = resource {
+        status.resources.retain(|found| found.name == name);
+        if status.resources.is_empty() {
+            let what = format!("no resource is called {name}");
+            let report = ErrorReport::new(ErrorId::NoSuchResource, what, NOT_CONFIGURED);
+            return Err(explained(context, name, report));
+        }
+    }
+    Ok(*status)
+}
+
+/// The daemon's status of what is selected, or of everything.
+///
+/// # Errors
+/// If the daemon cannot be reached or there is no such resource, peer or volume.
+pub(crate) fn selected(
+    context: &Context,
+    selector: Option<&Selector>,
+) -> Result<Status, ErrorReport> {
+    let name = selector.and_then(|selector| selector.resource.as_deref());
+    let mut status = snapshot(context, name)?;
+    if let Some(selector) = selector {
+        selector.narrow(&mut status)?;
+    }
+    Ok(status)
+}
+
+/// The error for an answer that does not fit the request.
+pub(crate) fn unexpected() -> ErrorReport {
+    let what = "the daemon gave an unexpected answer";
+    ErrorReport::new(
+        ErrorId::BadRequest,
+        what,
+        "the answer belongs to another kind of request",
+    )
+}

@@ -1,0 +1,209 @@
+//! What the newest view that is known on this node says about its replica, with or without a daemon.
+//!
+//! Metadata show what a replica was when it was last used. Only the voters know whether another node has its data,
+//! and so whether it may be forgotten.
+
+use std::path::Path;
+
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Response, Verb};
+use replicator::types::{
+    BLOCK_LEN, BlockCount, BlockIndex, BlockRange, ByteLen, DataGeneration, InSync, NodeId,
+    ReplicaId, View, ViewNumber, VolumeRow,
+};
+use twinblk::config::{Config, ResourceConfig};
+use twinblk::voter_store::VoterStore;
+
+use crate::client::ask_within;
+use crate::context::Context;
+
+/// A replica according to the newest known view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Standing {
+    pub(crate) view: ViewNumber,
+    /// The id of the replica that the view means.
+    pub(crate) replica: ReplicaId,
+    pub(crate) data_generation: DataGeneration,
+    /// Length of all volumes together in blocks, if that is known.
+    pub(crate) size_blocks: Option<u64>,
+    /// The view counts on it: it has every acknowledged write.
+    pub(crate) counts: bool,
+    /// It is the only replica that does.
+    pub(crate) alone: bool,
+}
+
+impl Standing {
+    /// The standing of this node's replica, from its daemon or else from its voter store. `None`: nothing is known.
+    pub(crate) fn of(
+        context: &Context,
+        state_dir: &Path,
+        config: &Config,
+        (resource, node): (&ResourceConfig, NodeId),
+    ) -> Option<Self> {
+        let name = config.node_name(node);
+        // A daemon that has just started knows no view yet, but its store does.
+        let status = status_of(context, &resource.name);
+        let said = status.and_then(|it| Self::of_status(&it, &resource.row(), name));
+        if said.is_some() {
+            return said;
+        }
+        let store = VoterStore::look(state_dir, (&config.cluster, name), resource.id());
+        // If the store cannot be read, the daemon does not start, and reports more about it.
+        Self::of_view(store.ok()??.newest()?, node)
+    }
+
+    fn of_view(view: &View, node: NodeId) -> Option<Self> {
+        if view.is_end() {
+            return None;
+        }
+        Some(Self {
+            view: view.number,
+            replica: (*view.replicas.get(node.index())?)?,
+            data_generation: view.data_generation,
+            size_blocks: Some(view.size_blocks),
+            counts: view.in_sync.contains(node),
+            alone: view.in_sync == InSync::only(node),
+        })
+    }
+
+    fn of_status(status: &ResourceStatus, row: &VolumeRow, node: &str) -> Option<Self> {
+        let id = |text: &Option<String>| u128::from_str_radix(text.as_ref()?, 16).ok();
+        let size_blocks = match row.growing() {
+            Some(place) => {
+                let size = status.volumes.get(row.disk_index(place)?)?.size_bytes;
+                size.map(|size| row.end_with(BlockCount(size / BLOCK_LEN)).0)
+            }
+            // Whether the view has the tombstone, too, is not known.
+            None => Some(row.last_start().0),
+        };
+        let counts = status.in_sync.iter().any(|it| it == node);
+        Some(Self {
+            view: ViewNumber(status.view?),
+            replica: ReplicaId(id(&status.replica)?),
+            data_generation: DataGeneration(id(&status.data_generation)?),
+            size_blocks,
+            counts,
+            alone: counts && status.in_sync.len() == 1,
+        })
+    }
+
+    /// What a person types to confirm a loss: `RES@VIEW`.
+    pub(crate) fn word(&self, resource: &str) -> String {
+        format!("{resource}@{}", self.view)
+    }
+
+    /// Checks whether `replica` may be forgotten; it is `None` if its id cannot be read. `again` is the command that
+    /// would do it all the same.
+    ///
+    /// # Errors
+    /// If no other node has its data, and `yes_lose` does not confirm the loss.
+    pub(crate) fn check_may_go(
+        &self,
+        (resource, node): (&str, &str),
+        replica: Option<ReplicaId>,
+        yes_lose: Option<&str>,
+        again: &str,
+    ) -> Result<(), ErrorReport> {
+        let is_meant = replica.is_none_or(|it| it == self.replica);
+        let word = self.word(resource);
+        if !self.alone || !is_meant || yes_lose == Some(&word) {
+            return Ok(());
+        }
+        let what = format!("the metadata of {resource} on {node} is not given up");
+        let why = format!(
+            "in view {} only this replica is in sync: no other node has the latest writes",
+            self.view
+        );
+        Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!(
+                "to copy it to the other node first: twinadm primary {resource} here, then: twinadm wait-sync \
+                 {resource}"
+            ))
+            .next(format!("to give it up anyway: {again} --yes-lose={word}")))
+    }
+}
+
+/// Whether the resource was served before, as far as this node knows: then a new replica gets the other node's data.
+pub(crate) fn is_founded(
+    context: &Context,
+    state_dir: &Path,
+    config: &Config,
+    (resource, node): (&ResourceConfig, NodeId),
+) -> bool {
+    // A daemon that has just started knows no view yet, but its store does.
+    status_of(context, &resource.name).is_some_and(|it| it.view.is_some())
+        || stored_size(state_dir, config, (resource, node)).is_some()
+}
+
+/// Size of all volumes together in the newest view that this node's voter has stored.
+pub(crate) fn stored_size(
+    state_dir: &Path,
+    config: &Config,
+    (resource, node): (&ResourceConfig, NodeId),
+) -> Option<ByteLen> {
+    let name = config.node_name(node);
+    let store = VoterStore::look(state_dir, (&config.cluster, name), resource.id());
+    let record = store.ok().flatten()?;
+    let view = record.newest().filter(|view| !view.is_end())?;
+    let row = resource.row();
+    let pieces = row.locate(BlockRange::new(BlockIndex(0), BlockCount(view.size_blocks)));
+    Some(BlockCount(pieces.filter_map(|it| Some(it.on_disk?.count().0)).sum()).bytes())
+}
+
+/// Size of all volumes together, if the resource was served before and this node's daemon knows it.
+pub(crate) fn founded_size(context: &Context, resource: &str) -> Option<ByteLen> {
+    let status = status_of(context, resource)?;
+    status.view?;
+    let sizes = status.volumes.iter().map(|it| it.size_bytes);
+    sizes.sum::<Option<u64>>().map(ByteLen)
+}
+
+/// Status of the resource from this node's daemon; `None` if no daemon answers or it does not know the resource.
+pub(crate) fn status_of(context: &Context, resource: &str) -> Option<ResourceStatus> {
+    let verb = Verb::Status {
+        resource: Some(resource.to_owned()),
+    };
+    match ask_within(context, std::time::Duration::ZERO, verb) {
+        Ok(Response::Status(status)) => status
+            .resources
+            .into_iter()
+            .find(|found| found.name == resource),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use replicator::types::VolumeId;
+
+    use crate::render::samples;
+
+    fn standing(in_sync: &[&str]) -> Standing {
+        let mut status = samples::healthy().resources.remove(1);
+        status.view = Some(7);
+        status.replica = Some(format!("{:032x}", 0xa));
+        status.data_generation = Some(format!("{:032x}", 3));
+        status.in_sync = in_sync.iter().map(ToString::to_string).collect();
+        Standing::of_status(&status, &VolumeRow::only(VolumeId(0)), "kvm-a").unwrap()
+    }
+
+    fn may_go(in_sync: &[&str], replica: Option<u128>, yes: Option<&str>) -> bool {
+        let replica = replica.map(ReplicaId);
+        standing(in_sync)
+            .check_may_go(("vm-web", "kvm-a"), replica, yes, "twinadm x")
+            .is_ok()
+    }
+
+    #[test]
+    fn only_the_replica_that_alone_has_everything_stays_until_its_view_is_typed() {
+        assert!(may_go(&["kvm-a", "kvm-b"], Some(0xa), None));
+        assert!(may_go(&["kvm-b"], Some(0xa), None));
+        assert!(may_go(&["kvm-a"], Some(0xb), None), "made in its place");
+        for replica in [Some(0xa), None] {
+            assert!(!may_go(&["kvm-a"], replica, None));
+            assert!(!may_go(&["kvm-a"], replica, Some("vm-web@6")));
+            assert!(!may_go(&["kvm-a"], replica, Some("vm-db@7")));
+            assert!(may_go(&["kvm-a"], replica, Some("vm-web@7")));
+        }
+    }
+}

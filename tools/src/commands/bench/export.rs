@@ -1,0 +1,128 @@
+//! The load on a volume: requests to its NBD export, at the same places as on a disk. Its contents never
+//! change: each write repeats the bytes that were read from the same place.
+
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use nbd_frontend::ClientCommand;
+use replicator::types::Histogram;
+use testkit::nbd::Nbd;
+
+use super::load::{Job, Kind, Measured};
+use crate::context::clock::now;
+
+/// Size of the region at the beginning of the volume that is read, kept in memory and written again.
+pub(super) const REGION_LEN: u64 = 64 << 20;
+
+const CHUNK_LEN: usize = 1 << 20;
+
+/// How long the server may stay silent: after that it is gone, or holds writes for longer than a measurement
+/// can wait.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// The only NBD client of a volume, with a copy of the region at its beginning.
+pub(crate) struct Export {
+    nbd: Nbd,
+    region: Vec<u8>,
+}
+
+/// One of the requests that are under way at the same time.
+struct Slot {
+    nr: u64,
+    turn: u64,
+    cookie: u64,
+    asked: Instant,
+    /// The write has been answered; its flush is under way.
+    flushing: bool,
+}
+
+impl Export {
+    /// Attaches, and reads the region that will be written.
+    pub(crate) fn open(socket: &Path, name: &str) -> io::Result<Self> {
+        let mut nbd = Nbd::attach(socket, name, SILENCE_MAX)?;
+        let (len, mut region) = (nbd.size().min(REGION_LEN), Vec::new());
+        for offset in (0..len).step_by(CHUNK_LEN) {
+            let chunk = (len - offset).min(CHUNK_LEN as u64);
+            region.extend(nbd.read(offset, u32::try_from(chunk).unwrap_or(u32::MAX))?);
+        }
+        Ok(Self { nbd, region })
+    }
+
+    /// Whether the whole volume is zeroes; stops reading at the first chunk that is not.
+    pub(crate) fn is_blank(&mut self) -> io::Result<bool> {
+        let size = self.nbd.size();
+        let mut offset = self.region.len() as u64;
+        let mut blank = self.region.iter().all(|byte| *byte == 0);
+        while blank && offset < size {
+            let len = (size - offset).min(CHUNK_LEN as u64);
+            let len = u32::try_from(len).map_err(io::Error::other)?;
+            blank = self.nbd.read(offset, len)?.iter().all(|byte| *byte == 0);
+            offset += u64::from(len);
+        }
+        Ok(blank)
+    }
+
+    /// Keeps `job.depth` requests under way for `time`.
+    pub(super) fn run(&mut self, job: &Job, time: Duration) -> io::Result<Measured> {
+        let began = now();
+        let end = began + time;
+        let mut latencies = Histogram::default();
+        let mut slots = Vec::new();
+        for nr in 0..job.depth as u64 {
+            let mut slot = Slot {
+                nr,
+                turn: 0,
+                cookie: 0,
+                asked: began,
+                flushing: false,
+            };
+            self.ask(job, &mut slot)?;
+            slots.push(slot);
+        }
+        while !slots.is_empty() {
+            let (cookie, _) = self.nbd.success()?;
+            let Some(at) = slots.iter().position(|slot| slot.cookie == cookie) else {
+                return Err(io::Error::other("an answer without a request"));
+            };
+            let slot = &mut slots[at];
+            if job.kind() == Kind::WriteFlush && !slot.flushing {
+                slot.flushing = true;
+                slot.cookie = self.nbd.submit(ClientCommand::Flush)?;
+                continue;
+            }
+            let now = now();
+            let nanos = now.duration_since(slot.asked).as_nanos();
+            latencies.add(u64::try_from(nanos).unwrap_or(u64::MAX));
+            if now < end {
+                self.ask(job, slot)?;
+            } else {
+                slots.swap_remove(at);
+            }
+        }
+        let time = now().duration_since(began);
+        Ok(Measured { latencies, time })
+    }
+
+    fn ask(&mut self, job: &Job, slot: &mut Slot) -> io::Result<()> {
+        let at = job.place(slot.nr, slot.turn, self.region.len() as u64);
+        slot.turn += 1;
+        slot.flushing = false;
+        slot.asked = now();
+        let start = usize::try_from(at).map_err(io::Error::other)?;
+        let command = match job.kind() {
+            Kind::Read => ClientCommand::Read {
+                offset: at,
+                len: u32::try_from(job.block_len).map_err(io::Error::other)?,
+            },
+            // The bytes that are there already, so the volume does not change.
+            Kind::Write | Kind::WriteFlush => ClientCommand::Write {
+                offset: at,
+                data: &self.region[start..start + job.block_len],
+                fua: false,
+            },
+        };
+        slot.cookie = self.nbd.submit(command)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,643 @@
+//! `init`, `join`, `leave` and `identity`: make, replace and remove the keys by which a node belongs to the cluster.
+//!
+//! They work on this node's state directory; only `join` speaks to another node, the one that issued the
+//! token. The only secrets that are printed are the tokens, on stdout.
+
+use std::io::{self, Read};
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Response, Verb, exit};
+use replicator::types::NodeId;
+use serde_json::json;
+use twinblk::config::{Config, Scope, load};
+use twinblk::identity::authority::{Authority, IssueError, NodeKey, fingerprint};
+use twinblk::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};
+use twinblk::identity::joining::{JoinError, Joiner, fetch_configuration, join as join_cluster};
+use twinblk::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
+use twinblk::identity::tokens::{self, TOKEN_LIFE};
+use twinblk::input_file;
+
+use crate::cli;
+use crate::client::ask_within;
+use crate::client::local;
+use crate::client::orders::put_plan;
+use crate::context::clock::{Deadline, POLL, pause, unix_millis};
+use crate::context::{Context, Failure, Output, exit_of};
+
+mod addresses;
+mod first_file;
+mod further;
+mod rotation;
+mod service;
+
+pub(crate) use self::rotation::{finish, rotate};
+
+/// How long `join` waits for the issuer's daemon if `--timeout` is not given.
+const ISSUER_PATIENCE: Duration = Duration::from_secs(5);
+
+/// This node and its configuration, as `init` and `join` need them.
+struct Place {
+    config: Config,
+    node: NodeId,
+    name: String,
+}
+
+impl Place {
+    fn find(context: &Context, verb: &str) -> Result<Self, Failure> {
+        // The arbitrator has no files of resources, and these verbs need none.
+        let checked = load(&context.config_dir, Scope::Cluster).map_err(|found| {
+            context.tell_diagnostics(&found);
+            Failure::Told(exit_of(&found))
+        })?;
+        Self::within(checked.config, context, verb)
+    }
+
+    fn within(config: Config, context: &Context, verb: &str) -> Result<Self, Failure> {
+        let name = match &context.node {
+            Some(named) => named.clone(),
+            None => local::node_name(context, verb)?,
+        };
+        let Some(node) = config.node_id(&name) else {
+            return Err(local::no_such_node(&config, &name).into());
+        };
+        if name.len() > NAME_LEN_MAX {
+            let what = format!("{name} is too long a name for a certificate");
+            let why = format!("it has more than {NAME_LEN_MAX} bytes");
+            return Err(ErrorReport::new(ErrorId::BadValue, what, why).into());
+        }
+        Ok(Self { config, node, name })
+    }
+
+    /// The nodes that can join by tokens of this one.
+    fn others(&self) -> Vec<&str> {
+        let names = self.config.nodes.iter().map(|node| node.name.as_str());
+        names.filter(|name| *name != self.name).collect()
+    }
+
+    /// A token has no room for the scopes of link-local addresses, so they are taken from the configuration.
+    fn with_scopes(&self, token: &Token, issuer: NodeId) -> Token {
+        let mut config = self.config.clone();
+        config.resolve_interfaces(self.node, |name| nix::net::if_::if_nametoindex(name).ok());
+        let mut known = config.node(issuer).into_iter().flat_map(|it| &it.addresses);
+        let mut token = token.clone();
+        for address in &mut token.addresses {
+            let written = known
+                .next()
+                .filter(|it| (it.ip(), it.port()) == (address.ip(), address.port()));
+            *address = *written.unwrap_or(address);
+        }
+        token
+    }
+
+    fn addresses(&self) -> &[std::net::SocketAddr] {
+        self.config
+            .node(self.node)
+            .map_or(&[], |node| node.addresses.as_slice())
+    }
+}
+
+/// Makes the cluster's authority here and this node's keys, or one more token.
+///
+/// # Errors
+/// What was refused or failed.
+pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failure> {
+    let nodes = arguments.nodes.iter().map(String::as_str);
+    let (hosts, own): (Vec<_>, Vec<_>) = nodes.partition(|it| it.contains('='));
+    let arbitrator = arguments.arbitrator.as_deref();
+    let describes = !hosts.is_empty() || arbitrator.is_some() || own.len() > 1;
+    let context = &Context {
+        node: own.first().map(|it| (*it).to_owned()),
+        ..context.clone()
+    };
+    let (place, new_file) = match arguments.cluster.as_deref().filter(|_| describes) {
+        Some(cluster) => described(context, first_file::text(cluster, &hosts, arbitrator)?)?,
+        None => (Place::find(context, "init")?, None),
+    };
+    let state_dir = &arguments.state_dir.state_dir;
+    if let Some(node) = &arguments.token {
+        return one_token(context, &place, state_dir, node);
+    }
+    let Some(cluster) = &arguments.cluster else {
+        let what = "the name of the cluster is missing";
+        return Err(ErrorReport::new(ErrorId::BadValue, what, "`init` needs it").into());
+    };
+    if *cluster != place.config.cluster {
+        let what = format!("the configuration is not that of {cluster}");
+        let why = format!(
+            "[cluster] name is {} in {}",
+            place.config.cluster,
+            context.config_dir.display()
+        );
+        let next = format!("twinadm init {}", place.config.cluster);
+        return Err(ErrorReport::new(ErrorId::BadValue, what, why)
+            .next(next)
+            .into());
+    }
+    refuse_existing(state_dir)?;
+    match new_file {
+        Some(_) => addresses::check(context, &place, "correct it in this command")?,
+        None => addresses::warn(context, &place),
+    }
+    let keys_dir = state_dir.join(KEYS_DIR);
+    let others = place.others();
+    // Whoever writes the files may have more to write, and starts the daemon afterwards.
+    let starts = describes && !arguments.no_start;
+    let unit = service::unit(context, &place, state_dir).filter(|_| starts);
+    if context.dry_run {
+        let step = format!(
+            "create the authority of {cluster} and the keys of {} in {}, and {} tokens",
+            place.name,
+            keys_dir.display(),
+            others.len()
+        );
+        let write = new_file.map(|_| format!("write {}", first_file::path(context).display()));
+        let start = unit.map(|unit| format!("enable and start {unit}"));
+        let steps = [write, Some(step), start].into_iter().flatten();
+        return put_plan(context, &steps.collect::<Vec<_>>());
+    }
+    if let Some(text) = new_file {
+        first_file::write(context, &text)?;
+    }
+    let (keys, authority) = new_keys(&place, u128::from_le_bytes(random_bytes()?))?;
+    keys.write(state_dir, Some(&authority))
+        .map_err(|error| keys_report(&error))?;
+    let tokens = others
+        .into_iter()
+        .map(|other| Ok((other, make_token(&place, state_dir, &keys, other)?)))
+        .collect::<Result<Vec<_>, ErrorReport>>()?;
+    context.tell(&format!(
+        "{cluster}: its authority and the keys of {} are in {}",
+        place.name,
+        keys_dir.display()
+    ));
+    let code = put_tokens(context, &place, &tokens)?;
+    unit.map_or(Ok(()), |unit| service::start(context, unit))?;
+    Ok(code)
+}
+
+/// This node in the cluster that `text` describes, and that text unless `twinblk.toml` has the same nodes already.
+fn described(context: &Context, text: String) -> Result<(Place, Option<String>), Failure> {
+    let place = Place::within(first_file::check(context, &text)?, context, "init")?;
+    if first_file::is_missing(context) {
+        return Ok((place, Some(text)));
+    }
+    let known = Place::find(context, "init")?;
+    let nodes = |it: &Place| {
+        let nodes = it.config.nodes.iter();
+        Vec::from_iter(nodes.map(|it| (it.name.clone(), it.written_addresses.clone())))
+    };
+    if nodes(&known) != nodes(&place) {
+        let what = format!("{} is not overwritten", first_file::path(context).display());
+        let report = ErrorReport::new(ErrorId::FileExists, what, "it describes other nodes");
+        return Err(report
+            .next("leave --node and --arbitrator out, or delete the file")
+            .into());
+    }
+    Ok((known, None))
+}
+
+/// Creates an authority, the keys that it gives this node, and a secret for the cluster. Writes nothing.
+fn new_keys(place: &Place, cluster_id: u128) -> Result<(NodeKeys, Authority), ErrorReport> {
+    let cluster = &place.config.cluster;
+    let failed = |error: IssueError| no_randomness(&error.to_string());
+    let (first, second) = (random_bytes()?, random_bytes()?);
+    let mut secret = [0; twinblk::identity::SECRET_LEN];
+    secret[..16].copy_from_slice(&first);
+    secret[16..].copy_from_slice(&second);
+    let authority = Authority::new(cluster, cluster_id).map_err(failed)?;
+    let key = NodeKey::new().map_err(failed)?;
+    let certificate = authority.issue(&place.name, &key.public());
+    let keys = NodeKeys {
+        cluster: cluster.clone(),
+        cluster_id,
+        node: place.name.clone(),
+        secret,
+        authority: authority.certificate().clone(),
+        certificate: certificate.map_err(failed)?,
+        key: key.private().to_vec(),
+    };
+    Ok((keys, authority))
+}
+
+fn one_token(
+    context: &Context,
+    place: &Place,
+    state_dir: &Path,
+    node: &str,
+) -> Result<u8, Failure> {
+    let others = place.others();
+    if !others.contains(&node) {
+        let what = format!("{node} cannot join with a token from {}", place.name);
+        let why = format!("the other nodes are {}", others.join(", "));
+        return Err(ErrorReport::new(ErrorId::NoSuchNode, what, why).into());
+    }
+    let keys = NodeKeys::open_newest(state_dir).map_err(|error| keys_report(&error))?;
+    let authority = keys.authority(state_dir).map_err(|error| {
+        let report = keys_report(&error);
+        match error {
+            // The general steps could end with `leave`, and nobody could let this node join again.
+            KeysError::Damaged { .. } => report
+                .next("put the newest copy of ca-key.der there")
+                .next("if there is none: twinadm identity rotate"),
+            _ => report,
+        }
+    });
+    if authority?.is_none() {
+        let what = format!("{} cannot make tokens", place.name);
+        let why = format!(
+            "the key of the authority of {} is on another node",
+            keys.cluster
+        );
+        return Err(ErrorReport::new(ErrorId::NotTheAuthority, what, why).into());
+    }
+    if context.dry_run {
+        return put_plan(context, &[format!("create a token for {node}")]);
+    }
+    let token = make_token(place, state_dir, &keys, node)?;
+    put_tokens(context, place, &[(node, token)])
+}
+
+fn make_token(
+    place: &Place,
+    state_dir: &Path,
+    keys: &NodeKeys,
+    node: &str,
+) -> Result<Token, ErrorReport> {
+    let now = unix_millis() / 1000;
+    tokens::add(state_dir, keys, node, place.addresses(), now).map_err(|error| keys_report(&error))
+}
+
+fn put_tokens(context: &Context, place: &Place, tokens: &[(&str, Token)]) -> Result<u8, Failure> {
+    let minutes = TOKEN_LIFE.as_secs() / 60;
+    match context.output {
+        Output::Plain => {
+            context.tell(&format!(
+                "each token is for one node, and valid for {minutes} minutes while the daemon of {} runs; on that \
+                 node: twinadm join TOKEN",
+                place.name
+            ));
+            for (node, token) in tokens {
+                context.tell(&format!("for {node}:"));
+                context.put(&format!("{}\n", token.encode()))?;
+            }
+        }
+        Output::Json => context.put_json(
+            &json!({
+                "cluster": place.config.cluster,
+                "node": place.name,
+                "tokens": tokens
+                    .iter()
+                    .map(|(node, token)| json!({ "node": node, "token": token.encode() }))
+                    .collect::<Vec<_>>(),
+                "valid_seconds": TOKEN_LIFE.as_secs(),
+            }),
+            true,
+        )?,
+    }
+    Ok(exit::OK)
+}
+
+/// Makes this node's key and has it certified by the token's issuer.
+///
+/// # Errors
+/// What was refused or failed.
+pub(crate) fn join(context: &Context, arguments: &cli::Join) -> Result<u8, Failure> {
+    let token = read_token(&arguments.token)?;
+    let state_dir = &arguments.state_dir.state_dir;
+    if let Some(file) = &arguments.add_cluster {
+        let place = Place::find(context, "join")?;
+        return further::join(context, &token, &place, file, state_dir);
+    }
+    let fetches = first_file::is_missing(context);
+    let place = match fetches {
+        true if context.dry_run => {
+            let (issuer, file) = (&token.issuer, first_file::path(context));
+            let step = format!("fetch {} from {issuer}, then join", file.display());
+            return put_plan(context, &[step]);
+        }
+        true => fetch_first_file(context, &token)?,
+        false => Place::find(context, "join").inspect(|it| addresses::warn(context, it))?,
+    };
+    // A node that only gets new keys may have been stopped on purpose.
+    let is_new = !context.dry_run && !files_exist(&state_dir.join(KEYS_DIR))?;
+    let code = get_keys(context, &token, &place, state_dir)?;
+    match service::unit(context, &place, state_dir).filter(|_| is_new) {
+        Some(unit) if fetches && !arguments.no_start => service::start(context, unit)?,
+        Some(unit) => context.tell(&format!("next: systemctl enable --now {unit}")),
+        None => {}
+    }
+    Ok(code)
+}
+
+/// Writes the `twinblk.toml` of the token's issuer. The token stays valid.
+fn fetch_first_file(context: &Context, token: &Token) -> Result<Place, Failure> {
+    let name = context.local_node();
+    let fetched = until_reachable(context, || fetch_configuration(token, &name));
+    let text = fetched.map_err(|error| join_report(&name, token, &error))?;
+    let place = Place::within(first_file::check(context, &text)?, context, "join")?;
+    let correction = format!(
+        "correct it in twinblk.toml on {}, and run there: twinadm apply && twinadm reexec; then repeat this command, \
+         whose token is still valid",
+        token.issuer
+    );
+    addresses::check(context, &place, &correction)?;
+    first_file::write(context, &text)?;
+    Ok(place)
+}
+
+/// Repeats a call while the issuer does not answer: its daemon may be about to start.
+fn until_reachable<T>(
+    context: &Context,
+    call: impl Fn() -> Result<T, JoinError>,
+) -> Result<T, JoinError> {
+    let deadline = Deadline::after(Some(context.timeout.unwrap_or(ISSUER_PATIENCE)));
+    loop {
+        match call() {
+            Err(JoinError::Unreachable(_)) if !deadline.is_over() => pause(POLL),
+            result => return result,
+        }
+    }
+}
+
+/// Has the issuer of `token` certify a new key of this node, and writes the keys to `state_dir`.
+fn get_keys(
+    context: &Context,
+    token: &Token,
+    place: &Place,
+    state_dir: &Path,
+) -> Result<u8, Failure> {
+    let renews = is_renewal(state_dir, token, &place.name)?;
+    let issuer = place.config.node_id(&token.issuer);
+    let Some(issuer) = issuer.filter(|issuer| *issuer != place.node) else {
+        let what = format!("{} cannot join with this token", place.name);
+        let why = format!(
+            "it was issued by {}, which is not another node in the configuration here",
+            token.issuer
+        );
+        return Err(ErrorReport::new(ErrorId::JoinRefused, what, why).into());
+    };
+    let keys_dir = state_dir.join(KEYS_DIR);
+    if context.dry_run {
+        let step = format!(
+            "create the key of {} in {}, and have {} certify it",
+            place.name,
+            keys_dir.display(),
+            token.issuer
+        );
+        return put_plan(context, &[step]);
+    }
+    let joiner = Joiner {
+        cluster: &place.config.cluster,
+        node: &place.name,
+        id: place.node,
+        issuer,
+    };
+    let scoped = place.with_scopes(token, issuer);
+    let keys = until_reachable(context, || join_cluster(&scoped, joiner));
+    let keys = keys.map_err(|error| join_report(&place.name, token, &error))?;
+    let written = match renews {
+        true => keys.write_next(state_dir, None),
+        false => keys.write(state_dir, None),
+    };
+    written.map_err(|error| keys_report(&error))?;
+    let (name, cluster) = (&place.name, &place.config.cluster);
+    match context.output {
+        Output::Plain if renews => context.tell(&format!(
+            "{name} has the new keys of {cluster}; the old ones are deleted when all nodes have the new ones"
+        )),
+        Output::Plain => context.tell(&format!(
+            "{name} has joined {cluster}; its keys are in {}",
+            keys_dir.display()
+        )),
+        Output::Json => {
+            context.put_json(&json!({ "cluster": cluster, "node": name }), true)?;
+        }
+    }
+    Ok(exit::OK)
+}
+
+/// Removes this node's keys.
+///
+/// # Errors
+/// What was refused or failed.
+pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Failure> {
+    let state_dir = &arguments.state_dir.state_dir;
+    let keys_dir = state_dir.join(KEYS_DIR);
+    let what = format!("the keys in {} are not removed", keys_dir.display());
+    if context.node.is_some() {
+        // The keys belong to this host, so the name of another node is refused.
+        local::node_name(context, "leave")?;
+    }
+    files::complete_replacement(state_dir).map_err(|error| keys_report(&error))?;
+    if !files_exist(&keys_dir)? {
+        // Removes what a killed process left behind, if anything.
+        if !context.dry_run {
+            match files::remove(state_dir) {
+                Ok(()) | Err(KeysError::Missing(_)) => {}
+                Err(error) => return Err(keys_report(&error).into()),
+            }
+        }
+        context.tell(&format!("there are no keys in {}", keys_dir.display()));
+        return Ok(exit::OK);
+    }
+    if let Some(why) = in_use(context, state_dir)? {
+        return Err(ErrorReport::new(ErrorId::KeysInUse, what, why).into());
+    }
+    let has_authority = files::has_authority(state_dir);
+    if context.dry_run {
+        let keys = keys_dir.display();
+        let step = match has_authority {
+            true => format!(
+                "with --yes only: remove {keys} and the cluster's authority in it, so that no node can ever join"
+            ),
+            false => format!("remove {keys}"),
+        };
+        return put_plan(context, &[step]);
+    }
+    if has_authority && !context.yes {
+        let why = "the cluster's authority is among them: without it no node can ever join";
+        return Err(ErrorReport::new(ErrorId::NeedsYes, what, why).into());
+    }
+    files::remove(state_dir).map_err(|error| keys_report(&error))?;
+    match context.output {
+        Output::Plain => context.tell(&format!(
+            "{} is removed; a daemon that is running keeps the keys until it is stopped",
+            keys_dir.display()
+        )),
+        Output::Json => context.put_json(&json!({ "removed": keys_dir }), true)?,
+    }
+    Ok(exit::OK)
+}
+
+/// Why the keys may still be needed; `None` if it is certain that nothing here uses them.
+fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, ErrorReport> {
+    let anyone = Context {
+        node: None,
+        ..context.clone()
+    };
+    let socket = context.run_dir.join("control.sock");
+    let absent = match UnixStream::connect(socket) {
+        Ok(_) => false,
+        Err(error) => matches!(
+            error.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
+        ),
+    };
+    if absent {
+        let held = files::is_in_use(state_dir).map_err(|error| keys_report(&error))?;
+        return Ok(held.then(|| {
+            format!(
+                "a daemon uses {}, but does not answer in {}: check --run-dir",
+                state_dir.display(),
+                context.run_dir.display()
+            )
+        }));
+    }
+    let verb = Verb::Status { resource: None };
+    Ok(match ask_within(&anyone, Duration::ZERO, verb) {
+        Ok(Response::Status(status)) => {
+            let up = status.resources.into_iter().find(|resource| resource.up);
+            up.map(|up| {
+                let name = up.name;
+                format!(
+                    "{name} is up on this node, and its peer would not recognise this node any more"
+                )
+            })
+        }
+        Ok(_) => Some("the daemon does not say what is up".to_owned()),
+        Err(report) => Some(format!(
+            "the daemon does not say what is up: {}",
+            report.why
+        )),
+    })
+}
+
+fn read_token(argument: &str) -> Result<Token, ErrorReport> {
+    let unreadable = |why: String| {
+        let what = "this is not a token from `twinadm init`";
+        ErrorReport::new(ErrorId::TokenUnreadable, what, why)
+    };
+    let limit = u64::try_from(4 * TOKEN_LEN_MAX).unwrap_or(u64::MAX);
+    let text = match argument {
+        "-" => {
+            input_file::read_argument(argument.as_ref(), limit)
+                .map_err(|error| unreadable(format!("standard input: {}", error.cause)))?
+                .text
+        }
+        token => token.to_owned(),
+    };
+    Token::parse(&text).map_err(|error| unreadable(error.to_string()))
+}
+
+fn files_exist(keys_dir: &Path) -> Result<bool, ErrorReport> {
+    keys_dir.try_exists().map_err(|error| {
+        let path = keys_dir.to_owned();
+        keys_report(&KeysError::System { path, error })
+    })
+}
+
+/// Whether the token brings this node, called `name`, the successors of the keys that are here. Nothing else may
+/// replace them.
+fn is_renewal(state_dir: &Path, token: &Token, name: &str) -> Result<bool, ErrorReport> {
+    let known = NodeKeys::open(state_dir).ok();
+    let precedes = |keys: NodeKeys| {
+        keys.cluster_id == token.cluster
+            && keys.node == name
+            && fingerprint(&keys.authority) != token.authority
+    };
+    if !known.is_some_and(precedes) {
+        return refuse_existing(state_dir).map(|()| false);
+    }
+    let replaced = files::was_replaced(state_dir, &token.authority);
+    if replaced.map_err(|error| keys_report(&error))? {
+        let issuer = &token.issuer;
+        let what = format!("{name} cannot join with this token");
+        let why = format!("{issuer} made it with old keys, which were replaced here");
+        return Err(ErrorReport::new(ErrorId::JoinRefused, what, why)
+            .next(format!(
+                "where `identity rotate` was run: twinadm init --token {issuer}"
+            ))
+            .next(format!("then on {issuer}: twinadm join TOKEN")));
+    }
+    if files::has_next_authority(state_dir) {
+        let what = "this node has begun to replace all keys itself";
+        let why = "`identity rotate` was run here and on another node";
+        let next = state_dir.join("keys.next");
+        let step = format!(
+            "if no node has joined with a token from here: delete {}, then try again",
+            next.display()
+        );
+        return Err(ErrorReport::new(ErrorId::KeysExist, what, why).next(step));
+    }
+    Ok(true)
+}
+
+fn refuse_existing(state_dir: &Path) -> Result<(), ErrorReport> {
+    let keys_dir = state_dir.join(KEYS_DIR);
+    match files_exist(&keys_dir)? {
+        true => Err(keys_report(&KeysError::Exist(keys_dir))),
+        false => Ok(()),
+    }
+}
+
+fn no_randomness(why: &str) -> ErrorReport {
+    ErrorReport::new(ErrorId::SystemRefused, "no key can be created", why)
+}
+
+fn random_bytes() -> Result<[u8; 16], ErrorReport> {
+    let mut bytes = [0; 16];
+    let source = std::fs::File::open("/dev/urandom");
+    let read = source.and_then(|mut source| source.read_exact(&mut bytes));
+    read.map_err(|error| no_randomness(&error.to_string()))?;
+    Ok(bytes)
+}
+
+fn keys_report(error: &KeysError) -> ErrorReport {
+    let text = error.to_string();
+    match error {
+        KeysError::Missing(_) => {
+            let what = "this node has no keys";
+            ErrorReport::new(ErrorId::TlsKeysMissing, what, text)
+        }
+        KeysError::Exist(_) => {
+            let what = "this node has keys already, and they are never overwritten";
+            ErrorReport::new(ErrorId::KeysExist, what, text)
+        }
+        KeysError::System { error, .. } => {
+            let id = match error.kind() {
+                io::ErrorKind::PermissionDenied => ErrorId::Permission,
+                _ => ErrorId::DirectoryUnusable,
+            };
+            ErrorReport::new(id, "the keys cannot be read or written", text)
+        }
+        _ => ErrorReport::new(ErrorId::KeysUnusable, "the keys cannot be used", text),
+    }
+}
+
+fn join_report(name: &str, token: &Token, error: &JoinError) -> ErrorReport {
+    let issuer = &token.issuer;
+    let why = error.to_string();
+    match error {
+        JoinError::Unreachable(_) => {
+            let what = format!("{issuer} does not answer {name}");
+            ErrorReport::new(ErrorId::NodeUnreachable, what, why).next(format!(
+                "start twinblkd on {issuer}, then try again: the token was not used up"
+            ))
+            .next(format!(
+                "if it runs, {name} cannot reach any of its addresses: add one to [node.{issuer}] on all nodes, \
+                 restart twinblkd there, then: twinadm init --token {name}"
+            ))
+        }
+        JoinError::Untrusted(_) => {
+            let what = format!("the machine that answers as {issuer} is not trusted");
+            ErrorReport::new(ErrorId::IssuerNotTrusted, what, why)
+        }
+        JoinError::Key(_) => no_randomness(&why),
+        _ => {
+            let what = format!("{issuer} does not let {name} join");
+            ErrorReport::new(ErrorId::JoinRefused, what, why)
+        }
+    }
+}

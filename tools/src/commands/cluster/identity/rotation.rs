@@ -1,0 +1,129 @@
+//! `identity rotate` and `identity finish`: replace all keys of the cluster while it runs
+//! (docs/design.md#key-rotation).
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Response, Verb, exit};
+use serde_json::json;
+use twinblk::config::Tls;
+use twinblk::identity::files::{self, NodeKeys};
+
+use super::{Place, keys_report, make_token, new_keys, put_tokens};
+use crate::cli;
+use crate::client::ask_within;
+use crate::client::local;
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure, Output};
+
+/// Creates the successors of all keys here, and prints the tokens by which the other nodes get theirs.
+///
+/// # Errors
+/// What was refused or failed.
+pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8, Failure> {
+    let place = Place::find(context, "identity rotate")?;
+    let state_dir = &arguments.state_dir;
+    let keys = NodeKeys::open(state_dir).map_err(|error| keys_report(&error))?;
+    refuse_unfit(&place, &keys)?;
+    let next = NodeKeys::open_next(state_dir).map_err(|error| keys_report(&error))?;
+    if next.is_some() {
+        let what = "the keys are being replaced already";
+        let why = "this node has the new ones, and waits for other nodes";
+        return Err(ErrorReport::new(ErrorId::KeysExist, what, why)
+            .next("for another token, where it was begun: twinadm init --token NODE")
+            .into());
+    }
+    let others = place.others();
+    if context.dry_run {
+        let step = format!(
+            "create a new authority of {} and new keys of {}, and {} tokens",
+            keys.cluster,
+            place.name,
+            others.len()
+        );
+        return put_plan(context, &[step]);
+    }
+    // The id stays: it says which cluster a token is for, and names the nodes in certificates.
+    let (next, authority) = new_keys(&place, keys.cluster_id)?;
+    next.write_next(state_dir, Some(&authority))
+        .map_err(|error| keys_report(&error))?;
+    let tokens = others
+        .into_iter()
+        .map(|other| Ok((other, make_token(&place, state_dir, &next, other)?)))
+        .collect::<Result<Vec<_>, ErrorReport>>()?;
+    context.tell(&format!(
+        "{}: new keys are made; the old ones are accepted until all nodes have the new ones",
+        keys.cluster
+    ));
+    put_tokens(context, &place, &tokens)
+}
+
+fn refuse_unfit(place: &Place, keys: &NodeKeys) -> Result<(), ErrorReport> {
+    let what = "the keys are not replaced";
+    let why = if place.config.net.tls == Tls::Off {
+        "[net] tls is \"off\", so no daemon uses them".to_owned()
+    } else if keys.node != place.name || keys.cluster != place.config.cluster {
+        format!(
+            "they belong to {} in cluster {}, but this is {} in cluster {}",
+            keys.node, keys.cluster, place.name, place.config.cluster
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ErrorReport::new(ErrorId::KeysUnusable, what, why))
+}
+
+/// Deletes the old keys of this node, whoever still has no others.
+///
+/// # Errors
+/// What was refused or failed.
+pub(crate) fn finish(context: &Context, arguments: &cli::StateDir) -> Result<u8, Failure> {
+    let state_dir = &arguments.state_dir;
+    if context.node.is_some() {
+        // The keys belong to this host, so the name of another node is refused.
+        local::node_name(context, "identity finish")?;
+    }
+    files::complete_replacement(state_dir).map_err(|error| keys_report(&error))?;
+    let next = NodeKeys::open_next(state_dir).map_err(|error| keys_report(&error))?;
+    let Some(next) = next else {
+        context.tell("the keys of this node are not being replaced");
+        return Ok(exit::OK);
+    };
+    if context.dry_run {
+        let step = "delete the old keys of this node, and accept only the new ones";
+        return put_plan(context, &[step.to_owned()]);
+    }
+    if !context.yes {
+        let what = "the old keys of this node are not deleted";
+        let why = format!(
+            "from then on it would not hear {} until `twinadm join TOKEN` there",
+            without_new_keys(context)
+        );
+        return Err(ErrorReport::new(ErrorId::NeedsYes, what, why).into());
+    }
+    files::replace(state_dir).map_err(|error| keys_report(&error))?;
+    let (node, cluster) = (&next.node, &next.cluster);
+    match context.output {
+        Output::Plain => context.tell(&format!("{node} accepts only the new keys of {cluster}")),
+        Output::Json => {
+            context.put_json(&json!({ "cluster": cluster, "node": node }), true)?;
+        }
+    }
+    Ok(exit::OK)
+}
+
+/// The nodes that would be locked out, in words.
+fn without_new_keys(context: &Context) -> String {
+    let anyone = Context {
+        node: None,
+        ..context.clone()
+    };
+    let verb = Verb::Status { resource: None };
+    let missing = match ask_within(&anyone, Duration::ZERO, verb) {
+        Ok(Response::Status(status)) => status.cluster.without_new_keys.join(", "),
+        _ => String::new(),
+    };
+    match missing.is_empty() {
+        true => "nodes that have only the old ones".to_owned(),
+        false => missing,
+    }
+}

@@ -1,0 +1,8 @@
+//! Verbs about the nodes: their keys, votes, programs and files, and whether they agree.
+
+pub(crate) mod config_verbs;
+pub(crate) mod identity;
+pub(crate) mod nodes;
+pub(crate) mod reexec;
+pub(crate) mod verify;
+pub(crate) mod voter;

@@ -1,0 +1,242 @@
+//! Verbs about a node: drain, resume, maintenance, confirm-fenced.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Request, Response, Status, Verb, VoterReport, exit};
+use replicator::types::Role;
+use serde_json::json;
+
+use crate::cli::{self, Switch};
+use crate::client::orders::{put_plan, snapshot, unexpected};
+use crate::client::{CONNECT_PATIENCE, Conversation, ask};
+use crate::context::{Context, Failure, Output};
+
+/// How long to wait for one answer: a drain reports each resource that it moves.
+const ORDER_WAIT: Duration = Duration::from_secs(30);
+
+/// `node drain`.
+///
+/// # Errors
+/// If the node cannot be reached, or something stays on it.
+pub(crate) fn drain(context: &Context, arguments: &cli::WhichNode) -> Result<u8, Failure> {
+    let there = at(context, &arguments.which)?;
+    if context.dry_run {
+        let status = snapshot(&there, None)?;
+        return put_plan(context, &drain_plan(&status));
+    }
+    order(&there, &arguments.which, Verb::NodeDrain)
+}
+
+/// `node evacuate`.
+///
+/// # Errors
+/// If the node cannot be reached, or a guest stays on it.
+pub(crate) fn evacuate(context: &Context) -> Result<u8, Failure> {
+    let mut status = snapshot(context, None)?;
+    if !context.dry_run {
+        return order(context, &status.node, Verb::NodeEvacuate);
+    }
+    if status.cluster.maintenance || status.cluster.frozen {
+        return put_plan(context, &[]);
+    }
+    (status.resources).retain(|it| it.guest.iter().any(|it| it.phase().is_running()));
+    put_plan(context, &drain_plan(&status))
+}
+
+fn drain_plan(status: &Status) -> Vec<String> {
+    let mut steps = Vec::new();
+    if !status.cluster.standby {
+        steps.push(format!("{}: stop taking over automatically", status.node));
+    }
+    for resource in &status.resources {
+        if resource.role == Some(Role::Primary) {
+            let peer = resource.peers.first().map_or("its peer", |peer| &peer.node);
+            steps.push(format!("{}: move to {peer}", resource.name));
+        }
+    }
+    steps
+}
+
+/// `node resume`.
+///
+/// # Errors
+/// If the node cannot be reached.
+pub(crate) fn resume(context: &Context, arguments: &cli::WhichNode) -> Result<u8, Failure> {
+    let there = at(context, &arguments.which)?;
+    if context.dry_run {
+        let status = snapshot(&there, None)?;
+        let step = format!("{}: take over automatically again", arguments.which);
+        let steps: Vec<_> = status.cluster.standby.then_some(step).into_iter().collect();
+        return put_plan(context, &steps);
+    }
+    order(&there, &arguments.which, Verb::NodeResume)
+}
+
+/// A setting that is turned on or off on both data nodes.
+pub(crate) struct Automation {
+    word: &'static str,
+    order: fn(bool) -> Verb,
+    is_on: fn(&Status) -> bool,
+}
+
+/// `maintenance`.
+pub(crate) const MAINTENANCE: Automation = Automation {
+    word: "maintenance",
+    order: |on| Verb::Maintenance { on },
+    is_on: |status| status.cluster.maintenance,
+};
+
+/// `freeze-automation`.
+pub(crate) const FREEZE: Automation = Automation {
+    word: "freeze-automation",
+    order: |on| Verb::FreezeAutomation { on },
+    is_on: |status| status.cluster.frozen,
+};
+
+/// Turns it on or off, on each data node or on the one of `--node`. If one fails, the other is still tried.
+///
+/// # Errors
+/// If no daemon can be reached.
+pub(crate) fn switch(
+    context: &Context,
+    arguments: &cli::OnOff,
+    what: &Automation,
+) -> Result<u8, Failure> {
+    let on = arguments.switch == Switch::On;
+    let nodes = match &context.node {
+        Some(node) => vec![node.clone()],
+        None => data_nodes(context)?,
+    };
+    let mut code = exit::OK;
+    let mut steps = Vec::new();
+    for node in nodes {
+        let there = at(context, &node)?;
+        let told = if context.dry_run {
+            snapshot(&there, None).map_err(Failure::from).map(|status| {
+                if (what.is_on)(&status) != on {
+                    let word = if on { "on" } else { "off" };
+                    steps.push(format!("{node}: {} {word}", what.word));
+                }
+                exit::OK
+            })
+        } else {
+            order(&there, &node, (what.order)(on))
+        };
+        match told {
+            Ok(_) => {}
+            Err(Failure::Report(report)) => {
+                context.tell_error(&report);
+                if code == exit::OK {
+                    code = report.exit;
+                }
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
+    if context.dry_run && code == exit::OK {
+        return put_plan(context, &steps);
+    }
+    Ok(code)
+}
+
+pub(crate) fn data_nodes(context: &Context) -> Result<Vec<String>, Failure> {
+    let voters = voters(context)?.into_iter();
+    Ok(voters
+        .filter(|voter| voter.role == "data")
+        .map(|voter| voter.node)
+        .collect())
+}
+
+fn voters(context: &Context) -> Result<Vec<VoterReport>, Failure> {
+    match ask(context, Verb::Quorum)? {
+        Response::Quorum(report) => Ok(report.voters),
+        _ => Err(unexpected().into()),
+    }
+}
+
+/// Refuses a node that is not configured, as the daemon would, so that a dry run plans nothing for it.
+pub(crate) fn check_name(context: &Context, name: &str) -> Result<(), Failure> {
+    let names: Vec<String> = voters(context)?.into_iter().map(|it| it.node).collect();
+    if names.iter().any(|it| it == name) {
+        return Ok(());
+    }
+    let why = format!("the nodes are {}", names.join(", "));
+    let report = ErrorReport::new(ErrorId::NoSuchNode, format!("there is no node {name}"), why);
+    Err(report.next("name one of them").into())
+}
+
+/// `confirm-fenced`: reports a node as dead to the node that answers.
+///
+/// # Errors
+/// If the daemon cannot be reached, or the node is alive.
+pub(crate) fn confirm_fenced(
+    context: &Context,
+    arguments: &cli::ConfirmFenced,
+) -> Result<u8, Failure> {
+    let dead = arguments.dead.clone();
+    if context.dry_run {
+        check_name(context, &dead)?;
+        let step = format!("{dead}: treat it as dead until it is heard again");
+        return put_plan(context, &[step]);
+    }
+    order(context, &arguments.dead, Verb::ConfirmFenced { dead })
+}
+
+/// The context for requests to `node`. Fails if `--node` names another one.
+pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
+    match &context.node {
+        Some(other) if other != node => {
+            let what = format!("two nodes are named: {node} and, by --node, {other}");
+            let report = ErrorReport::new(ErrorId::NoSuchNode, what, "the command is for one node");
+            Err(report.next("leave --node out").into())
+        }
+        _ => Ok(Context {
+            node: Some(node.to_owned()),
+            ..context.clone()
+        }),
+    }
+}
+
+pub(crate) fn order(context: &Context, node: &str, verb: Verb) -> Result<u8, Failure> {
+    let wait = context.timeout.unwrap_or(ORDER_WAIT);
+    let request = Request {
+        verb,
+        node: context.node.clone(),
+        timeout_ms: Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
+    };
+    let conversation =
+        Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, Some(wait))?;
+    let answer = conversation.finish(|message| context.tell(message))?;
+    let Response::Done { changed, message } = answer else {
+        return Err(unexpected().into());
+    };
+    match context.output {
+        Output::Plain => context.tell(&message),
+        Output::Json => {
+            let done = json!({ "node": node, "changed": changed, "message": message });
+            context.put_json(&done, true)?;
+        }
+    }
+    Ok(exit::OK)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::render::samples::healthy;
+
+    #[test]
+    fn a_drain_is_planned_from_what_the_node_serves() {
+        let mut status = healthy();
+        assert_eq!(
+            drain_plan(&status),
+            [
+                "kvm-a: stop taking over automatically",
+                "vm-web: move to kvm-b"
+            ]
+        );
+        status.cluster.standby = true;
+        status.resources.remove(1);
+        assert!(drain_plan(&status).is_empty());
+    }
+}

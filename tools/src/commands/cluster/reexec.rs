@@ -1,0 +1,240 @@
+//! `reexec`: lets the daemon restart its program in place, and waits until it serves again.
+
+use std::time::Duration;
+
+use replicator::admin::{
+    ErrorId, ErrorReport, ResourceStatus, Response, Status, Verb, VersionInfo, exit,
+};
+use replicator::types::Role;
+use serde_json::json;
+
+use crate::client::orders::{put_plan, snapshot, unexpected};
+use crate::client::{ask, ask_within};
+use crate::context::clock::{Deadline, POLL, now, pause};
+use crate::context::{Context, Failure, Output};
+
+/// How long a start may take: the metadata of large volumes are read, and leases have to run out.
+const START_WAIT: Duration = Duration::from_secs(30);
+
+/// Restarts the daemon and waits.
+///
+/// # Errors
+/// If the daemon refuses, does not come back, or does not serve again what it served.
+pub(crate) fn reexec(context: &Context) -> Result<u8, Failure> {
+    let before = version(context)?;
+    let served = served_by(&snapshot(context, None)?);
+    if context.dry_run {
+        return put_plan(context, &[plan(&before, &served)]);
+    }
+    let begun = now();
+    let deadline = Deadline::after(Some(context.timeout.unwrap_or(START_WAIT)));
+    let Response::Done { .. } = ask(context, Verb::Reexec)? else {
+        return Err(unexpected().into());
+    };
+    let after = wait_for_the_next(context, &before, deadline)?;
+    let status = wait_until_served(context, &served, deadline)?;
+    let places = Places::of(&status, &served);
+    let took = begun.elapsed();
+    match context.output {
+        Output::Plain => {
+            let VersionInfo {
+                program,
+                version,
+                node,
+                ..
+            } = &after;
+            let words = places.words();
+            let seconds = took.as_secs_f64();
+            let earlier = match before.version == *version {
+                true => "as before".to_owned(),
+                false => format!("{} before", before.version),
+            };
+            context.tell(&format!(
+                "{node} runs {program} {version} ({earlier}) again after {seconds:.1} s{words}"
+            ));
+        }
+        Output::Json => {
+            let done = json!({
+                "node": after.node, "version_before": before.version, "version": after.version,
+                "seconds": took.as_secs_f64(), "serves": places.here, "taken_over": places.taken_over,
+            });
+            context.put_json(&done, true)?;
+        }
+    }
+    Ok(exit::OK)
+}
+
+fn version(context: &Context) -> Result<VersionInfo, ErrorReport> {
+    match ask(context, Verb::Version)? {
+        Response::Version(version) => Ok(version),
+        _ => Err(unexpected()),
+    }
+}
+
+fn plan(daemon: &VersionInfo, served: &[String]) -> String {
+    let VersionInfo { program, node, .. } = daemon;
+    match served {
+        [] => format!("{node}: restart {program}"),
+        served => format!(
+            "{node}: restart {program}; NBD clients of {} reconnect",
+            served.join(", ")
+        ),
+    }
+}
+
+/// Which node serves the resources that the restarted one served before.
+struct Places {
+    here: Vec<String>,
+    taken_over: Vec<String>,
+    peer: String,
+}
+
+impl Places {
+    fn of(status: &Status, served: &[String]) -> Self {
+        let serves = served_by(status);
+        let (here, taken_over) = served.iter().cloned().partition(|it| serves.contains(it));
+        let peer = status.resources.iter().flat_map(|it| &it.peers).next();
+        Self {
+            here,
+            taken_over,
+            peer: peer.map(|it| it.node.clone()).unwrap_or_default(),
+        }
+    }
+
+    fn words(&self) -> String {
+        let mut words = String::new();
+        if !self.here.is_empty() {
+            words += &format!("; it serves {}", self.here.join(", "));
+        }
+        if !self.taken_over.is_empty() {
+            let names = self.taken_over.join(", ");
+            words += &format!("; {} took over {names} meanwhile", self.peer);
+        }
+        words
+    }
+}
+
+/// Names of the resources that the node serves.
+fn served_by(status: &Status) -> Vec<String> {
+    let serves = |it: &&ResourceStatus| it.role == Some(Role::Primary);
+    let names = status.resources.iter().filter(serves);
+    names.map(|it| it.name.clone()).collect()
+}
+
+/// Whether the daemon has been restarted. By the wall clock the new start may be earlier: the clock is set back on a
+/// host that booted with the time of another zone.
+fn is_next(before: &VersionInfo, after: &VersionInfo) -> bool {
+    after.started != before.started
+}
+
+/// Waits for the restarted daemon. Until the deadline, requests may fail in any way.
+fn wait_for_the_next(
+    context: &Context,
+    before: &VersionInfo,
+    deadline: Deadline,
+) -> Result<VersionInfo, ErrorReport> {
+    loop {
+        let failure = match ask_within(context, POLL, Verb::Version) {
+            Ok(Response::Version(after)) if is_next(before, &after) => return Ok(after),
+            Ok(_) => None,
+            Err(report) => Some(report),
+        };
+        if deadline.is_over() {
+            let what = format!("{} is not back on {}", before.program, before.node);
+            let why = failure.map_or("it has not ended yet".to_owned(), |it| it.why);
+            let report = ErrorReport::new(ErrorId::DaemonGone, what, why);
+            return Err(report.next("read its log, and start it if it is not running"));
+        }
+        pause(POLL);
+    }
+}
+
+/// Waits until each of the resources has a Primary again, which may be the peer. Returns that status.
+fn wait_until_served(
+    context: &Context,
+    served: &[String],
+    deadline: Deadline,
+) -> Result<Status, ErrorReport> {
+    loop {
+        let verb = Verb::Status { resource: None };
+        let status = match ask_within(context, POLL, verb) {
+            Ok(Response::Status(status)) => Some(status),
+            _ => None,
+        };
+        let missing = (status.as_ref()).map_or_else(|| served.to_vec(), |it| unserved(it, served));
+        if let Some(status) = status.filter(|_| missing.is_empty()) {
+            return Ok(*status);
+        }
+        if deadline.is_over() {
+            return Err(not_served(&missing));
+        }
+        pause(POLL);
+    }
+}
+
+fn not_served(missing: &[String]) -> ErrorReport {
+    let Some(first) = missing.first() else {
+        let why = "it does not answer a request for its status";
+        return ErrorReport::new(ErrorId::TimedOut, "the daemon is not ready yet", why);
+    };
+    let what = format!("{} is not served again yet", missing.join(", "));
+    let why = "the daemon is back, but no node is Primary";
+    ErrorReport::new(ErrorId::TimedOut, what, why).next(format!("twinadm why {first}"))
+}
+
+/// The resources that have no Primary. One that does not exist any more is among them.
+fn unserved(status: &Status, served: &[String]) -> Vec<String> {
+    let serves = |it: &ResourceStatus| {
+        let by_peer = it.peers.iter().any(|peer| peer.role == Role::Primary);
+        it.role == Some(Role::Primary) || by_peer
+    };
+    let is_served = |name: &String| {
+        status
+            .resources
+            .iter()
+            .any(|it| it.name == *name && serves(it))
+    };
+    let waits = served.iter().filter(|name| !is_served(name));
+    waits.cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::render::samples::healthy;
+
+    /// Story: a host whose hardware clock keeps local time boots two hours ahead, and NTP sets it back.
+    #[test]
+    fn a_life_that_began_earlier_by_the_clock_is_the_next_one_too() {
+        let life = |started| VersionInfo {
+            program: "twinblkd".to_owned(),
+            version: "1".to_owned(),
+            node: "kvm-a".to_owned(),
+            started,
+            config: None,
+        };
+        let before = life(1_795_298_651.402);
+        assert!(!is_next(&before, &before.clone()));
+        assert!(is_next(&before, &life(1_795_291_451.402)));
+        assert!(is_next(&before, &life(1_795_298_652.402)));
+    }
+
+    #[test]
+    fn what_was_served_is_waited_for_and_may_be_served_by_the_peer() {
+        let mut status = healthy();
+        let served = served_by(&status);
+        assert_eq!(served, ["vm-web"]);
+        assert_eq!(Places::of(&status, &served).words(), "; it serves vm-web");
+        assert!(unserved(&status, &served).is_empty());
+        let web = status.resources.iter_mut().find(|it| it.name == "vm-web");
+        web.unwrap().role = Some(Role::Secondary);
+        assert_eq!(unserved(&status, &served), ["vm-web"]);
+        let web = status.resources.iter_mut().find(|it| it.name == "vm-web");
+        web.unwrap().peers[0].role = Role::Primary;
+        assert!(unserved(&status, &served).is_empty());
+        let words = Places::of(&status, &served).words();
+        assert_eq!(words, "; kvm-b took over vm-web meanwhile");
+        status.resources.retain(|it| it.name != "vm-web");
+        assert_eq!(unserved(&status, &served), ["vm-web"]);
+    }
+}

@@ -1,0 +1,65 @@
+//! `voter readmit` and `voter replace`: sent to both data nodes, since each of them decides for the resources
+//! whose Primary it is.
+
+use replicator::admin::{Verb, exit};
+
+use crate::cli::VoterVerb;
+use crate::client::orders::put_plan;
+use crate::commands::cluster::nodes::{check_name, data_nodes, order};
+use crate::context::{Context, Failure};
+
+/// Sends the order to each data node, except to one that is itself replaced. If one fails, the other is still
+/// tried.
+///
+/// # Errors
+/// If no daemon can be reached.
+pub(crate) fn order_voter(context: &Context, arguments: &VoterVerb) -> Result<u8, Failure> {
+    let (voter, verb) = match arguments {
+        VoterVerb::Readmit(which) => {
+            let voter = which.voter.clone();
+            (&which.voter, Verb::VoterReadmit { voter })
+        }
+        VoterVerb::Replace(which) => {
+            let voter = which.voter.clone();
+            (&which.voter, Verb::VoterReplace { voter })
+        }
+    };
+    let gone = matches!(arguments, VoterVerb::Replace(_));
+    let nodes = data_nodes(context)?
+        .into_iter()
+        .filter(|node| !gone || node != voter);
+    if context.dry_run {
+        check_name(context, voter)?;
+        let step = match gone {
+            true => {
+                format!(
+                    "{voter}: end its vote, and give it to the next machine that joins as {voter}"
+                )
+            }
+            false => format!("{voter}: let it vote with its present store"),
+        };
+        return put_plan(context, &[step]);
+    }
+    let (mut code, mut told) = (exit::OK, None);
+    for node in nodes {
+        // `--node` does not matter: each node decides for its own resources.
+        let there = Context {
+            node: Some(node.clone()),
+            ..context.clone()
+        };
+        match order(&there, &node, verb.clone()) {
+            Ok(_) => {}
+            // All nodes report the same about an unknown name, which is printed once.
+            Err(Failure::Report(report)) if told.as_ref() != Some(&report) => {
+                context.tell_error(&report);
+                if code == exit::OK {
+                    code = report.exit;
+                }
+                told = Some(report);
+            }
+            Err(Failure::Report(_)) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(code)
+}

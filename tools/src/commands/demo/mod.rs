@@ -1,0 +1,41 @@
+//! `twinadm demo`: runs a pair and an arbitrator on this machine, with a writer and a fault, and judges the
+//! result.
+//!
+//! The `testkit` crate starts the programs that are installed with `twinadm`, and a writer
+//! that is a real NBD client. Knows nothing of how replication works: it uses the verbs of `twinadm`, watches
+//! `status --json`, and judges only by the writer's journal and the bytes of both backing files, never by
+//! what a daemon reports.
+
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
+mod report;
+mod story;
+
+pub use crate::cli::demo::{DemoArgs, Fault};
+#[cfg(feature = "campaigns")]
+#[doc(hidden)]
+pub use campaigns::{chaos, scenarios, trials};
+
+use replicator::admin::exit;
+use report::Reporter;
+use testkit::error::TestError;
+use testkit::interrupt::Interrupt;
+
+/// Runs the demo and prints its story; returns the exit code of `twinadm`. `json` makes the verdict one JSON
+/// object on stdout and moves the story to stderr.
+#[must_use]
+pub fn run(args: &DemoArgs, json: bool) -> u8 {
+    // `cargo xtask demo` sets this: its users have no `twinadm` on the path.
+    let typed = std::env::var("TWINBLK_DEMO_AS").unwrap_or_else(|_| "twinadm demo".to_owned());
+    let mut reporter = Reporter::new(json || args.json, typed);
+    let interrupt = match Interrupt::on_signals() {
+        Ok(interrupt) => interrupt,
+        Err(error) => return reporter.failed(&error),
+    };
+    match story::tell(args, &interrupt, &mut reporter) {
+        Ok(outcome) if outcome.passed() => exit::OK,
+        Ok(_) => exit::FAILED,
+        Err(TestError::Interrupted) => exit::INTERRUPTED,
+        Err(error) => reporter.failed(&error),
+    }
+}

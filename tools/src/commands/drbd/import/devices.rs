@@ -1,0 +1,91 @@
+//! Reads how large DRBD's devices are, if their disks are on this machine. Changes nothing.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::path::Path;
+
+use replicator::types::ByteLen;
+
+use super::translate::{Size, Sizes};
+use crate::drbd::metadata::{DataState, SUPERBLOCK_LEN, Superblock, decode, internal_superblock};
+use crate::drbd::model::{Drbd, MetaDisk, Volume};
+use crate::operations::replica::beside::logical_volume;
+
+/// The sizes that the disks of `node` show. On another machine the same paths are other disks.
+pub(super) fn sizes(drbd: &Drbd, node: &str) -> Sizes {
+    let mut sizes = Sizes::new();
+    for resource in &drbd.resources {
+        let here = resource
+            .host_index(node)
+            .map(|index| &resource.hosts[index]);
+        for (number, volume) in here.iter().flat_map(|host| &host.volumes) {
+            if let Some(size) = size(volume) {
+                sizes.insert((resource.name.text.clone(), *number), size);
+            }
+        }
+    }
+    sizes
+}
+
+/// The disks below /dev/mapper that are logical volumes here. The name alone may as well be that of an encrypted or
+/// multipath device, but only LVM also creates /dev/GROUP/NAME.
+pub(super) fn mapped_volumes(drbd: &Drbd) -> BTreeSet<String> {
+    let number = |path: &str| fs::metadata(path).ok().map(|found| found.rdev());
+    let is_volume = |disk: &&String| {
+        let link =
+            logical_volume(disk).and_then(|(group, name)| number(&format!("/dev/{group}/{name}")));
+        disk.starts_with("/dev/mapper/") && link.is_some() && link == number(disk)
+    };
+    let hosts = drbd.resources.iter().flat_map(|resource| &resource.hosts);
+    let disks = hosts.flat_map(|host| host.volumes.values().map(|volume| &volume.disk));
+    disks.filter(is_volume).cloned().collect()
+}
+
+fn size(volume: &Volume) -> Option<Size> {
+    let (disk, len) = open(&volume.disk)?;
+    match &volume.meta {
+        MetaDisk::Internal => {
+            let found = internal_superblock(len).and_then(|at| superblock(&disk, at));
+            let found = found.and_then(|found| found.device(len).map(|size| (found, size)));
+            // They are still where the disk ended before it was enlarged. Guests would overwrite them.
+            Some(found.map_or(Size::NoMetadata, |(found, size)| known(&found, size)))
+        }
+        // Which part of the device belongs to this volume is not determined: without a size, the smaller disk
+        // counts.
+        MetaDisk::Indexed(_) => None,
+        MetaDisk::External(device) => {
+            let found = open(device).and_then(|(meta, _)| superblock(&meta, 0));
+            let agreed = found.and_then(|it| it.agreed);
+            let size = agreed.unwrap_or(len).min(len);
+            Some(found.map_or(Size::Metadata(size.0), |found| known(&found, size)))
+        }
+    }
+}
+
+/// Whether the metadata also say that both nodes hold the same. DRBD may still run and be Primary here, so
+/// `create-md` checks it again.
+fn known(found: &Superblock, size: ByteLen) -> Size {
+    match found.state == DataState::UpToDate && !found.out_of_sync {
+        true => Size::Alike(size.0),
+        false => Size::Metadata(size.0),
+    }
+}
+
+fn open(path: &str) -> Option<(File, ByteLen)> {
+    // Opening anything else may block, or have an effect.
+    let kind = fs::metadata(path).ok()?.file_type();
+    if !kind.is_file() && !kind.is_block_device() {
+        return None;
+    }
+    let mut file = File::open(Path::new(path)).ok()?;
+    let len = file.seek(SeekFrom::End(0)).ok().filter(|len| *len > 0)?;
+    Some((file, ByteLen(len)))
+}
+
+fn superblock(file: &File, at: u64) -> Option<Superblock> {
+    let mut page = [0; SUPERBLOCK_LEN];
+    file.read_exact_at(&mut page, at).ok()?;
+    decode(&page)
+}

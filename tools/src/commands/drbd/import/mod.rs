@@ -1,0 +1,260 @@
+//! `import-drbd`: translates DRBD's configuration into twinblk's, and reports what became of each part.
+//!
+//! ```text
+//! files (with includes) → drbd::model ─┬→ translate (pure) → stdout or files, report on stderr
+//!              devices (sizes, if here) ┘
+//! ```
+
+mod devices;
+mod fates;
+mod files;
+mod notes;
+mod pair;
+mod patterns;
+mod resource;
+mod translate;
+mod wishes;
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use replicator::admin::{ErrorId, ErrorReport, exit};
+use serde_json::json;
+use twinblk::input_file::read_bytes;
+
+use crate::cli;
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure, Output, exit_of};
+use crate::drbd;
+use crate::drbd::model::Drbd;
+use crate::drbd::statement::Mistake;
+
+use files::Files;
+use translate::{Facts, Import, Size, translate};
+
+/// The file of the cluster, below the configuration directory.
+const CLUSTER_FILE: &str = "twinblk.toml";
+
+/// Translates the files.
+///
+/// # Errors
+/// If one cannot be read, no resource can be imported, or a file would be overwritten.
+pub(crate) fn import_drbd(context: &Context, arguments: &cli::ImportDrbd) -> Result<u8, Failure> {
+    let mut files = Files::default();
+    let drbd = files.read(&arguments.files).map_err(|found| {
+        let found = [*found];
+        context.tell_diagnostics(&found);
+        Failure::Told(exit_of(&found))
+    })?;
+    let mut sizes = devices::sizes(&drbd, &context.local_node());
+    for typed in &arguments.sizes {
+        let volume = (typed.resource.clone(), typed.volume);
+        sizes.insert(volume, Size::Typed(typed.bytes));
+    }
+    let mapped_volumes = devices::mapped_volumes(&drbd);
+    let facts = Facts {
+        sizes,
+        mapped_volumes,
+    };
+    let import = translate(&drbd, &facts, &arguments.cluster);
+    context.tell(import.notes.text(|at| files.line_of(at)).trim_end());
+    if import.resources.is_empty() {
+        let what = "nothing is imported";
+        let why = match drbd.resources.is_empty() {
+            true => "the files have no resource",
+            false => "every resource was refused, for the reasons above",
+        };
+        return Err(ErrorReport::new(ErrorId::NothingImported, what, why).into());
+    }
+    let code = match &arguments.out {
+        Some(directory) => write(context, directory, &import, arguments.force)?,
+        None => {
+            put(context, &import)?;
+            exit::OK
+        }
+    };
+    let next = next_steps(&import);
+    if !next.is_empty() {
+        context.tell(next.trim_end());
+    }
+    Ok(match import.refused {
+        0 => code,
+        _ => exit::REFUSED,
+    })
+}
+
+/// Translates the text of one file, without reading or writing anything. Returns the contents of
+/// `twinblk.toml`, or `None` if no resource can be imported.
+///
+/// # Errors
+/// If it is not a configuration of DRBD.
+pub fn import_text(text: &str) -> Result<Option<String>, Mistake> {
+    let mut drbd = Drbd::default();
+    drbd.take(&drbd::parse(0, text)?)?;
+    let import = translate(&drbd, &Facts::default(), "lab");
+    Ok((!import.resources.is_empty()).then(|| import.in_one()))
+}
+
+fn put(context: &Context, import: &Import) -> Result<(), Failure> {
+    if context.output == Output::Json {
+        let files: serde_json::Map<_, _> = written(import)
+            .into_iter()
+            .map(|(path, text)| (path.display().to_string(), text.into()))
+            .collect();
+        return context.put_json(
+            &json!({ "files": files, "report": import.notes.lines }),
+            false,
+        );
+    }
+    context.put(&import.in_one())
+}
+
+/// The files to write: path below the configuration directory, and contents.
+fn written(import: &Import) -> Vec<(PathBuf, String)> {
+    let mut files = vec![(PathBuf::from(CLUSTER_FILE), import.cluster.clone())];
+    for (name, text) in &import.resources {
+        files.push((
+            Path::new("resources.d").join(format!("{name}.toml")),
+            text.clone(),
+        ));
+    }
+    files
+}
+
+/// Writes the files that are missing, and keeps existing ones that differ. With `force` the files of resources are
+/// overwritten. The cluster's file never is: it has what DRBD does not know, such as the arbitrator.
+fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> Result<u8, Failure> {
+    let mut steps = Vec::new();
+    let (mut changed, mut kept) = (Vec::new(), Vec::new());
+    for (path, text) in written(import) {
+        let may_overwrite = force && path != Path::new(CLUSTER_FILE);
+        let path = directory.join(path);
+        match read_bytes(&path, text.len() as u64).map_err(io::Error::from) {
+            Ok(is) if is == text.as_bytes() => continue,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                steps.push(format!("create {}", path.display()))
+            }
+            _ if may_overwrite => steps.push(format!("overwrite {}", path.display())),
+            _ => {
+                kept.push(path.display().to_string());
+                continue;
+            }
+        }
+        changed.push((path, text));
+    }
+    if context.dry_run {
+        return put_plan(context, &steps);
+    }
+    let mut made = Vec::new();
+    for (path, text) in changed {
+        write_one(&path, &text).map_err(|error| {
+            let what = format!("{} cannot be written", path.display());
+            ErrorReport::new(ErrorId::DirectoryUnusable, what, error.to_string())
+        })?;
+        context.tell(&format!("{}: written", path.display()));
+        made.push(path.display().to_string());
+    }
+    if context.output == Output::Json {
+        let report = &import.notes.lines;
+        let done = json!({ "written": made, "not_changed": kept, "report": report });
+        context.put_json(&done, false)?;
+    }
+    if kept.is_empty() {
+        return Ok(exit::OK);
+    }
+    let what = format!("not changed: {}", kept.join(", "));
+    if force {
+        context.tell(&what);
+        return Ok(exit::OK);
+    }
+    let why = "the import has other content for these files";
+    let report = ErrorReport::new(ErrorId::FileExists, what, why);
+    context.tell_error(&report.next(format!(
+        "to create the file of a resource again: remove it and run the import again, or add --force. Change \
+         {CLUSTER_FILE} by hand"
+    )));
+    Ok(exit::REFUSED)
+}
+
+/// Writes a file so that after a crash there is the old or the new one, never half of it.
+fn write_one(path: &Path, text: &str) -> io::Result<()> {
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+    let new = path.with_extension("toml.new");
+    fs::write(&new, text)?;
+    fs::rename(&new, path)
+}
+
+/// The steps that come first: each command once, with all nodes that need it.
+fn next_steps(import: &Import) -> String {
+    let mut steps: Vec<(&str, String)> = Vec::new();
+    for (node, command) in &import.commands {
+        match steps.iter_mut().find(|(known, _)| known == command) {
+            Some((_, nodes)) => *nodes += &format!(" and {node}"),
+            None => steps.push((command, node.clone())),
+        }
+    }
+    let lines = steps
+        .iter()
+        .map(|(command, nodes)| format!("next, on {nodes}: {command}\n"));
+    let arbitrator = import.lacks_arbitrator.then(|| {
+        "next, in twinblk.toml: add the arbitrator, and after each host's address a second one that the arbitrator \
+         can reach\n"
+            .to_owned()
+    });
+    lines.chain(arbitrator).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::types::ByteLen;
+
+    use super::*;
+
+    /// docs/migrating.md shows what its own example becomes on a host whose disks can be read.
+    #[test]
+    fn the_page_shows_what_is_made() {
+        let page = include_str!("../../../../../docs/migrating.md");
+        let examples = [
+            include_str!("../../../../../docs/examples/drbd/drbd.d/global_common.conf"),
+            include_str!("../../../../../docs/examples/drbd/drbd.d/vm-web.res"),
+        ];
+        let mut found = Drbd::default();
+        for (file, text) in examples.into_iter().enumerate() {
+            found.take(&drbd::parse(file, text).unwrap()).unwrap();
+        }
+        let disk = ByteLen(40 << 30);
+        let size = drbd::metadata::device_by_formula(disk, 1).unwrap();
+        let facts = Facts {
+            sizes: [(("vm-web".to_owned(), 0), Size::Alike(size.0))].into(),
+            ..Facts::default()
+        };
+        let import = translate(&found, &facts, "lab");
+        let report = import.notes.text(|at| {
+            let line = examples[at.file][..at.start].lines().count();
+            format!("/etc/drbd.d/global_common.conf:{line}")
+        });
+        // The page shows a part of the report.
+        let is_reported = |line: &&str| {
+            ["  mapped", "  dropped", "  refused"]
+                .iter()
+                .any(|it| line.starts_with(it))
+        };
+        let shown: Vec<_> = page.lines().filter(is_reported).collect();
+        assert!(shown.len() > 2, "{shown:?}");
+        for line in shown {
+            assert!(
+                report.lines().any(|it| it == line),
+                "{line} is not in:\n{report}"
+            );
+        }
+        for made in [next_steps(&import), import.resources[0].1.clone()] {
+            assert!(
+                page.contains(&made),
+                "docs/migrating.md should show:\n{made}"
+            );
+        }
+    }
+}

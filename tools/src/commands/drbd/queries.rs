@@ -1,0 +1,174 @@
+//! The verbs that scripts written for `drbdadm` call: `sh-*`, `dump RES`, `cstate` and `status --statistics`.
+
+use replicator::admin::{ErrorId, ErrorReport, exit};
+use replicator::types::NodeId;
+use twinblk::config::{Config, ResourceConfig, VolumeConfig};
+
+use crate::cli;
+use crate::cli::selector::Selector;
+use crate::client::local;
+use crate::client::orders::selected;
+use crate::commands::cluster::config_verbs::put_config;
+use crate::commands::observe::status;
+use crate::context::{Context, Failure, Output};
+use crate::render::{drbd9, words};
+
+/// What a verb prints for each volume.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum VolumeQuery {
+    Disk,
+    MetaDisk,
+    MetaIndex,
+}
+
+/// `sh-nop`: only reads the configuration.
+///
+/// # Errors
+/// If it is invalid.
+pub(crate) fn nop(context: &Context) -> Result<u8, Failure> {
+    context.load_config().map(|_| exit::OK)
+}
+
+/// `sh-resources`: all names on one line.
+///
+/// # Errors
+/// If the configuration is invalid.
+pub(crate) fn resources(context: &Context) -> Result<u8, Failure> {
+    let config = context.load_config()?.config;
+    let names: Vec<_> = config.resources.iter().map(|it| it.name.clone()).collect();
+    put_words(context, &names, " ")
+}
+
+/// `sh-resource`: the name of each selected resource.
+///
+/// # Errors
+/// If the configuration is invalid, or has no such resource.
+pub(crate) fn resource(context: &Context, arguments: &cli::Resources) -> Result<u8, Failure> {
+    let config = context.load_config()?.config;
+    let replicas = local::replicas(&config, &arguments.resources)?;
+    let names: Vec<_> = replicas.iter().map(|it| it.resource.name.clone()).collect();
+    put_words(context, &names, "\n")
+}
+
+/// `sh-ip`: this node's addresses for each selected resource, without the port.
+///
+/// # Errors
+/// If the configuration is invalid, or has no such resource or node.
+pub(crate) fn addresses(context: &Context, arguments: &cli::Resources) -> Result<u8, Failure> {
+    let config = context.load_config()?.config;
+    let node = config.node(this_node(context, &config)?);
+    let ips = || {
+        node.iter()
+            .flat_map(|it| &it.addresses)
+            .map(|it| it.ip().to_string())
+    };
+    let replicas = local::replicas(&config, &arguments.resources)?;
+    let lines: Vec<_> = replicas.iter().flat_map(|_| ips()).collect();
+    put_words(context, &lines, "\n")
+}
+
+/// `sh-ll-dev`, `sh-md-dev` and `sh-md-idx`: a line for each selected volume.
+///
+/// # Errors
+/// If the configuration is invalid, or has no such volume or node.
+pub(crate) fn volumes(
+    context: &Context,
+    arguments: &cli::Volumes,
+    query: VolumeQuery,
+) -> Result<u8, Failure> {
+    let config = context.load_config()?.config;
+    let node = this_node(context, &config)?;
+    let answer = |(resource, volume): (&ResourceConfig, &VolumeConfig)| match query {
+        VolumeQuery::Disk => volume.replica(node).disk.display().to_string(),
+        VolumeQuery::MetaDisk => resource.meta(node).path.display().to_string(),
+        VolumeQuery::MetaIndex if resource.meta(node).is_internal() => "internal".to_owned(),
+        VolumeQuery::MetaIndex => "flexible".to_owned(),
+    };
+    let mut lines = Vec::new();
+    for selector in &arguments.volumes {
+        lines.extend(volumes_of(&config, selector)?.into_iter().map(answer));
+    }
+    put_words(context, &lines, "\n")
+}
+
+/// The volumes that `selector` names, each with its resource.
+fn volumes_of<'c>(
+    config: &'c Config,
+    selector: &Selector,
+) -> Result<Vec<(&'c ResourceConfig, &'c VolumeConfig)>, ErrorReport> {
+    let mut found = Vec::new();
+    for replica in local::replicas(config, std::slice::from_ref(selector))? {
+        let is_selected = |it: &&VolumeConfig| selector.volume.is_none_or(|id| it.id.0 == id);
+        let volumes = replica.resource.volumes.iter().filter(is_selected);
+        found.extend(volumes.map(|volume| (replica.resource, volume)));
+    }
+    Ok(found)
+}
+
+/// The files describe both nodes, so `--node` may name either.
+fn this_node(context: &Context, config: &Config) -> Result<NodeId, ErrorReport> {
+    let name = match &context.node {
+        Some(name) => name.clone(),
+        None => local::node_name(context, "sh-ll-dev")?,
+    };
+    local::data_node(config, &name)
+}
+
+fn put_words(context: &Context, words: &[String], separator: &str) -> Result<u8, Failure> {
+    match context.output {
+        Output::Json => context.put_json(&words, true)?,
+        Output::Plain if words.is_empty() => {}
+        Output::Plain => context.put(&(words.join(separator) + "\n"))?,
+    }
+    Ok(exit::OK)
+}
+
+/// `dump RES`: the configuration without the other resources.
+///
+/// # Errors
+/// If it is invalid, or has no such resource.
+pub(crate) fn dump(context: &Context, arguments: &cli::Dump) -> Result<u8, Failure> {
+    let all = context.load_config()?.config;
+    let replicas = local::replicas(&all, &arguments.resources)?;
+    let mut config = all.clone();
+    config.resources = replicas.iter().map(|it| it.resource.clone()).collect();
+    put_config(context, &config, arguments)
+}
+
+/// `cstate`. As in DRBD it fails for a resource that is down: scripts use it to find out whether one is set up.
+///
+/// # Errors
+/// If the daemon cannot be reached, or the resource that is named does not exist or is down.
+pub(crate) fn cstate(context: &Context, arguments: &cli::Selected) -> Result<u8, Failure> {
+    let status = selected(context, Some(&arguments.selector))?;
+    for resource in &status.resources {
+        let lines: Vec<_> = words::cstate(resource).lines().map(str::to_owned).collect();
+        put_words(context, &lines, "\n")?;
+    }
+    match &arguments.selector.resource {
+        Some(name) if status.resources.iter().any(|it| !it.up) => {
+            let what = format!("{name} is not up on {}", status.node);
+            let report = ErrorReport::new(ErrorId::NotUp, what, "it has no connection here");
+            Err(report.next(format!("twinadm up {name}")).into())
+        }
+        _ => Ok(exit::OK),
+    }
+}
+
+/// `status --statistics`: the status, then the counters. JSON has them anyway.
+///
+/// # Errors
+/// As `status`.
+pub(crate) fn status_with_statistics(
+    context: &Context,
+    arguments: &cli::Status,
+) -> Result<u8, Failure> {
+    let code = status::status(context, arguments)?;
+    if context.output == Output::Plain {
+        context.put(&drbd9::statistics(&selected(
+            context,
+            arguments.selector.as_ref(),
+        )?))?;
+    }
+    Ok(code)
+}

@@ -1,0 +1,100 @@
+//! `wipe-drbd-md`: erases the superblock that DRBD has left behind the end of a volume.
+//!
+//! The replica must be attached. While it is not, the daemon counts every write to its disk as a foreign change of the
+//! data, and would refuse the replica afterwards.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
+use replicator::types::{ByteLen, DiskState};
+
+use crate::cli;
+use crate::client::local;
+use crate::client::orders::{put_plan, selected};
+use crate::context::{Context, Failure};
+use crate::drbd::metadata::{SUPERBLOCK_LEN, decode, internal_superblock};
+use crate::operations::replica::create_md::failed;
+
+/// Erases the superblocks on this node's disks of the selected volumes.
+///
+/// # Errors
+/// If a replica is not attached, a disk cannot be used, or this is not confirmed.
+pub(crate) fn wipe(context: &Context, arguments: &cli::Volumes) -> Result<u8, Failure> {
+    local::node_name(context, "wipe-drbd-md")?;
+    let mut steps = Vec::new();
+    for selector in &arguments.volumes {
+        let status = selected(context, Some(selector))?;
+        for resource in &status.resources {
+            for (disk, size) in attached_disks(&status.node, resource)? {
+                steps.extend(wipe_disk(context, disk, size)?);
+            }
+        }
+    }
+    match context.dry_run {
+        true => put_plan(context, &steps),
+        false => Ok(exit::OK),
+    }
+}
+
+/// The disks that the daemon has open, each with the present size of its volume.
+fn attached_disks<'r>(
+    node: &str,
+    resource: &'r ResourceStatus,
+) -> Result<Vec<(&'r Path, u64)>, ErrorReport> {
+    let disks = resource.volumes.iter().map(|volume| {
+        let is_attached = resource.up && volume.disk == Some(DiskState::UpToDate);
+        let disk = volume.disk_path.as_deref().filter(|_| is_attached);
+        disk.map(Path::new).zip(volume.size_bytes)
+    });
+    disks.collect::<Option<_>>().ok_or_else(|| {
+        let name = &resource.name;
+        let what = format!("DRBD's metadata of {name} is kept on {node}");
+        let why = "the resource must be up here, with a disk that is UpToDate";
+        let next = format!("twinadm up {name} && twinadm wait-sync {name}");
+        ErrorReport::new(ErrorId::NotUp, what, why).next(next)
+    })
+}
+
+/// Returns the step, if there is one to take.
+fn wipe_disk(context: &Context, disk: &Path, size: u64) -> Result<Option<String>, ErrorReport> {
+    let path = disk.display();
+    let Some(at) = find_behind(disk, size).map_err(|error| failed(disk, &error))? else {
+        if !context.dry_run {
+            context.tell_result(&format!("{path} has no metadata of DRBD"));
+        }
+        return Ok(None);
+    };
+    let step = format!("erase DRBD's metadata on {path}");
+    if context.dry_run {
+        return Ok(Some(step));
+    }
+    if !context.agrees(&step) {
+        let what = format!("DRBD's metadata on {path} is kept: this was not confirmed");
+        let why = "without it, going back to DRBD needs new metadata and a full resync";
+        let report = ErrorReport::new(ErrorId::NeedsYes, what, why);
+        return Err(report.next("run the same command with --yes"));
+    }
+    let erase = || {
+        let file = OpenOptions::new().write(true).open(disk)?;
+        file.write_all_at(&[0; SUPERBLOCK_LEN], at)?;
+        file.sync_all()
+    };
+    erase().map_err(|error| failed(disk, &error))?;
+    context.tell_result(&format!("DRBD's metadata on {path} is erased"));
+    Ok(Some(step))
+}
+
+/// Offset of DRBD's superblock, if it lies behind the first `size` bytes. Within them it is a guest's own.
+fn find_behind(disk: &Path, size: u64) -> io::Result<Option<u64>> {
+    let mut file = File::open(disk)?;
+    let len = ByteLen(file.seek(SeekFrom::End(0))?);
+    let Some(at) = internal_superblock(len).filter(|at| *at >= size) else {
+        return Ok(None);
+    };
+    let mut page = [0; SUPERBLOCK_LEN];
+    file.read_exact_at(&mut page, at)?;
+    Ok(decode(&page).map(|_| at))
+}

@@ -1,0 +1,10 @@
+//! The short verbs, by subject.
+
+pub(crate) mod bench;
+pub(crate) mod cluster;
+pub mod demo;
+pub(crate) mod drbd;
+pub(crate) mod manual;
+pub(crate) mod observe;
+pub(crate) mod role;
+pub(crate) mod schema;

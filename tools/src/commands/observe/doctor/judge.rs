@@ -1,0 +1,443 @@
+//! Turns facts about the hosts into findings. Pure.
+
+use std::collections::BTreeSet;
+
+use replicator::admin::{ErrorId, ErrorReport, HostReport, Status};
+
+use super::capacity::{builds, memory, pools};
+use super::cluster::{cluster, findings, resources};
+use super::freezers::freezers;
+use super::on_time::{arbitrator, leases, on_time, pauses, shared_paths, votes};
+use super::syncs::syncs;
+use crate::render::health::{Health, health};
+use replicator::admin::text::{quoted, size};
+
+/// Clocks that differ by less than this count as equal: people compare seconds.
+const CLOCK_SLACK_MILLIS: u64 = 2_000;
+
+/// Fewest free bytes in a state directory: the voter store is small, but must always be writable.
+const STATE_FREE_MIN: u64 = 64 << 20;
+
+/// From this kernel version on, io_uring is as cheap as the daemon wants it to be.
+const KERNEL_MIN: (u32, u32) = (6, 1);
+
+/// What is known of one node.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(super) name: String,
+    /// Its report, or why there is none.
+    pub(super) said: Result<Answer, ErrorReport>,
+}
+
+/// The report of a node, and when it was requested and received by the clock of this machine.
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) host: HostReport,
+    pub(super) asked_unix_millis: u64,
+    pub(super) answered_unix_millis: u64,
+}
+
+/// A guest of this host and its disk.
+#[derive(Debug)]
+pub(super) struct Guest {
+    pub(super) domain: String,
+    pub(super) resource: String,
+    /// Seconds for which QEMU tries to reconnect; `None`: it does not try.
+    pub(super) reconnect_delay: Option<u64>,
+    /// Whether this host's libvirt knows a reconnect delay for NBD disks.
+    pub(super) can_reconnect: bool,
+    /// Whether the guest is paused, instead of getting an error, when a read or write of the disk fails.
+    pub(super) pauses: bool,
+    /// It has a vhost-user disk that QEMU does not connect again.
+    pub(super) loses_vhost_user: bool,
+    /// libvirt starts it when this host boots.
+    pub(super) autostart: bool,
+}
+
+/// A socket that QEMU's user may not open.
+#[derive(Debug)]
+pub(super) struct Barred {
+    pub(super) path: String,
+    pub(super) user: String,
+}
+
+/// All facts that were gathered. A field is `None` if they are not available here.
+#[derive(Debug)]
+pub(super) struct Facts {
+    pub(super) status: Status,
+    /// Status of each other data node that answers.
+    pub(super) others: Vec<Status>,
+    /// All nodes, first the one whose daemon answered.
+    pub(super) nodes: Vec<Node>,
+    pub(super) guests: Option<Vec<Guest>>,
+    pub(super) barred: Option<Vec<Barred>>,
+}
+
+impl Facts {
+    /// The status of the node that was asked, then those of the others.
+    pub(super) fn statuses(&self) -> impl Iterator<Item = &Status> {
+        core::iter::once(&self.status).chain(&self.others)
+    }
+}
+
+/// The result of one check: `well` is printed if there are no findings.
+#[derive(Debug)]
+pub(super) struct Check {
+    pub(super) name: &'static str,
+    pub(super) well: String,
+    pub(super) findings: Vec<ErrorReport>,
+}
+
+impl Check {
+    pub(super) fn new(
+        name: &'static str,
+        well: impl Into<String>,
+        findings: Vec<ErrorReport>,
+    ) -> Self {
+        let well = well.into();
+        Self {
+            name,
+            well,
+            findings,
+        }
+    }
+}
+
+/// Carries out all checks that the facts allow, the most urgent first.
+pub(super) fn judge(facts: &Facts) -> Vec<Check> {
+    let mut checks = vec![resources(facts), cluster(facts), nodes(facts)];
+    let hosts: Vec<&Answer> = facts
+        .nodes
+        .iter()
+        .filter_map(|it| it.said.as_ref().ok())
+        .collect();
+    checks.extend([
+        versions(&hosts),
+        files(&hosts),
+        clocks(&hosts),
+        kernels(&facts.status, &hosts),
+        paths(&hosts),
+        shared_paths(&hosts),
+        on_time(&hosts),
+        pauses(&hosts),
+        room(&hosts),
+        caches(&hosts),
+        pools(&hosts),
+    ]);
+    checks.extend(arbitrator(&hosts));
+    checks.extend(leases(facts.statuses()));
+    checks.extend(votes(&hosts));
+    checks.extend(syncs(&hosts));
+    checks.extend(watchdogs(facts, &hosts));
+    checks.extend(freezers(facts.statuses()));
+    checks.extend(memory(&hosts));
+    checks.extend(builds(&hosts));
+    checks.extend(facts.barred.as_deref().map(sockets));
+    checks.extend(facts.guests.as_deref().map(guests));
+    checks
+}
+
+/// The overall health, which decides the exit code. Findings with exit code 0 are only notes.
+pub(super) fn worst(facts: &Facts, checks: &[Check]) -> Health {
+    let found = checks.iter().flat_map(|it| &it.findings);
+    let degraded = found
+        .filter(|it| it.exit != replicator::admin::exit::OK)
+        .count()
+        > 0;
+    let reported = facts.statuses().map(health).fold(Health::Fine, Health::max);
+    match degraded {
+        true => reported.max(Health::Degraded),
+        false => reported,
+    }
+}
+
+fn nodes(facts: &Facts) -> Check {
+    let silent = facts.nodes.iter().filter_map(|node| {
+        let report = node.said.as_ref().err()?;
+        let arbitrator = facts.status.cluster.arbitrator.as_ref();
+        let is_arbitrator = arbitrator.is_some_and(|it| it.node == node.name);
+        let known = facts.status.cluster.other_node(&node.name);
+        let id = match is_arbitrator {
+            _ if known.is_some_and(|it| it.tcp_error.is_some()) => ErrorId::TcpBlocked,
+            true => ErrorId::ArbitratorLost,
+            false => ErrorId::NodeUnreachable,
+        };
+        let what = format!("{} does not report its state", node.name);
+        Some(ErrorReport::new(
+            id,
+            what,
+            format!("{}: {}", report.what, report.why),
+        ))
+    });
+    let names: Vec<_> = facts.nodes.iter().map(|it| it.name.as_str()).collect();
+    Check::new(
+        "nodes",
+        format!("{} answer", names.join(", ")),
+        silent.collect(),
+    )
+}
+
+fn versions(hosts: &[&Answer]) -> Check {
+    let all: BTreeSet<_> = hosts
+        .iter()
+        .map(|it| it.host.daemon.version.as_str())
+        .collect();
+    let each = hosts.iter().map(|it| {
+        let daemon = &it.host.daemon;
+        format!("{} runs {}", daemon.node, daemon.version)
+    });
+    let why = each.collect::<Vec<_>>().join(", ");
+    let what = "the nodes run different versions";
+    // Only a note: if the versions did not understand each other, `status` would say so.
+    let finding = (all.len() > 1).then(|| ErrorReport {
+        exit: replicator::admin::exit::OK,
+        ..ErrorReport::new(ErrorId::VersionsDiffer, what, why)
+    });
+    let well = all.into_iter().collect::<Vec<_>>().join(", ");
+    Check::new(
+        "versions",
+        format!("{well} everywhere"),
+        finding.into_iter().collect(),
+    )
+}
+
+fn files(hosts: &[&Answer]) -> Check {
+    let differ = hosts.split_first().map_or_else(Vec::new, |(own, others)| {
+        let digest = |it: &Answer| it.host.daemon.config.clone();
+        let others = others.iter().filter(|other| {
+            let (Some(own), Some(theirs)) = (digest(own), digest(other)) else {
+                return false;
+            };
+            own.differs(&theirs)
+        });
+        let own = &own.host.daemon.node;
+        let told = others.map(|other| {
+            let what = format!(
+                "{} runs with different configuration files from {own}",
+                other.host.daemon.node
+            );
+            let why =
+                "the nodes may follow different rules: the files must be identical on every node";
+            ErrorReport::new(ErrorId::ConfigDrift, what, why)
+        });
+        told.collect()
+    });
+    Check::new("files", "the same everywhere", differ)
+}
+
+fn clocks(hosts: &[&Answer]) -> Check {
+    let late = hosts.iter().filter_map(|it| {
+        let said = it.host.unix_millis;
+        let (ahead, behind) = (
+            said.saturating_sub(it.answered_unix_millis),
+            it.asked_unix_millis.saturating_sub(said),
+        );
+        let (by, word) = match ahead > 0 {
+            true => (ahead, "ahead of"),
+            false => (behind, "behind"),
+        };
+        let node = &it.host.daemon.node;
+        let what = format!(
+            "the clock of {node} is {:.1} s {word} this one",
+            by as f64 / 1000.0
+        );
+        let why =
+            "events of the nodes cannot be put in order, and certificates may not be valid yet";
+        (by > CLOCK_SLACK_MILLIS).then(|| ErrorReport::new(ErrorId::ClocksDiffer, what, why))
+    });
+    Check::new("clocks", "within 2 s of each other", late.collect())
+}
+
+fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
+    let mut findings = Vec::new();
+    for host in hosts.iter().map(|it| &it.host) {
+        let node = &host.daemon.node;
+        if host.daemon.program != "twinblkd" {
+            continue;
+        }
+        let release = host.kernel.as_deref().unwrap_or_default();
+        if let Some(disabled) = host.io_uring_disabled.filter(|it| *it > 1) {
+            let what = format!("io_uring is disabled on {node}");
+            let why = format!(
+                "kernel.io_uring_disabled is {disabled}: each operation costs a system call"
+            );
+            let next =
+                format!("on {node}: sysctl kernel.io_uring_disabled=0, then: twinadm reexec");
+            findings.push(ErrorReport::new(ErrorId::NoRing, what, why).next(next));
+        } else if numbers_of(release).is_some_and(|it| it < KERNEL_MIN) {
+            let what = format!("the kernel of {node} is {release}");
+            let why = "writes cost less from 6.1 on";
+            // Only a note: nothing is wrong with this kernel.
+            findings.push(ErrorReport {
+                exit: replicator::admin::exit::OK,
+                ..ErrorReport::new(ErrorId::NoRing, what, why).next("use Linux 6.1 or newer")
+            });
+        }
+    }
+    let mut portable = status
+        .resources
+        .iter()
+        .filter(|it| it.io_backend.as_deref() == Some("portable"));
+    if let Some(resource) = portable.next().filter(|_| findings.is_empty()) {
+        let what = format!("{} does not use io_uring on {}", resource.name, status.node);
+        let why = "the kernel refused io_uring when the daemon started: a seccomp filter, a security module or a \
+                   sysctl forbade it then, or the kernel lacks it";
+        let report = ErrorReport::new(ErrorId::NoRing, what, why)
+            .next("read the kernel's error: journalctl -u twinblkd --grep io_uring")
+            .next("allow io_uring in the daemon's unit or container, and restart the daemon");
+        findings.push(report);
+    }
+    let releases: BTreeSet<_> = hosts
+        .iter()
+        .filter_map(|it| it.host.kernel.as_deref())
+        .collect();
+    let well = releases.into_iter().collect::<Vec<_>>().join(", ");
+    Check::new("kernel", format!("{well}, io_uring available"), findings)
+}
+
+/// Major and minor version of a kernel release: `(6, 1)` of `6.1.0-18-amd64`.
+fn numbers_of(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(|it: char| !it.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+/// Whether both ends of each path have the same MTU. The nth addresses of both data nodes are one path.
+fn paths(hosts: &[&Answer]) -> Check {
+    let data = hosts.iter().map(|it| &it.host);
+    let data: Vec<_> = data.filter(|it| it.daemon.program == "twinblkd").collect();
+    let mut findings = Vec::new();
+    let mut sizes = BTreeSet::new();
+    if let [one, other] = data.as_slice() {
+        for (own, theirs) in one.addresses.iter().zip(&other.addresses) {
+            let (Some(here), Some(there)) = (own.mtu, theirs.mtu) else {
+                continue;
+            };
+            sizes.insert(here);
+            if here != there {
+                let what = format!(
+                    "{} ({}) has MTU {here}, and {} ({}) has {there}",
+                    own.address, one.daemon.node, theirs.address, other.daemon.node
+                );
+                let why = "small messages arrive but data does not: the connection breaks again and again";
+                findings.push(ErrorReport::new(ErrorId::MtuDiffers, what, why));
+            }
+        }
+    }
+    let sizes: Vec<_> = sizes.iter().map(u32::to_string).collect();
+    let well = match sizes.is_empty() {
+        true => "not known from here".to_owned(),
+        false => format!("{} at both ends", sizes.join(", ")),
+    };
+    Check::new("MTU", well, findings)
+}
+
+fn room(hosts: &[&Answer]) -> Check {
+    let free = hosts
+        .iter()
+        .filter_map(|it| Some((&it.host, it.host.state_free_bytes?)));
+    let scarce = free.clone().filter(|(_, free)| *free < STATE_FREE_MIN);
+    let findings = scarce.map(|(host, free)| {
+        let what = format!(
+            "only {} is free in {} of {}",
+            size(free),
+            host.state_dir,
+            host.daemon.node
+        );
+        let why = "a vote counts only once it is written there";
+        ErrorReport::new(ErrorId::StateDirFull, what, why)
+    });
+    let findings = findings.collect();
+    let least = free.map(|(_, free)| free).min().unwrap_or(0);
+    Check::new("state", format!("{} free or more", size(least)), findings)
+}
+
+fn caches(hosts: &[&Answer]) -> Check {
+    let findings = hosts.iter().flat_map(|it| {
+        let node = &it.host.daemon.node;
+        it.host.unflushed_disks.iter().map(move |disk| {
+            let what = format!("the write cache of {disk} on {node} is never flushed");
+            let why = "the disk has one, but the kernel is set to assume that it has none: a power cut loses data \
+                       that was reported as durable";
+            ErrorReport::new(ErrorId::CacheNotFlushed, what, why)
+        })
+    });
+    Check::new("caches", "flushed", findings.collect())
+}
+
+/// Whether a watchdog is armed on each host with guests; `None` if no host reports on one. To have none is a finding
+/// only where the daemon expects one: the default configuration arms none.
+fn watchdogs(facts: &Facts, hosts: &[&Answer]) -> Option<Check> {
+    let known = hosts
+        .iter()
+        .filter_map(|it| Some((&it.host.daemon.node, it.host.watchdog.as_ref()?)));
+    let known: Vec<_> = known.collect();
+    let findings = findings(facts, |it| it.is(ErrorId::NoWatchdog));
+    let shown = known.iter().map(|(node, watchdog)| match &watchdog.why {
+        Some(why) => format!("{node} uses none ({why})"),
+        None if watchdog.armed => format!("{node} armed"),
+        None => format!("{node} ready"),
+    });
+    let well = shown.collect::<Vec<_>>().join(", ");
+    (!known.is_empty()).then(|| Check::new("watchdog", well, findings))
+}
+
+fn sockets(barred: &[Barred]) -> Check {
+    let findings = barred.iter().map(|it| {
+        let what = format!("{} may not open {}", it.user, it.path);
+        let why = "guests of libvirt run as that user";
+        ErrorReport::new(ErrorId::SocketNotForQemu, what, why)
+    });
+    Check::new("sockets", "open to QEMU", findings.collect())
+}
+
+fn guests(guests: &[Guest]) -> Check {
+    let hasty = guests.iter().filter_map(does_not_wait);
+    let started = guests.iter().filter(|it| it.autostart).map(|guest| {
+        let domain = &guest.domain;
+        let what = format!("libvirt starts {domain} when this host boots");
+        let why = "it may run on the other host by then; only twinblk may start it";
+        ErrorReport::new(ErrorId::GuestAutostarts, what, why).next(format!(
+            "on both hosts: virsh autostart --disable {}",
+            quoted(domain)
+        ))
+    });
+    Check::new(
+        "guests",
+        format!("{} wait for their disks, and for twinblk", guests.len()),
+        hasty.chain(started).collect(),
+    )
+}
+
+/// A guest survives a restart of the daemon if QEMU reconnects. Where libvirt cannot ask for that, it does if it is
+/// paused: the daemon resumes it.
+fn does_not_wait(guest: &Guest) -> Option<ErrorReport> {
+    let Guest {
+        domain, resource, ..
+    } = guest;
+    let (why, change) = match guest.can_reconnect {
+        _ if guest.loses_vhost_user => (
+            "its vhost-user disk does not reconnect: the guest's I/O hangs for good when the connection ends",
+            "put <reconnect enabled='yes' timeout='1'/> into the <source> of that disk",
+        ),
+        _ if guest.reconnect_delay.is_some_and(|it| it > 0) => return None,
+        false if guest.pauses => return None,
+        true => (
+            "its disk has no reconnect delay: QEMU fails requests at once when the connection ends",
+            "put <reconnect delay='30'/> into the <source> of that disk",
+        ),
+        false => (
+            "this libvirt has no reconnect delay, and errors of the disk do not pause the guest: it gets them when \
+             the connection ends",
+            "put error_policy='stop' rerror_policy='stop' into the <driver> of that disk",
+        ),
+    };
+    let what = format!("{domain} does not wait for {resource}");
+    let edit = format!("on both hosts: virsh edit {}", quoted(domain));
+    let report = ErrorReport::new(ErrorId::NoReconnectDelay, what, why);
+    Some(report.next(format!(
+        "{edit}; {change}, then shut the guest down and start it again"
+    )))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,219 @@
+//! Gathers what only this host knows: its guests, as libvirt defines them, and which sockets QEMU may open.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use nix::unistd::{Group, User};
+use replicator::admin::Status;
+use twinblk::guests::definition::{Source, VHOST_USER, sources};
+
+use super::judge::{Barred, Guest};
+use crate::client::local::node_name;
+use crate::context::Context;
+use crate::operations::guest::Libvirt;
+
+/// Users as which libvirt runs QEMU: on Debian, and on other distributions.
+const QEMU_USERS: [&str; 2] = ["libvirt-qemu", "qemu"];
+
+/// Guests of this host that use a resource; `None` if libvirt does not answer, or there are none.
+pub(super) fn guests(context: &Context, status: &Status) -> Option<Vec<Guest>> {
+    // If `--node` names another node, its guests are not on this host.
+    if node_name(context, "doctor").is_err() {
+        return None;
+    }
+    let config = context.load_usable().ok()?.checked.config;
+    let own = config
+        .node_id(&status.node)
+        .and_then(|it| config.node(it))?;
+    let libvirt = Libvirt::for_checks(own);
+    let mut can_reconnect = None;
+    let mut guests = Vec::new();
+    for resource in &status.resources {
+        let Some(guest) = resource.guest.as_ref().filter(|it| !it.service) else {
+            continue;
+        };
+        // If libvirt does not answer about one guest, the others are not tried.
+        let Some(said) = answer(&libvirt, "dumpxml", &guest.domain) else {
+            break;
+        };
+        let Some(xml) = said else { continue };
+        let Some(disks) = disk_settings(&xml, &resource.name) else {
+            continue;
+        };
+        guests.push(Guest {
+            domain: guest.domain.clone(),
+            resource: resource.name.clone(),
+            reconnect_delay: disks.reconnect_delay,
+            can_reconnect: *can_reconnect
+                .get_or_insert_with(|| libvirt.supports_reconnect() != Some(false)),
+            pauses: disks.pauses,
+            loses_vhost_user: disks.loses_vhost_user,
+            autostart: autostarts(&libvirt, &guest.domain),
+        });
+    }
+    (!guests.is_empty()).then_some(guests)
+}
+
+/// What libvirt says about a domain. The inner `None`: it has no such domain; the outer one: it does not answer in
+/// time.
+fn answer(libvirt: &Libvirt, verb: &str, domain: &str) -> Option<Option<String>> {
+    let said = libvirt.said(&[verb], &[domain]).ok()?;
+    let text = String::from_utf8_lossy(&said.stdout).into_owned();
+    said.code.map(|code| (code == 0).then_some(text))
+}
+
+/// Whether libvirt starts it when the host boots.
+fn autostarts(libvirt: &Libvirt, domain: &str) -> bool {
+    let said = answer(libvirt, "dominfo", domain).flatten();
+    said.is_some_and(|said| is_autostarted(&said))
+}
+
+/// Reads that from the output of `virsh dominfo`. Pure.
+fn is_autostarted(said: &str) -> bool {
+    let mut words = said
+        .lines()
+        .filter_map(|line| line.strip_prefix("Autostart:"));
+    words.next().is_some_and(|word| word.trim() == "enable")
+}
+
+/// How a guest's disks behave when their connection ends.
+#[derive(Debug, PartialEq, Eq)]
+struct DiskSettings {
+    reconnect_delay: Option<u64>,
+    pauses: bool,
+    loses_vhost_user: bool,
+}
+
+/// The weakest settings among the disks that are volumes of the resource; `None` if the domain has none. Pure.
+fn disk_settings(xml: &str, resource: &str) -> Option<DiskSettings> {
+    let document = roxmltree::Document::parse(xml).ok()?;
+    let disks = document.descendants().filter(|it| it.has_tag_name("disk"));
+    let ours = disks.filter_map(|disk| {
+        let source = child(disk, "source")?;
+        if disk.attribute("type") == Some(VHOST_USER) {
+            let is_ours = |it: &Source| matches!(it, Source::Export { name, .. } if name.split('/').next() == Some(resource));
+            let reconnects = child(source, "reconnect").and_then(|it| it.attribute("enabled"));
+            // It gets no errors, and waits for ever.
+            return sources(&xml[disk.range()]).ok()?.iter().any(is_ours).then_some(DiskSettings {
+                reconnect_delay: Some(u64::MAX),
+                pauses: true,
+                loses_vhost_user: reconnects != Some("yes"),
+            });
+        }
+        let export = source.attribute("name")?.split('/').next();
+        if source.attribute("protocol") != Some("nbd") || export != Some(resource) {
+            return None;
+        }
+        let delay = child(source, "reconnect").and_then(|it| it.attribute("delay"));
+        let policy = |name| child(disk, "driver").and_then(|it| it.attribute(name));
+        // Without `rerror_policy`, `error_policy` applies to reads, too.
+        let (writes, reads) = (policy("error_policy"), policy("rerror_policy"));
+        Some(DiskSettings {
+            reconnect_delay: delay.and_then(|it| it.parse().ok()),
+            pauses: [writes, reads.or(writes)] == [Some("stop"); 2],
+            loses_vhost_user: false,
+        })
+    });
+    ours.reduce(|one, other| DiskSettings {
+        reconnect_delay: one.reconnect_delay.min(other.reconnect_delay),
+        pauses: one.pauses && other.pauses,
+        loses_vhost_user: one.loses_vhost_user || other.loses_vhost_user,
+    })
+}
+
+fn child<'a, 'x>(parent: roxmltree::Node<'a, 'x>, name: &str) -> Option<roxmltree::Node<'a, 'x>> {
+    parent.children().find(|it| it.has_tag_name(name))
+}
+
+/// NBD sockets of this host that QEMU may not open, whether a guest uses them yet or not. `None` if this host has no
+/// user for QEMU, or nothing is up.
+pub(super) fn barred(context: &Context, status: &Status) -> Option<Vec<Barred>> {
+    let sockets = status.resources.iter().filter_map(|resource| {
+        let export = resource.volumes.first()?.export.as_ref()?;
+        Some(PathBuf::from(export.split_once("?socket=")?.1))
+    });
+    let sockets: Vec<_> = sockets.collect();
+    if sockets.is_empty() || node_name(context, "doctor").is_err() {
+        return None;
+    }
+    let user = QEMU_USERS
+        .iter()
+        .find_map(|name| User::from_name(name).ok().flatten())?;
+    let barred = sockets.into_iter().filter_map(|path| {
+        let is_barred = may_write(&path, &user) == Some(false);
+        is_barred.then(|| Barred {
+            path: path.display().to_string(),
+            user: user.name.clone(),
+        })
+    });
+    Some(barred.collect())
+}
+
+/// Whether the file's mode lets `user` write to it; `None` if there is no file.
+fn may_write(path: &Path, user: &User) -> Option<bool> {
+    let found = fs::metadata(path).ok()?;
+    let in_group = || {
+        let group = Group::from_gid(found.gid().into()).ok().flatten();
+        found.gid() == user.gid.as_raw() || group.is_some_and(|it| it.mem.contains(&user.name))
+    };
+    let mode = found.mode();
+    Some(match () {
+        () if found.uid() == user.uid.as_raw() => mode & 0o200 != 0,
+        () if in_group() => mode & 0o020 != 0,
+        () => mode & 0o002 != 0,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DOMAIN: &str = "<domain><devices><disk type='file'><source file='/cd.iso'/></disk>\
+        <disk type='network'><driver error_policy='stop'/><source protocol='nbd' name='vm-db' index='2'><host transport='unix' socket='/s'/>\
+        </source></disk>\
+        <disk type='network'><source protocol=\"nbd\" name=\"vm-web\"><host transport='unix' socket='/s'/>\
+        <reconnect enabled='yes' delay='30'/></source></disk></devices></domain>";
+
+    #[test]
+    fn autostart_is_read_from_its_own_line() {
+        let said = |word: &str| {
+            format!(
+                "Id:             -\nName:           Autostart: enable\nAutostart:      {word}\nManaged save:   no\n"
+            )
+        };
+        assert!(is_autostarted(&said("enable")));
+        assert!(!is_autostarted(&said("disable")) && !is_autostarted(""));
+    }
+
+    #[test]
+    fn the_delay_is_that_of_the_resources_own_disk() {
+        let settings =
+            |xml: &str, name| disk_settings(xml, name).map(|it| (it.reconnect_delay, it.pauses));
+        assert_eq!(settings(DOMAIN, "vm-web"), Some((Some(30), false)));
+        assert_eq!(settings(DOMAIN, "vm-db"), Some((None, true)));
+        assert_eq!(settings(DOMAIN, "vm"), None);
+        assert_eq!(settings("<source ", "vm"), None);
+        let reports_reads = DOMAIN.replace("<driver ", "<driver rerror_policy='report' ");
+        assert_eq!(settings(&reports_reads, "vm-db"), Some((None, false)));
+        let two_volumes = DOMAIN.replace("'vm-db'", "'vm-web/1'");
+        assert_eq!(settings(&two_volumes, "vm-web"), Some((None, false)));
+    }
+
+    #[test]
+    fn a_vhost_user_disk_has_to_reconnect() {
+        let loses = |inside: &str, name| {
+            let source = format!(
+                "<source type='unix' path='/run/twinblk/vhost/vm.2.sock'>{inside}</source>"
+            );
+            let xml = format!("<domain><disk type='vhostuser'>{source}</disk></domain>");
+            disk_settings(&xml, name).map(|it| it.loses_vhost_user)
+        };
+        assert_eq!(loses("", "vm"), Some(true));
+        assert_eq!(
+            loses("<reconnect enabled='yes' timeout='1'/>", "vm"),
+            Some(false)
+        );
+        assert_eq!(loses("", "vm-web"), None);
+    }
+}

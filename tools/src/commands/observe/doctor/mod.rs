@@ -1,0 +1,150 @@
+//! `doctor`: checks on this host and all others what an experienced colleague would look at.
+//!
+//! The facts are gathered here, and judged in [`judge`], which is pure. Changes nothing.
+
+mod capacity;
+mod cluster;
+mod freezers;
+mod judge;
+mod look;
+mod on_time;
+mod programs;
+mod syncs;
+
+use replicator::admin::{ErrorReport, Response, Status, Verb};
+use serde_json::json;
+
+use self::judge::{Answer, Check, Facts, Node, judge, worst};
+use crate::client::ask;
+use crate::context::clock::unix_millis;
+use crate::context::{Context, Failure, Output};
+
+/// Carries out all checks, and prints what should be changed.
+///
+/// # Errors
+/// If no daemon answers here.
+pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
+    let Response::Status(status) = ask(context, Verb::Status { resource: None })? else {
+        return Err(misunderstood().into());
+    };
+    let nodes = names_of(&status).into_iter().map(|name| Node {
+        said: ask_host(context, &name),
+        name,
+    });
+    let facts = Facts {
+        nodes: nodes.collect(),
+        others: status_of_others(context, &status),
+        guests: look::guests(context, &status),
+        barred: look::barred(context, &status),
+        status: *status,
+    };
+    let mut checks = judge(&facts);
+    checks.extend(programs::checks(context, &facts));
+    match context.output {
+        Output::Plain => context.put(&text(&checks))?,
+        Output::Json => context.put_json(&json!({ "checks": as_json(&checks) }), false)?,
+    }
+    Ok(worst(&facts, &checks).exit())
+}
+
+fn misunderstood() -> ErrorReport {
+    let id = replicator::admin::ErrorId::BadRequest;
+    ErrorReport::new(
+        id,
+        "the daemon's answer is not understood",
+        "it belongs to another request",
+    )
+}
+
+/// Names of all nodes: the one that answers, then its peers and the arbitrator.
+fn names_of(status: &Status) -> Vec<String> {
+    let mut names = vec![status.node.clone()];
+    let peers = status
+        .resources
+        .iter()
+        .flat_map(|it| &it.peers)
+        .map(|it| &it.node);
+    let arbitrator = status.cluster.arbitrator.iter().map(|it| &it.node);
+    let configured = status.cluster.other_nodes.iter().map(|it| &it.node);
+    // An older daemon does not list the configured nodes.
+    for name in configured.chain(peers).chain(arbitrator) {
+        if !names.contains(name) {
+            names.push(name.clone());
+        }
+    }
+    names
+}
+
+/// Status of the other data nodes. If one does not answer, the request for its [`Verb::Host`] reports why.
+fn status_of_others(context: &Context, own: &Status) -> Vec<Status> {
+    let arbitrator = own.cluster.arbitrator.as_ref().map(|it| &it.node);
+    let others = names_of(own).into_iter().skip(1);
+    let data_nodes = others.filter(|name| Some(name) != arbitrator);
+    let status_of = |name| {
+        let there = Context {
+            node: Some(name),
+            ..context.clone()
+        };
+        match ask(&there, Verb::Status { resource: None }) {
+            Ok(Response::Status(status)) => Some(*status),
+            _ => None,
+        }
+    };
+    data_nodes.filter_map(status_of).collect()
+}
+
+fn ask_host(context: &Context, node: &str) -> Result<Answer, ErrorReport> {
+    let there = Context {
+        node: Some(node.to_owned()),
+        ..context.clone()
+    };
+    let asked_unix_millis = unix_millis();
+    match ask(&there, Verb::Host)? {
+        Response::Host(host) => Ok(Answer {
+            host: *host,
+            asked_unix_millis,
+            answered_unix_millis: unix_millis(),
+        }),
+        _ => Err(misunderstood()),
+    }
+}
+
+/// One line for each check without findings, a few for each finding.
+fn text(checks: &[Check]) -> String {
+    let mut text = String::new();
+    for check in checks {
+        if check.findings.is_empty() {
+            text += &format!("{:<10} ok     {}\n", check.name, check.well);
+        }
+        for found in &check.findings {
+            text += &format!("{:<10} {}  {}\n", check.name, found.id, found.what);
+            text += &format!("           why    {}\n", found.why);
+            for step in &found.next {
+                text += &format!("           next   {step}\n");
+            }
+        }
+    }
+    let count: usize = checks.iter().map(|it| it.findings.len()).sum();
+    text + &match count {
+        0 => "nothing to do\n".to_owned(),
+        1 => "1 thing to do\n".to_owned(),
+        count => format!("{count} things to do\n"),
+    }
+}
+
+fn as_json(checks: &[Check]) -> Vec<serde_json::Value> {
+    let all = checks.iter().map(|check| {
+        let found = check
+            .findings
+            .iter()
+            .map(|it| json!({ "id": it.id, "what": it.what, "why": it.why, "next": it.next }));
+        let well = check.findings.is_empty();
+        json!({
+            "check": check.name,
+            "ok": well,
+            "found": found.collect::<Vec<_>>(),
+            "words": well.then_some(&check.well),
+        })
+    });
+    all.collect()
+}

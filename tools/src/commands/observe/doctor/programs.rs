@@ -1,0 +1,150 @@
+//! Checks the programs that twinblk works with: hooks, LVM, libvirt, and the security module that confines QEMU.
+
+mod apparmor;
+mod selinux;
+
+use std::path::Path;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, ErrorId, ErrorReport, exit};
+use replicator::types::NodeId;
+use twinblk::config::Config;
+use twinblk::disk_users::{
+    Holders, is_partition_of, is_same, lvm_filter_step, may_be_scanned_by_lvm,
+};
+use twinblk::guests::definition::security_label;
+
+use super::judge::{Check, Facts};
+use crate::client::local::{data_node, node_name};
+use crate::context::Context;
+use crate::operations::guest::Libvirt;
+use crate::operations::provision::lvm;
+
+/// The checks of hooks, LVM and libvirt on all nodes, and of the security module on this host.
+pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
+    let reported = |id: Code| -> Vec<_> {
+        let hosts = facts.nodes.iter().filter_map(|it| it.said.as_ref().ok());
+        let findings = hosts.flat_map(|it| &it.host.findings);
+        findings.filter(|it| it.id == id.code()).cloned().collect()
+    };
+    let (hooks, mut lvm) = (
+        reported(Code::HookUnusable),
+        reported(Code::DiskVisibleToLvm),
+    );
+    let mut confinement = None;
+    if let Some((config, node)) = this_host(context) {
+        lvm.extend(scanned_disks(&config, node));
+        confinement = confined_sockets(context, &config, node);
+    }
+    let checks = [
+        Check::new("hooks", "none is unusable", hooks),
+        Check::new("LVM", "holds no replica's disk", lvm),
+    ];
+    // Without a finding, it is not known whether the daemons have checked this.
+    let libvirt = Some(reported(Code::LibvirtUnguarded)).filter(|it| !it.is_empty());
+    let libvirt = libvirt.map(|findings| Check::new("libvirt", "", findings));
+    checks
+        .into_iter()
+        .chain(libvirt)
+        .chain(confinement)
+        .collect()
+}
+
+/// The configuration, and the data node of this host; `None` if `--node` names another one.
+fn this_host(context: &Context) -> Option<(Config, NodeId)> {
+    let name = node_name(context, "doctor").ok()?;
+    let config = context.load_usable().ok()?.checked.config;
+    let node = data_node(&config, &name).ok()?;
+    Some((config, node))
+}
+
+/// Disks of replicas on which LVM would activate a guest's volume group at the next boot. The daemon reports those on
+/// which it has done so.
+fn scanned_disks(config: &Config, node: NodeId) -> Vec<ErrorReport> {
+    let volumes = config.resources.iter().flat_map(|it| &it.volumes);
+    let disks = volumes.map(|it| it.replica(node).disk.as_path());
+    let disks = disks.filter(|it| may_be_scanned_by_lvm(it) && !Holders::of(it).has_volume_group());
+    let disks: Vec<_> = disks.collect();
+    // Without LVM, or without the right to ask it, nothing is known.
+    let Some(Ok(physical)) = (!disks.is_empty()).then(lvm::physical_volumes) else {
+        return Vec::new();
+    };
+    let finding = |disk: &Path| {
+        let mut on_it = physical.iter();
+        let found = on_it.find(|(path, _)| is_same(path, disk) || is_partition_of(path, disk));
+        let what = format!("LVM on {} scans {}", config.node_name(node), disk.display());
+        let report = |why| {
+            ErrorReport::new(ErrorId::DiskVisibleToLvm, what, why).next(lvm_filter_step(disk))
+        };
+        match found {
+            Some((_, group)) => Some(report(format!(
+                "it activates the guest's volume group {group} at the next boot, and then the replica cannot be attached"
+            ))),
+            None if lvm::is_filtered(disk) => None,
+            // Only a note: the guest may never use LVM.
+            None => Some(ErrorReport {
+                exit: exit::OK,
+                ..report("if the guest has a volume group, the host activates it at boot, and the replica cannot be attached".to_owned())
+            }),
+        }
+    };
+    disks.into_iter().filter_map(finding).collect()
+}
+
+/// Whether the security module with which libvirt confines QEMU lets it connect to the sockets; `None` if there is no
+/// such module.
+fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<Check> {
+    let root = Path::new("/");
+    if !apparmor::mediates_sockets(root) && !selinux::is_enforcing() {
+        return None;
+    }
+    let libvirt = Libvirt::for_checks(config.node(node)?);
+    let capabilities = libvirt.said(&["capabilities"], &[]).ok()?.stdout;
+    let capabilities = String::from_utf8_lossy(&capabilities);
+    let sockets = config
+        .resources
+        .iter()
+        .map(|it| config.nbd_socket(node, &context.run_dir, &it.name));
+    let of_vhost = config.resources.iter();
+    let sockets = sockets.chain(of_vhost.filter_map(|it| it.vhost_socket(&context.run_dir)));
+    // Policies see the path with its links resolved.
+    let mut sockets = sockets.filter_map(|it| it.canonicalize().ok());
+    let (module, denial) = match security_label(&capabilities, "selinux") {
+        Some(qemu) => {
+            let denied = |socket: std::path::PathBuf| {
+                Some((selinux::denial(&qemu, &socket, &context.run_dir)?, socket))
+            };
+            ("SELinux", sockets.find_map(denied))
+        }
+        None => {
+            security_label(&capabilities, "apparmor")?;
+            let profile = apparmor::Profile::of_guests(root);
+            let denied = sockets.find(|it| !profile.allows(it));
+            (
+                "AppArmor",
+                denied.map(|socket| (profile.denial(&socket), socket)),
+            )
+        }
+    };
+    // All sockets are in one directory, and one rule covers them.
+    let finding = denial.map(|(Denial { why, steps }, socket)| {
+        let what = format!(
+            "{module} does not let QEMU connect to {}",
+            quoted(&socket.to_string_lossy())
+        );
+        let report = ErrorReport::new(ErrorId::SocketConfined, what, why);
+        steps.into_iter().fold(report, ErrorReport::next)
+    });
+    Some(Check::new(
+        module,
+        "lets QEMU connect",
+        finding.into_iter().collect(),
+    ))
+}
+
+/// Why a policy keeps QEMU from a socket, and what helps.
+#[derive(Debug)]
+struct Denial {
+    why: String,
+    steps: Vec<String>,
+}

@@ -1,0 +1,65 @@
+//! `events2`.
+
+use std::time::Duration;
+
+use replicator::admin::{Request, Response, Verb, exit};
+
+use crate::cli;
+use crate::cli::selector::Selector;
+use crate::client::orders::selected;
+use crate::client::{CONNECT_PATIENCE, Conversation, ask_within};
+use crate::context::{Context, Failure, Output};
+use crate::render::event::{EventForm, EventPrinter};
+
+/// Prints events until the daemon goes away or, with `--now`, the snapshot is complete.
+///
+/// # Errors
+/// If the daemon cannot be reached or goes away.
+pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8, Failure> {
+    let selector = arguments.selector.as_ref();
+    if selector.is_some_and(Selector::is_of_a_part) {
+        // For a part that does not exist, no event would ever come.
+        selected(context, selector)?;
+    }
+    let verb = Verb::Events2 {
+        resource: selector.and_then(|it| it.resource.clone()),
+        now: arguments.now,
+    };
+    let request = Request {
+        node: context.node.clone(),
+        ..verb.into()
+    };
+    // Changes may take any time, the present state may not.
+    let wait = arguments.now.then_some(Duration::ZERO);
+    let mut conversation = Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, wait)?;
+    let mut printer = EventPrinter::new(EventForm {
+        timestamps: arguments.timestamps,
+        statistics: arguments.statistics,
+        diff: arguments.diff,
+    });
+    let mut is_node_asked = false;
+    loop {
+        let Response::Event(event) = conversation.next_answer()? else {
+            return Err(conversation.nonsense("an event was expected").into());
+        };
+        if selector.is_some_and(|it| !it.takes(&event)) {
+            continue;
+        }
+        if context.output == Output::Plain && event.object == "connection" && !is_node_asked {
+            is_node_asked = true;
+            if let Ok(Response::Version(daemon)) =
+                ask_within(context, Duration::ZERO, Verb::Version)
+            {
+                printer.set_node(daemon.node);
+            }
+        }
+        if context.output == Output::Json {
+            context.put_json(&printer.json(&event), true)?;
+        } else {
+            context.put(&printer.line(&event))?;
+        }
+        if arguments.now && event.object == "-" {
+            return Ok(exit::OK);
+        }
+    }
+}

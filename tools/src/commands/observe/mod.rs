@@ -1,0 +1,8 @@
+//! Verbs that change nothing.
+
+pub(crate) mod doctor;
+pub(crate) mod events;
+pub(crate) mod explain;
+pub(crate) mod status;
+pub(crate) mod support;
+pub(crate) mod top;

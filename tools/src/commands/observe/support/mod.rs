@@ -1,0 +1,282 @@
+//! `support-bundle`: one tar file with what somebody needs to help from afar.
+//!
+//! Most of it is output of `twinadm` itself. The program is run once for each piece, so that a failure or a
+//! hang costs only that piece. Everything passes [`scrub`] before it is packed.
+
+mod scrub;
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb, exit, rfc3339_seconds};
+use serde_json::json;
+
+use self::scrub::scrub;
+use crate::capture::capture;
+use crate::cli;
+use crate::client::ask;
+use crate::client::local::node_name;
+use crate::context::clock::unix_millis;
+use crate::context::{Context, Failure, Output};
+
+/// Longest time for one piece.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Longest piece in bytes. Of a longer one only the end is kept, which matters most in a log.
+const PIECE_LEN_MAX: usize = 32 << 20;
+
+/// Output of other programs: the file for it, and the command.
+const OTHERS: &[(&str, &[&str])] = &[
+    (
+        "host/kernel.txt",
+        &[
+            "journalctl",
+            "--no-pager",
+            "--dmesg",
+            "--priority=warning",
+            "--lines=2000",
+        ],
+    ),
+    ("host/uname.txt", &["uname", "-a"]),
+    (
+        "host/disks.txt",
+        &["lsblk", "--output=NAME,TYPE,SIZE,RO,MODEL,MOUNTPOINT"],
+    ),
+    (
+        "host/links.txt",
+        &["ip", "-statistics", "-details", "address"],
+    ),
+];
+
+/// A file of the bundle.
+struct Piece {
+    name: String,
+    bytes: Vec<u8>,
+}
+
+/// Gathers everything and writes the tar file.
+///
+/// # Errors
+/// If the file cannot be written.
+pub(crate) fn bundle(context: &Context, arguments: &cli::SupportBundle) -> Result<u8, Failure> {
+    // Refuses a node of another host: its files, logs and metadata are there.
+    node_name(context, "support-bundle")?;
+    // Without a daemon, the files and logs are needed all the more.
+    let status = match ask(context, Verb::Status { resource: None }) {
+        Ok(Response::Status(status)) => Some(*status),
+        _ => None,
+    };
+    let now = rfc3339_seconds(unix_millis());
+    let node = status
+        .as_ref()
+        .map_or_else(|| context.local_node(), |it| it.node.clone());
+    let name = format!("twinblk-support-{node}-{}", now.replace([':', '-'], ""));
+    let mut pieces = config_files(&context.config_dir);
+    for (file, arguments) in questions(status.as_ref()) {
+        context.tell(&format!("twinadm {}", arguments.join(" ")));
+        pieces.push(answer(context, file, &arguments));
+    }
+    let journal = [
+        "journalctl",
+        "--no-pager",
+        "--output=short-iso-precise",
+        "--lines=20000",
+        "--unit=twinblkd",
+        "--unit=twinblk-arbitrator",
+    ];
+    let journal = ("host/journal.txt", journal.as_slice());
+    for (file, words) in std::iter::once(&journal).chain(OTHERS) {
+        context.tell(&words.join(" "));
+        let mut command = Command::new(words[0]);
+        command.args(&words[1..]).env("LC_ALL", "C");
+        pieces.push(piece_of(command, (*file).to_owned(), &words.join(" ")));
+    }
+    let target = arguments
+        .file
+        .clone()
+        .unwrap_or_else(|| PathBuf::from(format!("{name}.tar")));
+    let written = match target.to_str() {
+        Some("-") => pack(io::stdout().lock(), &name, &pieces),
+        _ => create(&target).and_then(|file| pack(file, &name, &pieces)),
+    };
+    written.map_err(|error| unwritable(&target, &error))?;
+    if target.as_os_str() != "-" {
+        match context.output {
+            Output::Plain => context.put(&format!("{}\n", target.display()))?,
+            Output::Json => {
+                // A path that is no UTF-8 has no other form in JSON.
+                let file = target.display().to_string();
+                context.put_json(&json!({ "file": file }), true)?;
+            }
+        }
+        context
+            .tell("it contains names, addresses and logs: look through it before you pass it on (tar -tvf)");
+    }
+    Ok(exit::OK)
+}
+
+/// The command lines of this program to run, and the files for their output.
+fn questions(status: Option<&Status>) -> Vec<(String, Vec<String>)> {
+    let mut all: Vec<(String, Vec<String>)> = Vec::new();
+    let mut add = |file: String, line: &str| {
+        all.push((file, line.split(' ').map(str::to_owned).collect()));
+    };
+    add("check.txt".to_owned(), "check");
+    add("doctor.txt".to_owned(), "doctor");
+    let Some(status) = status else { return all };
+    let peers = status
+        .resources
+        .iter()
+        .flat_map(|it| &it.peers)
+        .map(|it| &it.node);
+    let arbitrator = status.cluster.arbitrator.iter().map(|it| &it.node);
+    let mut nodes: Vec<&String> = std::iter::once(&status.node)
+        .chain(peers)
+        .chain(arbitrator)
+        .collect();
+    nodes.dedup();
+    for node in nodes {
+        add(
+            format!("{node}/version.json"),
+            &format!("--node {node} -o json version"),
+        );
+        add(
+            format!("{node}/status.txt"),
+            &format!("--node {node} -v status"),
+        );
+        add(
+            format!("{node}/status.json"),
+            &format!("--node {node} status --json"),
+        );
+        add(
+            format!("{node}/quorum.txt"),
+            &format!("--node {node} quorum show"),
+        );
+    }
+    let own = &status.node;
+    add(format!("{own}/events.txt"), "events2 --now --statistics");
+    for resource in &status.resources {
+        let name = &resource.name;
+        add(
+            format!("{own}/{name}/metadata.txt"),
+            &format!("dump-md {name}"),
+        );
+        add(
+            format!("{own}/{name}/generations.txt"),
+            &format!("show-gi {name}"),
+        );
+        let peers = resource.peers.iter().map(|it| &it.node);
+        for node in std::iter::once(own).chain(peers) {
+            add(
+                format!("{node}/{name}/history.txt"),
+                &format!("--node {node} history {name}"),
+            );
+            add(
+                format!("{node}/{name}/why.txt"),
+                &format!("--node {node} why {name}"),
+            );
+        }
+    }
+    all
+}
+
+fn answer(context: &Context, file: String, arguments: &[String]) -> Piece {
+    let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("twinadm"));
+    let mut command = Command::new(program);
+    command.arg("--config").arg(&context.config_dir);
+    command
+        .arg("--run-dir")
+        .arg(&context.run_dir)
+        .args(["--color", "never"])
+        .args(arguments);
+    piece_of(command, file, &format!("twinadm {}", arguments.join(" ")))
+}
+
+/// The output of a program, followed by what went wrong.
+fn piece_of(command: Command, name: String, line: &str) -> Piece {
+    let mut bytes = match capture(command, PATIENCE) {
+        Ok(said) => {
+            let mut bytes = said.stdout;
+            bytes.extend(said.stderr);
+            if said.code.is_none() {
+                bytes.extend(
+                    format!("\n({line} did not end within {} s)\n", PATIENCE.as_secs())
+                        .into_bytes(),
+                );
+            }
+            bytes
+        }
+        Err(error) => format!("({line}: {error})\n").into_bytes(),
+    };
+    bytes.drain(..bytes.len().saturating_sub(PIECE_LEN_MAX));
+    Piece { name, bytes }
+}
+
+/// Longest file of the configuration.
+const CONFIG_LEN_MAX: u64 = 4 << 20;
+
+/// The configuration's own files, and nothing else of that directory.
+fn config_files(dir: &Path) -> Vec<Piece> {
+    let more = fs::read_dir(dir.join("resources.d"));
+    let mut more: Vec<PathBuf> = more
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|it| it.path())
+        .collect();
+    more.retain(|path| path.extension().is_some_and(|it| it == "toml"));
+    more.sort();
+    let all = std::iter::once(dir.join("twinblk.toml")).chain(more);
+    let read = all.filter_map(|path| {
+        let name = path.strip_prefix(dir).ok()?.display().to_string();
+        // As UTF-8, so that secrets are found in it whatever its encoding.
+        let text = twinblk::input_file::read_text(&path, CONFIG_LEN_MAX);
+        let text = text.map_or_else(|error| format!("({})\n", error.cause), |it| it.text);
+        let bytes = text.into_bytes();
+        Some(Piece {
+            name: format!("config/{name}"),
+            bytes,
+        })
+    });
+    read.collect()
+}
+
+/// Creates a file that only its owner can read.
+fn create(path: &Path) -> io::Result<fs::File> {
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+}
+
+fn pack(out: impl Write, name: &str, pieces: &[Piece]) -> io::Result<()> {
+    let mut archive = tar::Builder::new(out);
+    let seconds = unix_millis() / 1000;
+    for piece in pieces {
+        let bytes = scrub(&piece.bytes);
+        let mut header = tar::Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(seconds);
+        archive.append_data(&mut header, format!("{name}/{}", piece.name), &*bytes)?;
+    }
+    archive.into_inner()?.flush()
+}
+
+fn unwritable(path: &Path, error: &io::Error) -> ErrorReport {
+    let id = match error.kind() {
+        io::ErrorKind::PermissionDenied => ErrorId::Permission,
+        _ => ErrorId::DirectoryUnusable,
+    };
+    ErrorReport::new(
+        id,
+        format!("cannot write {}", path.display()),
+        error.to_string(),
+    )
+    .next("name a file that does not exist yet, where there is enough free space")
+}

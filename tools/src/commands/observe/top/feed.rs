@@ -1,0 +1,92 @@
+//! Asks the daemon repeatedly, in a thread of its own: a daemon that hangs must not block the keyboard.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
+
+use replicator::admin::{ErrorReport, HistoryReport, Response, Status, Verb};
+use replicator::types::Role;
+
+use super::Happened;
+use crate::client::ask_within;
+use crate::context::Context;
+use crate::context::clock::now;
+
+/// How often it is asked.
+const EVERY: Duration = Duration::from_secs(1);
+
+/// How many decisions are requested.
+const DECISIONS: u32 = 20;
+
+/// An answer of the daemon.
+#[derive(Debug)]
+pub(super) enum News {
+    /// The status from the node, and that from its peer if the peer serves something.
+    Status(Box<Status>, Option<Box<Status>>),
+    /// The decisions about the chosen resource.
+    History(HistoryReport),
+    /// There was no answer, for this reason.
+    Trouble(String),
+}
+
+/// Asks until the receiver is gone. `chosen` delivers the name of the resource whose decisions are wanted.
+pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Happened>) {
+    let mut resource: Option<String> = None;
+    let mut due = now();
+    loop {
+        if now() >= due {
+            due = now() + EVERY;
+            let said = match look(context) {
+                Ok((status, peer)) => News::Status(status, peer),
+                Err(report) => News::Trouble(format!("{}: {}", report.what, report.why)),
+            };
+            if news.send(Happened::News(said)).is_err() {
+                return;
+            }
+        }
+        let verb = resource.clone().map(|resource| Verb::History {
+            resource,
+            count: DECISIONS,
+        });
+        if let Some(Ok(Response::History(report))) = verb.map(|verb| ask(context, verb))
+            && news.send(Happened::News(News::History(report))).is_err()
+        {
+            return;
+        }
+        match chosen.recv_timeout(due.saturating_duration_since(now())) {
+            // If the cursor has moved several times, only the last resource counts.
+            Ok(name) => resource = chosen.try_iter().last().or(Some(name)),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+type Looked = (Box<Status>, Option<Box<Status>>);
+
+fn look(context: &Context) -> Result<Looked, ErrorReport> {
+    let everything = || Verb::Status { resource: None };
+    let Response::Status(status) = ask(context, everything())? else {
+        return Err(ErrorReport::new(
+            replicator::admin::ErrorId::BadRequest,
+            "the answer is not understood",
+            "it belongs to another request",
+        ));
+    };
+    // Only the node that serves a guest knows how long its writes take.
+    let peers = status.resources.iter().flat_map(|it| &it.peers);
+    let mut peers = peers.filter(|peer| peer.role == Role::Primary);
+    let there = peers.next().map(|it| it.node.clone());
+    let there = there.map(|node| Context {
+        node: Some(node),
+        ..context.clone()
+    });
+    let peer = there.and_then(|there| match ask(&there, everything()) {
+        Ok(Response::Status(peer)) => Some(peer),
+        _ => None,
+    });
+    Ok((status, peer))
+}
+
+fn ask(context: &Context, verb: Verb) -> Result<Response, ErrorReport> {
+    ask_within(context, Duration::ZERO, verb)
+}

@@ -1,0 +1,541 @@
+//! The state of `top`, and what each key does to it. Pure: state and key → state and a wish.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use replicator::admin::{Event, HistoryReport, ResourceStatus, Status};
+use replicator::types::{ReplicationState, Role};
+
+use super::pages;
+use super::rates::AllRates;
+use crate::render::event::{EventForm, EventPrinter};
+
+/// Most changes that the page of events keeps.
+const EVENTS_MAX: usize = 500;
+
+/// The text before an order that has to be confirmed.
+pub(super) const QUESTION: &str = " [y]es [n]o  run: twinadm ";
+
+const TOO_NARROW: &str = "the window is too narrow to show the command";
+
+/// A key, independent of how the terminal encodes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Key {
+    Char(char),
+    Enter,
+    Escape,
+    Backspace,
+    Up,
+    Down,
+    PageUp,
+    PageDown,
+    Home,
+    End,
+}
+
+/// What the caller has to do after a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Wish {
+    Nothing,
+    Quit,
+    /// Run `twinadm` with these arguments.
+    Run(Vec<String>),
+}
+
+/// What fills the screen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Page {
+    List,
+    /// All that is known of the chosen resource.
+    Detail,
+    Events,
+    Help,
+}
+
+/// What the last line is for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Line {
+    Keys,
+    /// A filter is being typed.
+    Filter,
+    /// Asks whether to run this order.
+    Question(Vec<String>),
+    /// A message, shown until the next key.
+    Message(String),
+}
+
+/// The same moment on two clocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Moment {
+    /// Time since the start, for differences.
+    pub(super) since_start: Duration,
+    /// The time of day, for people.
+    pub(super) unix_millis: u64,
+}
+
+/// The state of `top`.
+#[derive(Debug)]
+pub(super) struct Model {
+    /// Orders are only shown, never given.
+    pub(super) read_only: bool,
+    /// Options at the end of each command line, by which it reaches the same node and daemon.
+    pub(super) globals: Vec<String>,
+    pub(super) status: Option<Status>,
+    /// Why there is no newer status.
+    pub(super) trouble: Option<String>,
+    pub(super) rates: AllRates,
+    pub(super) history: Option<HistoryReport>,
+    pub(super) events: VecDeque<String>,
+    printer: EventPrinter,
+    pub(super) page: Page,
+    pub(super) line: Line,
+    pub(super) filter: String,
+    pub(super) problems_only: bool,
+    /// Name of the resource under the cursor.
+    pub(super) chosen: Option<String>,
+    /// Lines left out at the top of a long page.
+    pub(super) scroll: usize,
+    /// Columns and lines of a page on this screen.
+    pub(super) size: (usize, usize),
+    /// The order that is being carried out.
+    pub(super) running: Option<String>,
+}
+
+impl Model {
+    pub(super) fn new(read_only: bool, globals: Vec<String>) -> Self {
+        Self {
+            read_only,
+            globals,
+            status: None,
+            trouble: None,
+            rates: AllRates::default(),
+            history: None,
+            events: VecDeque::new(),
+            printer: EventPrinter::new(EventForm {
+                timestamps: true,
+                diff: true,
+                statistics: false,
+            }),
+            page: Page::List,
+            line: Line::Keys,
+            filter: String::new(),
+            problems_only: false,
+            chosen: None,
+            scroll: 0,
+            size: (80, 22),
+            running: None,
+        }
+    }
+
+    /// Takes the status of the node, and that of its peer for resources that the peer serves.
+    pub(super) fn note_status(&mut self, at: Moment, status: Status, peer: Option<&Status>) {
+        match &self.status {
+            Some(old) => {
+                for event in Event::changes(old, &status, at.unix_millis) {
+                    let line = self.printer.line(&event);
+                    self.note_event(line.trim_end().to_owned());
+                }
+            }
+            // Later changes are compared with these states.
+            None => Event::snapshot(&status, at.unix_millis)
+                .iter()
+                .for_each(|event| drop(self.printer.line(event))),
+        }
+        self.rates.note(at.since_start, &status);
+        if let Some(peer) = peer {
+            self.rates.note(at.since_start, peer);
+        }
+        let serves = |status: &Status, name: &str| {
+            let one = status.resources.iter().find(|it| it.name == name);
+            one.is_some_and(|it| it.role == Some(Role::Primary))
+        };
+        self.rates
+            .keep(|name| serves(&status, name) || peer.is_some_and(|peer| serves(peer, name)));
+        self.trouble = None;
+        self.status = Some(status);
+        self.keep_choice();
+    }
+
+    pub(super) fn note_event(&mut self, line: String) {
+        if self.events.len() == EVENTS_MAX {
+            self.events.pop_front();
+        }
+        self.events.push_back(line);
+    }
+
+    /// The order that was given has ended, with this output.
+    pub(super) fn note_end(&mut self, said: &str) {
+        let order = self.running.take().unwrap_or_default();
+        for line in said.lines() {
+            self.note_event(format!("{order}: {line}"));
+        }
+        let first = said.lines().next().unwrap_or("done");
+        self.line = Line::Message(first.to_owned());
+    }
+
+    /// The resources that are listed.
+    pub(super) fn rows(&self) -> Vec<&ResourceStatus> {
+        let all = self.status.iter().flat_map(|status| &status.resources);
+        let wanted = all.filter(|it| !self.problems_only || it.problem.is_some());
+        wanted.filter(|it| self.matches(it)).collect()
+    }
+
+    /// Whether the filter matches the resource's name, its guest, or the node that serves it.
+    fn matches(&self, resource: &ResourceStatus) -> bool {
+        let guest = resource.guest.as_ref().map(|it| it.domain.as_str());
+        let texts = [
+            Some(resource.name.as_str()),
+            guest,
+            resource.view_primary.as_deref(),
+        ];
+        let wanted = self.filter.to_lowercase();
+        texts
+            .iter()
+            .flatten()
+            .any(|it| it.to_lowercase().contains(&wanted))
+    }
+
+    /// The resource under the cursor.
+    pub(super) fn resource(&self) -> Option<&ResourceStatus> {
+        let name = self.chosen.as_deref()?;
+        self.rows().into_iter().find(|it| it.name == name)
+    }
+
+    /// Keeps the cursor on its resource; if that is not listed any more, moves it to the first one.
+    fn keep_choice(&mut self) {
+        if self.resource().is_none() {
+            // The detail page must not switch to another resource.
+            if self.page == Page::Detail {
+                self.page = Page::List;
+            }
+            let first = self.rows().first().map(|it| it.name.clone());
+            self.chosen = first;
+        }
+    }
+
+    fn step(&mut self, by: isize) {
+        if self.page != Page::List {
+            let most = pages::text(self).len().saturating_sub(self.size.1);
+            self.scroll = self.scroll.saturating_add_signed(by).min(most);
+            return;
+        }
+        let rows = self.rows();
+        let at = rows
+            .iter()
+            .position(|it| Some(&it.name) == self.chosen.as_ref());
+        let last = rows.len().saturating_sub(1);
+        let next = at.unwrap_or(0).saturating_add_signed(by).min(last);
+        let chosen = rows.get(next).map(|it| it.name.clone());
+        self.chosen = chosen;
+    }
+
+    fn open(&mut self, page: Page) {
+        self.page = if self.page == page { Page::List } else { page };
+        self.scroll = 0;
+        if self.page == Page::Events {
+            self.step(isize::MAX);
+        }
+    }
+
+    /// Handles a key.
+    pub(super) fn press(&mut self, key: Key) -> Wish {
+        match core::mem::replace(&mut self.line, Line::Keys) {
+            Line::Filter => {
+                self.type_filter(key);
+                Wish::Nothing
+            }
+            Line::Question(order) => self.answer(order, key),
+            Line::Keys | Line::Message(_) => self.command(key),
+        }
+    }
+
+    fn type_filter(&mut self, key: Key) {
+        self.line = Line::Filter;
+        match key {
+            Key::Char(letter) => self.filter.push(letter),
+            Key::Backspace => _ = self.filter.pop(),
+            Key::Escape => {
+                self.filter.clear();
+                self.line = Line::Keys;
+            }
+            Key::Enter => self.line = Line::Keys,
+            _ => {}
+        }
+        self.keep_choice();
+    }
+
+    fn answer(&mut self, order: Vec<String>, key: Key) -> Wish {
+        match key {
+            Key::Char('y' | 'Y') => {
+                if !self.is_readable(&order) {
+                    self.line = Line::Message(TOO_NARROW.to_owned());
+                    return Wish::Nothing;
+                }
+                self.running = Some(order.join(" "));
+                Wish::Run([order, self.globals.clone()].concat())
+            }
+            Key::Char('n' | 'N' | 'q') | Key::Escape => {
+                self.line = Line::Message("nothing was done".to_owned());
+                Wish::Nothing
+            }
+            // Any other key was not meant for this question.
+            _ => {
+                self.line = Line::Question(order);
+                Wish::Nothing
+            }
+        }
+    }
+
+    fn command(&mut self, key: Key) -> Wish {
+        match key {
+            Key::Char('q') if self.page == Page::List => return Wish::Quit,
+            Key::Char('q') | Key::Escape if self.page != Page::List => self.open(Page::List),
+            Key::Escape => {
+                self.filter.clear();
+                self.problems_only = false;
+            }
+            Key::Char('j') | Key::Down => self.step(1),
+            Key::Char('k') | Key::Up => self.step(-1),
+            Key::PageDown => self.step(10),
+            Key::PageUp => self.step(-10),
+            Key::Home | Key::Char('g') => self.step(isize::MIN),
+            Key::End | Key::Char('G') => self.step(isize::MAX),
+            Key::Enter => self.open(Page::Detail),
+            Key::Char('e') => self.open(Page::Events),
+            Key::Char('?') => self.open(Page::Help),
+            Key::Char('/') => {
+                self.page = Page::List;
+                self.line = Line::Filter;
+            }
+            Key::Char('!') => {
+                self.page = Page::List;
+                self.problems_only = !self.problems_only;
+            }
+            Key::Char(letter @ ('p' | 'm' | 'v' | 'z')) => self.ask(letter),
+            Key::Char(_) | Key::Backspace => {}
+        }
+        self.keep_choice();
+        Wish::Nothing
+    }
+
+    /// Shows the command line that the key stands for, and asks.
+    fn ask(&mut self, letter: char) {
+        let order = match self.resource() {
+            None => Err("no resource is selected".to_owned()),
+            Some(_) if self.running.is_some() => Err("a command is still running".to_owned()),
+            Some(resource) => self.order(letter, resource),
+        };
+        self.line = match order {
+            Ok(order) if self.read_only => Line::Message(format!(
+                "read-only; the command would be: {}",
+                self.command_line(&order)
+            )),
+            Ok(order) if !self.is_readable(&order) => Line::Message(TOO_NARROW.to_owned()),
+            Ok(order) => Line::Question(order),
+            Err(why) => Line::Message(why),
+        };
+    }
+
+    fn order(&self, letter: char, resource: &ResourceStatus) -> Result<Vec<String>, String> {
+        let name = resource.name.as_str();
+        if !resource.up {
+            return Err(format!("{name} is not up: twinadm up {name}"));
+        }
+        let here = self.status.as_ref().map_or("", |it| it.node.as_str());
+        let peer = resource.peers.first().map(|it| it.node.as_str());
+        let serves = resource.role == Some(Role::Primary);
+        let words: &[&str] = match letter {
+            'p' if serves => return Err(format!("{name} is Primary on {here} already")),
+            'p' => &["primary", name],
+            'm' => {
+                let peer_serves = resource.peers.iter().any(|it| it.role == Role::Primary);
+                match peer {
+                    Some(peer) if serves => &["move", name, peer],
+                    _ if peer_serves => &["move", name, here],
+                    _ => return Err(format!("no reachable node serves {name}: [p]romote it")),
+                }
+            }
+            'v' if verifies(resource) => &["verify", name, "--stop"],
+            'v' => &["verify", name],
+            _ if resource.sync_paused => &["resume-sync", name],
+            _ => &["pause-sync", name],
+        };
+        Ok(words.iter().map(|word| (*word).to_owned()).collect())
+    }
+
+    /// Whether the whole order fits on the line: nobody must confirm what the edge of the screen hides. Only
+    /// the daemon's directory may be cut off, since the user typed it.
+    fn is_readable(&self, order: &[String]) -> bool {
+        let globals = self.globals.iter().take_while(|it| *it != "--run-dir");
+        let words = order.iter().chain(globals).map(|it| it.chars().count() + 3);
+        QUESTION.len() + words.sum::<usize>() <= self.size.0
+    }
+
+    /// The order as it would be typed.
+    pub(super) fn command_line(&self, order: &[String]) -> String {
+        let words = order.iter().chain(&self.globals);
+        let words = words.map(|word| match word.contains([' ', '\'', '"', '$']) {
+            true => format!("'{}'", word.replace('\'', "'\\''")),
+            false => word.clone(),
+        });
+        std::iter::once("twinadm".to_owned())
+            .chain(words)
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+}
+
+fn verifies(resource: &ResourceStatus) -> bool {
+    let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
+    volumes.any(|it| {
+        matches!(
+            it.replication,
+            ReplicationState::VerifyS | ReplicationState::VerifyT
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::render::samples::{healthy, resyncing};
+
+    fn model() -> Model {
+        let mut model = Model::new(false, Vec::new());
+        model.note_status(at(1), healthy(), None);
+        model
+    }
+
+    fn at(second: u64) -> Moment {
+        Moment {
+            since_start: Duration::from_secs(second),
+            unix_millis: 1_795_291_451_000 + second * 1000,
+        }
+    }
+
+    fn press(model: &mut Model, keys: &str) -> Wish {
+        let mut wish = Wish::Nothing;
+        for letter in keys.chars() {
+            wish = model.press(match letter {
+                '\n' => Key::Enter,
+                '\x1b' => Key::Escape,
+                letter => Key::Char(letter),
+            });
+        }
+        wish
+    }
+
+    fn run(line: &str) -> Wish {
+        Wish::Run(line.split(' ').map(str::to_owned).collect())
+    }
+
+    #[test]
+    fn an_order_is_shown_and_given_only_after_a_yes() {
+        let mut model = model();
+        assert_eq!(model.chosen.as_deref(), Some("vm-db"));
+        assert_eq!(press(&mut model, "jm"), Wish::Nothing);
+        let Line::Question(order) = &model.line else {
+            panic!("{:?}", model.line);
+        };
+        assert_eq!(model.command_line(order), "twinadm move vm-web kvm-b");
+        // Neither a stray key nor Enter out of habit is a yes.
+        assert_eq!(press(&mut model, "jx\n"), Wish::Nothing);
+        assert_eq!(press(&mut model, "y"), run("move vm-web kvm-b"));
+        assert_eq!(press(&mut model, "vy"), Wish::Nothing, "one at a time");
+        model.note_end("vm-web is Primary on kvm-b\n");
+        assert_eq!(
+            model.line,
+            Line::Message("vm-web is Primary on kvm-b".to_owned())
+        );
+        assert_eq!(press(&mut model, "vn"), Wish::Nothing);
+        assert_eq!(press(&mut model, "y"), Wish::Nothing);
+    }
+
+    #[test]
+    fn each_key_stands_for_what_fits_the_state() {
+        let mut model = model();
+        assert_eq!(press(&mut model, "py"), run("primary vm-db"));
+        model.running = None;
+        assert_eq!(press(&mut model, "my"), run("move vm-db kvm-a"));
+        model.running = None;
+        assert_eq!(press(&mut model, "jpy"), Wish::Nothing);
+        assert_eq!(press(&mut model, "zy"), run("pause-sync vm-web"));
+        model.running = None;
+        let mut status = healthy();
+        status.resources[1].sync_paused = true;
+        status.resources[1].peers[0].volumes[0].replication = ReplicationState::VerifyS;
+        model.note_status(at(2), status, None);
+        assert_eq!(press(&mut model, "zy"), run("resume-sync vm-web"));
+        model.running = None;
+        assert_eq!(press(&mut model, "vy"), run("verify vm-web --stop"));
+    }
+
+    #[test]
+    fn who_may_only_look_gives_no_order() {
+        let mut model = model();
+        model.read_only = true;
+        model.globals = vec!["--run-dir".to_owned(), "/tmp/my lab".to_owned()];
+        assert_eq!(press(&mut model, "vy"), Wish::Nothing);
+        press(&mut model, "v");
+        let said = "read-only; the command would be: twinadm verify vm-db --run-dir '/tmp/my lab'";
+        assert_eq!(model.line, Line::Message(said.to_owned()));
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_not_asked() {
+        let mut model = model();
+        press(&mut model, "jm");
+        model.size.0 = 30;
+        assert_eq!(press(&mut model, "y"), Wish::Nothing);
+        press(&mut model, "m");
+        assert_eq!(model.line, Line::Message(TOO_NARROW.to_owned()));
+        model.size.0 = 80;
+        model.globals = vec!["--run-dir".to_owned(), "/long".repeat(30)];
+        press(&mut model, "m");
+        assert!(matches!(model.line, Line::Question(_)));
+    }
+
+    #[test]
+    fn a_filter_narrows_and_the_cursor_stays_on_its_resource() {
+        let mut model = model();
+        press(&mut model, "/WEB\n");
+        assert_eq!(model.rows().len(), 1);
+        assert_eq!(model.chosen.as_deref(), Some("vm-web"));
+        press(&mut model, "\x1b");
+        assert_eq!(
+            (model.rows().len(), model.chosen.as_deref()),
+            (2, Some("vm-web"))
+        );
+        press(&mut model, "/nothing\n");
+        assert_eq!((model.rows().len(), model.chosen.as_deref()), (0, None));
+        press(&mut model, "jkGg\n\x1bm");
+        press(&mut model, "\x1b!");
+        assert_eq!(model.rows().len(), 0, "nothing is wrong");
+        model.note_status(at(2), resyncing(), None);
+        assert_eq!(model.chosen.as_deref(), Some("vm-web"));
+    }
+
+    #[test]
+    fn q_leaves_the_page_and_then_the_program() {
+        let mut model = model();
+        assert_eq!(press(&mut model, "?"), Wish::Nothing);
+        assert_eq!(press(&mut model, "q"), Wish::Nothing);
+        assert_eq!(model.page, Page::List);
+        assert_eq!(press(&mut model, "q"), Wish::Quit);
+    }
+
+    #[test]
+    fn changes_become_events_and_are_bounded() {
+        let mut model = model();
+        model.note_status(at(2), resyncing(), None);
+        let told = model
+            .events
+            .iter()
+            .any(|it| it.contains("replication:Established->SyncSource"));
+        assert!(told, "{:?}", model.events);
+        for nr in 0..2 * EVENTS_MAX {
+            model.note_event(nr.to_string());
+        }
+        assert_eq!(model.events.len(), EVENTS_MAX);
+    }
+}

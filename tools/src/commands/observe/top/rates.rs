@@ -1,0 +1,175 @@
+//! Rates of a resource, calculated from successive samples of its counters: bytes a second, and where writes
+//! waited.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use replicator::admin::{LatencyStatus, ResourceStatus, Status, WaitsStatus};
+use replicator::types::Role;
+
+/// Rates are averages over this many samples, one a second: steady enough to be read, quick enough to follow.
+const LOOKS: usize = 8;
+
+/// How many seconds a row of small bars shows.
+pub(super) const TRAIL: usize = 30;
+
+/// The counters of a resource at one moment.
+#[derive(Clone, Debug, PartialEq)]
+struct Look {
+    at: Duration,
+    written: u64,
+    waits: WaitsStatus,
+}
+
+/// The samples of one resource.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Rates {
+    looks: VecDeque<Look>,
+    /// 99th percentile of the writes in each second, oldest first; zero if there were none.
+    pub(super) latencies: VecDeque<Duration>,
+    /// Bytes a second of the resync, as the node reports them, oldest first.
+    pub(super) resync: VecDeque<u64>,
+}
+
+/// 99th percentiles of the time that writes waited, by what they waited for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stages {
+    pub(super) total: Option<Duration>,
+    pub(super) local: Option<Duration>,
+    pub(super) wire: Option<Duration>,
+    pub(super) peer_disk: Option<Duration>,
+}
+
+impl Rates {
+    /// Takes a sample from the node that serves the resource.
+    fn note(&mut self, at: Duration, resource: &ResourceStatus) {
+        let counted = resource.volumes.iter().filter_map(|it| it.statistics);
+        let look = Look {
+            at,
+            written: counted.map(|it| it.written_bytes).sum(),
+            waits: resource.waits.clone().unwrap_or_default(),
+        };
+        if self
+            .looks
+            .back()
+            .is_some_and(|last| last.written > look.written)
+        {
+            // Another node serves it, or the daemon was restarted, so the counters began again.
+            *self = Self::default();
+        }
+        if let Some(last) = self.looks.back() {
+            let fresh = look.waits.total.since(&last.waits.total);
+            push(
+                &mut self.latencies,
+                fresh.per_mille(990).unwrap_or_default(),
+                TRAIL,
+            );
+        }
+        push(&mut self.looks, look, LOOKS);
+        let volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
+        let rate = volumes.filter_map(|it| it.resync.as_ref()?.rate_bytes_per_second);
+        push(&mut self.resync, rate.sum(), TRAIL);
+    }
+
+    /// Bytes that guests write in a second; `None` before the second sample.
+    #[allow(clippy::cast_precision_loss, reason = "a number for people")]
+    pub(super) fn written_per_second(&self) -> Option<f64> {
+        let (first, last) = (self.looks.front()?, self.looks.back()?);
+        let time = last.at.checked_sub(first.at)?.as_secs_f64();
+        (time > 0.0).then(|| (last.written - first.written) as f64 / time)
+    }
+
+    /// How long writes waited, and for what.
+    pub(super) fn stages(&self) -> Stages {
+        let (Some(first), Some(last)) = (self.looks.front(), self.looks.back()) else {
+            return Stages::default();
+        };
+        let p99 = |of: fn(&WaitsStatus) -> &LatencyStatus| {
+            of(&last.waits).since(of(&first.waits)).per_mille(990)
+        };
+        Stages {
+            total: p99(|it| &it.total),
+            local: p99(|it| &it.local),
+            wire: p99(|it| &it.wire),
+            peer_disk: p99(|it| &it.peer_disk),
+        }
+    }
+}
+
+fn push<T>(all: &mut VecDeque<T>, one: T, most: usize) {
+    if all.len() == most {
+        all.pop_front();
+    }
+    all.push_back(one);
+}
+
+/// The samples of all resources, each from the node that serves it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct AllRates(BTreeMap<String, Rates>);
+
+impl AllRates {
+    /// Takes a sample of each resource that the node serves.
+    pub(super) fn note(&mut self, at: Duration, status: &Status) {
+        let serves = |it: &&ResourceStatus| it.role == Some(Role::Primary);
+        for resource in status.resources.iter().filter(serves) {
+            let rates = self.0.entry(resource.name.clone()).or_default();
+            rates.note(at, resource);
+        }
+    }
+
+    /// Forgets resources that no node serves any more.
+    pub(super) fn keep(&mut self, served: impl Fn(&str) -> bool) {
+        self.0.retain(|name, _| served(name));
+    }
+
+    pub(super) fn of(&self, resource: &str) -> Option<&Rates> {
+        self.0.get(resource)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::VolumeStatistics;
+
+    use super::*;
+    use crate::render::samples::healthy;
+
+    fn served(written: u64, slow: u64) -> Status {
+        let mut status = healthy();
+        let web = status.resources.iter_mut().find(|it| it.name == "vm-web");
+        let web = web.expect("a sample");
+        web.volumes[0].statistics = Some(VolumeStatistics {
+            written_bytes: written,
+            ..VolumeStatistics::default()
+        });
+        let total = LatencyStatus {
+            count: 100 + slow,
+            sum_seconds: 1.0,
+            buckets: vec![(0.001, 100), (0.064, slow)],
+        };
+        web.waits = Some(WaitsStatus {
+            total,
+            ..WaitsStatus::default()
+        });
+        status
+    }
+
+    #[test]
+    fn numbers_are_of_the_time_between_two_looks() {
+        let mut all = AllRates::default();
+        let second = Duration::from_secs;
+        all.note(second(10), &served(1 << 20, 0));
+        assert_eq!(all.of("vm-web").unwrap().written_per_second(), None);
+        all.note(second(12), &served(5 << 20, 3));
+        let rates = all.of("vm-web").unwrap();
+        assert_eq!(rates.written_per_second(), Some(2_097_152.0));
+        assert_eq!(rates.stages().total, Some(Duration::from_millis(64)));
+        assert_eq!(rates.stages().wire, None);
+        assert_eq!(all.of("vm-db"), None, "served elsewhere");
+        // The daemon was restarted.
+        all.note(second(13), &served(0, 0));
+        assert_eq!(all.of("vm-web").unwrap().written_per_second(), None);
+        all.keep(|_| false);
+        assert_eq!(all.of("vm-web"), None);
+    }
+}

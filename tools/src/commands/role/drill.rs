@@ -1,0 +1,383 @@
+//! `drill isolate`: prints what would happen, asks, has the node cut itself off, and prints what happened.
+//!
+//! What happened is read from the remaining data node, on its clock: its history has the order, the takeover
+//! and the views. The node itself refuses a drill that would leave a resource unserved.
+
+mod guests;
+
+use std::time::Duration;
+
+use replicator::admin::{
+    DRILL_DELAY, ErrorId, ErrorReport, FateKind, GuestStatus, HistoryEntry, HistoryReport,
+    Response, Verb, WhatIfReport, exit,
+};
+use serde::Serialize;
+
+use crate::cli;
+use crate::client::ask;
+use crate::client::orders::{put_plan, unexpected};
+use crate::context::clock::{Deadline, POLL, now, pause};
+use crate::context::{Context, Failure, Output};
+use crate::render::what_if::what_if_text;
+
+/// How long the replicas may take to be equal again, unless `--timeout` is given. After that they are reported as not
+/// equal.
+const RESYNC_PATIENCE: Duration = Duration::from_secs(60);
+
+/// Entries of the history that are read for each resource: a drill makes about ten.
+const DECISIONS: u32 = 50;
+
+/// `drill isolate`.
+///
+/// # Errors
+/// If a node cannot be reached, or refuses.
+pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Result<u8, Failure> {
+    let (node, time) = (&arguments.isolated, arguments.time);
+    let kill = node.clone();
+    let Response::WhatIf(outlook) = ask(context, Verb::WhatIf { kill })? else {
+        return Err(unexpected().into());
+    };
+    let step = format!(
+        "{node}: cut off from the others for {} s",
+        time.as_secs_f64()
+    );
+    check_duration(&outlook, time)?;
+    if context.dry_run {
+        return put_plan(context, &[step]);
+    }
+    context.tell(what_if_text(&outlook).trim_end());
+    if !context.agrees(&step) {
+        let what = format!("{node} is not cut off until you confirm it");
+        let why =
+            "resources will move, and their guests are stopped there and started on the other node";
+        let next = format!(
+            "twinadm drill isolate {node} --for {}ms --yes",
+            time.as_millis()
+        );
+        return Err(ErrorReport::new(ErrorId::NeedsYes, what, why)
+            .next(next)
+            .into());
+    }
+    // A drill speaks to both data nodes, whichever one `--node` names.
+    let at = |node: &str| Context {
+        node: Some(node.to_owned()),
+        ..context.clone()
+    };
+    let left = at(&outlook.node);
+    let mut nodes = vec![left.clone()];
+    let primaries = outlook
+        .resources
+        .iter()
+        .filter_map(|it| it.primary_now.as_deref());
+    nodes.extend(primaries.filter(|it| *it != outlook.node).take(1).map(at));
+    let before = guests::observe(&nodes);
+    let verb = Verb::DrillIsolate {
+        isolated: node.clone(),
+        time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
+    };
+    let Response::Done { message, .. } = ask(&at(node), verb)? else {
+        return Err(unexpected().into());
+    };
+    context.tell(&message);
+    pause(DRILL_DELAY + time);
+    let over = now();
+    let deadline = Deadline::after(Some(context.timeout.unwrap_or(RESYNC_PATIENCE)));
+    let in_sync = wait_until_equal(&left, &outlook, over, deadline);
+    let after = guests::wait_until_settled(&nodes, &before, deadline);
+    let mut told = Vec::new();
+    for fate in &outlook.resources {
+        let verb = Verb::History {
+            resource: fate.resource.clone(),
+            count: DECISIONS,
+        };
+        let Response::History(history) = ask(&left, verb)? else {
+            return Err(unexpected().into());
+        };
+        let equal = in_sync.iter().find(|(name, _)| *name == fate.resource);
+        let (was, is) = (before.get(&fate.resource), after.get(&fate.resource));
+        told.push(Told {
+            resource: fate.resource.clone(),
+            outcome: match outcome(&history, node) {
+                Outcome::Unaffected if fate.fate == FateKind::Moves => Outcome::NotTakenOver,
+                outcome => outcome,
+            },
+            in_sync_after_seconds: equal.and_then(|(_, after)| Some((*after)?.as_secs_f64())),
+            guest: is.map(guest_words),
+            guest_killed_on: was.zip(is).and_then(|(was, is)| guests::killed_on(was, is)),
+            guest_is_down: was.is_some_and(guests::runs) && !is.is_some_and(guests::runs),
+        });
+    }
+    match context.output {
+        Output::Json => context.put_json(&told, false)?,
+        Output::Plain => {
+            for one in &told {
+                context.put(&line(one, &outlook.node))?;
+            }
+        }
+    }
+    if let Some(report) = told.iter().find_map(|it| failure(it, &outlook.node)) {
+        return Err(report.into());
+    }
+    let is_known = |it: &Told| in_sync.iter().any(|(name, _)| *name == it.resource);
+    let Some(late) = told.iter().find(|it| !is_known(it)) else {
+        return Ok(exit::OK);
+    };
+    let name = &late.resource;
+    let what = format!("the drill is over, but {name} is not in sync yet");
+    let why = "its replicas were not equal in time: see what its resync waits for";
+    let report = ErrorReport::new(ErrorId::TimedOut, what, why);
+    Err(report.next(format!("twinadm status {name}")).into())
+}
+
+/// Refuses a drill that would end before the takeovers that it is meant to show.
+fn check_duration(report: &WhatIfReport, time: Duration) -> Result<(), ErrorReport> {
+    let moves = report
+        .resources
+        .iter()
+        .filter(|it| it.fate == FateKind::Moves);
+    let takeovers = moves.filter_map(|it| Duration::try_from_secs_f64(it.after_seconds?).ok());
+    let Some(takeover) = takeovers.max().filter(|it| time < shortest_drill(*it)) else {
+        return Ok(());
+    };
+    let (name, needed) = (&report.dead, shortest_drill(takeover).as_secs());
+    let why = format!(
+        "{} s is too short: {} takes over after about {:.1} s, and before that guests on {name} may already be killed",
+        time.as_secs_f64(),
+        report.node,
+        takeover.as_secs_f64()
+    );
+    let report = ErrorReport::new(ErrorId::DrillRefused, format!("{name} is not cut off"), why);
+    Err(report.next(format!("twinadm drill isolate {name} --for {needed}s")))
+}
+
+/// The shortest drill, in whole seconds, in which a takeover that is due after `takeover` can complete.
+fn shortest_drill(takeover: Duration) -> Duration {
+    // The vote and its records on disk come after that time.
+    let needed = takeover.saturating_add(takeover / 4 + Duration::from_secs(1));
+    let rounded = u64::from(needed.subsec_nanos() > 0);
+    Duration::from_secs(needed.as_secs().saturating_add(rounded))
+}
+
+/// The error for a resource that has not failed over as predicted. `left`: the node that was not cut off.
+fn failure(told: &Told, left: &str) -> Option<ErrorReport> {
+    let name = &told.resource;
+    if told.outcome == Outcome::NotTakenOver {
+        let what = format!("the drill is over, but {left} has not taken {name} over");
+        let why = "the takeover was refused, or took longer than the drill";
+        let report = ErrorReport::new(ErrorId::TimedOut, what, why);
+        return Some(report.next(format!("twinadm history {name} --node {left}")));
+    }
+    told.guest_is_down.then(|| {
+        let what = format!("the drill is over, but the guest of {name} does not run");
+        let report = ErrorReport::new(ErrorId::GuestNotStarted, what, "it ran before the drill");
+        report.next(format!("twinadm status {name} --node {left}"))
+    })
+}
+
+/// Waits until both replicas of each resource are in sync. Returns how long after `over`
+/// each resource was; `None` for one that is not resynced now, so that it was not waited for.
+fn wait_until_equal(
+    left: &Context,
+    outlook: &WhatIfReport,
+    over: std::time::Instant,
+    deadline: Deadline,
+) -> Vec<(String, Option<Duration>)> {
+    let mut in_sync: Vec<(String, Option<Duration>)> = Vec::new();
+    loop {
+        // The remaining node cannot be reached yet if this machine is the one that was cut off.
+        if let Ok(Response::Status(status)) = ask(left, Verb::Status { resource: None }) {
+            for resource in &status.resources {
+                let known = in_sync.iter().any(|(name, _)| *name == resource.name);
+                // A resource that no node serves is not resynced.
+                let is_served = resource.view_primary.is_some() && !resource.held;
+                let is_equal = resource.in_sync.len() == 2;
+                if !known && (is_equal || !is_served) {
+                    let after = now().saturating_duration_since(over);
+                    in_sync.push((resource.name.clone(), is_equal.then_some(after)));
+                }
+            }
+        }
+        if in_sync.len() >= outlook.resources.len() || deadline.is_over() {
+            return in_sync;
+        }
+        pause(POLL);
+    }
+}
+
+/// What happened to one resource.
+#[derive(Debug, Serialize)]
+struct Told {
+    resource: String,
+    #[serde(flatten)]
+    outcome: Outcome,
+    in_sync_after_seconds: Option<f64>,
+    guest: Option<String>,
+    /// The node on which the drill has ended the guest's process.
+    guest_killed_on: Option<String>,
+    /// The guest ran before the drill, and does not run now.
+    guest_is_down: bool,
+}
+
+/// What the remaining node did meanwhile.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[serde(tag = "outcome", rename_all = "kebab-case")]
+enum Outcome {
+    /// It took the resource over.
+    TookOver { after_seconds: f64 },
+    /// It served the resource before, and went on without the other node.
+    WentOn { after_seconds: f64 },
+    /// It should have taken the resource over, and has not.
+    NotTakenOver,
+    /// No decision was needed.
+    Unaffected,
+}
+
+/// What the history says since the newest order of this drill.
+fn outcome(history: &HistoryReport, isolated: &str) -> Outcome {
+    let order = format!("drill isolate {isolated}");
+    let is_order = |entry: &HistoryEntry| entry.kind == "order" && entry.text.starts_with(&order);
+    let Some(begun) = history.entries.iter().rposition(is_order) else {
+        return Outcome::Unaffected;
+    };
+    let delay = u64::try_from(DRILL_DELAY.as_millis()).unwrap_or(u64::MAX);
+    let cut_at = history.entries[begun].unix_millis.saturating_add(delay);
+    let after = |entry: &HistoryEntry| {
+        Duration::from_millis(entry.unix_millis.saturating_sub(cut_at)).as_secs_f64()
+    };
+    let later = &history.entries[begun + 1..];
+    let first = |kind: &str| later.iter().find(|entry| entry.kind == kind);
+    let decided_here = |entry: &&HistoryEntry| entry.by.as_deref() == Some(&history.node);
+    match (first("primary"), first("view").filter(decided_here)) {
+        (Some(entry), _) => Outcome::TookOver {
+            after_seconds: after(entry),
+        },
+        (None, Some(entry)) => Outcome::WentOn {
+            after_seconds: after(entry),
+        },
+        (None, None) => Outcome::Unaffected,
+    }
+}
+
+fn guest_words(guest: &GuestStatus) -> String {
+    let node = guest.node.as_deref().unwrap_or("-");
+    format!("{}@{node} {}", guest.domain, guest.state)
+}
+
+fn line(told: &Told, left: &str) -> String {
+    let what = match told.outcome {
+        Outcome::TookOver { after_seconds } => {
+            format!("{left} took over after {after_seconds:.2} s")
+        }
+        Outcome::WentOn { after_seconds } => {
+            format!("{left} continued alone after {after_seconds:.2} s")
+        }
+        Outcome::NotTakenOver => format!("{left} did not take over"),
+        Outcome::Unaffected => "no failover was needed".to_owned(),
+    };
+    let equal = match told.in_sync_after_seconds {
+        Some(after) => format!("both replicas up to date {after:.1} s after the end"),
+        None => "the replicas are not in sync yet: twinadm status".to_owned(),
+    };
+    let guest = told.guest.as_ref().map(|it| match &told.guest_killed_on {
+        Some(node) => format!("; guest killed on {node}, now {it}"),
+        None => format!("; guest {it}"),
+    });
+    format!(
+        "{}  {what}; {equal}{}\n",
+        told.resource,
+        guest.unwrap_or_default()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use twinblk::controller::Timing;
+
+    use super::*;
+
+    fn history(entries: &[(u64, &str, &str, &str)]) -> HistoryReport {
+        HistoryReport {
+            schema: String::new(),
+            node: "kvm-b".to_owned(),
+            resource: "vm-web".to_owned(),
+            entries: entries
+                .iter()
+                .map(|(at, kind, by, text)| HistoryEntry {
+                    unix_millis: 1_000_000 + at,
+                    kind: (*kind).to_owned(),
+                    view: None,
+                    by: Some((*by).to_owned()),
+                    text: (*text).to_owned(),
+                })
+                .collect(),
+            more: false,
+        }
+    }
+
+    const ORDER: &str = "drill isolate kvm-a: kvm-a is cut off from the others for 5 s";
+
+    #[test]
+    fn a_takeover_is_timed_from_the_cut_of_this_drill() {
+        let told = history(&[
+            (0, "order", "user 0", ORDER),
+            (900, "primary", "kvm-b", "Primary here in view 3"),
+            (9_000, "order", "user 0", ORDER),
+            (9_980, "takeover", "kvm-b", "taking over, because"),
+            (10_000, "view", "kvm-b", "view 7 (TookOver)"),
+            (10_010, "primary", "kvm-b", "Primary here in view 7"),
+        ]);
+        let after_seconds = 0.71;
+        assert_eq!(outcome(&told, "kvm-a"), Outcome::TookOver { after_seconds });
+        assert_eq!(outcome(&told, "kvm-c"), Outcome::Unaffected);
+    }
+
+    #[test]
+    fn who_served_before_went_on_alone_or_noticed_nothing() {
+        let order = (0, "order", "user 0", ORDER);
+        let removed = (520, "view", "kvm-b", "view 4 (Removed)");
+        let after_seconds = 0.22;
+        assert_eq!(
+            outcome(&history(&[order, removed]), "kvm-a"),
+            Outcome::WentOn { after_seconds }
+        );
+        assert_eq!(outcome(&history(&[order]), "kvm-a"), Outcome::Unaffected);
+    }
+
+    #[test]
+    fn what_came_of_it_is_one_line() {
+        let told = Told {
+            resource: "vm-web".to_owned(),
+            outcome: Outcome::TookOver {
+                after_seconds: 0.712,
+            },
+            in_sync_after_seconds: Some(1.3),
+            guest: Some("web@kvm-b running".to_owned()),
+            guest_killed_on: Some("kvm-a".to_owned()),
+            guest_is_down: false,
+        };
+        assert_eq!(
+            line(&told, "kvm-b"),
+            "vm-web  kvm-b took over after 0.71 s; both replicas up to date 1.3 s after the end; guest \
+             killed on kvm-a, now web@kvm-b running\n"
+        );
+        assert_eq!(failure(&told, "kvm-b"), None);
+        let down = Told {
+            guest_is_down: true,
+            ..told
+        };
+        assert_eq!(failure(&down, "kvm-b").unwrap().id, "E1015");
+        let stayed = Told {
+            outcome: Outcome::NotTakenOver,
+            ..down
+        };
+        assert!(line(&stayed, "kvm-b").starts_with("vm-web  kvm-b did not take over;"));
+        assert_eq!(failure(&stayed, "kvm-b").unwrap().exit, exit::TIMEOUT);
+    }
+
+    /// The help of `--for` names these times.
+    #[test]
+    fn a_drill_outlasts_the_grant() {
+        let all = [Timing::FAST, Timing::DEFAULT, Timing::RELAXED];
+        assert_eq!(all.map(|it| shortest_drill(it.grant).as_secs()), [2, 5, 14]);
+    }
+}

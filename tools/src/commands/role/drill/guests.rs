@@ -1,0 +1,81 @@
+//! What a drill does to guests. Only the node that serves a resource sees its guest, so both data nodes are asked.
+
+use std::collections::BTreeMap;
+
+use replicator::admin::{GuestStatus, Response, Verb};
+use replicator::types::{GuestPhase, Role};
+
+use crate::client::ask;
+use crate::context::Context;
+use crate::context::clock::{Deadline, POLL, pause};
+
+/// The guests by resource, each as the Primary reports it.
+pub(super) type Guests = BTreeMap<String, GuestStatus>;
+
+/// Asks each of `nodes`. One that does not answer is left out.
+pub(super) fn observe(nodes: &[Context]) -> Guests {
+    let statuses =
+        nodes
+            .iter()
+            .filter_map(|node| match ask(node, Verb::Status { resource: None }) {
+                Ok(Response::Status(status)) => Some(status),
+                _ => None,
+            });
+    let resources = statuses.flat_map(|it| it.resources);
+    let served = resources.filter(|it| it.role == Some(Role::Primary));
+    served.filter_map(|it| Some((it.name, it.guest?))).collect()
+}
+
+/// Waits until each guest that ran `before` runs again or has been given up.
+pub(super) fn wait_until_settled(nodes: &[Context], before: &Guests, deadline: Deadline) -> Guests {
+    loop {
+        let now = observe(nodes);
+        let is_settled = |name| {
+            now.get(name)
+                .is_some_and(|it| runs(it) || it.phase() == GuestPhase::Blocked)
+        };
+        let mut ran = before.iter().filter(|(_, guest)| runs(guest));
+        if ran.all(|(name, _)| is_settled(name)) || deadline.is_over() {
+            return now;
+        }
+        pause(POLL);
+    }
+}
+
+pub(super) fn runs(guest: &GuestStatus) -> bool {
+    guest.phase().is_running()
+}
+
+/// The node on which the guest's process has ended between two observations. An older daemon reports no process id;
+/// then only a change of the node shows it.
+pub(super) fn killed_on(before: &GuestStatus, after: &GuestStatus) -> Option<String> {
+    let had_process = before.pid.is_some() || runs(before);
+    let is_same = before.node == after.node && before.pid == after.pid;
+    before.node.clone().filter(|_| had_process && !is_same)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guest_was_killed_if_its_process_is_another_one() {
+        let guest = |node: &str, state: &str, pid| GuestStatus {
+            node: Some(node.to_owned()),
+            state: state.to_owned(),
+            pid,
+            ..GuestStatus::default()
+        };
+        let before = guest("kvm-a", "running", Some(7));
+        assert_eq!(killed_on(&before, &before), None);
+        for after in [
+            guest("kvm-a", "running", Some(8)),
+            guest("kvm-a", "blocked", None),
+            guest("kvm-b", "running", Some(7)),
+        ] {
+            assert_eq!(killed_on(&before, &after).as_deref(), Some("kvm-a"));
+        }
+        let started = guest("kvm-b", "running", Some(9));
+        assert_eq!(killed_on(&guest("kvm-a", "off", None), &started), None);
+    }
+}

@@ -1,0 +1,80 @@
+//! `primary --force`: prints what would be given up, and on a terminal asks for the resource's name and the
+//! number of the view that is given up.
+
+use std::io::{self, BufRead, IsTerminal, Write};
+
+use replicator::admin::{ErrorId, Verb, exit};
+
+use crate::cli;
+use crate::client::orders::{self, first_failure, give_one};
+use crate::context::{Context, Failure, Output};
+
+/// Longest answer that is read, in bytes.
+const ANSWER_LEN_MAX: u64 = 256;
+
+/// Forces one resource after the other; the first failure decides the exit code. `--yes` does not answer this
+/// question.
+///
+/// # Errors
+/// If the daemon cannot be reached or a selector fits nothing.
+pub(crate) fn primary(context: &Context, arguments: &cli::Primary) -> Result<u8, Failure> {
+    let mut code = exit::OK;
+    for name in orders::names(context, &arguments.resources)? {
+        let this = match give_one(context, &name, force(&name, arguments.yes_lose.clone())) {
+            Err(Failure::Report(report)) => {
+                context.tell_error(&report);
+                let would_lose = report.id == ErrorId::WouldLose.code();
+                match would_lose.then(|| ask(context, &name)).flatten() {
+                    Some(typed) => confirmed(context, &name, typed)?,
+                    None => report.exit,
+                }
+            }
+            done => done?,
+        };
+        code = first_failure(code, this);
+    }
+    Ok(code)
+}
+
+/// The order, with what was typed to accept the loss.
+fn force(name: &str, yes_lose: Option<String>) -> Verb {
+    Verb::Primary {
+        resource: name.to_owned(),
+        force: true,
+        yes_lose,
+    }
+}
+
+fn confirmed(context: &Context, name: &str, typed: String) -> Result<u8, Failure> {
+    match give_one(context, name, force(name, Some(typed))) {
+        Err(Failure::Report(report)) => {
+            context.tell_error(&report);
+            Ok(report.exit)
+        }
+        done => done,
+    }
+}
+
+/// The resource's name and a view, if a person typed exactly that; `None` if nobody can be asked.
+fn ask(context: &Context, name: &str) -> Option<String> {
+    let person = io::stdin().is_terminal() && io::stderr().is_terminal();
+    if !person || context.output == Output::Json {
+        return None;
+    }
+    let mut stderr = io::stderr().lock();
+    write!(
+        stderr,
+        "to accept this loss, type {name}@VIEW, with the view's number as printed above; anything else changes \
+         nothing: "
+    )
+    .ok()?;
+    stderr.flush().ok()?;
+    let mut answer = String::new();
+    let mut limited = io::Read::take(io::stdin().lock(), ANSWER_LEN_MAX);
+    limited.read_line(&mut answer).ok()?;
+    let answer = answer.trim();
+    // The daemon compares the number with that of the current view.
+    let view = answer.strip_prefix(name)?.strip_prefix('@')?;
+    let digits = !view.is_empty() && view.bytes().all(|byte| byte.is_ascii_digit());
+    digits.then(|| answer.to_owned())
+}

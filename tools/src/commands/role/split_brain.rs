@@ -1,0 +1,336 @@
+//! `split-brain`: shows both sides of a resource whose replicas were served separately, and ends that state.
+//!
+//! Nothing is decided here: each side reports what it holds, and the side that loses its data carries out an
+//! `invalidate`, with all its refusals.
+
+use std::fmt::Write;
+
+use replicator::admin::{ErrorId, ErrorReport, OUTSIDE_WRITES, ResourceStatus, Verb, exit};
+use replicator::types::Role;
+use serde_json::{Value, json};
+
+use crate::cli;
+use crate::client::orders::{give_one, snapshot};
+use crate::context::{Context, Failure, Output};
+use replicator::admin::text::size;
+
+/// What a node reports about the resource, or why it does not.
+struct Side {
+    node: String,
+    said: Result<ResourceStatus, ErrorReport>,
+}
+
+impl Side {
+    /// Bytes that this side wrote and the other one never acknowledged, as far as this side knows; `None` if
+    /// it does not.
+    fn marked_bytes(&self) -> Option<u64> {
+        let said = self.said.as_ref().ok()?;
+        let volumes = said.peers.iter().flat_map(|peer| &peer.volumes);
+        volumes
+            .map(|volume| volume.out_of_sync_bytes)
+            .try_fold(0_u64, |sum, bytes| Some(sum.saturating_add(bytes?)))
+    }
+
+    fn is_primary(&self) -> bool {
+        self.said
+            .as_ref()
+            .is_ok_and(|said| said.role == Some(Role::Primary))
+    }
+
+    fn is_diverged(&self) -> bool {
+        let has_outside_writes = |said: &ResourceStatus| {
+            let mut errors = said.volumes.iter().filter_map(|it| it.disk_error.as_ref());
+            errors.any(|it| it == OUTSIDE_WRITES)
+        };
+        self.said.as_ref().is_ok_and(|said| {
+            has_outside_writes(said) || said.peers.iter().any(|peer| peer.diverged)
+        })
+    }
+}
+
+/// Both sides, beginning with the node that was asked.
+fn sides(context: &Context, name: &str) -> Result<Vec<Side>, Failure> {
+    let own = snapshot(context, Some(name))?;
+    let peers: Vec<_> = own
+        .resources
+        .iter()
+        .flat_map(|resource| resource.peers.iter().map(|peer| peer.node.clone()))
+        .collect();
+    let mut sides = Vec::new();
+    for resource in own.resources {
+        sides.push(Side {
+            node: own.node.clone(),
+            said: Ok(resource),
+        });
+    }
+    for peer in peers {
+        let there = Context {
+            node: Some(peer.clone()),
+            ..context.clone()
+        };
+        let said = snapshot(&there, Some(name)).and_then(|mut status| {
+            let nothing = || {
+                ErrorReport::new(
+                    ErrorId::NoSuchResource,
+                    name,
+                    "it did not report this resource",
+                )
+            };
+            status.resources.pop().ok_or_else(nothing)
+        });
+        sides.push(Side { node: peer, said });
+    }
+    Ok(sides)
+}
+
+/// `split-brain show`.
+///
+/// # Errors
+/// If the daemon cannot be reached or there is no such resource.
+pub(crate) fn show(context: &Context, arguments: &cli::OneResource) -> Result<u8, Failure> {
+    let name = &arguments.resource;
+    let sides = sides(context, name)?;
+    match context.output {
+        Output::Plain => context.put(&text(name, &sides))?,
+        Output::Json => context.put_json(&document(name, &sides), false)?,
+    }
+    Ok(exit::OK)
+}
+
+fn diverged(sides: &[Side]) -> bool {
+    sides.iter().any(Side::is_diverged)
+}
+
+fn text(name: &str, sides: &[Side]) -> String {
+    let is_diverged = diverged(sides);
+    let what = match is_diverged {
+        true => "the two replicas have different histories; neither is overwritten",
+        false => "the two replicas are not known to have different histories",
+    };
+    let mut text = format!("{name}: {what}\n");
+    for side in sides {
+        let lines = match &side.said {
+            Err(report) => format!("  {} does not answer: {}\n", side.node, report.what),
+            Ok(said) => side_text(side, said),
+        };
+        text += &lines;
+    }
+    if is_diverged {
+        text += &ways_out(name, sides);
+    }
+    text
+}
+
+/// What a side holds, and what only it has.
+fn side_text(side: &Side, said: &ResourceStatus) -> String {
+    let disk = said.volumes.first().and_then(|volume| volume.disk);
+    let state = format!(
+        "  {} role:{} disk:{} view:{}{}",
+        side.node,
+        word(said.role.as_ref()),
+        word(disk.as_ref()),
+        said.view.map_or("none".to_owned(), |view| view.to_string()),
+        if said.forced && side.is_primary() {
+            " forced:yes"
+        } else {
+            ""
+        }
+    );
+    let other = said.peers.first().map_or("the other", |peer| &peer.node);
+    let wrote = match side.marked_bytes() {
+        Some(0) => format!("wrote nothing that {other} is known to lack"),
+        Some(bytes) => format!("wrote {} that {other} may lack", size(bytes)),
+        None => format!("it is not known how much it wrote that {other} may lack"),
+    };
+    format!("{state}\n    {wrote}\n")
+}
+
+/// The commands that end the state, for each side that could be kept.
+fn ways_out(name: &str, sides: &[Side]) -> String {
+    let mut text = String::new();
+    let mut left = sides.iter().filter_map(|side| side.said.as_ref().ok());
+    if let Some(left) = left.find(|said| said.removed) {
+        // Not a split brain: one of the two is left over from another resource.
+        let words = [&left.status, &left.action];
+        for words in words.into_iter().flatten() {
+            writeln!(text, "{words}").unwrap_or(());
+        }
+        return text;
+    }
+    for keep in sides {
+        let resolve = format!("twinadm split-brain resolve {name} --keep {}", keep.node);
+        let first = match sides.iter().find(|side| side.is_primary()) {
+            Some(primary) if primary.node != keep.node => format!(
+                "twinadm secondary {name} --node {}, then twinadm primary {name} --force --node {}, \
+                 then ",
+                primary.node, keep.node
+            ),
+            Some(_) => String::new(),
+            None => format!("twinadm primary {name} --force --node {}, then ", keep.node),
+        };
+        writeln!(text, "keep {}: {first}{resolve}", keep.node).unwrap_or(());
+    }
+    text
+}
+
+fn word(state: Option<&impl ToString>) -> String {
+    state.map_or("none".to_owned(), ToString::to_string)
+}
+
+fn document(name: &str, sides: &[Side]) -> Value {
+    let of = |side: &Side| {
+        let said = side.said.as_ref().ok();
+        json!({
+            "node": side.node,
+            "reachable": said.is_some(),
+            "role": said.and_then(|said| said.role).map(|role| role.to_string()),
+            "view": said.and_then(|said| said.view),
+            "forced": said.map(|said| said.forced),
+            "marked_bytes": side.marked_bytes(),
+        })
+    };
+    json!({
+        "schema": "twinblk.split-brain/1",
+        "resource": name,
+        "diverged": diverged(sides),
+        "sides": sides.iter().map(of).collect::<Vec<_>>(),
+    })
+}
+
+/// `split-brain resolve`.
+///
+/// # Errors
+/// If both have the same history, the node to keep is not Primary, or the other one refuses.
+pub(crate) fn resolve(context: &Context, arguments: &cli::Resolve) -> Result<u8, Failure> {
+    let name = arguments.resource.resource.as_deref().unwrap_or_default();
+    let keep = &arguments.keep;
+    let sides = sides(context, name)?;
+    let what = format!("refusing `split-brain resolve {name} --keep {keep}`");
+    let Some(kept) = sides.iter().find(|side| side.node == *keep) else {
+        let report = ErrorReport::new(
+            ErrorId::NoSuchPart,
+            what,
+            format!("{keep} holds no replica"),
+        );
+        return Err(report.into());
+    };
+    let Some(other) = sides.iter().find(|side| side.node != *keep) else {
+        let report = ErrorReport::new(ErrorId::NoSuchPart, what, "there is no other replica");
+        return Err(report.into());
+    };
+    if !diverged(&sides) {
+        let why = "the two replicas are not known to have different histories";
+        let report = ErrorReport::new(ErrorId::Unrelated, what, why);
+        return Err(report.next(format!("twinadm status {name}")).into());
+    }
+    if !kept.is_primary() {
+        let why = format!("{keep} is not Primary, so nothing can be copied from it");
+        let mut report = ErrorReport::new(ErrorId::NoPrimary, what, why);
+        if other.is_primary() {
+            report = report.next(format!("twinadm secondary {name} --node {}", other.node));
+        }
+        let report = report
+            .next(format!("twinadm primary {name} --force --node {keep}"))
+            .next(format!(
+                "then: twinadm split-brain resolve {name} --keep {keep}"
+            ));
+        return Err(report.into());
+    }
+    let there = Context {
+        node: Some(other.node.clone()),
+        ..context.clone()
+    };
+    // `--yes` does not answer this: the loss is reported first, and then has to be typed.
+    let invalidate = Verb::Invalidate {
+        resource: name.to_owned(),
+        from: keep.clone(),
+        yes_discard: arguments.yes_discard,
+    };
+    let code =
+        give_one(&there, name, invalidate).map_err(|failure| in_own_words(failure, name, keep))?;
+    if code == exit::OK {
+        // Both nodes stopped connecting after they had refused each other.
+        for node in [&other.node, keep] {
+            let there = Context {
+                node: Some(node.clone()),
+                ..context.clone()
+            };
+            let connect = Verb::Connect {
+                resource: name.to_owned(),
+                peer: None,
+            };
+            give_one(&there, name, connect)?;
+        }
+    }
+    Ok(code)
+}
+
+/// The side that loses its data reports errors about `invalidate`; this puts the verb that the user typed in
+/// its place.
+fn in_own_words(failure: Failure, name: &str, keep: &str) -> Failure {
+    let Failure::Report(mut report) = failure else {
+        return failure;
+    };
+    let typed = report
+        .next
+        .iter()
+        .find_map(|step| step.split_once("--yes-discard="));
+    if let Some((_, size)) = typed {
+        let resolve = format!("twinadm split-brain resolve {name} --keep {keep}");
+        report.next = vec![
+            format!("look first: twinadm split-brain show {name}"),
+            format!("discard them: {resolve} --yes-discard={size}"),
+        ];
+    }
+    Failure::Report(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::render::samples::healthy;
+
+    fn side(node: &str, role: Role, forced: bool, bytes: u64) -> Side {
+        let mut said = healthy().resources.remove(1);
+        said.role = Some(role);
+        said.forced = forced;
+        said.peers[0].node = if node == "kvm-a" { "kvm-b" } else { "kvm-a" }.to_owned();
+        said.peers[0].diverged = true;
+        said.peers[0].volumes[0].out_of_sync_bytes = Some(bytes);
+        Side {
+            node: node.to_owned(),
+            said: Ok(said),
+        }
+    }
+
+    #[test]
+    fn both_sides_and_both_ways_out_are_told() {
+        let sides = [
+            side("kvm-b", Role::Primary, true, 0),
+            side("kvm-a", Role::Secondary, false, 4 << 20),
+        ];
+        let text = text("vm-web", &sides);
+        for wanted in [
+            "different histories",
+            "kvm-b role:Primary disk:UpToDate view:7 forced:yes",
+            "wrote 4.0 MiB that kvm-b may lack",
+            "keep kvm-b: twinadm split-brain resolve vm-web --keep kvm-b",
+            "keep kvm-a: twinadm secondary vm-web --node kvm-b, then twinadm primary vm-web --force",
+        ] {
+            assert!(text.contains(wanted), "{wanted}: {text}");
+        }
+        let document = document("vm-web", &sides);
+        assert_eq!(document["sides"][1]["marked_bytes"], 4 << 20);
+        assert_eq!(document["diverged"], true);
+    }
+
+    #[test]
+    fn a_side_that_does_not_answer_is_named() {
+        let gone = Side {
+            node: "kvm-a".to_owned(),
+            said: Err(ErrorReport::new(ErrorId::NodeUnreachable, "no route", "")),
+        };
+        let text = text("vm-web", &[side("kvm-b", Role::Primary, true, 0), gone]);
+        assert!(text.contains("kvm-a does not answer: no route"), "{text}");
+    }
+}

@@ -1,0 +1,187 @@
+//! `schema`: prints what programs and editors need to read our output and write our files.
+//!
+//! The schema of `status --json` is generated from the types. That of the files is written by hand, and a test
+//! compares it with every key that the configuration prints.
+
+use replicator::admin::{ErrorId, ErrorReport, Status, exit};
+use serde_json::Value;
+
+use crate::cli::{Schema, SchemaOf};
+use crate::context::{Context, Failure};
+
+/// Schema of the configuration files, in JSON Schema draft 2020-12.
+const CONFIG: &str = include_str!("config.json");
+
+/// Prints one of the schemas.
+///
+/// # Errors
+/// If nobody reads it.
+pub(crate) fn schema(context: &Context, arguments: &Schema) -> Result<u8, Failure> {
+    match arguments.of {
+        SchemaOf::Config => context.put(CONFIG)?,
+        SchemaOf::Status => context.put_json(&of_status()?, false)?,
+    }
+    Ok(exit::OK)
+}
+
+fn of_status() -> Result<Value, ErrorReport> {
+    serde_json::to_value(schemars::schema_for!(Status)).map_err(|error| {
+        ErrorReport::new(
+            ErrorId::BadRequest,
+            "the schema cannot be printed",
+            error.to_string(),
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use twinblk::config::{Checked, FileKind, SourceFile, parse};
+
+    use super::*;
+
+    /// The part of the schema that describes a table of the configuration.
+    fn part<'a>(root: &'a Value, path: &[String]) -> &'a Value {
+        let resolved = |it: &'a Value| match it["$ref"].as_str() {
+            Some(to) => &root["$defs"][to.trim_start_matches("#/$defs/")],
+            None => it,
+        };
+        path.iter().fold(root, |at, name| {
+            let at = resolved(at);
+            let next = match &at["properties"][name.as_str()] {
+                Value::Null => &at["additionalProperties"],
+                found => found,
+            };
+            let next = resolved(next);
+            match &next["items"] {
+                Value::Null => next,
+                items => resolved(items),
+            }
+        })
+    }
+
+    const CLUSTER: &str = include_str!("../../../../docs/examples/twinblk.toml");
+    const RESOURCE: &str = include_str!("../../../../docs/examples/resources.d/vm-web.toml");
+    const SERVICE: &str = include_str!("../../../../docs/examples/service/files.toml");
+
+    fn example() -> Checked {
+        let file = |kind, path: &str, text: &str| SourceFile {
+            kind,
+            path: path.to_owned(),
+            text: text.to_owned(),
+        };
+        let files = [
+            file(FileKind::Cluster, "a", CLUSTER),
+            file(FileKind::Resources, "b", RESOURCE),
+            file(FileKind::Resources, "c", SERVICE),
+        ];
+        parse(&files).expect("the examples are valid")
+    }
+
+    #[test]
+    fn every_key_of_the_configuration_is_in_its_schema_with_its_default() {
+        let root: Value = serde_json::from_str(CONFIG).unwrap();
+        let mut keys = 0;
+        for table in example().config.tables() {
+            let part = part(&root, &table.path);
+            assert_eq!(part["additionalProperties"], false, "{:?}", table.path);
+            for entry in &table.entries {
+                let known = &part["properties"][entry.key];
+                assert!(known.is_object(), "{:?} {}", table.path, entry.key);
+                keys += 1;
+            }
+        }
+        assert!(keys > 40, "{keys}");
+    }
+
+    /// The parser names all words of a key if it finds one there that resembles none of them.
+    #[test]
+    fn the_words_of_each_key_are_those_that_the_parser_accepts() {
+        let root: Value = serde_json::from_str(CONFIG).unwrap();
+        let text = example().config.to_toml(true);
+        let lines: Vec<&str> = text.lines().collect();
+        let (mut table, mut keys) = (Vec::new(), 0);
+        for (nr, line) in lines.iter().enumerate() {
+            if line.starts_with('[') {
+                let name = line.trim_matches(['[', ']']);
+                table = name.split('.').map(str::to_owned).collect();
+            }
+            let Some((key, _)) = line.split_once(" = ") else {
+                continue;
+            };
+            let place = [table.as_slice(), &[key.to_owned()]].concat();
+            let Some(words) = part(&root, &place)["enum"].as_array() else {
+                continue;
+            };
+            let mut words: Vec<String> = words.iter().map(Value::to_string).collect();
+            words.sort_unstable();
+            let wrong = format!("{key} = \"?????\"");
+            let mut changed = lines.clone();
+            changed[nr] = &wrong;
+            let file = SourceFile {
+                kind: FileKind::Cluster,
+                path: "a".to_owned(),
+                text: changed.join("\n"),
+            };
+            let found = parse(&[file]).unwrap_err();
+            let names_them = |label: &str| {
+                let mut named: Vec<&str> = label.split(" | ").collect();
+                named.sort_unstable();
+                named == words
+            };
+            let is_so = found.iter().any(|it| names_them(&it.label));
+            assert!(is_so, "{key}: {words:?} {found:?}");
+            keys += 1;
+        }
+        assert!(keys > 10, "{keys}");
+    }
+
+    /// The keys of all tables that the schema describes.
+    fn keys(schema: &Value) -> Vec<&str> {
+        let of_table = schema["properties"].as_object().into_iter();
+        let mut found: Vec<_> = of_table.flatten().map(|(key, _)| key.as_str()).collect();
+        match schema {
+            Value::Object(parts) => found.extend(parts.values().flat_map(keys)),
+            Value::Array(parts) => found.extend(parts.iter().flat_map(keys)),
+            _ => {}
+        }
+        found
+    }
+
+    #[test]
+    fn the_examples_show_every_key() {
+        let root: Value = serde_json::from_str(CONFIG).unwrap();
+        let lines = CLUSTER
+            .lines()
+            .chain(RESOURCE.lines())
+            .chain(SERVICE.lines());
+        let lines: Vec<_> = lines.map(|line| line.trim_start_matches("# ")).collect();
+        let keys = keys(&root);
+        assert!(keys.len() > 40, "{keys:?}");
+        for key in keys {
+            let written = format!("{key} = ");
+            let shows = |line: &&str| {
+                let mut of_header = line.split(['[', '.', ']']);
+                line.starts_with(&written)
+                    || (line.starts_with('[') && of_header.any(|it| it == key))
+            };
+            assert!(lines.iter().any(shows), "{key}");
+        }
+    }
+
+    #[test]
+    fn the_status_has_a_schema_with_all_its_words() {
+        let schema = of_status().unwrap();
+        let text = schema.to_string();
+        for word in [
+            "config_drift",
+            "peer_disk",
+            "UpToDate",
+            "SyncSource",
+            "resources",
+        ] {
+            assert!(text.contains(word), "{word}");
+        }
+        assert_eq!(schema["type"], "object");
+    }
+}

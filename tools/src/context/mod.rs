@@ -1,0 +1,292 @@
+//! What every verb needs: directories, options, and the ways to print.
+
+pub(crate) mod clock;
+pub(crate) mod interrupt;
+pub(crate) mod progress;
+
+use std::io::{self, BufRead, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use serde::Serialize;
+use twinblk::config::{Checked, Diagnostic, Earlier, Usable, load_usable};
+
+use crate::cli::selector::Selector;
+use crate::cli::{self, ColorChoice, Globals, OutputForm};
+use crate::render::message;
+
+/// Longest answer to a question that is read, in bytes.
+const ANSWER_LEN_MAX: u64 = 16;
+
+/// Form of the output.
+pub type Output = OutputForm;
+
+/// Why a verb ends early.
+#[derive(Debug)]
+pub enum Failure {
+    /// The error has not been printed yet.
+    Report(Box<ErrorReport>),
+    /// The error has been printed; only the exit code is left.
+    Told(u8),
+    /// The program that read our output has closed it: no error, and nothing more to print.
+    ReaderGone,
+}
+
+impl From<ErrorReport> for Failure {
+    fn from(report: ErrorReport) -> Self {
+        Self::Report(Box::new(report))
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::BrokenPipe => Self::ReaderGone,
+            _ => ErrorReport::new(
+                ErrorId::SystemRefused,
+                "cannot write the output",
+                error.to_string(),
+            )
+            .next("free some space, or write it to another place")
+            .into(),
+        }
+    }
+}
+
+/// What every verb needs.
+#[derive(Clone, Debug)]
+pub struct Context {
+    /// Directory of the configuration.
+    pub config_dir: PathBuf,
+    /// Directory of the daemon's sockets.
+    pub run_dir: PathBuf,
+    /// Name of the node that the verb is about; `None`: that of the daemon here.
+    pub node: Option<String>,
+    /// Only say what would change.
+    pub dry_run: bool,
+    /// Answer yes to questions, and accept losses.
+    pub yes: bool,
+    /// Form of data and errors.
+    pub output: Output,
+    /// No messages but errors.
+    pub quiet: bool,
+    /// Level of detail: how often `--verbose` was given.
+    pub verbose: u8,
+    /// How long to wait; `None` if `--timeout` was not given.
+    pub timeout: Option<Duration>,
+    /// Colour messages.
+    pub color: bool,
+}
+
+impl Context {
+    /// Reads the options and the environment.
+    #[must_use]
+    pub fn new(globals: &Globals) -> Self {
+        let from_environment = || std::env::var_os("TWINBLK_CONFIG").map(PathBuf::from);
+        let config = globals.config.clone().or_else(from_environment);
+        Self {
+            config_dir: config.unwrap_or_else(|| PathBuf::from("/etc/twinblk")),
+            run_dir: globals.run_dir.clone(),
+            node: globals.node.clone(),
+            dry_run: globals.dry_run,
+            yes: globals.yes,
+            output: globals.output,
+            quiet: globals.quiet,
+            verbose: globals.verbose,
+            timeout: globals.timeout,
+            color: wants_color(globals.color),
+        }
+    }
+
+    /// Whether `step` may be done: with `--yes`, or if a person at the terminal answers yes.
+    #[must_use]
+    pub fn agrees(&self, step: &str) -> bool {
+        let person = io::stdin().is_terminal() && io::stderr().is_terminal();
+        if self.yes || !person || self.output == Output::Json {
+            return self.yes;
+        }
+        let mut stderr = io::stderr().lock();
+        let asked = write!(stderr, "{step}? [y/N] ").and_then(|()| stderr.flush());
+        let mut answer = String::new();
+        let mut limited = io::Read::take(io::stdin().lock(), ANSWER_LEN_MAX);
+        asked.is_ok()
+            && limited.read_line(&mut answer).is_ok()
+            && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+    }
+
+    /// Loads the configuration. A file of `resources.d` that is wrong is left out, with a warning.
+    ///
+    /// # Errors
+    /// If `twinblk.toml` is invalid, or every resource is. The mistakes have been printed.
+    pub fn load_config(&self) -> Result<Checked, Failure> {
+        self.load_config_for(&[])
+    }
+
+    /// Like [`Self::load_config`], but also fails if the file of a `selected` resource is wrong.
+    pub(crate) fn load_config_for(&self, selected: &[Selector]) -> Result<Checked, Failure> {
+        let usable = self.load_usable().map_err(|found| self.refuse(&found))?;
+        let config = &usable.checked.config;
+        let names = selected.iter().filter_map(|it| it.resource.as_deref());
+        let mut missing = names.filter(|name| config.resource(name).is_none());
+        let needed = missing.find_map(|name| usable.refusal_of(name));
+        if let Some(file) = needed.or(usable
+            .refused
+            .first()
+            .filter(|_| config.resources.is_empty()))
+        {
+            return Err(self.refuse(&file.errors));
+        }
+        for file in usable.refused.iter().filter(|_| !self.quiet) {
+            let message = format!("{} is left out: {}", file.path, file.reason());
+            self.tell_diagnostics(&[Diagnostic::nowhere(ErrorId::FileRefused, message)]);
+        }
+        Ok(usable.checked)
+    }
+
+    /// Loads what is valid of the configuration, and prints nothing.
+    pub(crate) fn load_usable(&self) -> Result<Usable, Vec<Diagnostic>> {
+        load_usable(&self.config_dir, Earlier::default())
+    }
+
+    /// Prints the mistakes of a configuration, and returns the failure that they mean.
+    pub(crate) fn refuse(&self, found: &[Diagnostic]) -> Failure {
+        self.tell_diagnostics(found);
+        Failure::Told(exit_of(found))
+    }
+
+    /// Prints mistakes and warnings on stderr.
+    pub fn tell_diagnostics(&self, found: &[Diagnostic]) {
+        for diagnostic in found {
+            match self.output {
+                Output::Plain => {
+                    let text = message::diagnostic_text(diagnostic);
+                    tell(&message::coloured(&text, self.color));
+                }
+                Output::Json => tell(&message::error_json(&ErrorReport::from(diagnostic))),
+            }
+        }
+    }
+
+    /// Prints an error on stderr.
+    pub fn tell_error(&self, report: &ErrorReport) {
+        let report = &twinblk::system_error::attribute(report.clone());
+        match self.output {
+            Output::Plain => tell(&message::coloured(&message::error_text(report), self.color)),
+            Output::Json => tell(&message::error_json(report)),
+        }
+    }
+
+    /// Prints a warning on stderr, also with `--quiet`.
+    pub(crate) fn tell_warning(&self, report: &ErrorReport) {
+        let text = message::error_text(report).replacen("error", "warning", 1);
+        match self.output {
+            Output::Plain => tell(&message::coloured(&text, self.color)),
+            Output::Json => tell(&message::result_json(&format!(
+                "{}: {}",
+                report.what, report.why
+            ))),
+        }
+    }
+
+    /// Prints a message that is not an error on stderr, unless `--quiet` is set.
+    pub fn tell(&self, text: &str) {
+        if !self.quiet && self.output == Output::Plain {
+            tell(&format!("{text}\n"));
+        }
+    }
+
+    /// Prints what a verb has achieved, unless `--quiet` is set. With JSON that is a line on stderr, too, since such a
+    /// verb has no data for stdout.
+    pub fn tell_result(&self, text: &str) {
+        match self.output {
+            Output::Json if !self.quiet => tell(&message::result_json(text)),
+            Output::Json | Output::Plain => self.tell(text),
+        }
+    }
+
+    /// Writes whole lines of data to stdout.
+    ///
+    /// # Errors
+    /// If nobody reads it, or it cannot be written.
+    pub fn put(&self, text: &str) -> Result<(), Failure> {
+        let mut out = io::stdout().lock();
+        out.write_all(text.as_bytes())?;
+        out.flush()?;
+        Ok(())
+    }
+
+    /// Writes a JSON value to stdout, on one line or indented.
+    ///
+    /// # Errors
+    /// If nobody reads it, or it cannot be written.
+    pub fn put_json(&self, value: &impl Serialize, one_line: bool) -> Result<(), Failure> {
+        let text = if one_line {
+            serde_json::to_string(value)
+        } else {
+            serde_json::to_string_pretty(value)
+        };
+        let text = text.map_err(io::Error::from)?;
+        self.put(&format!("{text}\n"))
+    }
+
+    /// Replaces the report of a missing daemon by how to begin, if nothing is set up on this host yet. JSON output
+    /// keeps the original, and so does a run directory that is not the default.
+    #[must_use]
+    pub(crate) fn where_nothing_is_set_up(&self, report: &ErrorReport) -> ErrorReport {
+        let file = self.config_dir.join("twinblk.toml");
+        let is_asked_for = self.output == Output::Json || self.run_dir != Path::new(cli::RUN_DIR);
+        let no_daemon = report.id == ErrorId::DaemonUnreachable.code();
+        if !no_daemon || is_asked_for || !file.try_exists().is_ok_and(|exists| !exists) {
+            return report.clone();
+        }
+        ErrorReport {
+            why: format!(
+                "twinblk is not set up on this host yet: there is no {}",
+                file.display()
+            ),
+            next: vec![
+                "try it:     twinadm demo".to_owned(),
+                "set it up:  /usr/share/doc/twinblk/installing.md".to_owned(),
+            ],
+            ..report.clone()
+        }
+    }
+
+    /// Name of the node that the data on this machine belong to: `--node`, or else the host's name.
+    #[must_use]
+    pub fn local_node(&self) -> String {
+        self.node.clone().unwrap_or_else(|| {
+            nix::unistd::gethostname().map_or_else(
+                |_| "localhost".to_owned(),
+                |name| name.to_string_lossy().into_owned(),
+            )
+        })
+    }
+}
+
+/// Exit code for a refused configuration: that of its first error.
+pub(crate) fn exit_of(found: &[Diagnostic]) -> u8 {
+    let first = found.iter().find(|diagnostic| !diagnostic.id.is_warning());
+    first.map_or(replicator::admin::exit::OK, |diagnostic| {
+        diagnostic.id.exit()
+    })
+}
+
+/// Writes to stderr, and ignores errors: a closed stderr must not stop the verb.
+fn tell(text: &str) {
+    drop(io::stderr().lock().write_all(text.as_bytes()));
+}
+
+fn wants_color(choice: ColorChoice) -> bool {
+    let set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    match choice {
+        ColorChoice::Always => true,
+        ColorChoice::Never => false,
+        ColorChoice::Auto if set("NO_COLOR") => false,
+        ColorChoice::Auto if std::env::var_os("CLICOLOR_FORCE").is_some_and(|v| v != "0") => true,
+        ColorChoice::Auto => {
+            io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+        }
+    }
+}

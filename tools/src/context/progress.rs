@@ -1,0 +1,56 @@
+//! Percent, rate and ETA of a copy: redrawn in place on a terminal, and now and then as a line for a log.
+
+use std::io::{IsTerminal, Write};
+use std::time::{Duration, Instant};
+
+use replicator::admin::ResyncStatus;
+use replicator::admin::text::resync_line;
+
+use crate::context::clock::now;
+use crate::context::{Context, Output};
+
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(crate) struct CopyProgress<'a> {
+    context: &'a Context,
+    redraws: bool,
+    /// When the copy was first seen, and how many bytes were done then.
+    first: Option<(Instant, u64)>,
+    logged_at: Option<Instant>,
+}
+
+impl<'a> CopyProgress<'a> {
+    pub(crate) fn new(context: &'a Context) -> Self {
+        let is_wanted = !context.quiet && context.output == Output::Plain;
+        Self {
+            context,
+            redraws: is_wanted && std::io::stderr().is_terminal(),
+            first: None,
+            logged_at: None,
+        }
+    }
+
+    pub(crate) fn show(&mut self, done: u64, total: u64) {
+        let now = now();
+        let (began, before) = *self.first.get_or_insert((now, done));
+        let bytes = u128::from(done.saturating_sub(before));
+        let rate = (bytes * 1000).checked_div((now - began).as_millis());
+        let rate = rate.and_then(|it| u64::try_from(it).ok());
+        let line = resync_line(&ResyncStatus::new(done, total, rate, None));
+        if self.redraws {
+            // The terminal may be gone.
+            write!(std::io::stderr(), "\r\x1b[K{line}").ok();
+        } else if done >= total || self.logged_at.is_none_or(|at| now - at >= LOG_INTERVAL) {
+            self.context.tell(&line);
+            self.logged_at = Some(now);
+        }
+    }
+}
+
+impl Drop for CopyProgress<'_> {
+    fn drop(&mut self) {
+        if self.redraws && self.first.is_some() {
+            writeln!(std::io::stderr()).ok();
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Shows the progress of a copy, limits its rate, and ends it at Ctrl-C.
+
+use std::time::{Duration, Instant};
+
+use replicator::admin::{ErrorId, ErrorReport, exit};
+
+use super::error::Result;
+use crate::context::Context;
+use crate::context::clock::{POLL, now, pause};
+use crate::context::interrupt;
+use crate::context::progress::CopyProgress;
+
+pub(super) struct Meter<'a> {
+    progress: CopyProgress<'a>,
+    total: u64,
+    done: u64,
+    shown: Instant,
+    /// The limit in bytes per second, and the time from which more may be read.
+    limit: Option<(u64, Instant)>,
+}
+
+impl<'a> Meter<'a> {
+    pub(super) fn new(context: &'a Context, total: u64, limit: Option<u64>) -> Self {
+        let mut progress = CopyProgress::new(context);
+        if total > 0 {
+            progress.show(0, total);
+        }
+        Self {
+            progress,
+            total,
+            done: 0,
+            shown: now(),
+            limit: limit.map(|rate| (rate, now())),
+        }
+    }
+
+    pub(super) fn done(&self) -> u64 {
+        self.done
+    }
+
+    pub(super) fn advance(&mut self, bytes: u64) -> Result<()> {
+        self.done += bytes;
+        if let Some((rate, due)) = &mut self.limit {
+            let cost = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / *rate);
+            // A stall earns no burst.
+            *due = (*due + cost).max(now());
+            while now() < *due && !interrupt::is_pressed() {
+                pause(due.saturating_duration_since(now()).min(POLL));
+            }
+        }
+        if interrupt::is_pressed() {
+            let why = "the earlier backups are unchanged";
+            return Err(ErrorReport {
+                exit: exit::INTERRUPTED,
+                ..ErrorReport::new(ErrorId::BackupRefused, "the backup was interrupted", why)
+            });
+        }
+        if self.done < self.total && now() >= self.shown + POLL {
+            self.progress.show(self.done, self.total);
+            self.shown = now();
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) {
+        if self.total > 0 {
+            self.progress.show(self.total, self.total);
+        }
+    }
+}

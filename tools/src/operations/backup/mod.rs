@@ -1,0 +1,74 @@
+//! Incremental backups as chains of qcow2 files, and restoring them.
+//!
+//! ```text
+//! source (snapshot) → extents | thin → copy ─┬▶ qcow2 ───┬─ directory ─ chain ─▶ inspect | restore | retention
+//!              the previous backup's digests ┴▶ digests ─┘
+//! ```
+//!
+//! What has changed is decided by the digests in the directory, so the hosts and the engine keep no state for it.
+
+mod chain;
+mod copy;
+mod create;
+mod digests;
+mod directory;
+mod error;
+mod extents;
+mod files;
+mod guest;
+mod host;
+mod inspect;
+mod meter;
+mod qcow2;
+mod restore;
+mod retention;
+mod schedule;
+mod source;
+mod thin;
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorReport, Request, Response, Verb};
+
+pub(crate) use self::restore::{restore, restore_point};
+pub(crate) use self::schedule::unschedule;
+use crate::cli::{self, BackupVerb};
+use crate::client::local;
+use crate::client::{CONNECT_PATIENCE, Conversation};
+use crate::context::{Context, Failure};
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(600);
+
+pub(crate) fn backup(context: &Context, arguments: &cli::Backup) -> Result<u8, Failure> {
+    match (&arguments.verb, &arguments.create) {
+        (Some(BackupVerb::List { dir }), _) => inspect::list(context, dir),
+        (Some(BackupVerb::Verify { dir }), _) => inspect::verify(context, dir),
+        (Some(BackupVerb::Prune { dir, keep }), _) => retention::prune(context, dir, keep.get()),
+        (None, Some(arguments)) => create::create(context, arguments),
+        (None, None) => unreachable!("clap requires one of them"),
+    }
+}
+
+/// Refuses `--node` for another host: the directory is a path of this one.
+fn here(context: &Context, verb: &str) -> Result<Context, ErrorReport> {
+    local::node_name(context, verb)?;
+    Ok(Context {
+        node: None,
+        ..context.clone()
+    })
+}
+
+/// Sends a request that may wait for LVM or libvirt, to `node` or to the daemon here.
+fn request(context: &Context, node: Option<&str>, verb: Verb) -> Result<Response, ErrorReport> {
+    let request = Request {
+        node: node.map(str::to_owned),
+        ..verb.into()
+    };
+    let conversation = Conversation::begin(
+        &context.run_dir,
+        CONNECT_PATIENCE,
+        &request,
+        Some(ANSWER_TIMEOUT),
+    )?;
+    conversation.finish(|message| context.tell(message))
+}

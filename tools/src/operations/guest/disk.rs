@@ -1,0 +1,261 @@
+//! A guest's disk as libvirt has it.
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport};
+use twinblk::config::{Config, is_no_domain_name};
+use twinblk::guests::definition::{
+    Backing, Behind, Disk, Source, behind, check_xml, disk_of, disk_with, without_encryption,
+};
+
+use super::libvirt::Libvirt;
+use super::with_storage;
+use crate::cli::GuestDisk;
+use crate::client::local;
+use crate::client::orders::unexpected;
+use crate::context::Context;
+
+/// Arguments for a definition with its passwords, since it is written back.
+const DEFINITION: [&str; 3] = ["dumpxml", "--inactive", "--security-info"];
+
+/// A guest's disk as libvirt has it.
+pub(super) struct Found<'a> {
+    pub(super) libvirt: Libvirt,
+    pub(super) disk: &'a GuestDisk,
+    /// The disk as the domain will be started next.
+    pub(super) defined: Disk,
+    /// XML of the domain as it will be started next.
+    definition: String,
+    /// XML of the running domain; `None` if it does not run.
+    pub(super) running: Option<String>,
+}
+
+impl<'a> Found<'a> {
+    pub(super) fn look(
+        config: &Config,
+        node: &str,
+        disk: &'a GuestDisk,
+    ) -> Result<Self, ErrorReport> {
+        let libvirt = Libvirt::of(config.node(local::data_node(config, node)?));
+        let domain = disk.domain.as_str();
+        if is_no_domain_name(domain) {
+            let what = format!("{domain} is not accepted as the name of a domain");
+            return Err(unfit(
+                &what,
+                "virsh looks for a domain with that id or UUID first",
+            ));
+        }
+        let definition = libvirt.ask(&DEFINITION, &[domain])?;
+        if let Err(error) = check_xml(&definition) {
+            let what = format!("the definition of {domain} cannot be read");
+            return Err(ErrorReport::new(
+                ErrorId::LibvirtFailed,
+                what,
+                error.to_string(),
+            ));
+        }
+        let Some(defined) = disk_of(&definition, &disk.target) else {
+            let what = format!("{domain} has no disk {}", disk.target);
+            let why = "its definition names no such target";
+            let report = ErrorReport::new(ErrorId::NoSuchGuest, what, why);
+            return Err(report.next(format!("virsh domblklist {}", quoted(domain))));
+        };
+        let state = libvirt.ask(&["domstate"], &[domain])?;
+        let running = match state.trim() {
+            "shut off" | "crashed" => None,
+            _ => Some(libvirt.ask(&["dumpxml"], &[domain])?),
+        };
+        let found = Self {
+            libvirt,
+            disk,
+            defined,
+            definition,
+            running,
+        };
+        found.check_pending()?;
+        Ok(found)
+    }
+
+    /// Like [`Self::look`], for the libvirt of this host.
+    pub(super) fn here(
+        context: &Context,
+        config: &Config,
+        disk: &'a GuestDisk,
+    ) -> Result<Self, ErrorReport> {
+        Self::look(config, &local::node_name(context, "guest")?, disk)
+    }
+
+    /// Refuses a disk that was changed in the definition but not in the running domain.
+    pub(super) fn check_pending(&self) -> Result<(), ErrorReport> {
+        let source = |domain: &str| Some(disk_of(domain, &self.disk.target)?.top.source);
+        let next = Some(&self.defined.top.source);
+        if self
+            .running
+            .as_deref()
+            .is_none_or(|it| source(it).as_ref() == next)
+        {
+            return Ok(());
+        }
+        let what = format!("{} is left as it is", self.name());
+        let why = "its definition was changed: from its next start on it has another disk";
+        Err(unfit(&what, why).next("shut the guest down and start it first, or undo that change"))
+    }
+
+    /// What the disk is stored on now.
+    fn behind(&self) -> Option<Behind> {
+        let domain = self.running.as_ref().unwrap_or(&self.definition);
+        behind(domain, &self.disk.target)
+    }
+
+    /// The device or file that the disk is stored on, if it is not on a server.
+    pub(super) fn path(&self) -> Option<PathBuf> {
+        self.libvirt.path_of(self.defined.top.source.as_ref()?)
+    }
+
+    /// Whether the disk is stored on the export `name` of the daemon at `socket`.
+    pub(super) fn is_export(&self, name: &str, socket: &Path) -> bool {
+        let (name, socket) = (name.to_owned(), Some(socket.display().to_string()));
+        self.defined.top.source == Some(Source::Export { name, socket })
+    }
+
+    /// The definition without this disk.
+    pub(super) fn other_disks(&self) -> String {
+        let own = disk_with(&self.definition, &self.disk.target).unwrap_or_default();
+        self.definition.replacen(own, "", 1)
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("{} of {}", self.disk.target, self.disk.domain)
+    }
+
+    /// Length of the disk in bytes, as the guest sees it.
+    pub(super) fn len(&self) -> Result<u64, ErrorReport> {
+        let words = [self.disk.domain.as_str(), self.disk.target.as_str()];
+        let said = self.libvirt.ask(&["domblkinfo"], &words)?;
+        let mut lines = said
+            .lines()
+            .filter_map(|line| line.strip_prefix("Capacity:"));
+        let len = lines.next().and_then(|text| text.trim().parse().ok());
+        len.ok_or_else(|| {
+            unfit(
+                &format!("{} has no length", self.name()),
+                "virsh does not report it",
+            )
+        })
+    }
+
+    pub(super) fn must_run(&self, otherwise: &str) -> Result<(), ErrorReport> {
+        if self.running.is_some() {
+            return Ok(());
+        }
+        let what = format!("{} is not copied", self.name());
+        Err(
+            unfit(&what, "QEMU makes the copy, but the guest is shut off")
+                .next(format!(
+                    "virsh start {}, then run the command again",
+                    quoted(&self.disk.domain)
+                ))
+                .next(otherwise.to_owned()),
+        )
+    }
+
+    pub(super) fn must_be_off(&self, otherwise: &str) -> Result<(), ErrorReport> {
+        if self.running.is_none() {
+            return self.must_start_anew();
+        }
+        let what = format!("{} stays as it is", self.name());
+        let why = "the guest is running, and would continue to write to the old disk";
+        Err(unfit(&what, why).next(otherwise.to_owned()))
+    }
+
+    /// Refuses a guest whose memory was saved: the memory belongs to the old disk, and libvirt restores both
+    /// together.
+    pub(super) fn must_start_anew(&self) -> Result<(), ErrorReport> {
+        let domain = self.disk.domain.as_str();
+        let said = self.libvirt.ask(&["dominfo"], &[domain])?;
+        let mut lines = said
+            .lines()
+            .filter_map(|line| line.strip_prefix("Managed save:"));
+        if lines.next().is_none_or(|it| it.trim() != "yes") {
+            return Ok(());
+        }
+        let domain = quoted(domain);
+        let what = format!("{} stays as it is", self.name());
+        let why = "the guest's memory was saved, and it will continue from there with its old disk";
+        Err(unfit(&what, why)
+            .next(format!(
+                "to let it continue, and then shut it down: virsh start {domain}"
+            ))
+            .next(format!(
+                "or, to discard its memory: virsh managedsave-remove {domain}"
+            )))
+    }
+
+    /// Copies the disk to `backing` while the guest writes, then lets the guest go on with the copy.
+    pub(super) fn copy_to(&self, backing: &Backing) -> Result<(), ErrorReport> {
+        let GuestDisk { domain, target } = self.disk;
+        let disk = disk_with(&self.definition, target).ok_or_else(unexpected)?;
+        let disk = self.with_copy(disk, backing)?;
+        let copied = self.libvirt.copy_and_pivot(domain, target, &disk);
+        copied.or_else(|report| {
+            // Ctrl-C in the last moment, for example, ends `virsh` but not the change that it has requested.
+            let now = self.libvirt.ask(&["dumpxml"], &[domain]).ok();
+            let now = now.and_then(|definition| behind(&definition, target));
+            match now.is_some() && now != self.behind() {
+                true => Ok(()),
+                false => Err(report),
+            }
+        })
+    }
+
+    /// Changes the definition so that the guest is next started with `backing`, which has the same bytes as the old
+    /// disk.
+    pub(super) fn define(&self, backing: &Backing) -> Result<(), ErrorReport> {
+        let new = with_storage(&self.definition, &self.disk.target, backing);
+        self.libvirt.define(&new.ok_or_else(unexpected)?)
+    }
+
+    /// Like [`Self::define`], after [`Self::copy_to`].
+    pub(super) fn define_copy(&self, backing: &Backing) -> Result<(), ErrorReport> {
+        // The copy may have taken hours. libvirt has put the new disk into the definition itself, but not how to open
+        // it.
+        let definition = self.libvirt.ask(&DEFINITION, &[&self.disk.domain])?;
+        self.libvirt.define(&self.with_copy(&definition, backing)?)
+    }
+
+    /// A copy has what the guest sees, so it is not encrypted.
+    fn with_copy(&self, xml: &str, backing: &Backing) -> Result<String, ErrorReport> {
+        let target = &self.disk.target;
+        let new = with_storage(xml, target, backing);
+        new.and_then(|it| without_encryption(&it, target))
+            .ok_or_else(unexpected)
+    }
+}
+
+/// The related commands for the same disk, as they are typed.
+pub(super) struct DomainWords {
+    pub(super) bind: String,
+    pub(super) unbind: String,
+    pub(super) migrate_in: String,
+    pub(super) migrate_out: String,
+}
+
+impl DomainWords {
+    pub(super) fn of(found: &Found<'_>, place: &str) -> Self {
+        let GuestDisk { domain, target } = found.disk;
+        let (domain, target, place) = (quoted(domain), quoted(target), quoted(place));
+        let order =
+            |verb: &str, to: &str| format!("twinadm guest {verb} {domain} {target} --{to} {place}");
+        Self {
+            bind: order("bind", "into"),
+            unbind: order("unbind", "to"),
+            migrate_in: order("migrate-in", "into"),
+            migrate_out: order("migrate-out", "to"),
+        }
+    }
+}
+
+pub(super) fn unfit(what: &str, why: &str) -> ErrorReport {
+    ErrorReport::new(ErrorId::GuestDiskUnfit, what, why)
+}

@@ -1,0 +1,378 @@
+//! Checks what may become a guest's disk, and what would be lost. Changes nothing.
+
+use std::fs::OpenOptions;
+use std::io::{Seek, SeekFrom};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use nix::libc::O_EXCL;
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
+use replicator::types::{ByteLen, NodeId, Role};
+use twinblk::config::{Config, ResourceConfig, size_text};
+use twinblk::guests::definition::{Source, sources};
+
+use super::defined::uses;
+use super::disk::{DomainWords, Found, unfit};
+use super::overlay::lies_on;
+use crate::cli::selector::VolumeName;
+use crate::cli::{CopyTo, GuestDisk};
+use crate::client::local;
+use crate::client::orders::snapshot;
+use crate::commands::bench::export::Export;
+use crate::context::Context;
+use crate::operations::replica::create_md::{
+    check_no_writer, failed as path_failed, first_byte, is_device, is_same,
+};
+use crate::operations::replica::whose::{Heir, Order, check};
+
+/// A resource that starts a guest.
+pub(super) struct Starts<'a> {
+    pub(super) name: &'a str,
+    domain: &'a str,
+}
+
+/// Name of the resource that starts a guest accepted by `is_wanted`. The files here are searched, and then what each
+/// daemon has in force, since files may have changed meanwhile. A node that is away is skipped.
+pub(super) fn starter(
+    context: &Context,
+    config: &Config,
+    is_wanted: impl Fn(&Starts<'_>) -> bool,
+) -> Result<Option<String>, ErrorReport> {
+    let configured = config.resources.iter().filter_map(|it| {
+        let (name, domain) = (it.name.as_str(), it.guest.as_ref()?.domain.as_str());
+        Some(Starts { name, domain })
+    });
+    if let Some(found) = configured.into_iter().find(&is_wanted) {
+        return Ok(Some(found.name.to_owned()));
+    }
+    for node in [NodeId::A, NodeId::B] {
+        let there = Context {
+            node: Some(config.node_name(node).to_owned()),
+            ..context.clone()
+        };
+        let status = match snapshot(&there, None) {
+            Ok(status) => status,
+            Err(report) if report.exit == exit::UNREACHABLE => continue,
+            Err(report) => return Err(report),
+        };
+        let in_force = status.resources.iter().filter_map(|it| {
+            let (name, domain) = (it.name.as_str(), it.guest.as_ref()?.domain.as_str());
+            Some(Starts { name, domain })
+        });
+        if let Some(found) = in_force.into_iter().find(&is_wanted) {
+            return Ok(Some(found.name.to_owned()));
+        }
+    }
+    Ok(None)
+}
+
+/// Refuses to take a guest's disk out of a resource that starts this guest: a failure would bring the old data back.
+/// Refuses `path` if it is configured as a disk of a resource, which nothing else may write to.
+pub(super) fn must_be_free(
+    context: &Context,
+    config: &Config,
+    found: &Found<'_>,
+    path: &Path,
+) -> Result<(), ErrorReport> {
+    let what = format!("{} stays as it is", found.name());
+    let domain = &found.disk.domain;
+    let starts = |it: &Starts<'_>| it.domain == domain;
+    if let Some(name) = starter(context, config, starts)? {
+        let why = format!(
+            "twinblk starts this guest where {name} is served, with the data that {name} has then"
+        );
+        return Err(unfit(&what, &why)
+            .next(format!(
+                "twinadm down {name} on both nodes, take [resource.{name}.guest] out of its files"
+            ))
+            .next(format!(
+                "then on both: twinadm adjust, twinadm up {name}; here: twinadm primary {name}, virsh start \
+                 {}, and this command again", quoted(domain)
+            )));
+    }
+    for resource in &config.resources {
+        let replicas = resource.volumes.iter().flat_map(|it| &it.replicas);
+        let mut paths = replicas.flat_map(|it| it.all());
+        if paths.any(|theirs| theirs == path || is_same(theirs, path)) {
+            let why = format!(
+                "{} is configured as a disk of {}",
+                path.display(),
+                resource.name
+            );
+            return Err(unfit(&what, &why).next(format!(
+                "if {0} is not needed any more (its disks are kept): twinadm remove {0}",
+                resource.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a `place` that an `other` guest of this host is defined with, running or not: both would write to it.
+pub(super) fn check_no_other_guest(
+    context: &Context,
+    found: &Found<'_>,
+    place: &str,
+    other: Option<String>,
+) -> Result<(), ErrorReport> {
+    let Some(other) = other.filter(|_| !context.yes) else {
+        return Ok(());
+    };
+    let what = format!("{} stays as it is", found.name());
+    let why = format!("{place} is the disk of {other}");
+    Err(ErrorReport::new(ErrorId::DiskOfOthers, what, why)
+        .next("name the right disk")
+        .next(format!(
+            "if {other} is never started again with it: run the same command with --yes"
+        )))
+}
+
+/// Refuses a volume that is another disk of the same guest.
+pub(super) fn check_export_unused(
+    found: &Found<'_>,
+    volume: VolumeName<'_>,
+) -> Result<(), ErrorReport> {
+    let (resource, export) = (volume.resource, volume.export());
+    let is_it = |source: &Source| match source {
+        Source::Export { name, .. } => {
+            VolumeName::parse(name).is_ok_and(|it| it.export() == export)
+        }
+        Source::Path(_) | Source::Volume { .. } => false,
+    };
+    let others = sources(&found.other_disks()).unwrap_or_default();
+    match others.iter().any(is_it) {
+        true => Err(used_twice(found, &export)
+            .next(format!("or name another volume: --into {resource}/VOL"))),
+        false => Ok(()),
+    }
+}
+
+/// Refuses a device or file that is another disk of the same guest.
+pub(super) fn check_path_unused(found: &Found<'_>, path: &Path) -> Result<(), ErrorReport> {
+    match uses(&found.libvirt, &found.other_disks(), path) {
+        true => Err(used_twice(found, &path.to_string_lossy())),
+        false => Ok(()),
+    }
+}
+
+fn used_twice(found: &Found<'_>, place: &str) -> ErrorReport {
+    let what = format!("{} stays as it is", found.name());
+    let why = format!("{place} is another disk of the same guest, which this one would overwrite");
+    let list = format!(
+        "name the right disk: virsh domblklist {}",
+        quoted(&found.disk.domain)
+    );
+    ErrorReport::new(ErrorId::DiskOfOthers, what, why).next(list)
+}
+
+/// Refuses a resource that is not served here, is in use, has another length than the disk, or holds data.
+pub(super) fn check_resource(
+    context: &Context,
+    resource: &ResourceStatus,
+    named: VolumeName<'_>,
+    found: &Found<'_>,
+    socket: &Path,
+    yes_lose: Option<&str>,
+) -> Result<(), ErrorReport> {
+    let (name, len) = (&resource.name, found.len()?);
+    let export = named
+        .number
+        .map_or(name.clone(), |it| format!("{name}/{it}"));
+    let what = format!("{} is not copied into {export}", found.name());
+    let (domain, target) = (quoted(&found.disk.domain), quoted(&found.disk.target));
+    if named.number.is_none() && resource.volumes.len() > 1 {
+        let report = unfit(&what, &format!("{name} has several volumes"));
+        return Err(report.next(format!("name one of them: --into {name}/VOL")));
+    }
+    let volume = &resource.volumes[named.index_in(resource.volumes.iter().map(|it| it.volume))?];
+    if resource.role != Some(Role::Primary) {
+        let report = unfit(&what, "it is not Primary on this node");
+        return Err(report.next(format!("twinadm primary {name}")));
+    }
+    if let (Some(own), Some(disk)) = (found.path(), &volume.disk_path)
+        && is_same(&own, Path::new(disk))
+    {
+        return Err(past_mirror(&what, resource, &export, found));
+    }
+    let size = volume.size_bytes.unwrap_or(0);
+    if size != len {
+        return Err(other_size(&what, (&export, size), (found.disk, len)));
+    }
+    if volume.nbd_clients > 0 {
+        return Err(unfit(&what, "another client has it open").next(format!(
+            "if it is a copy that was abandoned: virsh blockjob {domain} {target} --abort"
+        )));
+    }
+    let word = format!("{name}@{}", resource.view.unwrap_or(0));
+    if yes_lose == Some(&word) {
+        return Ok(());
+    }
+    context.tell(&format!("{export}: checking whether it is empty"));
+    let blank = Export::open(socket, &named.export()).and_then(|mut it| it.is_blank());
+    match blank.map_err(|error| unfit(&what, &format!("it cannot be read: {error}")))? {
+        true => Ok(()),
+        false => {
+            let why = format!("{export} holds data, which would be lost");
+            let report = ErrorReport::new(ErrorId::NeedsYes, what, why);
+            Err(report.next(format!(
+                "if nothing in {export} is needed: twinadm guest migrate-in {domain} {target} --into {export} \
+                 --yes-lose={word}"
+            )))
+        }
+    }
+}
+
+/// The error for a guest that writes to the resource's own disk.
+fn past_mirror(
+    what: &str,
+    resource: &ResourceStatus,
+    export: &str,
+    found: &Found<'_>,
+) -> ErrorReport {
+    let name = &resource.name;
+    let why = format!(
+        "it is the disk of {name}: the guest writes to it directly, and the other node does not get these writes"
+    );
+    let peer = resource.peers.first().map_or("NODE", |it| &it.node);
+    unfit(what, &why)
+        .next("shut the guest down at once")
+        .next(format!("then: {}", DomainWords::of(found, export).bind))
+        .next(format!(
+            "and copy everything to the other node: twinadm invalidate-remote {name} --peer {peer}"
+        ))
+}
+
+/// The error for a resource of `size` bytes, and a guest's disk of `len`.
+fn other_size(
+    what: &str,
+    (name, size): (&str, u64),
+    (disk, len): (&GuestDisk, u64),
+) -> ErrorReport {
+    let (has, wants) = (size_text(size), size_text(len));
+    let why = format!(
+        "it has {has}, but the disk has {wants}: QEMU cannot switch a guest to a disk of another size"
+    );
+    let report = unfit(what, &why);
+    let whole = len.next_multiple_of(4096);
+    if whole == len {
+        return report.next(format!("create it with `size = \"{wants}\"`"));
+    }
+    // A volume is made of blocks of 4 KiB.
+    report
+        .next(format!(
+            "first make the guest's disk a little larger: virsh blockresize {} {} {whole}B",
+            quoted(&disk.domain),
+            quoted(&disk.target)
+        ))
+        .next(format!(
+            "then create {name} with `size = \"{}\"`",
+            size_text(whole)
+        ))
+}
+
+/// Refuses a resource that starts another guest, or whose disk is older than what the guest writes to.
+pub(super) fn check_heir(
+    context: &Context,
+    (resource, node): (&ResourceConfig, NodeId),
+    found: &Found<'_>,
+) -> Result<(), ErrorReport> {
+    let (name, domain) = (&resource.name, &found.disk.domain);
+    let what = format!("{} does not become {name}", found.name());
+    let other = resource.guest.as_ref().filter(|it| it.domain != *domain);
+    if let Some(other) = other {
+        let why = format!(
+            "according to its file, {name} is the disk of {}",
+            other.domain
+        );
+        let next = format!("name the resource of {domain}, or correct [resource.{name}.guest]");
+        return Err(unfit(&what, &why).next(next));
+    }
+    let Some(file) = found.path().filter(|_| !context.yes) else {
+        return Ok(());
+    };
+    let mut disks = resource.volumes.iter().map(|it| &it.replica(node).disk);
+    let Some(disk) = disks.find(|disk| lies_on(&file, disk)) else {
+        return Ok(());
+    };
+    let file = file.to_string_lossy();
+    let why = format!(
+        "since a snapshot of {}, {domain} writes to {file}: that data would be missing",
+        disk.display()
+    );
+    Err(unfit(&what, &why)
+        .next(format!(
+            "if nothing has served {name} since: twinadm down {name} on both nodes, qemu-img commit {}, and \
+             start again from this disk (/usr/share/doc/twinblk/troubleshooting.md)", quoted(&file)
+        ))
+        .next("if nothing in that file is needed: run the same command with --yes"))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CopyTarget {
+    Missing,
+    Ready,
+}
+
+/// Accepts a free device or file that is blank and as long as the disk, or a path where a file can be made. Data are
+/// accepted only with `--yes-overwrite`.
+pub(super) fn look_at_place(
+    context: &Context,
+    config: &Config,
+    order: &CopyTo,
+    len: u64,
+) -> Result<CopyTarget, ErrorReport> {
+    let path = &order.to.path;
+    let shown = path.display();
+    if !path.exists() && path.is_absolute() && !is_device(path) {
+        return Ok(CopyTarget::Missing);
+    }
+    check_no_writer(path, None)?;
+    let look = || {
+        // For a device this fails while it is mounted, or part of something else.
+        let flags = if is_device(path) { O_EXCL } else { 0 };
+        let mut file = OpenOptions::new()
+            .read(true)
+            .custom_flags(flags)
+            .open(path)?;
+        let own = file.seek(SeekFrom::End(0))?;
+        Ok((own, first_byte(&file, 0, ByteLen(own))?))
+    };
+    let (own, data) = look().map_err(|error| path_failed(path, &error))?;
+    let what = format!("the guest is not copied to {shown}");
+    if own != len {
+        let why = format!(
+            "it has {}, but the disk has {}",
+            size_text(own),
+            size_text(len)
+        );
+        return Err(unfit(&what, &why));
+    }
+    let GuestDisk { domain, target } = &order.to.disk;
+    let text = path.to_string_lossy();
+    let typable = quoted(&text);
+    let again = format!(
+        "twinadm guest migrate-out {} {} --to {typable}",
+        quoted(domain),
+        quoted(target)
+    );
+    let heir = Heir {
+        config,
+        node: local::data_node(config, &local::node_name(context, "guest")?)?,
+        resource: None,
+    };
+    let typed = order.yes_overwrite.as_ref();
+    let copy = Order {
+        with: &format!("a copy of {target} of {domain}"),
+        again: &again,
+        yes_overwrite: typed.map_or(&[], std::slice::from_ref),
+    };
+    check(heir, path, copy)?;
+    // The whole disk was read, so data that no tool recognises are found, too.
+    if data.is_some() && typed != Some(path) {
+        let why = format!("{shown} holds data, which would be lost");
+        let next = format!("if nothing on it is needed: {again} --yes-overwrite={typable}");
+        return Err(ErrorReport::new(ErrorId::DiskNotEmpty, what, why).next(next));
+    }
+    Ok(CopyTarget::Ready)
+}

@@ -1,0 +1,72 @@
+//! Recognises snapshot files. Such a qcow2 image holds only what was written since the snapshot, and lies on the disk
+//! that the snapshot was taken of. Using that disk again goes back to the time of the snapshot, and the first write
+//! to it corrupts the file.
+
+use std::fs::File;
+use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::path::{Path, PathBuf};
+
+use crate::operations::replica::create_md::is_same;
+
+/// How many snapshots of snapshots are followed.
+const DEPTH_MAX: usize = 64;
+/// Longest name of a backing file in bytes (QEMU's docs/interop/qcow2.txt).
+const NAME_LEN_MAX: u32 = 1023;
+
+/// Whether `file` is a snapshot on top of `disk`, or of a snapshot of it.
+pub(super) fn lies_on(file: &Path, disk: &Path) -> bool {
+    let chain = std::iter::successors(beneath(file), |it| beneath(it));
+    chain.take(DEPTH_MAX).any(|it| is_same(&it, disk))
+}
+
+/// Opens a disk for reading. A definition may also name a FIFO or a serial port, which would block.
+pub(super) fn open_image(path: &Path) -> Option<File> {
+    let kind = path.metadata().ok()?.file_type();
+    (kind.is_file() || kind.is_block_device()).then(|| File::open(path).ok())?
+}
+
+/// The backing file of a qcow2 image; `None` for any other file.
+fn beneath(file: &Path) -> Option<PathBuf> {
+    let image = open_image(file)?;
+    let mut header = [0; 20];
+    image.read_exact_at(&mut header, 0).ok()?;
+    let offset = u64::from_be_bytes(header[8..16].try_into().ok()?);
+    let len = u32::from_be_bytes(header[16..].try_into().ok()?);
+    if !header.starts_with(b"QFI\xfb") || offset == 0 || len > NAME_LEN_MAX {
+        return None;
+    }
+    let mut name = vec![0; usize::try_from(len).ok()?];
+    image.read_exact_at(&mut name, offset).ok()?;
+    let name = String::from_utf8(name).ok()?;
+    let name = name.strip_prefix("file:").unwrap_or(&name);
+    Some(file.parent()?.join(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use test_common::TestDir;
+
+    #[test]
+    fn a_snapshot_is_known_by_the_disk_beneath_it_through_others() {
+        let dir = TestDir::new("overlay");
+        let snapshot = |name: &str, of: &str| {
+            let mut image = b"QFI\xfb\0\0\0\x03".to_vec();
+            image.extend(64_u64.to_be_bytes());
+            image.extend(u32::try_from(of.len()).unwrap().to_be_bytes());
+            image.resize(64, 0);
+            image.extend(of.as_bytes());
+            fs::write(dir.join(name), image).unwrap();
+        };
+        let disk = dir.join("web.img");
+        fs::write(&disk, [0; 512]).unwrap();
+        snapshot("web.snap1", disk.to_str().unwrap());
+        snapshot("web.snap2", "web.snap1");
+        snapshot("loop", "loop");
+        let found = ["web.snap1", "web.snap2", "loop", "web.img", "none"];
+        let found = found.map(|name| lies_on(&dir.join(name), &disk));
+        assert_eq!(found, [true, true, false, false, false]);
+    }
+}

@@ -1,0 +1,166 @@
+//! A libvirt domain as it is at one moment.
+
+use std::fs;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use twinblk::guests::definition::{Inventory, Source, WritableDisk};
+
+use super::image::Image;
+use super::refusal::Refusal;
+use crate::operations::guest::libvirt::Libvirt;
+
+/// What the guest's QEMU does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum RunState {
+    #[default]
+    Off,
+    Running,
+    Paused,
+    /// It sleeps, has crashed, or is shutting down.
+    Other,
+}
+
+/// In both inventories, a pool volume that has a path has that as its source.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Domain {
+    pub(super) state: RunState,
+    pub(super) is_persistent: bool,
+    pub(super) autostarts: bool,
+    pub(super) has_saved_state: bool,
+    /// XML for its next start, with its passwords, since it is written back.
+    pub(super) definition: String,
+    pub(super) defined: Inventory,
+    /// `None` while it is off.
+    pub(super) live: Option<Inventory>,
+    /// XML of the running guest; that for its next start while it is off.
+    pub(super) live_definition: String,
+    /// libvirt's id, which changes with each start.
+    pub(super) id: Option<u32>,
+}
+
+impl Domain {
+    /// `name` may be its UUID.
+    pub(super) fn read(libvirt: &Libvirt, name: &str) -> Result<Self, ErrorReport> {
+        let verbs = ["dominfo", "dumpxml", "dumpxml --inactive --security-info"];
+        let [info, live_definition, definition] = libvirt.ask_each(verbs, name)?;
+        let state = match field(&info, "State") {
+            Some("shut off") => RunState::Off,
+            Some("running" | "idle") => RunState::Running,
+            Some("paused") => RunState::Paused,
+            _ => RunState::Other,
+        };
+        let live = match state {
+            RunState::Off => None,
+            _ => Some(inventory(libvirt, &live_definition)?),
+        };
+        Ok(Self {
+            state,
+            is_persistent: field(&info, "Persistent") == Some("yes"),
+            autostarts: field(&info, "Autostart") == Some("enable"),
+            has_saved_state: field(&info, "Managed save") == Some("yes"),
+            defined: inventory(libvirt, &definition)?,
+            definition,
+            live,
+            live_definition,
+            id: field(&info, "Id").and_then(|it| it.parse().ok()),
+        })
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.defined.name
+    }
+
+    pub(super) fn uuid(&self) -> &str {
+        &self.defined.uuid
+    }
+
+    /// The disks that have its newest data.
+    pub(super) fn disks(&self) -> &[WritableDisk] {
+        &self.live.as_ref().unwrap_or(&self.defined).disks
+    }
+
+    pub(super) fn disk(&self, target: &str) -> Option<&WritableDisk> {
+        self.disks().iter().find(|it| it.target == target)
+    }
+
+    /// [`Self::disks`], and then those that it gets only at its next start.
+    pub(super) fn all_disks(&self) -> impl Iterator<Item = &WritableDisk> {
+        let later = self
+            .defined
+            .disks
+            .iter()
+            .filter(|it| self.disk(&it.target).is_none());
+        self.disks().iter().chain(later)
+    }
+
+    pub(super) fn any_disk(&self, target: &str) -> Option<&WritableDisk> {
+        self.all_disks().find(|it| it.target == target)
+    }
+
+    /// The ids of the processes that libvirt may have started for it.
+    pub(super) fn processes(&self) -> Vec<i32> {
+        let argument = format!("\0-uuid\0{}\0", self.uuid());
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let found = entries.filter_map(|entry| {
+            let pid = entry.file_name().to_str()?.parse().ok()?;
+            // Reading the command line of a process that hangs would hang, too.
+            let name = fs::read_to_string(entry.path().join("comm")).ok()?;
+            let is_qemu = name.contains("qemu") || name.contains("kvm");
+            let line = is_qemu
+                .then(|| fs::read(entry.path().join("cmdline")))?
+                .ok()?;
+            String::from_utf8_lossy(&line)
+                .contains(&argument)
+                .then_some(pid)
+        });
+        found.collect()
+    }
+
+    /// Length of a disk in bytes, as the guest sees it.
+    pub(super) fn capacity(&self, libvirt: &Libvirt, target: &str) -> Result<u64, ErrorReport> {
+        let said = match self.disk(target) {
+            // libvirt measures only the present disks of a domain that runs.
+            None => {
+                let image = Image::of(self, target);
+                let edited = || Refusal::Edited(target.to_owned()).report(self.name());
+                return image.ok_or_else(edited)?.capacity();
+            }
+            // libvirt does not look into pools for a domain that is off.
+            Some(WritableDisk {
+                source: Some(Source::Path(path)),
+                is_pool_volume: true,
+                ..
+            }) if self.live.is_none() => libvirt.ask(&["vol-info", "--bytes"], &[path])?,
+            _ => libvirt.ask(&["domblkinfo"], &[self.uuid(), target])?,
+        };
+        let number = field(&said, "Capacity").and_then(|it| it.split(' ').next());
+        number.and_then(|it| it.parse().ok()).ok_or_else(|| {
+            let what = format!("{target} of {} has no length", self.name());
+            ErrorReport::new(ErrorId::LibvirtFailed, what, "virsh does not report it")
+        })
+    }
+}
+
+fn inventory(libvirt: &Libvirt, xml: &str) -> Result<Inventory, ErrorReport> {
+    let unreadable = |why: &str| {
+        let what = "the guest's definition cannot be read";
+        ErrorReport::new(ErrorId::LibvirtFailed, what, why)
+    };
+    let mut inventory = Inventory::of(xml).map_err(|error| unreadable(&error.to_string()))?;
+    if inventory.uuid.is_empty() {
+        return Err(unreadable("libvirt has not printed it"));
+    }
+    for disk in inventory.disks.iter_mut().filter(|it| it.is_pool_volume) {
+        let path = disk.source.as_ref().and_then(|it| libvirt.path_of(it));
+        if let Some(path) = path.filter(|it| it.is_absolute()) {
+            disk.source = Some(Source::Path(path.to_string_lossy().into_owned()));
+        }
+    }
+    Ok(inventory)
+}
+
+/// The value of a line `NAME: VALUE`.
+fn field<'a>(said: &'a str, name: &str) -> Option<&'a str> {
+    let mut fields = said.lines().filter_map(|line| line.split_once(':'));
+    Some(fields.find(|(own, _)| *own == name)?.1.trim())
+}

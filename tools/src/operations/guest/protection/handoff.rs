@@ -1,0 +1,127 @@
+//! Gives the peer the definition of a managed guest whose disks were just pivoted, before the guest is resumed.
+//!
+//! With its old definition the peer would boot the old disks after a failover. So the guest stays paused if this fails.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorReport, exit};
+
+use super::domain::Domain;
+use super::plan::is_on;
+use super::refusal::Refusal;
+use super::survey::Hosts;
+use crate::cli::GuestHandoff;
+use crate::client::orders::{put_plan, snapshot};
+use crate::context::clock::{Deadline, pause};
+use crate::context::{Context, Failure};
+
+/// Time for a restart of the peer's libvirt, or for a dead peer to leave the view.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy)]
+pub(super) struct Handoff<'a> {
+    pub(super) hosts: &'a Hosts<'a>,
+    pub(super) resource: &'a str,
+    pub(super) domain: &'a str,
+}
+
+impl Handoff<'_> {
+    pub(super) fn send(self) -> Result<(), ErrorReport> {
+        self.hosts.send_state(self.resource, self.domain)
+    }
+
+    /// Succeeds if the peer has the definition, or is outdated and so cannot take over.
+    pub(super) fn allow_resume(self) -> Result<(), ErrorReport> {
+        let (
+            Hosts {
+                context,
+                here,
+                peer,
+                ..
+            },
+            domain,
+        ) = (self.hosts, self.domain);
+        self.send().or_else(|report| {
+            let status = snapshot(context, Some(self.resource));
+            if status.is_ok_and(|it| it.resources.iter().any(|it| it.in_sync == [here.as_str()])) {
+                return Ok(());
+            }
+            let typed = quoted(domain);
+            Err(ErrorReport {
+                what: format!(
+                    "{domain} stays paused, since {peer} would start it on its old disks"
+                ),
+                next: vec![
+                    format!("fix that, then: twinadm guest protect {typed}"),
+                    format!("or risk its next writes in a failover: virsh resume {typed}"),
+                ],
+                ..report
+            })
+        })
+    }
+
+    /// The command line of [`run_handoff`]. The pivot runs it as a process, since it goes on if this one is killed.
+    pub(super) fn command(self) -> Vec<OsString> {
+        let Hosts { context, here, .. } = self.hosts;
+        let program = std::env::current_exe().unwrap_or_else(|_| "twinadm".into());
+        let paths = [
+            program,
+            "--config".into(),
+            context.config_dir.clone(),
+            "--run-dir".into(),
+            context.run_dir.clone(),
+        ];
+        let words = [
+            "--node",
+            here,
+            "guest-handoff",
+            "--",
+            self.resource,
+            self.domain,
+        ];
+        paths
+            .map(OsString::from)
+            .into_iter()
+            .chain(words.map(OsString::from))
+            .collect()
+    }
+}
+
+/// The hidden verb `guest-handoff`.
+///
+/// # Errors
+/// If the guest must stay paused.
+pub(crate) fn run_handoff(context: &Context, arguments: &GuestHandoff) -> Result<u8, Failure> {
+    let GuestHandoff { resource, domain } = arguments;
+    let hosts = &Hosts::find(context)?;
+    if context.dry_run {
+        return put_plan(context, &[format!("{domain}: define it on {}", hosts.peer)]);
+    }
+    // libvirt only tries to follow a pivot in the definition.
+    let now = Domain::read(&hosts.libvirt, domain)?;
+    for disk in now.disks().iter().filter(|it| is_on(it, resource)) {
+        if !now
+            .defined
+            .disk(&disk.target)
+            .is_some_and(|it| is_on(it, resource))
+        {
+            return Err(Refusal::Edited(disk.target.clone()).report(domain).into());
+        }
+    }
+    let handoff = Handoff {
+        hosts,
+        resource,
+        domain,
+    };
+    let deadline = Deadline::after(Some(RETRY_TIMEOUT));
+    loop {
+        match handoff.allow_resume() {
+            Ok(()) => return Ok(exit::OK),
+            Err(report) if deadline.is_over() => return Err(report.into()),
+            Err(_) => pause(RETRY_INTERVAL),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Measures and copies an image with `qemu-img`.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use serde_json::{Value, json};
+use twinblk::guests::definition::{Source, disk_of};
+
+use super::domain::Domain;
+use crate::capture::{capture, in_c_locale};
+use crate::context::interrupt::spawn_interruptible;
+
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A disk that can be opened by its path and format alone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Image {
+    path: String,
+    format: String,
+}
+
+impl Image {
+    pub(super) fn of(domain: &Domain, target: &str) -> Option<Self> {
+        let Some(Source::Path(path)) = domain.any_disk(target)?.source.clone() else {
+            return None;
+        };
+        let disk = disk_of(&domain.live_definition, target)
+            .or_else(|| disk_of(&domain.definition, target))?;
+        let is_plain = path.starts_with('/') && !disk.is_encrypted && disk.source_needs.is_none();
+        is_plain.then_some(Self {
+            path,
+            format: disk.top.format,
+        })
+    }
+
+    /// Its length in bytes, as a guest sees it.
+    pub(super) fn capacity(&self) -> Result<u64, ErrorReport> {
+        self.number(&["info"], "virtual-size")
+    }
+
+    /// About how many bytes a sparse copy takes, with the backing chain merged and nothing compressed.
+    pub(super) fn data_bytes(&self) -> Result<u64, ErrorReport> {
+        self.number(&["measure", "-O", "qcow2"], "required")
+    }
+
+    fn number(&self, verb: &[&str], key: &str) -> Result<u64, ErrorReport> {
+        let mut command = in_c_locale("qemu-img");
+        command.args(verb).args([
+            "--force-share",
+            "--output=json",
+            "-f",
+            &self.format,
+            &self.path,
+        ]);
+        let said = capture(command, MEASURE_TIMEOUT).map_err(|it| self.not_run(&it))?;
+        let report: Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
+        report[key]
+            .as_u64()
+            .ok_or_else(|| self.failed(&String::from_utf8_lossy(&said.stderr)))
+    }
+
+    /// Copies it durably into an export, and reports each percent. QEMU's image lock keeps guests from opening it
+    /// meanwhile. If this program is killed, the copy keeps `lock` open until it has ended.
+    pub(super) fn copy_to(
+        &self,
+        socket: &str,
+        export: &str,
+        lock: Option<File>,
+        mut progress: impl FnMut(u64),
+    ) -> Result<(), ErrorReport> {
+        let server = json!({ "type": "unix", "path": socket });
+        let volume = json!({ "file": { "driver": "nbd", "export": export, "server": server } });
+        let mut command = in_c_locale("qemu-img");
+        // With a write-back cache, a failure of the last flush would not show in the exit code.
+        command.args([
+            "convert",
+            "-p",
+            "-n",
+            "-W",
+            "-t",
+            "writethrough",
+            "-O",
+            "raw",
+        ]);
+        command.args(["-f", &self.format, &self.path, &format!("json:{volume}")]);
+        command.stdin(lock.map_or_else(Stdio::null, Stdio::from));
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = spawn_interruptible(&mut command).map_err(|it| self.not_run(&it))?;
+        if let Some(stdout) = child.stdout.take() {
+            let lines = BufReader::new(stdout).split(b'\r').map_while(Result::ok);
+            lines
+                .filter_map(|it| percent_in(&it))
+                .for_each(&mut progress);
+        }
+        let output = child.wait_with_output().map_err(|it| self.not_run(&it))?;
+        match output.status.success() {
+            true => Ok(()),
+            false => Err(self.failed(&String::from_utf8_lossy(&output.stderr))),
+        }
+    }
+
+    fn not_run(&self, error: &io::Error) -> ErrorReport {
+        self.failed(&error.to_string())
+            .next("install qemu-img (qemu-utils), or shut the guest down first")
+    }
+
+    fn failed(&self, why: &str) -> ErrorReport {
+        let what = format!("qemu-img failed on {}", self.path);
+        ErrorReport::new(
+            ErrorId::LibvirtFailed,
+            what,
+            why.lines().next().unwrap_or("it printed no reason"),
+        )
+    }
+}
+
+/// Reads a line like `(12.50/100%)`.
+fn percent_in(line: &[u8]) -> Option<u64> {
+    let (_, number) = str::from_utf8(line).ok()?.split_once('(')?;
+    number.split_once('.')?.0.parse().ok()
+}

@@ -1,0 +1,211 @@
+//! `guest protect` and `guest release`: a libvirt guest as it is becomes one that fails over, and back.
+//!
+//! ```text
+//! survey ── facts ──▶ plan (pure) ── steps ──▶ steps ──▶ provision, apply, the daemons
+//!                       └─▶ refusal              └─▶ mover ◀── actions ── switchover (pure)
+//! ```
+//!
+//! A command that is run again finds its position in the state of guest and resource, and in a small journal. The disks
+//! that a guest leaves are only read.
+
+mod attach;
+mod domain;
+mod handoff;
+mod image;
+mod intake;
+mod journal;
+mod mover;
+mod plan;
+mod preparation;
+mod refusal;
+mod steps;
+mod survey;
+mod switchover;
+#[cfg(test)]
+mod tests;
+
+use replicator::admin::exit;
+use replicator::admin::text::quoted;
+use replicator::types::{Failover, HostRequirement};
+use twinblk::config::Config;
+
+pub(crate) use self::attach::attach_volume;
+use self::domain::Domain;
+pub(crate) use self::handoff::run_handoff;
+use self::plan::{Facts, Plan, is_on};
+use self::preparation::Preparation;
+use self::steps::{Executor, place};
+use self::survey::{Hosts, NoMigration};
+use super::reconnects;
+use crate::cli::{Protect, Release};
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure};
+
+/// `guest protect`.
+///
+/// # Errors
+/// A refusal, before anything is changed; or what has failed, and then the command can be repeated.
+pub(super) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Failure> {
+    let name = &arguments.domain;
+    let hosts = Hosts::find(context)?;
+    let file = hosts.journal_of(name)?;
+    let mut facts = hosts.facts(name, &file)?;
+    hosts.for_intake(&mut facts)?;
+    let mut preparation = Preparation::survey(&hosts, name)?;
+    if preparation.is_supported() {
+        let requirements = &mut facts.domain.defined.requirements;
+        requirements.retain(|it| matches!(it, HostRequirement::Identity { .. }));
+    }
+    let (more, no_migration) = hosts.for_protect(&mut facts, arguments)?;
+    let plan = plan::protect(&facts, &more).map_err(|it| it.report(name))?;
+    let mut executor = Executor::new(&hosts, &file, &facts, &plan);
+    let preview = executor.preview()?;
+    let resource = &plan.journal.resource;
+    if let Some(why) = why_no_failover(&hosts.config, resource) {
+        context.tell_result(&format!(
+            "{name}: it will not fail over automatically: {why}"
+        ));
+    }
+    if context.dry_run {
+        return put_plan(context, &[preparation.steps()?, preview].concat());
+    }
+    preparation.offer(&preview)?;
+    if plan.steps.is_empty() {
+        context.tell_result(&format!(
+            "{name} is protected already: twinadm status {resource}"
+        ));
+    } else {
+        let typed = quoted(name);
+        let mut ways_on = "run the command again to continue".to_owned();
+        if !facts.is_managed_by(resource) {
+            ways_on += &format!(", or take it back: twinadm guest release {typed}");
+        }
+        context.tell(&format!(
+            "{name}: protecting it as {resource}; after Ctrl-C, {ways_on}"
+        ));
+        executor.run().map_err(|it| with_next(it, ways_on))?;
+        tell_protected(&hosts, &facts, &plan)?;
+    }
+    let table = hosts
+        .config
+        .resource(resource)
+        .and_then(|it| it.guest.as_ref());
+    if let Some(why) = no_migration.filter(|_| table.is_none_or(|it| it.migration.is_none())) {
+        context.tell_result(&without_migration(&hosts, name, why));
+    }
+    preparation.tell_problems();
+    Ok(exit::OK)
+}
+
+/// `guest release`.
+///
+/// # Errors
+/// As [`protect`].
+pub(super) fn release(context: &Context, arguments: &Release) -> Result<u8, Failure> {
+    let name = &arguments.domain;
+    let hosts = Hosts::find(context)?;
+    let file = hosts.journal_of(name)?;
+    let mut facts = hosts.facts(name, &file)?;
+    let more = hosts.for_release(&mut facts, arguments)?;
+    let plan = plan::release(&facts, &more).map_err(|it| it.report(name))?;
+    let mut executor = Executor::new(&hosts, &file, &facts, &plan);
+    let preview = executor.preview()?;
+    if context.dry_run {
+        return put_plan(context, &preview);
+    }
+    let way_on = "run the command again to continue".to_owned();
+    executor.run().map_err(|it| with_next(it, way_on))?;
+    context.tell_result(&format!(
+        "{name} is a plain guest of {} now; to start it at boot: virsh autostart {}",
+        hosts.here,
+        quoted(name)
+    ));
+    let resource = &plan.journal.resource;
+    if hosts.config.resource(resource).is_some() {
+        context.tell_result(&format!(
+            "{resource} is kept, and is no longer used; to remove it: twinadm secondary {resource}; then: twinadm remove {resource} --yes"
+        ));
+    }
+    Ok(exit::OK)
+}
+
+/// What in the configuration leaves a failover to the administrator, for people.
+fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
+    let resource = config.resource(resource);
+    let guest = resource.and_then(|it| it.guest.as_ref());
+    if config.arbitrator().is_none() {
+        Some(
+            "the cluster has no arbitrator, so its disks also wait for you if the other host fails",
+        )
+    } else if resource.is_some_and(|it| it.failover == Failover::Manual) {
+        Some("its resource has failover = \"manual\"")
+    } else if guest.is_some_and(|it| !it.start_on_failover) {
+        Some("its table has on-failover = \"leave\"")
+    } else {
+        None
+    }
+}
+
+fn with_next(failure: Failure, step: String) -> Failure {
+    match failure {
+        Failure::Report(report) => report.next(step).into(),
+        other => other,
+    }
+}
+
+fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) -> Result<(), Failure> {
+    let Hosts {
+        context,
+        here,
+        peer,
+        ..
+    } = hosts;
+    let (name, resource) = (before.domain.name(), &plan.journal.resource);
+    let promise = match why_no_failover(&hosts.config, resource) {
+        None => format!("if {here} fails, it starts on {peer}"),
+        Some(_) => format!("it can be started on {peer}, but not automatically"),
+    };
+    context.tell_result(&format!(
+        "{name} is protected: {promise}; to try it: twinadm move {resource} {peer}"
+    ));
+    let left = before.domain.all_disks().filter(|it| !is_on(it, resource));
+    let left: Vec<_> = left
+        .filter_map(|it| it.source.as_ref().map(place))
+        .collect();
+    if !left.is_empty() {
+        context.tell_result(&format!(
+            "{name}: its old disks are kept, and are no longer used: {}",
+            left.join(", ")
+        ));
+    }
+    // QEMU cannot change the error policy of a disk that is in use.
+    let now = Domain::read(&hosts.libvirt, before.domain.uuid())?;
+    let mut running = now.live.iter().flat_map(|it| &it.disks);
+    if running.any(|it| !it.has_error_policy && !it.is_vhost_user) {
+        let when = match reconnects() {
+            true => "is not served for long",
+            false => "is not served, even for a restart of the daemon",
+        };
+        context.tell_result(&format!(
+            "{name}: until it is next shut down and started, it gets I/O errors instead of pausing if {resource} {when}"
+        ));
+    }
+    Ok(())
+}
+
+fn without_migration(hosts: &Hosts<'_>, name: &str, why: NoMigration) -> String {
+    let Hosts { here, peer, .. } = hosts;
+    let remedy = match why {
+        NoMigration::Unreachable => format!(
+            "let root log in between the hosts without a prompt (ssh-keygen; on {here}: ssh-copy-id {peer}; on {peer}: \
+             ssh-copy-id {here}) until this works both ways: virsh -c qemu+ssh://{peer}/system version"
+        ),
+        NoMigration::OtherCpu => format!(
+            "give it a processor model that both hosts have, since theirs differ: virsh edit {}",
+            quoted(name)
+        ),
+    };
+    format!(
+        "{name}: live migration is off, so a move restarts it. To turn it on, {remedy}; then run this command again"
+    )
+}

@@ -1,0 +1,326 @@
+//! Carries out the actions of [`super::switchover`] with `virsh`.
+
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::types::BLOCK_LEN;
+use twinblk::config::sparse_marker;
+use twinblk::guests::definition::{
+    Backing, Source, disk_with, with_volume_path, without_encryption,
+};
+
+use super::domain::{Domain, RunState};
+use super::handoff::Handoff;
+use super::image::Image;
+use super::journal::{Hold, Journal, JournalFile, sync_parent};
+use super::switchover::{Action, Transfer, next_action};
+use crate::client::orders::unexpected;
+use crate::context::Context;
+use crate::context::clock::{POLL, pause};
+use crate::context::progress::CopyProgress;
+use crate::operations::guest::libvirt::Libvirt;
+use crate::operations::guest::{
+    backing_of_export, backing_of_path, driver, reconnects, with_storage,
+};
+use crate::operations::provision::create_directory;
+use crate::operations::replica::create_md::{failed, is_device};
+
+/// With synchronous writes a mirror becomes ready however fast the guest writes, and has no backlog at the pivot.
+const BLOCKCOPY: [&str; 6] = [
+    "blockcopy",
+    "--xml",
+    "/dev/stdin",
+    "--reuse-external",
+    "--transient-job",
+    "--synchronous-writes",
+];
+
+/// Longest pause between two questions about a copy. Each is a process.
+const POLL_MAX: Duration = Duration::from_secs(1);
+
+/// Moves the disks of one guest.
+pub(super) struct Mover<'a> {
+    pub(super) context: &'a Context,
+    pub(super) libvirt: &'a Libvirt,
+    pub(super) uuid: &'a str,
+    pub(super) file: &'a JournalFile,
+    pub(super) journal: &'a mut Journal,
+    /// For a guest that fails over meanwhile.
+    pub(super) handoff: Option<Handoff<'a>>,
+}
+
+impl Mover<'_> {
+    /// Each action is tried once. One that fails is no error if the guest's state calls for another one afterwards: the
+    /// `virsh` of a command that was killed may have done it.
+    pub(super) fn run(&mut self, transfers: &[Transfer]) -> Result<(), ErrorReport> {
+        let define_all = Action::Define(transfers.to_vec());
+        let mut taken: Vec<(Action, Result<(), ErrorReport>)> = Vec::new();
+        loop {
+            let domain = Domain::read(self.libvirt, self.uuid)?;
+            let is_defined = taken.iter().any(|it| it.0 == define_all && it.1.is_ok());
+            let action = next_action(&domain, transfers, self.journal.hold, is_defined);
+            let Some(action) = action.map_err(|it| it.report(domain.name()))? else {
+                return Ok(());
+            };
+            let has_copied = || {
+                let mut actions = taken.iter().map(|it| &it.0);
+                actions.any(|it| matches!(it, Action::StartMirror(_) | Action::Wait(_)))
+            };
+            let earlier = taken.iter().rfind(|it| it.0 == action);
+            match (&action, earlier.map(|it| &it.1)) {
+                (_, Some(Err(report))) => return Err(report.clone()),
+                (Action::StartPaused, _) if has_copied() => {
+                    return Err(copy_ended(&domain, "the guest was shut down"));
+                }
+                // A hold that has ended in this run is a new one.
+                (Action::Wait(_) | Action::EndHold(_), _) | (_, None) => {}
+                (_, Some(Ok(()))) => {
+                    let why = "the guest was restarted, or QEMU could not read the disk or write the copy";
+                    return Err(copy_ended(&domain, why));
+                }
+            }
+            let result = self.carry_out(&domain, &action);
+            taken.push((action, result));
+        }
+    }
+
+    fn carry_out(&mut self, domain: &Domain, action: &Action) -> Result<(), ErrorReport> {
+        match action {
+            Action::ResolveVolume { target, path } => {
+                let is_device = is_device(Path::new(path));
+                let new = with_volume_path(&domain.definition, target, path, is_device);
+                self.libvirt.define(&new.ok_or_else(unexpected)?)
+            }
+            Action::Persist(target) => {
+                let disk = disk_with(&domain.live_definition, target).ok_or_else(unexpected)?;
+                self.libvirt.attach("--config", self.uuid, target, disk)
+            }
+            Action::CopyImage(transfer, image) => self.copy_image(domain, transfer, image),
+            Action::StartPaused => {
+                self.context.tell(&format!(
+                    "{}: it is off; starting its QEMU paused, only to copy",
+                    domain.name()
+                ));
+                self.note(Some(Hold::Started))?;
+                self.libvirt
+                    .change(&["start", "--paused"], &[self.uuid], "")
+            }
+            Action::StartMirror(transfer) => self.start_mirror(domain, transfer),
+            Action::Wait(targets) => self.wait(targets),
+            Action::Pivot(targets) => self.pivot(domain, targets),
+            Action::Define(transfers) => self.define(domain, transfers),
+            Action::EndHold(hold) => {
+                match hold {
+                    _ if domain.state != RunState::Paused => {}
+                    Hold::Paused => {
+                        self.handoff.map_or(Ok(()), Handoff::allow_resume)?;
+                        self.libvirt.change(&["resume"], &[self.uuid], "")?;
+                    }
+                    Hold::Started if self.has_run()? => {}
+                    Hold::Started => self.libvirt.change(&["destroy"], &[self.uuid], "")?,
+                }
+                self.note(None)
+            }
+        }
+    }
+
+    fn inform_peer(&self) -> Result<(), ErrorReport> {
+        self.handoff.map_or(Ok(()), Handoff::send)
+    }
+
+    fn pivot(&mut self, domain: &Domain, targets: &[String]) -> Result<(), ErrorReport> {
+        // The guest is not paused for a peer that takes no definition.
+        self.inform_peer()?;
+        let pauses = domain.state == RunState::Running;
+        if pauses {
+            self.journal.hold = Some(Hold::Paused);
+        }
+        self.note_in_use(targets)?;
+        let before_resume = self.handoff.map(Handoff::command).unwrap_or_default();
+        let lock = self.file.lock_handle();
+        self.libvirt
+            .pivot(self.uuid, targets, pauses, lock, &before_resume)
+    }
+
+    fn define<'t>(
+        &self,
+        domain: &Domain,
+        transfers: impl IntoIterator<Item = &'t Transfer>,
+    ) -> Result<(), ErrorReport> {
+        let mut definition = domain.definition.clone();
+        for Transfer { target, to } in transfers {
+            // A copy has what the guest sees, so it is not encrypted.
+            let new = with_storage(&definition, target, &backing(to)?);
+            let new = new.and_then(|it| without_encryption(&it, target));
+            definition = new.unwrap_or(definition);
+        }
+        self.libvirt.define(&definition)
+    }
+
+    fn copy_image(
+        &mut self,
+        before: &Domain,
+        transfer: &Transfer,
+        image: &Image,
+    ) -> Result<(), ErrorReport> {
+        let Transfer {
+            target,
+            to:
+                Source::Export {
+                    name,
+                    socket: Some(socket),
+                },
+        } = transfer
+        else {
+            return Err(unexpected());
+        };
+        let (total, mut progress) = (image.capacity()?, CopyProgress::new(self.context));
+        let show = move |percent: u64| progress.show(total.saturating_mul(percent) / 100, total);
+        image.copy_to(socket, name, self.file.lock_handle(), show)?;
+        let is_unused = |now: &Domain| now.id == before.id && now.disk(target).is_none();
+        let changed = || copy_ended(before, "the guest was restarted, or its disks were changed");
+        let now = Domain::read(self.libvirt, self.uuid)?;
+        if !is_unused(&now) || Image::of(&now, target).as_ref() != Some(image) {
+            return Err(changed());
+        }
+        self.note_in_use(std::slice::from_ref(target))?;
+        self.define(&now, [transfer])?;
+        // libvirt cannot define on a condition, so the guest may just have opened the image.
+        if !transfer.is_done(&Domain::read(self.libvirt, self.uuid)?) {
+            self.libvirt.define(&now.definition)?;
+            return Err(changed());
+        }
+        self.inform_peer()
+    }
+
+    /// From here on the volumes of these disks may have the only copy of a write.
+    fn note_in_use(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
+        for added in &mut self.journal.added {
+            added.is_scratch &= !targets.contains(&added.target);
+        }
+        self.file.write(self.journal)
+    }
+
+    fn note(&mut self, hold: Option<Hold>) -> Result<(), ErrorReport> {
+        self.journal.hold = hold;
+        self.file.write(self.journal)
+    }
+
+    /// Whether somebody has resumed the guest since it was started paused. Only QEMU knows.
+    fn has_run(&self) -> Result<bool, ErrorReport> {
+        let words = [self.uuid, r#"{"execute":"query-status"}"#];
+        let said = self.libvirt.ask(&["qemu-monitor-command"], &words)?;
+        let reply: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
+        Ok(reply["return"]["status"] != "prelaunch")
+    }
+
+    fn start_mirror(&self, domain: &Domain, transfer: &Transfer) -> Result<(), ErrorReport> {
+        let Transfer { target, to } = transfer;
+        let len = domain.capacity(self.libvirt, target)?;
+        if let Source::Path(path) = to {
+            let path = Path::new(path);
+            create_directory(path.parent().unwrap_or(path))
+                .map_err(|error| failed(path, &error))?;
+            let mut options = OpenOptions::new();
+            let file = options.write(true).create(true).mode(0o600).open(path);
+            let made = file.and_then(|it| it.set_len(len).and_then(|()| it.sync_all()));
+            let made = made.and_then(|()| sync_parent(path));
+            made.map_err(|error| failed(path, &error))?;
+        }
+        let Backing {
+            kind,
+            driver,
+            mut source,
+        } = backing(to)?;
+        let mut markers = Vec::new();
+        if let Source::Export {
+            socket: Some(socket),
+            ..
+        } = to
+        {
+            // QEMU mirrors only to an image of the same length. The guest sees the rest from its next start on.
+            if !len.is_multiple_of(BLOCK_LEN) {
+                let end = format!(
+                    "<slices><slice type='storage' offset='0' size='{len}'/></slices></source>"
+                );
+                source = source.replace("</source>", &end);
+            }
+            if !is_preallocated(domain, target, len) {
+                markers.extend(
+                    domain
+                        .processes()
+                        .into_iter()
+                        .map(|pid| sparse_marker(socket, pid)),
+                );
+            }
+        }
+        for marker in &markers {
+            File::create(marker).map_err(|error| failed(marker.as_ref(), &error))?;
+        }
+        let disk = format!("<disk type='{kind}'>{driver}{source}</disk>");
+        let started = self.libvirt.change(&BLOCKCOPY, &[self.uuid, target], &disk);
+        for marker in &markers {
+            fs::remove_file(marker).ok();
+        }
+        started
+    }
+
+    /// Returns when all mirrors have caught up, or one is gone.
+    fn wait(&self, targets: &[String]) -> Result<(), ErrorReport> {
+        let mut progress = CopyProgress::new(self.context);
+        let mut interval = POLL;
+        loop {
+            pause(interval);
+            interval = POLL_MAX.min(interval * 2);
+            let (mut done, mut total) = (0, 0);
+            for target in targets {
+                let said = self
+                    .libvirt
+                    .ask(&["blockjob", "--raw"], &[self.uuid, target])?;
+                let number = |name| {
+                    let mut values = said.lines().filter_map(|it| it.trim().strip_prefix(name));
+                    values.next()?.parse::<u64>().ok()
+                };
+                let (Some(cur), Some(end)) = (number("cur="), number("end=")) else {
+                    return Ok(());
+                };
+                (done, total) = (done + cur, total + end);
+            }
+            progress.show(done, total);
+            if done >= total {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Whether the disk is a file that has space for all its `len` bytes.
+fn is_preallocated(domain: &Domain, target: &str, len: u64) -> bool {
+    let Some(Source::Path(path)) = domain.disk(target).and_then(|it| it.source.as_ref()) else {
+        return false;
+    };
+    fs::metadata(path).is_ok_and(|it| it.blocks().saturating_mul(512) >= len)
+}
+
+/// An I/O error of a volume pauses the guest instead of reaching it, and the guest goes on once it is served again.
+fn backing(place: &Source) -> Result<Backing, ErrorReport> {
+    match place {
+        Source::Path(path) => Ok(backing_of_path(Path::new(path), driver("raw", ""))),
+        Source::Export {
+            name,
+            socket: Some(socket),
+        } => {
+            let (socket, driver) = (Path::new(socket), driver("raw", " error_policy='stop'"));
+            Ok(backing_of_export(socket, name, driver, reconnects()))
+        }
+        Source::Export { .. } | Source::Volume { .. } => Err(unexpected()),
+    }
+}
+
+fn copy_ended(domain: &Domain, why: &str) -> ErrorReport {
+    let what = format!("the copy of the disks of {} has ended early", domain.name());
+    ErrorReport::new(ErrorId::LibvirtFailed, what, why)
+}

@@ -1,0 +1,161 @@
+//! Has both daemons assess their hosts for the guest, and provide what it lacks there if the operator agrees.
+
+use std::time::Duration;
+
+use replicator::admin::{
+    Call, Command, ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply,
+};
+
+use super::survey::Hosts;
+use crate::client::call;
+use crate::client::orders::unexpected;
+
+/// How long a daemon may be silent while it runs `virsh` several times.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// A remedy can bring up the next one, as the copy of an image does for its backing file.
+const ROUNDS_MAX: usize = 16;
+
+pub(super) struct Preparation<'a> {
+    hosts: &'a Hosts<'a>,
+    domain: &'a str,
+    /// Of this host, and of its peer. `None` if a daemon is of version 0.2.0.
+    reports: Option<[ReadinessReport; 2]>,
+}
+
+impl<'a> Preparation<'a> {
+    /// Changes nothing.
+    pub(super) fn survey(hosts: &'a Hosts<'a>, domain: &'a str) -> Result<Self, ErrorReport> {
+        let mut preparation = Self {
+            hosts,
+            domain,
+            reports: None,
+        };
+        let both = || {
+            Ok::<_, ErrorReport>([
+                preparation.ask(&hosts.here, &[])?,
+                preparation.ask(&hosts.peer, &[])?,
+            ])
+        };
+        preparation.reports = match both() {
+            Err(report) if report.id == ErrorId::BadRequest.code() => None,
+            reports => Some(reports?),
+        };
+        Ok(preparation)
+    }
+
+    fn ask(&self, node: &str, agreed: &[String]) -> Result<ReadinessReport, ErrorReport> {
+        let step = ReadinessStep::Prepare {
+            domain: self.domain.to_owned(),
+            home: self.hosts.here.clone(),
+            agreed: agreed.to_vec(),
+        };
+        match call(
+            self.hosts.context,
+            &Call::new(Command::Readiness(step), Some(node)),
+            REPLY_TIMEOUT,
+        )? {
+            Reply::Readiness(report) => Ok(report),
+            _ => Err(unexpected()),
+        }
+    }
+
+    pub(super) fn is_supported(&self) -> bool {
+        self.reports.is_some()
+    }
+
+    /// The remedies, as the first steps of the plan.
+    ///
+    /// # Errors
+    /// If the peer could not start the guest even after them.
+    pub(super) fn steps(&self) -> Result<Vec<String>, ErrorReport> {
+        match &self.reports {
+            Some([_, there]) if there.needs_operator => Err(self.refusal(there, None)),
+            reports => Ok(reports
+                .iter()
+                .flatten()
+                .flat_map(|it| it.remedies.clone())
+                .collect()),
+        }
+    }
+
+    /// Shows the plan, whose other steps are `rest`, and carries out the remedies if the operator agrees.
+    ///
+    /// # Errors
+    /// If one fails, or if the peer could not start the guest in the end.
+    pub(super) fn offer(&mut self, mut rest: &[String]) -> Result<(), ErrorReport> {
+        let Hosts {
+            context,
+            here,
+            peer,
+            ..
+        } = self.hosts;
+        let (mut offered, mut declined) = (Vec::new(), None);
+        for _ in 0..ROUNDS_MAX {
+            let steps = self.steps()?;
+            if steps.is_empty() || steps == offered {
+                break;
+            }
+            let plan = [&steps[..], core::mem::take(&mut rest)].concat();
+            context.tell(&format!(
+                "{}: the plan:\n  {}",
+                self.domain,
+                plan.join("\n  ")
+            ));
+            if !context.agrees(&steps.join(", ")) {
+                declined = Some(format!(
+                    "to {}: run the same command with --yes",
+                    steps.join(", ")
+                ));
+                break;
+            }
+            self.reports = Some([self.ask(here, &steps)?, self.ask(peer, &steps)?]);
+            offered = steps;
+        }
+        match &self.reports {
+            Some([_, there]) if !there.obstacles.is_empty() => Err(self.refusal(there, declined)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Names what `status` will report about the guest.
+    pub(super) fn tell_problems(&self) {
+        let mut told: Vec<&Problem> = Vec::new();
+        for problem in self
+            .reports
+            .iter()
+            .flatten()
+            .flat_map(|it| it.obstacles.iter().chain(&it.warnings))
+        {
+            if !told.contains(&problem) {
+                let Problem { id, what, next, .. } = problem;
+                self.hosts.context.tell_result(&format!(
+                    "warning[{id}]: {what}\n  next   {}",
+                    next.join("\n         ")
+                ));
+                told.push(problem);
+            }
+        }
+    }
+
+    fn refusal(&self, there: &ReadinessReport, offer: Option<String>) -> ErrorReport {
+        let what = format!("{} could not run {}", self.hosts.peer, self.domain);
+        let why: Vec<_> = there.obstacles.iter().map(|it| it.what.as_str()).collect();
+        let by_hand = there
+            .obstacles
+            .iter()
+            .filter_map(|it| it.next.first().cloned());
+        let mut steps = offer.map_or_else(|| by_hand.collect(), |it| vec![it]);
+        steps.extend(
+            there
+                .obstacles
+                .first()
+                .and_then(|it| it.next.last().cloned()),
+        );
+        steps.dedup();
+        steps.into_iter().fold(
+            ErrorReport::new(ErrorId::PeerCannotRunGuest, what, why.join("; ")),
+            ErrorReport::next,
+        )
+    }
+}

@@ -1,0 +1,399 @@
+//! Carries out a plan, or words it for `--dry-run`. Each step may have been done before.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use replicator::admin::{
+    ErrorId, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION, Verb,
+};
+use replicator::types::GuestPhase;
+use twinblk::config::MigrationConfig;
+use twinblk::guests::definition::{Source, with_snapshots};
+
+use super::domain::{Domain, RunState};
+use super::handoff::Handoff;
+use super::journal::{Journal, JournalFile, Task};
+use super::mover::Mover;
+use super::plan::{Facts, Plan, Step, check_guest};
+use super::survey::Hosts;
+use super::switchover::Transfer;
+use crate::cli::selector::Selector;
+use crate::cli::{Pool, Selected};
+use crate::client::orders::snapshot;
+use crate::client::wait::{Goal, wait};
+use crate::context::clock::{Deadline, POLL, pause};
+use crate::context::{Context, Failure};
+use crate::operations::config::apply::{self, apply_resource};
+use crate::operations::config::edit::{ConfigFile, Table};
+use crate::operations::provision::{self, NewResource, NewVolume};
+use crate::operations::replica::create_md::failed;
+
+/// How long the daemons may take to follow a new table, or its removal.
+const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+const OTHER_PLACE: &str =
+    "for another place, add: --pool [NODE:]VG[/THINPOOL], or --pool [NODE:]/DIR";
+const OTHER_NAME: &str = "for another name, add: --resource NAME";
+
+pub(super) struct Executor<'a> {
+    hosts: &'a Hosts<'a>,
+    file: &'a JournalFile,
+    /// As they were before the first step.
+    facts: &'a Facts,
+    journal: Journal,
+    steps: &'a [Step],
+}
+
+impl<'a> Executor<'a> {
+    pub(super) fn new(
+        hosts: &'a Hosts<'a>,
+        file: &'a JournalFile,
+        facts: &'a Facts,
+        plan: &'a Plan,
+    ) -> Self {
+        Self {
+            hosts,
+            file,
+            facts,
+            journal: plan.journal.clone(),
+            steps: &plan.steps,
+        }
+    }
+
+    /// Refuses what the nodes' pools and files do not allow, and returns the steps as sentences. Changes nothing.
+    pub(super) fn preview(&self) -> Result<Vec<String>, Failure> {
+        let context = self.hosts.context;
+        let (domain, resource) = (self.facts.domain.name(), &self.journal.resource);
+        let peer = &self.hosts.peer;
+        let exists = self.hosts.config.resource(resource).is_some();
+        let mut lines = Vec::new();
+        for step in self.steps {
+            if exists && matches!(step, Step::Manage(_) | Step::Unmanage) {
+                apply::check_resource(context, resource)?;
+            }
+            match step {
+                Step::CreateResource(volumes) => {
+                    let (new, data_bytes) = self.new_resource(volumes);
+                    let checked = provision::check_thin_resource(context, &new, &data_bytes);
+                    lines
+                        .extend(checked.map_err(|it| with_advice(it, &[OTHER_PLACE, OTHER_NAME]))?);
+                }
+                Step::AddVolumes(volumes) => {
+                    let checked =
+                        provision::check_volumes(context, resource, &self.pools(), volumes);
+                    lines.extend(checked.map_err(|it| with_advice(it, &[OTHER_PLACE]))?);
+                }
+                Step::ForbidSnapshots(targets) => lines.push(format!(
+                    "{domain}: set snapshot='no' on {}",
+                    targets.join(", ")
+                )),
+                Step::Switch(transfers) => lines.extend(self.copies(transfers)),
+                Step::WaitForSync => {
+                    lines.push(format!("{resource}: wait until {peer} is in sync"))
+                }
+                Step::DisableAutostart => lines.push(format!("{domain}: turn autostart off")),
+                Step::SendState => lines.push(format!(
+                    "{domain}: define it on {peer}, with its UEFI variables and TPM state"
+                )),
+                Step::Manage(migration) => {
+                    let how = migration
+                        .iter()
+                        .map(|it| format!(", with live migration by {}", it.to));
+                    let how: String = how.collect();
+                    lines.push(format!(
+                        "{domain}: write [resource.{resource}.guest] on both hosts{how}"
+                    ));
+                }
+                Step::Unmanage => lines.push(format!(
+                    "{domain}: remove [resource.{resource}.guest] on both hosts"
+                )),
+                Step::CancelCopy(target) => {
+                    lines.push(format!("{domain}: cancel the copy of {target}"))
+                }
+                Step::ForgetOnPeer => lines.push(format!("{domain}: undefine it on {peer}")),
+            }
+        }
+        Ok(lines)
+    }
+
+    fn copies(&self, transfers: &[Transfer]) -> Vec<String> {
+        let domain = &self.facts.domain;
+        let pending = transfers.iter().filter(|it| !it.is_done(domain));
+        let line = |Transfer { target, to }: &Transfer| {
+            let mut line = format!(
+                "{}: copy {target} to {}, and switch to that",
+                domain.name(),
+                place(to)
+            );
+            let (old, new) = (
+                self.facts.capacities.get(target),
+                self.facts.volume_size(target),
+            );
+            if let Some(old) = old.filter(|it| **it < new) {
+                line += &format!(
+                    "; at the next start it grows by {} bytes, to a multiple of 4 KiB",
+                    new - old
+                );
+            }
+            if domain.defined.disk(target).is_none() {
+                line += "; add it to the definition, which lacks it";
+            }
+            line
+        };
+        pending.map(line).collect()
+    }
+
+    pub(super) fn run(&mut self) -> Result<(), Failure> {
+        self.file.write(&self.journal)?;
+        for step in self.steps {
+            self.carry_out(step)?;
+        }
+        Ok(self.file.remove()?)
+    }
+
+    fn carry_out(&mut self, step: &Step) -> Result<(), Failure> {
+        let Hosts {
+            context,
+            libvirt,
+            peer,
+            ..
+        } = self.hosts;
+        let (domain, uuid) = (
+            self.facts.domain.name().to_owned(),
+            self.facts.domain.uuid(),
+        );
+        let resource = self.journal.resource.clone();
+        if matches!(step, Step::SendState | Step::Manage(_)) {
+            // The copy may have taken hours, in which the guest may have got another disk.
+            let checked = check_guest(&Domain::read(libvirt, uuid)?, &self.journal);
+            checked.map_err(|it| it.report(&domain))?;
+        }
+        match step {
+            Step::CreateResource(volumes) => self.create_resource(volumes)?,
+            Step::AddVolumes(volumes) => volumes.iter().try_for_each(|it| self.add_volume(*it))?,
+            Step::ForbidSnapshots(targets) => {
+                let mut definition = Domain::read(libvirt, uuid)?.definition;
+                for target in targets {
+                    definition = with_snapshots(&definition, target, false).unwrap_or(definition);
+                }
+                libvirt.define(&definition)?;
+            }
+            Step::Switch(transfers) => {
+                for line in self.copies(transfers) {
+                    context.tell(&line);
+                }
+                let fails_over = self.facts.is_managed_by(&resource)
+                    && matches!(self.journal.task, Task::Protect { .. });
+                let handoff = Handoff {
+                    hosts: self.hosts,
+                    resource: &resource,
+                    domain: &domain,
+                };
+                let (file, journal) = (self.file, &mut self.journal);
+                Mover {
+                    context,
+                    libvirt,
+                    uuid,
+                    file,
+                    journal,
+                    handoff: fails_over.then_some(handoff),
+                }
+                .run(transfers)?;
+            }
+            Step::WaitForSync => {
+                let selector = Selector {
+                    resource: Some(resource),
+                    volume: None,
+                    peer: None,
+                };
+                wait(context, &Selected { selector }, Goal::InSync)?;
+            }
+            Step::DisableAutostart => libvirt.change(&["autostart", "--disable"], &[uuid], "")?,
+            Step::SendState => {
+                context.tell(&format!("{domain}: defining it on {peer}"));
+                self.hosts.send_state(&resource, &domain)?;
+            }
+            Step::Manage(migration) => self.manage(migration.as_ref())?,
+            Step::Unmanage => self.unmanage()?,
+            Step::CancelCopy(target) => {
+                libvirt.change(&["blockjob", "--abort"], &[uuid, target], "")?
+            }
+            Step::ForgetOnPeer => {
+                let step = GuestStateStep::Forget { domain };
+                self.hosts
+                    .request(peer, Verb::GuestState { resource, step })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn pools(&self) -> Vec<Pool> {
+        let pools = match &self.journal.task {
+            Task::Protect { pools, .. } => pools.clone(),
+            Task::Release { .. } => Vec::new(),
+        };
+        pools
+            .into_iter()
+            .map(|(node, place)| Pool { node, place })
+            .collect()
+    }
+
+    /// The resource, and the bytes of data in each volume.
+    fn new_resource(&self, volumes: &[NewVolume]) -> (NewResource, Vec<u64>) {
+        let (sizes, data_bytes) = volumes
+            .iter()
+            .map(|it| (it.size_bytes, it.data_bytes))
+            .unzip();
+        let new = NewResource {
+            name: self.journal.resource.clone(),
+            sizes,
+            pools: self.pools(),
+            prefer: None,
+        };
+        (new, data_bytes)
+    }
+
+    fn add_volume(&mut self, volume: NewVolume) -> Result<(), Failure> {
+        provision::ensure_volume(
+            self.hosts.context,
+            &self.journal.resource,
+            &self.pools(),
+            volume,
+        )?;
+        for added in &mut self.journal.added {
+            added.is_scratch |= added.volume == volume.number;
+        }
+        Ok(self.file.write(&self.journal)?)
+    }
+
+    fn create_resource(&mut self, volumes: &[NewVolume]) -> Result<(), Failure> {
+        let context = self.hosts.context;
+        let (new, data_bytes) = self.new_resource(volumes);
+        provision::ensure_thin_resource(context, &new, &data_bytes)?;
+        let mut status = snapshot(context, Some(&self.journal.resource))?;
+        let made = status.resources.pop().and_then(|it| it.data_generation);
+        if let Task::Protect { generation, .. } = &mut self.journal.task {
+            *generation = Some(made.unwrap_or_default());
+        }
+        Ok(self.file.write(&self.journal)?)
+    }
+
+    fn manage(&self, migration: Option<&MigrationConfig>) -> Result<(), ErrorReport> {
+        let Hosts {
+            context,
+            libvirt,
+            here,
+            peer,
+            ..
+        } = self.hosts;
+        let (resource, uuid) = (&self.journal.resource, self.facts.domain.uuid());
+        let list = self.pivoted_file();
+        // The daemon checks each.
+        let lines: Vec<_> = self
+            .facts
+            .domain
+            .processes()
+            .iter()
+            .map(|pid| format!("{pid}\n"))
+            .collect();
+        fs::write(&list, lines.concat()).map_err(|error| failed(&list, &error))?;
+        let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
+        let table = Table::Guest(resource);
+        file.set(table, "domain", self.facts.domain.name())?;
+        file.set(table, "replicate-state", true)?;
+        if let Some(MigrationConfig { to, options }) = migration {
+            file.set(table, "migrate-to", to.as_str())?;
+            if !options.is_empty() {
+                file.set(table, "migrate-options", options.join(" "))?;
+            }
+        }
+        file.save()?;
+        apply_resource(context, resource)?;
+        self.wait_for_guest(peer, |guest| Ok(guest.is_some()))?;
+        self.wait_for_guest(here, |guest| match guest.filter(|it| !it.is_unknown()) {
+            None => Ok(false),
+            Some(guest) if guest.pid.is_some() => Ok(guest.phase() != GuestPhase::Unguarded),
+            Some(_) => Ok(Domain::read(libvirt, uuid)?.state == RunState::Off),
+        })
+    }
+
+    fn unmanage(&self) -> Result<(), ErrorReport> {
+        let Hosts {
+            context,
+            here,
+            peer,
+            ..
+        } = self.hosts;
+        let resource = &self.journal.resource;
+        let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
+        file.remove_table(Table::Guest(resource));
+        file.save()?;
+        apply_resource(context, resource)?;
+        for node in [peer, here] {
+            self.wait_for_guest(node, |guest| Ok(guest.is_none()))?;
+        }
+        // A guest that was started with the resource has none.
+        fs::remove_file(self.pivoted_file()).ok();
+        Ok(())
+    }
+
+    fn pivoted_file(&self) -> PathBuf {
+        let name = format!("{}.{PIVOTED_EXTENSION}", self.journal.resource);
+        self.facts.socket_dir.join(name)
+    }
+
+    /// Waits until what the daemon of `node` reports of the guest is as wanted.
+    fn wait_for_guest(
+        &self,
+        node: &str,
+        is_wanted: impl Fn(Option<&GuestStatus>) -> Result<bool, ErrorReport>,
+    ) -> Result<(), ErrorReport> {
+        let there = Context {
+            node: Some(node.to_owned()),
+            ..self.hosts.context.clone()
+        };
+        let resource = &self.journal.resource;
+        let deadline = Deadline::after(there.timeout.or(Some(TABLE_TIMEOUT)));
+        loop {
+            let guest = snapshot(&there, Some(resource))?
+                .resources
+                .pop()
+                .and_then(|it| it.guest);
+            if is_wanted(guest.as_ref())? {
+                return Ok(());
+            }
+            if deadline.is_over() {
+                let what =
+                    format!("{node} has not followed the change of [resource.{resource}.guest]");
+                let why = guest.map_or("it knows no guest".to_owned(), |it| {
+                    it.why
+                        .unwrap_or(format!("it reports the guest as {}", it.state))
+                });
+                return Err(ErrorReport::new(ErrorId::TimedOut, what, why));
+            }
+            pause(POLL);
+        }
+    }
+}
+
+/// A place of a disk, for people.
+pub(super) fn place(source: &Source) -> &str {
+    match source {
+        Source::Path(name) | Source::Export { name, .. } | Source::Volume { volume: name, .. } => {
+            name
+        }
+    }
+}
+
+fn with_advice(failure: Failure, advice: &[&str]) -> Failure {
+    match failure {
+        Failure::Report(mut report) => {
+            report
+                .next
+                .extend(advice.iter().copied().map(str::to_owned));
+            Failure::Report(report)
+        }
+        other => other,
+    }
+}

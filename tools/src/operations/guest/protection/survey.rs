@@ -1,0 +1,374 @@
+//! Collects the facts for [`super::plan`] from libvirt, the files and both daemons. Changes nothing.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use replicator::admin::{
+    ErrorId, ErrorReport, GuestCheckReport, GuestStateStep, Request, Response, Verb, VolumeStatus,
+};
+use replicator::types::{HostRequirement, NodeId, Role};
+use twinblk::config::{Config, MigrationConfig, is_no_domain_name};
+use twinblk::guests::definition::{Source, WritableDisk};
+
+use super::domain::Domain;
+use super::image::Image;
+use super::intake::further_disks;
+use super::journal::{JournalFile, Task};
+use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
+use crate::cli::{Protect, Release};
+use crate::client::local;
+use crate::client::orders::{snapshot, unexpected};
+use crate::client::{CONNECT_PATIENCE, Conversation, ask};
+use crate::commands::bench::export::Export;
+use crate::context::{Context, Failure};
+use crate::operations::guest::defined::{defined_with, defined_with_export};
+use crate::operations::guest::disk::unfit;
+use crate::operations::guest::libvirt::Libvirt;
+use crate::operations::guest::socket_of;
+use crate::operations::provision::lvm::{self, Volume};
+use crate::operations::provision::{free_bytes, next_volume};
+use crate::operations::replica::create_md::failed;
+
+/// How long a daemon may work on a request that makes it run `virsh` several times.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Where disks go if nothing names a better place.
+const IMAGES: &str = "/var/lib/libvirt/images";
+
+/// Why a guest is not migrated live.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NoMigration {
+    Unreachable,
+    /// It sees the host's processor, and the two hosts have different ones.
+    OtherCpu,
+}
+
+/// This host and its peer.
+pub(super) struct Hosts<'a> {
+    pub(super) context: &'a Context,
+    pub(super) config: Config,
+    pub(super) here: String,
+    pub(super) peer: String,
+    pub(super) libvirt: Libvirt,
+    node: NodeId,
+}
+
+impl<'a> Hosts<'a> {
+    pub(super) fn find(context: &'a Context) -> Result<Self, Failure> {
+        let config = context.load_config()?.config;
+        let here = local::node_name(context, "guest")?;
+        let node = local::data_node(&config, &here)?;
+        let peer = if node == NodeId::A {
+            NodeId::B
+        } else {
+            NodeId::A
+        };
+        Ok(Self {
+            context,
+            peer: config.node_name(peer).to_owned(),
+            libvirt: Libvirt::of(config.node(node)),
+            config,
+            here,
+            node,
+        })
+    }
+
+    /// Sends a request to the daemon of `node`.
+    pub(super) fn request(&self, node: &str, verb: Verb) -> Result<Response, ErrorReport> {
+        let request = Request {
+            node: Some(node.to_owned()),
+            ..verb.into()
+        };
+        let run_dir = &self.context.run_dir;
+        Conversation::begin(run_dir, CONNECT_PATIENCE, &request, Some(REPLY_TIMEOUT))?
+            .finish(|message| self.context.tell(message))
+    }
+
+    /// Returns once the peer has the guest's present definition, UEFI variables and TPM state.
+    pub(super) fn send_state(&self, resource: &str, domain: &str) -> Result<(), ErrorReport> {
+        let (resource, domain) = (resource.to_owned(), domain.to_owned());
+        let step = GuestStateStep::Send { domain };
+        self.request(&self.here, Verb::GuestState { resource, step })
+            .map(drop)
+    }
+
+    /// The domain's journal, locked unless this is a dry run.
+    pub(super) fn journal_of(&self, domain: &str) -> Result<JournalFile, ErrorReport> {
+        if is_no_domain_name(domain) {
+            let what = format!("{domain} is not accepted as the name of a domain");
+            return Err(unfit(
+                &what,
+                "virsh looks for a domain with that id or UUID first",
+            ));
+        }
+        let Response::Host(host) = ask(self.context, Verb::Host)? else {
+            return Err(unexpected());
+        };
+        let uuid = self.libvirt.ask(&["domuuid"], &[domain])?;
+        let mut file = JournalFile::of(Path::new(&host.state_dir), uuid.trim());
+        if !self.context.dry_run {
+            file.lock(domain)?;
+        }
+        Ok(file)
+    }
+
+    /// The facts, but for what depends on the disks that are copied.
+    pub(super) fn facts(&self, name: &str, file: &JournalFile) -> Result<Facts, ErrorReport> {
+        let status = snapshot(self.context, None)?;
+        let resources = self.config.resources.iter().map(|configured| {
+            let known = status
+                .resources
+                .iter()
+                .find(|it| it.name == configured.name);
+            let volumes = known.iter().flat_map(|it| &it.volumes);
+            Resource {
+                name: configured.name.clone(),
+                guest: configured.guest.clone(),
+                is_primary: known.is_some_and(|it| it.role == Some(Role::Primary)),
+                generation: known
+                    .and_then(|it| it.data_generation.clone())
+                    .unwrap_or_default(),
+                sizes: sizes_of(volumes),
+                ..Resource::default()
+            }
+        });
+        let mut socket_dir = socket_of(self.context, &self.config, "any")?;
+        socket_dir.pop();
+        let domain = Domain::read(&self.libvirt, name)?;
+        let lists = ["snapshot-list --name", "checkpoint-list --name"];
+        let [snapshots, checkpoints] = self.libvirt.ask_each(lists, name)?;
+        Ok(Facts {
+            domain,
+            journal: file.read()?,
+            resources: resources.collect(),
+            socket_dir,
+            has_snapshots: !snapshots.is_empty(),
+            has_checkpoints: !checkpoints.is_empty(),
+            ..Facts::default()
+        })
+    }
+
+    /// Adds the capacities of the disks that are (`are_volumes`) or are not volumes of the guest's resource, and returns
+    /// those disks.
+    fn measure(
+        &self,
+        facts: &mut Facts,
+        are_volumes: bool,
+    ) -> Result<Vec<WritableDisk>, ErrorReport> {
+        let own = facts.own_name();
+        // The plan refuses to copy on this host, which need not even have the disks.
+        let is_away = own
+            .and_then(|it| facts.resource(it))
+            .is_some_and(|it| it.guest.is_some() && !it.is_primary);
+        let disks = facts.domain.all_disks().filter(|_| !is_away);
+        let disks = disks.filter(|disk| own.is_some_and(|it| is_on(disk, it)) == are_volumes);
+        let disks: Vec<_> = disks.cloned().collect();
+        for disk in disks.iter().filter(|it| !it.is_vhost_user) {
+            let bytes = match &disk.source {
+                // libvirt cannot measure the export of a guest that is off.
+                Some(Source::Export { name, .. }) if are_volumes => self.size_of_export(name)?,
+                _ => facts.domain.capacity(&self.libvirt, &disk.target)?,
+            };
+            facts.capacities.insert(disk.target.clone(), bytes);
+            if let Some(Ok(bytes)) =
+                Image::of(&facts.domain, &disk.target).map(|it| it.data_bytes())
+            {
+                facts.data_bytes.insert(disk.target.clone(), bytes);
+            }
+        }
+        Ok(disks)
+    }
+
+    fn size_of_export(&self, export: &str) -> Result<u64, ErrorReport> {
+        let (resource, number) = export.split_once('/').unwrap_or((export, ""));
+        let status = snapshot(self.context, Some(resource))?;
+        let mut volumes = status.resources.iter().flat_map(|it| &it.volumes);
+        let volume = volumes.find(|it| number.is_empty() || it.volume.to_string() == number);
+        Ok(volume.and_then(|it| it.size_bytes).unwrap_or(0))
+    }
+
+    /// Adds what decides on further volumes, if the guest needs any.
+    pub(super) fn for_intake(&self, facts: &mut Facts) -> Result<(), Failure> {
+        let own = facts.own_name();
+        let Some(nr) = facts
+            .resources
+            .iter()
+            .position(|it| it.is_primary && Some(it.name.as_str()) == own)
+        else {
+            return Ok(());
+        };
+        let (name, journal) = (&facts.resources[nr].name, facts.journal.as_ref());
+        let further: Vec<_> =
+            further_disks(facts, name, journal.map_or(&[], |it| &it.disks)).collect();
+        if further.is_empty() {
+            return Ok(());
+        }
+        let next = next_volume(self.context, name)?;
+        let is_waiting = |target: &str| {
+            further
+                .iter()
+                .any(|it| it.target == target && it.mirror.is_none())
+        };
+        let is_blank = |volume: &u16| {
+            let export = Export::open(facts.socket(name).as_ref(), &format!("{name}/{volume}"));
+            export.and_then(|mut it| it.is_blank()).unwrap_or(false)
+        };
+        let added = journal.iter().flat_map(|it| &it.added);
+        let doubtful =
+            added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
+        let blank = doubtful.map(|it| it.volume).filter(is_blank).collect();
+        let status = snapshot(self.context, Some(name))?;
+        let volumes = status.resources.iter().flat_map(|it| &it.volumes);
+        let resource = &mut facts.resources[nr];
+        // The volume of an interrupted command may have joined only now.
+        resource.sizes = sizes_of(volumes);
+        (resource.next_volume, resource.blank_volumes) = (next, blank);
+        Ok(())
+    }
+
+    pub(super) fn for_protect(
+        &self,
+        facts: &mut Facts,
+        arguments: &Protect,
+    ) -> Result<(ProtectFacts, Option<NoMigration>), ErrorReport> {
+        let node = self.config.node(self.node);
+        let copied = self.measure(facts, false)?;
+        let domain = arguments.domain.as_str();
+        let own = facts.own_name().map(str::to_owned);
+        if let Some(own) = facts
+            .resources
+            .iter_mut()
+            .find(|it| Some(&it.name) == own.as_ref())
+        {
+            own.other_user = defined_with_export(node, &own.name, domain);
+        }
+        let shared = copied.iter().find_map(|disk| {
+            let other = defined_with(node, path_of(disk)?, Some(domain))?;
+            Some((disk.target.clone(), other))
+        });
+        let there = self.check(&self.peer, facts.domain.defined.requirements.clone())?;
+        let migration = migration(&facts.domain, &self.check(&self.here, Vec::new())?, &there);
+        let pools = arguments.pools.iter();
+        let more = ProtectFacts {
+            name: arguments.resource.clone(),
+            pools: pools
+                .map(|it| (it.node.clone(), it.place.clone()))
+                .collect(),
+            default_pool: copied
+                .first()
+                .map(|it| path_of(it).and_then(pool_of).unwrap_or_else(usual_pool)),
+            accepts_clear_text: self.context.yes,
+            is_insecure: self.config.is_insecure(),
+            shared,
+            peer: self.peer.clone(),
+            unmet: there.unmet,
+            migration: migration.clone().ok(),
+        };
+        Ok((more, migration.err()))
+    }
+
+    fn check(
+        &self,
+        node: &str,
+        requirements: Vec<HostRequirement>,
+    ) -> Result<GuestCheckReport, ErrorReport> {
+        match self.request(node, Verb::GuestCheck { requirements }) {
+            Ok(Response::GuestCheck(report)) => Ok(*report),
+            Ok(_) => Err(unexpected()),
+            Err(report) if report.id == ErrorId::BadRequest.code() => Err(ErrorReport {
+                what: format!("the daemon of {node} cannot check a guest"),
+                why: "it does not know the request, so it is of an older version".to_owned(),
+                next: vec![format!(
+                    "upgrade twinblk on {node}, then there: twinadm reexec"
+                )],
+                ..report
+            }),
+            Err(report) => Err(report),
+        }
+    }
+
+    pub(super) fn for_release(
+        &self,
+        facts: &mut Facts,
+        arguments: &Release,
+    ) -> Result<ReleaseFacts, ErrorReport> {
+        let directory: PathBuf = match (
+            &arguments.directory,
+            facts.journal.as_ref().map(|it| &it.task),
+        ) {
+            (Some(named), _) => std::path::absolute(named).unwrap_or_default(),
+            (None, Some(Task::Release { directory })) => directory.clone(),
+            (None, _) => IMAGES.into(),
+        };
+        if self.measure(facts, true)?.is_empty() {
+            return Ok(ReleaseFacts {
+                directory,
+                ..ReleaseFacts::default()
+            });
+        }
+        let unusable = |error| failed(&directory, &error);
+        let entries = directory.exists().then(|| fs::read_dir(&directory));
+        let entries = entries.transpose().map_err(unusable)?.into_iter().flatten();
+        Ok(ReleaseFacts {
+            files: entries.flatten().map(|it| it.path()).collect(),
+            free_bytes: free_bytes(&directory).map_err(unusable)?,
+            directory,
+        })
+    }
+}
+
+fn sizes_of<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> BTreeMap<u16, u64> {
+    volumes
+        .filter_map(|it| Some((it.volume, it.size_bytes?)))
+        .collect()
+}
+
+fn path_of(disk: &WritableDisk) -> Option<&Path> {
+    match &disk.source {
+        Some(Source::Path(path)) => Some(Path::new(path)),
+        _ => None,
+    }
+}
+
+/// The thin pool, volume group or directory that has this disk.
+fn pool_of(disk: &Path) -> Option<String> {
+    if !disk.starts_with("/dev") {
+        return Some(disk.parent()?.to_str()?.to_owned());
+    }
+    let volume = Volume::of(disk)?;
+    Some(match volume.thin_pool().ok()? {
+        Some(pool) => format!("{}/{pool}", volume.group),
+        None => volume.group,
+    })
+}
+
+/// The place for a guest on a partition or a server.
+fn usual_pool() -> String {
+    match lvm::groups().as_deref() {
+        Ok([only]) => only.clone(),
+        _ => IMAGES.to_owned(),
+    }
+}
+
+/// Both hosts get the same `migrate-to`, so it has to work in both directions.
+fn migration(
+    domain: &Domain,
+    here: &GuestCheckReport,
+    there: &GuestCheckReport,
+) -> Result<MigrationConfig, NoMigration> {
+    if domain.defined.passes_host_cpu && here.cpu_model != there.cpu_model {
+        return Err(NoMigration::OtherCpu);
+    }
+    let mut uris = here.migration_uris.iter();
+    let to = uris.find(|it| there.migration_uris.contains(it));
+    let to = to.ok_or(NoMigration::Unreachable)?.clone();
+    // Without this the memory is sent to the target's host name, which may not resolve then.
+    let by_address = ["--migrateuri", "tcp://{address}"].map(str::to_owned);
+    let options = by_address
+        .into_iter()
+        .filter(|_| to.contains("{address}"))
+        .collect();
+    Ok(MigrationConfig { to, options })
+}

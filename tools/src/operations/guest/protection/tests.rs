@@ -1,0 +1,374 @@
+//! The decisions of `protect` and `release` in the states that an interruption can leave.
+
+use std::path::PathBuf;
+
+use twinblk::guests::definition::{Inventory, LocalDevice, Mirror, Source, WritableDisk};
+
+use super::domain::{Domain, RunState};
+use super::journal::{Hold, Task};
+use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, Step, protect, release};
+use super::refusal::Refusal;
+use super::switchover::{Action, Transfer, next_action};
+use crate::operations::provision::NewVolume;
+
+const SIZES: [u64; 2] = [8192, 4096];
+
+fn volume(number: u16, size_bytes: u64) -> NewVolume {
+    NewVolume {
+        number,
+        size_bytes,
+        data_bytes: size_bytes,
+    }
+}
+
+fn transfers() -> Vec<Transfer> {
+    let transfer = |(target, name): (&str, &str)| Transfer {
+        target: target.to_owned(),
+        to: Source::Export {
+            name: name.to_owned(),
+            socket: Some("/run/nbd/vm-it-s.sock".to_owned()),
+        },
+    };
+    [("vda", "vm-it-s"), ("vdb", "vm-it-s/1")]
+        .map(transfer)
+        .to_vec()
+}
+
+/// A running guest with two files as its disks.
+fn plain_guest() -> Facts {
+    let definition = "<domain><name>it's</name><uuid>6ba7b810-9dad-41d1-80b4-00c04fd43000</uuid><devices>\
+        <disk><source file='/a'/><target dev='vda'/></disk>\
+        <disk><source file='/b'/><target dev='vdb'/></disk></devices></domain>";
+    let defined = Inventory::of(definition).unwrap();
+    Facts {
+        domain: Domain {
+            state: RunState::Running,
+            is_persistent: true,
+            definition: definition.to_owned(),
+            live: Some(defined.clone()),
+            defined,
+            ..Domain::default()
+        },
+        socket_dir: "/run/nbd".into(),
+        capacities: [("vda".to_owned(), SIZES[0]), ("vdb".to_owned(), SIZES[1])].into(),
+        ..Facts::default()
+    }
+}
+
+/// The same, after `protect` has made its resource.
+fn begun() -> Facts {
+    let mut facts = plain_guest();
+    let mut journal = protect(&facts, &ProtectFacts::default()).unwrap().journal;
+    journal.task = Task::Protect {
+        pools: Vec::new(),
+        generation: Some("g1".to_owned()),
+    };
+    facts.resources.push(Resource {
+        name: journal.resource.clone(),
+        is_primary: true,
+        generation: "g1".to_owned(),
+        sizes: (0..).zip(SIZES).collect(),
+        next_volume: 2,
+        ..Resource::default()
+    });
+    facts.journal = Some(journal);
+    facts
+}
+
+fn live(facts: &mut Facts, disk: usize) -> &mut WritableDisk {
+    &mut facts.domain.live.as_mut().unwrap().disks[disk]
+}
+
+fn mirror(facts: &mut Facts, disk: usize, is_ready: bool) {
+    let destination = Some(transfers().remove(disk).to);
+    live(facts, disk).mirror = Some(Mirror {
+        destination,
+        is_ready,
+    });
+}
+
+fn pivot(facts: &mut Facts, disk: usize) {
+    let defined = &mut facts.domain.defined.disks[disk];
+    defined.source = Some(transfers().remove(disk).to);
+    *live(facts, disk) = defined.clone();
+}
+
+fn shut_down(facts: &mut Facts) {
+    (facts.domain.state, facts.domain.live) = (RunState::Off, None);
+}
+
+fn next(facts: &Facts, hold: Option<Hold>) -> Action {
+    let action = next_action(&facts.domain, &transfers(), hold, false);
+    action.unwrap().unwrap()
+}
+
+fn steps(facts: &Facts) -> Result<Vec<Step>, Refusal> {
+    protect(facts, &ProtectFacts::default()).map(|it| it.steps)
+}
+
+#[test]
+fn the_guest_fails_over_only_after_everything_else() {
+    let mut facts = plain_guest();
+    facts.domain.autostarts = true;
+    let all = [
+        Step::CreateResource(vec![volume(0, SIZES[0]), volume(1, SIZES[1])]),
+        Step::Switch(transfers()),
+        Step::WaitForSync,
+        Step::DisableAutostart,
+        Step::SendState,
+        Step::Manage(None),
+    ];
+    assert_eq!(steps(&facts).unwrap(), all);
+    assert_eq!(steps(&begun()).unwrap()[0], all[1]);
+}
+
+#[test]
+fn no_disk_is_pivoted_before_all_are_ready() {
+    let mut facts = begun();
+    let both = vec!["vda".to_owned(), "vdb".to_owned()];
+    mirror(&mut facts, 0, true);
+    assert_eq!(
+        next(&facts, None),
+        Action::StartMirror(transfers().remove(1))
+    );
+    mirror(&mut facts, 1, false);
+    assert_eq!(next(&facts, None), Action::Wait(both.clone()));
+    mirror(&mut facts, 1, true);
+    assert_eq!(next(&facts, None), Action::Pivot(both));
+}
+
+#[test]
+fn after_a_crash_between_pivots_only_the_other_disk_is_copied_again() {
+    let mut facts = begun();
+    pivot(&mut facts, 0);
+    let held = Some(Hold::Paused);
+    assert_eq!(next(&facts, held), Action::EndHold(Hold::Paused));
+    assert_eq!(
+        next(&facts, None),
+        Action::StartMirror(transfers().remove(1))
+    );
+    shut_down(&mut facts);
+    assert_eq!(next(&facts, None), Action::StartPaused);
+}
+
+#[test]
+fn a_definition_that_missed_a_pivot_is_rewritten_before_the_guest_goes_on() {
+    let mut facts = begun();
+    live(&mut facts, 0).source = Some(transfers().remove(0).to);
+    let define = Action::Define(transfers()[..1].to_vec());
+    assert_eq!(next(&facts, Some(Hold::Paused)), define);
+}
+
+#[test]
+fn a_guest_whose_disks_are_volumes_keeps_them() {
+    let mut facts = begun();
+    facts.journal = None;
+    pivot(&mut facts, 0);
+    pivot(&mut facts, 1);
+    let mark = Step::ForbidSnapshots(vec!["vda".to_owned(), "vdb".to_owned()]);
+    let rest = [mark, Step::WaitForSync, Step::SendState, Step::Manage(None)];
+    assert_eq!(steps(&facts).unwrap(), rest);
+}
+
+#[test]
+fn a_disk_that_only_the_guest_or_only_its_definition_has_is_copied_too() {
+    let mut facts = begun();
+    facts.domain.defined.disks.truncate(1);
+    mirror(&mut facts, 0, true);
+    mirror(&mut facts, 1, false);
+    assert!(matches!(next(&facts, None), Action::Wait(_)));
+    mirror(&mut facts, 1, true);
+    assert_eq!(next(&facts, None), Action::Persist("vdb".to_owned()));
+    let mut facts = begun();
+    facts.domain.live.as_mut().unwrap().disks.truncate(1);
+    assert!(matches!(next(&facts, None), Action::CopyImage(it, _) if it == transfers()[1]));
+}
+
+#[test]
+fn a_further_disk_never_overwrites_a_volume_that_may_have_been_used() {
+    let mut facts = begun();
+    facts.journal = None;
+    pivot(&mut facts, 0);
+    facts.capacities.insert("vdb".to_owned(), 512);
+    let plan = protect(&facts, &ProtectFacts::default()).unwrap();
+    assert_eq!(plan.steps[0], Step::AddVolumes(vec![volume(2, 4096)]));
+    facts.journal = Some(plan.journal);
+    assert_eq!(steps(&facts).unwrap(), plan.steps);
+
+    facts.resources[0].sizes.insert(2, 4096);
+    facts.resources[0].next_volume = 3;
+    let chosen = |is_scratch, change: fn(&mut Facts)| {
+        let mut facts = facts.clone();
+        facts.journal.as_mut().unwrap().added[0].is_scratch = is_scratch;
+        change(&mut facts);
+        protect(&facts, &ProtectFacts::default())
+            .unwrap()
+            .journal
+            .added[0]
+            .volume
+    };
+    assert_eq!(chosen(true, |_| ()), 2);
+    assert_eq!(chosen(false, |_| ()), 3);
+    assert_eq!(chosen(false, |it| it.resources[0].blank_volumes.push(2)), 2);
+    assert_eq!(
+        chosen(true, |it| it.resources[0].sizes.extend([(2, 8192)])),
+        3
+    );
+    let attached = |it: &mut Facts| {
+        it.domain.live_definition = "<source protocol='nbd' name='vm-it-s/2'/>".to_owned()
+    };
+    assert_eq!(chosen(true, attached), 3);
+}
+
+#[test]
+fn what_would_be_lost_or_overwritten_is_refused() {
+    let refusal = |change: fn(&mut Facts)| {
+        let mut facts = begun();
+        change(&mut facts);
+        steps(&facts).unwrap_err()
+    };
+    let (resource, vdb) = (|| "vm-it-s".to_owned(), || "vdb".to_owned());
+    assert_eq!(
+        refusal(|it| it.journal = None),
+        Refusal::NameTaken(resource())
+    );
+    assert_eq!(
+        refusal(|it| it.resources.clear()),
+        Refusal::Replaced(resource())
+    );
+    assert_eq!(
+        refusal(|it| it.resources[0].generation.push('2')),
+        Refusal::Replaced(resource())
+    );
+    assert_eq!(
+        refusal(|it| it.resources[0].is_primary = false),
+        Refusal::NotPrimary(resource())
+    );
+    assert_eq!(refusal(|it| it.has_snapshots = true), Refusal::Snapshots);
+    assert_eq!(
+        refusal(|it| it.domain.has_saved_state = true),
+        Refusal::SavedState
+    );
+    assert_eq!(
+        refusal(|it| it.domain.is_persistent = false),
+        Refusal::Transient
+    );
+    assert_eq!(
+        refusal(|it| it.domain.defined.disks[1].source = None),
+        Refusal::Edited(vdb())
+    );
+    assert_eq!(
+        refusal(|it| it.domain.defined.disks[1].target = "sdb".to_owned()),
+        Refusal::Edited(vdb())
+    );
+    let foreign = |it: &mut Facts| {
+        live(it, 1).mirror = Some(Mirror {
+            destination: None,
+            is_ready: true,
+        });
+    };
+    assert_eq!(refusal(foreign), Refusal::BlockJob(vdb()));
+    let memory = |it: &mut Facts| {
+        it.domain
+            .defined
+            .local_devices
+            .push(LocalDevice::PersistentMemory)
+    };
+    assert!(matches!(refusal(memory), Refusal::LocalDevice(_)));
+    let other = |it: &mut Facts| it.resources[0].other_user = Some("db".to_owned());
+    assert!(matches!(refusal(other), Refusal::OtherGuest { .. }));
+    assert!(matches!(
+        refusal(|it| it.resources[0].sizes.extend([(1, 0)])),
+        Refusal::Resized { .. }
+    ));
+}
+
+#[test]
+fn release_takes_back_half_a_protect() {
+    let mut more = ReleaseFacts {
+        directory: "/images".into(),
+        files: Vec::new(),
+        free_bytes: SIZES[0],
+    };
+    assert_eq!(release(&plain_guest(), &more), Err(Refusal::NotProtected));
+    let mut facts = begun();
+    pivot(&mut facts, 0);
+    mirror(&mut facts, 1, true);
+    let file = "/images/vm-it-s-vda.raw";
+    let back = Transfer {
+        target: "vda".to_owned(),
+        to: Source::Path(file.to_owned()),
+    };
+    let plan = release(&facts, &more).unwrap();
+    let cancel = Step::CancelCopy("vdb".to_owned());
+    assert_eq!(
+        plan.steps,
+        [
+            Step::Unmanage,
+            cancel,
+            Step::Switch(vec![back]),
+            Step::ForgetOnPeer
+        ]
+    );
+
+    more.free_bytes -= 1;
+    assert!(matches!(
+        release(&facts, &more),
+        Err(Refusal::NoRoom { .. })
+    ));
+    more.files.push(PathBuf::from(file));
+    assert_eq!(
+        release(&facts, &more),
+        Err(Refusal::FileExists(file.into()))
+    );
+    // The file is its own once it has begun.
+    facts.journal = Some(plan.journal);
+    assert!(release(&facts, &more).is_ok());
+    assert_eq!(steps(&facts), Err(Refusal::ReleaseUnderWay));
+}
+
+#[test]
+fn a_release_can_go_to_another_directory_until_a_disk_has_left() {
+    let to = |directory: &str| ReleaseFacts {
+        directory: directory.into(),
+        files: Vec::new(),
+        free_bytes: u64::MAX,
+    };
+    let mut facts = begun();
+    (0..2).for_each(|disk| pivot(&mut facts, disk));
+    facts.journal = Some(release(&facts, &to("/full")).unwrap().journal);
+    let destination = Some(Source::Path("/full/vm-it-s-vda.raw".to_owned()));
+    live(&mut facts, 0).mirror = Some(Mirror {
+        destination: destination.clone(),
+        is_ready: false,
+    });
+    let steps = release(&facts, &to("/large")).unwrap().steps;
+    assert_eq!(
+        steps[..2],
+        [Step::Unmanage, Step::CancelCopy("vda".to_owned())]
+    );
+    live(&mut facts, 0).source = destination;
+    assert_eq!(
+        release(&facts, &to("/large")),
+        Err(Refusal::OtherDirectory("/full".into()))
+    );
+}
+
+#[test]
+fn a_volume_that_release_would_not_copy_is_refused() {
+    let mut facts = begun();
+    facts.domain.definition = "<disk><source protocol='nbd' name='vm-it-s/2'>\
+        <host socket='/run/nbd/vm-it-s.sock'/></source><readonly/></disk>"
+        .to_owned();
+    let refusal = release(&facts, &ReleaseFacts::default());
+    assert_eq!(refusal, Err(Refusal::VolumeStays("vm-it-s".to_owned())));
+}
+
+#[test]
+fn nothing_is_copied_if_the_state_could_not_follow() {
+    let more = ProtectFacts {
+        is_insecure: true,
+        ..ProtectFacts::default()
+    };
+    assert_eq!(protect(&plain_guest(), &more), Err(Refusal::Insecure));
+}

@@ -1,0 +1,219 @@
+//! `volume add`. With a size it also makes the disks, and writes the volume into the files.
+//!
+//! ```text
+//! look on both nodes → disks and metadata → files → the volume joins → the disks lose their marks
+//! ```
+//! The disks come before the files, because a replica is not attached while a configured disk is missing.
+
+use std::path::Path;
+
+use replicator::admin::{DiskOrder, ErrorId, ErrorReport, NodePath, PartStep, SizedDisk, Verb};
+use replicator::types::{NodeId, VolumeId};
+use twinblk::config::size_text;
+
+use super::mirrored::{Mirrored, put_done};
+use super::new_volumes::read;
+use super::pool::{self, Place};
+use crate::cli;
+use crate::client::orders::{give, put_plan};
+use crate::context::{Context, Failure};
+use crate::operations::config::apply;
+use crate::operations::config::edit::{ConfigFile, Table, per_node};
+
+/// Adds a volume to a resource that is served.
+///
+/// # Errors
+/// What was refused or failed. What has been made stays, and the command can be repeated.
+pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAdd) -> Result<u8, Failure> {
+    let selector = &arguments.volume;
+    let name = selector.resource.as_deref().unwrap_or_default();
+    let Some(size) = arguments.size else {
+        let volume = selector.volume.ok_or_else(|| {
+            let why = "it names neither a volume of the files nor a size";
+            ErrorReport::new(ErrorId::BadCommandLine, "the command is incomplete", why)
+                .next(format!("twinadm volume add {name} --size SIZE"))
+                .next(format!("twinadm volume add {name}/VOL"))
+        })?;
+        let force = arguments.force;
+        return give(context, std::slice::from_ref(selector), |resource, _| {
+            Verb::VolumeAdd {
+                resource,
+                volume,
+                force,
+            }
+        });
+    };
+    if context.dry_run {
+        return put_plan(context, &check_addition(context, arguments, size)?);
+    }
+    let mirrored = read(context, name)?;
+    let addition = Addition::of(&mirrored, arguments, size)?;
+    addition.look(context)?;
+    addition.make(context)?;
+    let label = format!("{name}/{}", addition.volume.0);
+    let message = match addition.has_joined {
+        true => format!("{label} already belongs to {name}"),
+        false => format!("{label} was added: empty, in sync, and exported under this name"),
+    };
+    put_done(context, name, !addition.has_joined, &message)
+}
+
+/// The steps of [`add_volume`] with this `size`.
+///
+/// # Errors
+/// What it would refuse.
+pub(crate) fn check_addition(
+    context: &Context,
+    arguments: &cli::VolumeAdd,
+    size: u64,
+) -> Result<Vec<String>, Failure> {
+    let mirrored = read(
+        context,
+        arguments.volume.resource.as_deref().unwrap_or_default(),
+    )?;
+    Ok(Addition::of(&mirrored, arguments, size)?.look(context)?)
+}
+
+/// A volume that is to be added with new disks, or was added before.
+pub(super) struct Addition<'a> {
+    mirrored: &'a Mirrored,
+    volume: VolumeId,
+    size: u64,
+    disks: [NodePath; 2],
+    orders: [DiskOrder; 2],
+    has_joined: bool,
+}
+
+impl<'a> Addition<'a> {
+    fn of(
+        mirrored: &'a Mirrored,
+        arguments: &cli::VolumeAdd,
+        size: u64,
+    ) -> Result<Self, ErrorReport> {
+        let places = pool::places_beside(&mirrored.config, &arguments.pools, &mirrored.resource)?;
+        Self::new(mirrored, arguments.volume.volume, size, &places)
+    }
+
+    /// Without a `number` the volume gets the one after the last volume of the view, so that an interrupted command is
+    /// continued.
+    pub(super) fn new(
+        mirrored: &'a Mirrored,
+        number: Option<u16>,
+        size: u64,
+        places: &[Place; 2],
+    ) -> Result<Self, ErrorReport> {
+        let name = mirrored.name();
+        let next = mirrored.next_volume();
+        let volume = VolumeId(number.unwrap_or(next));
+        let has_joined = mirrored.size_of(volume) > 0;
+        if !has_joined && volume.0 < next {
+            let why = format!("its next volume needs a number from {next} on");
+            let report = mirrored.refuse(ErrorId::BadValue, why);
+            return Err(report.next("leave the number out"));
+        }
+        let disks = pool::disks(&mirrored.config, places, name, volume.0)?;
+        let total = match has_joined {
+            true => mirrored.total.bytes().0,
+            false => mirrored.total_with(size)?,
+        };
+        let orders = [0, 1].map(|nr| DiskOrder {
+            step: PartStep::Look,
+            resource: name.to_owned(),
+            create: vec![SizedDisk {
+                path: disks[nr].path.clone(),
+                size,
+            }],
+            allocation: places[nr].allocation(),
+            extend: None,
+            total,
+        });
+        let addition = Self {
+            mirrored,
+            volume,
+            size,
+            disks,
+            orders,
+            has_joined,
+        };
+        addition.check_not_another()?;
+        Ok(addition)
+    }
+
+    /// Refuses if the files have a volume of this number with other disks, or if it has joined with another size.
+    fn check_not_another(&self) -> Result<(), ErrorReport> {
+        let mut volumes = self.mirrored.resource.volumes.iter();
+        let Some(known) = volumes.find(|it| it.id == self.volume) else {
+            return Ok(());
+        };
+        let is_same =
+            |node: NodeId| known.replica(node).disk == Path::new(&self.disks[node.index()].path);
+        let has_size = !self.has_joined || self.mirrored.size_of(self.volume) == self.size;
+        if is_same(NodeId::A) && is_same(NodeId::B) && has_size {
+            return Ok(());
+        }
+        let name = self.mirrored.name();
+        let why = format!(
+            "it has a volume {} with other disks or another size",
+            self.volume.0
+        );
+        let report = self.mirrored.refuse(ErrorId::ResourceExists, why);
+        Err(report.next(match self.has_joined {
+            true => format!("to see its volumes: twinadm status {name}"),
+            false => format!(
+                "to add that one: twinadm volume add {name}/{}",
+                self.volume.0
+            ),
+        }))
+    }
+
+    /// Checks everything, and returns what is left to do.
+    pub(super) fn look(&self, context: &Context) -> Result<Vec<String>, ErrorReport> {
+        if self.has_joined {
+            return Ok(Vec::new());
+        }
+        let (mirrored, name) = (self.mirrored, self.mirrored.name());
+        mirrored.check_none_waits(Some((self.volume, false)))?;
+        let mut steps = mirrored.order_disks(context, &self.orders, PartStep::Look)?;
+        apply::check_resource(context, name)?;
+        let file = self.file(context)?;
+        file.check()?;
+        let volume = self.volume.0;
+        steps.push(format!(
+            "write volume {volume} into {} on both nodes",
+            file.path().display()
+        ));
+        steps.push(format!("{name}: add volume {volume}, zeroed on both nodes"));
+        Ok(steps)
+    }
+
+    fn file(&self, context: &Context) -> Result<ConfigFile, ErrorReport> {
+        let mut file = self.mirrored.file(context)?;
+        let table = Table::Volume(self.mirrored.name(), self.volume.0);
+        let disks = self
+            .disks
+            .each_ref()
+            .map(|it| (it.node.as_str(), it.path.as_str()));
+        file.set(table, "size", size_text(self.size))?;
+        file.set(table, "disk", per_node(disks))?;
+        Ok(file)
+    }
+
+    /// Does what [`Self::look`] has found to be left.
+    pub(super) fn make(&self, context: &Context) -> Result<(), ErrorReport> {
+        let mirrored = self.mirrored;
+        if !self.has_joined {
+            mirrored.order_disks(context, &self.orders, PartStep::Make)?;
+            mirrored.apply(context, self.file(context)?)?;
+            let add = Verb::VolumeAdd {
+                resource: mirrored.name().to_owned(),
+                volume: self.volume.0,
+                // Both nodes have just found their disks new. A thick volume still holds what earlier ones left.
+                force: true,
+            };
+            mirrored.order(context, add)?;
+        }
+        mirrored
+            .order_disks(context, &self.orders, PartStep::Finish)
+            .map(drop)
+    }
+}

@@ -1,0 +1,401 @@
+//! `create`: makes a new resource on new disks.
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::text::quoted;
+use replicator::admin::{
+    Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, PartOrder, PartStep, ResourceStatus,
+    Verb, exit,
+};
+use replicator::types::{BLOCK_LEN, NodeId};
+use twinblk::config::{Config, size_text};
+
+use super::part::{has_history, meta_len};
+use super::pool::{self, Place};
+use super::{answering, at, is_soon, known, lvm, make, order_disks, order_part};
+use crate::cli;
+use crate::cli::Pool;
+use crate::client::local;
+use crate::client::orders::{give_one, put_plan};
+use crate::client::wait::Goal;
+use crate::context::{Context, Failure};
+
+/// Makes the part of each node, and serves the resource.
+///
+/// # Errors
+/// What was refused or failed. What has been made stays, and the command can be repeated.
+pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, Failure> {
+    let creation = Creation::new(context, arguments)?;
+    let name = &arguments.resource;
+    if creation.is_made {
+        creation.finish(context)?;
+        context.tell_result(&format!("{name}: it exists already: twinadm status {name}"));
+        return Ok(exit::OK);
+    }
+    let steps = creation.look(context)?;
+    if context.dry_run {
+        return put_plan(context, &steps);
+    }
+    creation.make(context)?;
+    if !is_soon(context, &creation.serving, name, Goal::InSync) {
+        context.tell_result(&format!(
+            "{name}: it is being copied to the other node, and there is only one copy until that ends: twinadm \
+             wait-sync {name}"
+        ));
+    }
+    let socket = socket_on(&creation.config, &creation.here, &context.run_dir, name);
+    tell_how_to_use(context, name, &socket);
+    Ok(exit::OK)
+}
+
+/// A resource with one volume that is to be made, or was made before.
+pub(super) struct Creation {
+    config: Config,
+    /// The node whose daemon answers.
+    here: String,
+    /// The node that serves it at first.
+    pub(super) serving: String,
+    /// Where each data node makes its disks.
+    pub(super) places: [Place; 2],
+    /// The volume group of this host, if the other host's was not named.
+    assumed: Option<Pool>,
+    order: PartOrder,
+    /// Both nodes have it up on the disks of this order.
+    pub(super) is_made: bool,
+}
+
+impl Creation {
+    /// Refuses if a node does not answer, or knows another resource of this name.
+    pub(super) fn new(context: &Context, arguments: &cli::Create) -> Result<Self, Failure> {
+        let config = context.load_config()?.config;
+        let here = answering(context)?;
+        if let Some(node) = &arguments.prefer {
+            local::data_node(&config, node)?;
+        }
+        meta_len(arguments.size)?;
+        let pools = pools(arguments)?;
+        let places = pool::places(&config, &pools)?;
+        let order = plan(&config, arguments, &places)?;
+        let name = &arguments.resource;
+        let nodes = order.disks.each_ref().map(|disk| disk.node.as_str());
+        let found = [
+            known(context, name, nodes[0])?,
+            known(context, name, nodes[1])?,
+        ];
+        check_no_left_over(name, &found, nodes)?;
+        let is_made = is_made(&found, &order);
+        if !is_made {
+            check_no_other(&found, nodes)?;
+        }
+        let first = nodes.into_iter().find(|node| *node == here);
+        let serving = arguments.prefer.as_deref().or(first).unwrap_or(nodes[0]);
+        Ok(Self {
+            serving: serving.to_owned(),
+            assumed: pools
+                .into_iter()
+                .next()
+                .filter(|_| arguments.pools.is_empty()),
+            config,
+            here,
+            places,
+            order,
+            is_made,
+        })
+    }
+
+    /// The order for each node.
+    fn orders(&self) -> [(&str, PartOrder); 2] {
+        self.places.each_ref().map(|place| {
+            let order = PartOrder {
+                thin_pool: place.thin_pool().map(str::to_owned),
+                ..self.order.clone()
+            };
+            (place.node.as_str(), order)
+        })
+    }
+
+    /// What each node would do.
+    pub(super) fn look(&self, context: &Context) -> Result<Vec<String>, ErrorReport> {
+        let mut steps = Vec::new();
+        let name = &self.order.resource;
+        for (node, order) in self.orders() {
+            if order.thin_pool.is_some() {
+                // An older daemon would ignore the pool, and make a thick volume. It refuses this request.
+                order_disks(context, node, &nothing(name), PartStep::Look)?;
+            }
+            let looked = order_part(context, node, &order, PartStep::Look);
+            // Debian's installer names each host's volume group after the host.
+            let assumed = self.assumed.as_ref().filter(|_| node != self.here);
+            let report = looked.map_err(|report| match assumed {
+                Some(group) => group_of_its_own(report, (&self.here, &group.place), node),
+                None => report,
+            })?;
+            steps.extend(report.steps.iter().map(|step| format!("{node}: {step}")));
+        }
+        steps.push(format!("{}: twinadm primary {name}", self.serving));
+        Ok(steps)
+    }
+
+    /// Makes what is missing, and serves the resource.
+    pub(super) fn make(&self, context: &Context) -> Result<(), Failure> {
+        let name = &self.order.resource;
+        for (node, order) in self.orders() {
+            make(context, node, &order)?;
+        }
+        // If one node served it alone first, everything would be copied to the other one, even blank disks.
+        is_soon(context, &self.serving, name, Goal::Connected);
+        let primary = Verb::Primary {
+            resource: name.to_owned(),
+            force: false,
+            yes_lose: None,
+        };
+        match give_one(&at(context, &self.serving), name, primary)? {
+            exit::OK => Ok(self.finish(context)?),
+            code => Err(Failure::Told(code)),
+        }
+    }
+
+    /// Removes the marks that the volumes are new, since the resource is served.
+    pub(super) fn finish(&self, context: &Context) -> Result<(), ErrorReport> {
+        for (node, order) in self.orders() {
+            order_part(context, node, &order, PartStep::Finish)?;
+        }
+        Ok(())
+    }
+}
+
+/// An order that asks for no disk.
+fn nothing(resource: &str) -> DiskOrder {
+    DiskOrder {
+        step: PartStep::Look,
+        resource: resource.to_owned(),
+        create: Vec::new(),
+        allocation: Allocation::Thick,
+        extend: None,
+        total: BLOCK_LEN,
+    }
+}
+
+/// Refuses a name if a node still has data of an earlier resource with it.
+fn check_no_left_over(
+    name: &str,
+    found: &[Option<ResourceStatus>; 2],
+    nodes: [&str; 2],
+) -> Result<(), ErrorReport> {
+    let left = found.iter().zip(nodes);
+    let mut left = left.filter(|(known, _)| known.as_ref().is_some_and(|it| it.removed));
+    let Some((_, node)) = left.next() else {
+        return Ok(());
+    };
+    let what = format!("{node} still has data of an earlier {name}");
+    let why = "the earlier one was removed while the node was away";
+    Err(ErrorReport::new(ErrorId::ResourceExists, what, why)
+        .next(format!("twinadm remove {name} --left-over")))
+}
+
+/// Refuses a name if a resource with it was served before.
+fn check_no_other(
+    found: &[Option<ResourceStatus>; 2],
+    nodes: [&str; 2],
+) -> Result<(), ErrorReport> {
+    let served = found.iter().flatten().filter(|it| it.view.is_some());
+    let Some(known) = served.max_by_key(|it| it.up) else {
+        return Ok(());
+    };
+    let is_up = |known: &Option<ResourceStatus>| known.as_ref().is_some_and(|it| it.up);
+    let away = found.iter().zip(nodes).find(|(known, _)| !is_up(known));
+    Err(is_another(known, away.map(|(_, node)| node)))
+}
+
+fn tell_how_to_use(context: &Context, name: &str, socket: &Path) {
+    context.tell_result(&format!(
+        "{name}: to print the disk for its guest: twinadm guest xml {name}"
+    ));
+    context.tell_result(&format!(
+        "{name}: to install a new guest on it: virt-install ... --disk {}",
+        quoted(&crate::operations::guest::virt_install_disk(name, socket))
+    ));
+    context.tell_result(&format!(
+        "{name}: to copy an image into it, write to its NBD socket, never to its disk: qemu-img convert -n -O raw \
+         IMAGE {}",
+        quoted(&format!("nbd+unix:///{name}?socket={}", socket.display()))
+    ));
+}
+
+/// The NBD socket of a resource on the node `here`, which has answered.
+fn socket_on(config: &Config, here: &str, run_dir: &Path, name: &str) -> PathBuf {
+    let node = config.node_id(here).unwrap_or(NodeId::A);
+    config.nbd_socket(node, run_dir, name)
+}
+
+/// The error for a resource that exists already: it is not up on the node `away`, or differs from what this
+/// command would make.
+fn is_another(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
+    let name = &known.name;
+    if let Some(away) = away.filter(|_| known.up) {
+        let what = format!("{name} exists already");
+        let why = format!("it is not up on {away}");
+        return ErrorReport::new(ErrorId::ResourceExists, what, why)
+            .next(format!("on {away}: twinadm up {name}"));
+    }
+    if !known.up {
+        return has_history(name, known.view.unwrap_or(0));
+    }
+    let volume = known.volumes.first();
+    let disk = volume.and_then(|it| it.disk_path.as_deref());
+    let size = volume.and_then(|it| it.size_bytes).map(size_text);
+    let what = format!("{name} exists already, but it differs from what this command would create");
+    let why = format!(
+        "it has {} on {}",
+        size.as_deref().unwrap_or("a volume"),
+        disk.unwrap_or("a disk"),
+    );
+    ErrorReport::new(ErrorId::ResourceExists, what, why)
+        .next("give the new resource another name")
+        .next(format!("to make this one larger: twinadm resize {name}"))
+}
+
+/// Whether both nodes have the resource up, served before, and on the disks of this order.
+fn is_made(found: &[Option<ResourceStatus>; 2], order: &PartOrder) -> bool {
+    let mut halves = found.iter().zip(&order.disks);
+    halves.all(|(known, disk)| {
+        known.as_ref().is_some_and(|it| {
+            let volume = it.volumes.first();
+            let is_as_ordered = volume.is_some_and(|volume| {
+                volume.disk_path.as_deref() == Some(&disk.path) && volume.size_bytes == order.size
+            });
+            it.up && it.view.is_some() && is_as_ordered
+        })
+    })
+}
+
+/// Where the disks are made: in the pools that were named, or in the only volume group of this host.
+fn pools(arguments: &cli::Create) -> Result<Vec<Pool>, ErrorReport> {
+    if !arguments.pools.is_empty() {
+        return Ok(arguments.pools.clone());
+    }
+    let groups = lvm::groups()?;
+    if let [only] = groups.as_slice() {
+        return Ok(vec![Pool {
+            node: None,
+            place: only.clone(),
+        }]);
+    }
+    let why = match groups.is_empty() {
+        true => "this host has no volume group".to_owned(),
+        false => format!("this host has the volume groups {}", groups.join(", ")),
+    };
+    let what = "it is not known where to create its disks";
+    Err(ErrorReport::new(ErrorId::MissingKey, what, why)
+        .next("name a volume group, or a directory for files: --pool vg0, --pool /srv/images"))
+}
+
+/// Adds advice if `node` lacks the volume group: only the one of this host was looked up, and the other
+/// host's may have another name.
+fn group_of_its_own(report: ErrorReport, (here, group): (&str, &str), node: &str) -> ErrorReport {
+    match report.id == ErrorId::VolumeManager.code() {
+        true => report.next(format!(
+            "if its volume group has another name, add: --pool {here}:{group} --pool {node}:ITS-GROUP"
+        )),
+        false => report,
+    }
+}
+
+/// The order for both nodes.
+fn plan(
+    config: &Config,
+    arguments: &cli::Create,
+    places: &[Place; 2],
+) -> Result<PartOrder, ErrorReport> {
+    let name = &arguments.resource;
+    let disks = pool::disks(config, places, name, 0)?;
+    Ok(PartOrder {
+        step: PartStep::Look,
+        resource: name.clone(),
+        prefer: arguments.prefer.clone(),
+        size: Some(arguments.size),
+        disks,
+        origin: DiskOrigin::New,
+        copy_of: None,
+        remembered: None,
+        thin_pool: None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use twinblk::config::{FileKind, SourceFile, parse};
+
+    use super::*;
+
+    fn config(address: &str) -> Config {
+        let text = format!(
+            "[cluster]\nname = \"lab\"\n[net]\ntls = \"off\"\ninsecure = true\n\
+             [nbd]\nsocket-dir = \"/srv/{{node}}\"\n\
+             [node.kvm-a]\naddress = [\"{address}1:7790\"]\n[node.kvm-b]\naddress = [\"{address}2:7790\"]\n"
+        );
+        let file = SourceFile {
+            kind: FileKind::Cluster,
+            path: String::new(),
+            text,
+        };
+        parse(&[file]).unwrap().config
+    }
+
+    fn planned(pools: &[&str], address: &str) -> Result<[String; 2], ErrorReport> {
+        let pools = pools.iter().map(|text| {
+            let (node, place) = text.split_once(':').unwrap_or(("", text));
+            Pool {
+                node: Some(node.to_owned()).filter(|node| !node.is_empty()),
+                place: place.to_owned(),
+            }
+        });
+        let pools: Vec<_> = pools.collect();
+        let arguments = cli::Create {
+            resource: "vm".to_owned(),
+            size: 1 << 30,
+            prefer: None,
+            pools: pools.clone(),
+        };
+        let config = config(address);
+        let order = plan(&config, &arguments, &pool::places(&config, &pools)?)?;
+        Ok(order.disks.map(|disk| disk.path))
+    }
+
+    #[test]
+    fn a_group_that_only_this_host_has_is_told_apart() {
+        let told = |id| {
+            let report = ErrorReport::new(id, "lvs failed", "not found");
+            group_of_its_own(report, ("kvm-a", "kvm-a-vg"), "kvm-b").next
+        };
+        let pools = "--pool kvm-a:kvm-a-vg --pool kvm-b:ITS-GROUP";
+        assert!(told(ErrorId::VolumeManager)[0].ends_with(pools));
+        assert!(!told(ErrorId::DeviceInUse)[0].contains("--pool"));
+    }
+
+    /// Story: the sockets were in a `socket-dir`, and the command that was printed after `create` found none.
+    #[test]
+    fn an_image_is_copied_to_the_socket_where_that_is() {
+        let socket = socket_on(&config("10.0.0."), "kvm-b", Path::new("/run/twinblk"), "vm");
+        assert_eq!(socket, PathBuf::from("/srv/kvm-b/vm.sock"));
+    }
+
+    #[test]
+    fn a_pool_is_of_both_nodes_or_of_one() {
+        let paths = |pools: &[&str]| planned(pools, "10.0.0.").unwrap().map(PathBuf::from);
+        assert_eq!(
+            paths(&["vg0"]),
+            ["/dev/vg0/vm", "/dev/vg0/vm"].map(PathBuf::from)
+        );
+        assert_eq!(paths(&["vg0/thin"]), paths(&["vg0"]));
+        let mixed = ["/dev/fast/vm", "/srv/vm.img"].map(PathBuf::from);
+        assert_eq!(paths(&["/srv", "kvm-a:fast"]), mixed);
+        let id = |pools: &[&str], address: &str| planned(pools, address).unwrap_err().id;
+        assert_eq!(id(&["kvm-a:fast"], "10.0.0."), ErrorId::MissingKey.code());
+        assert_eq!(
+            id(&["kvm-c:fast", "vg0"], "10.0.0."),
+            ErrorId::NoSuchNode.code()
+        );
+        assert_eq!(id(&["/srv"], "127.0.0."), ErrorId::DeviceTwice.code());
+    }
+}

@@ -1,0 +1,392 @@
+//! A served resource whose replicas are both in sync: what a command needs before it changes the volumes, and the
+//! steps that such commands share.
+//!
+//! Invariant: what is written into the files about existing volumes comes from the view. A file that puts a volume
+//! elsewhere keeps its replica from being attached.
+
+use std::time::Duration;
+
+use replicator::admin::{
+    Allocation, DiskOrder, ErrorId, ErrorReport, PartStep, Request, ResourceStatus, Response, Verb,
+    VolumeUse, exit,
+};
+use replicator::types::{
+    BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Role, Segment, VolumeId,
+    VolumeRow,
+};
+use serde_json::json;
+use twinblk::config::{Config, ResourceConfig, layout_text, size_text};
+
+use super::{PART_WAIT, at, order_disks};
+use crate::cli::selector::Selector;
+use crate::client::orders::{snapshot, unexpected};
+use crate::client::{CONNECT_PATIENCE, Conversation, ask};
+use crate::context::clock::{Deadline, POLL, pause};
+use crate::context::{Context, Failure, Output};
+use crate::operations::config::apply;
+use crate::operations::config::edit::{ConfigFile, Table};
+
+/// How long the Secondary may take to hear of the Primary's view, which every beacon repeats.
+const AGREE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The resource as its files and both daemons have it.
+pub(super) struct Mirrored {
+    pub(super) config: Config,
+    pub(super) resource: ResourceConfig,
+    /// Name of the node that serves it.
+    pub(super) primary: String,
+    /// Its size in the view.
+    pub(super) total: BlockCount,
+    /// The refusal's first sentence.
+    what: String,
+}
+
+impl Mirrored {
+    /// Refuses with `what` unless both nodes answer, are in sync, and have the volumes that the files here define.
+    pub(super) fn read(context: &Context, name: &str, what: &str) -> Result<Self, Failure> {
+        let selector = Selector {
+            resource: Some(name.to_owned()),
+            volume: None,
+            peer: None,
+        };
+        snapshot(context, Some(name))?;
+        let config = context.load_config_for(&[selector])?.config;
+        let resource = config.resource(name).cloned().ok_or_else(|| {
+            let why = format!("no file in {} defines it", context.config_dir.display());
+            ErrorReport::new(ErrorId::NoSuchResource, what, why)
+        })?;
+        let mut mirrored = Self {
+            primary: primary(context, &config, name, what)?,
+            config,
+            resource,
+            total: BlockCount(0),
+            what: what.to_owned(),
+        };
+        let uses = mirrored.at_rest(context)?;
+        mirrored.total = BlockCount(uses[0].recorded_blocks.unwrap_or(0));
+        mirrored.check_files(&uses)?;
+        Ok(mirrored)
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.resource.name
+    }
+
+    pub(super) fn nodes(&self) -> [&str; 2] {
+        [NodeId::A, NodeId::B].map(|node| self.config.node_name(node))
+    }
+
+    pub(super) fn refuse(&self, id: ErrorId, why: impl Into<String>) -> ErrorReport {
+        ErrorReport::new(id, self.what.clone(), why.into())
+    }
+
+    /// Bytes of a volume in the view; 0 if it is not part of the resource.
+    pub(super) fn size_of(&self, volume: VolumeId) -> u64 {
+        let row = self.resource.row();
+        row.place(volume)
+            .map_or(0, |place| row.size_of(place, self.total).bytes().0)
+    }
+
+    /// The number after that of the last volume in the view.
+    pub(super) fn next_volume(&self) -> u16 {
+        let last = self.resource.row().up_to(self.total).ids().last();
+        last.map_or(0, |it| it.0.saturating_add(1))
+    }
+
+    /// Bytes of the resource with `more` bytes.
+    pub(super) fn total_with(&self, more: u64) -> Result<u64, ErrorReport> {
+        const TOTAL_MAX: u64 = 64 << 40;
+        let total = self.total.bytes().0.saturating_add(more);
+        if more > 0 && more.is_multiple_of(BLOCK_LEN) && total <= TOTAL_MAX {
+            return Ok(total);
+        }
+        let why = "a size is a multiple of 4 KiB, and all volumes together have at most 64 TiB";
+        Err(self.refuse(ErrorId::BadValue, why))
+    }
+
+    /// What `node` knows of a volume. With `may_leave` it also looks for its users.
+    pub(super) fn use_of(
+        &self,
+        context: &Context,
+        node: &str,
+        volume: VolumeId,
+        may_leave: bool,
+    ) -> Result<VolumeUse, ErrorReport> {
+        let verb = Verb::VolumeUse {
+            resource: self.name().to_owned(),
+            volume: volume.0,
+            may_leave,
+        };
+        match ask(&at(context, node), verb)? {
+            Response::VolumeUse(it) => Ok(it),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Like [`Self::agreed`], once no growth is under way: that of an interrupted command goes on in the daemons.
+    fn at_rest(&self, context: &Context) -> Result<[VolumeUse; 2], ErrorReport> {
+        let deadline = Deadline::after(Some(context.timeout.unwrap_or(PART_WAIT)));
+        let mut is_told = false;
+        loop {
+            let uses = self.agreed(context)?;
+            if uses.iter().all(|it| !it.is_resizing) {
+                return Ok(uses);
+            }
+            if deadline.is_over() {
+                return Err(self.under_way());
+            }
+            if !std::mem::replace(&mut is_told, true) {
+                let name = self.name();
+                context.tell(&format!(
+                    "waiting for the growth of {name} that is under way"
+                ));
+            }
+            pause(POLL);
+        }
+    }
+
+    fn under_way(&self) -> ErrorReport {
+        self.refuse(
+            ErrorId::OrderUnderWay,
+            "another command changes its volumes",
+        )
+        .next("wait until that has ended, then run the command again")
+    }
+
+    /// What both nodes say once they know the same size.
+    fn agreed(&self, context: &Context) -> Result<[VolumeUse; 2], ErrorReport> {
+        let of = |node: &str| self.use_of(context, node, VolumeId(0), false);
+        let (deadline, [a, b]) = (Deadline::after(Some(AGREE_TIMEOUT)), self.nodes());
+        loop {
+            let uses = [of(a)?, of(b)?];
+            let [here, there] = uses.each_ref().map(|it| it.recorded_blocks);
+            if here.is_some() && here == there {
+                return Ok(uses);
+            }
+            if deadline.is_over() {
+                let why = "the nodes do not know the same size of it yet";
+                let report = self.refuse(ErrorId::TimedOut, why);
+                return Err(report.next(format!("twinadm status {}", self.name())));
+            }
+            pause(POLL);
+        }
+    }
+
+    /// Refuses unless the files here have the volumes of both daemons, and perhaps further ones.
+    fn check_files(&self, uses: &[VolumeUse; 2]) -> Result<(), ErrorReport> {
+        let row = self.resource.row();
+        let least = row.up_to(self.total).segments().len();
+        for (known, node) in uses.iter().zip(self.nodes()) {
+            let mut rows = row.beginnings().filter(|it| it.segments().len() >= least);
+            if !rows.any(|it| it.check(self.resource.id()) == known.volumes) {
+                let why =
+                    format!("the files here give it other volumes or sizes than it has on {node}");
+                let next = format!(
+                    "to see the difference: twinadm adjust {} --dry-run",
+                    self.name()
+                );
+                return Err(self.refuse(ErrorId::VolumesDiffer, why).next(next));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses if the files have a segment that waits to join, unless that is the command's `own`: its volume, and whether
+    /// it is a tombstone.
+    pub(super) fn check_none_waits(
+        &self,
+        own: Option<(VolumeId, bool)>,
+    ) -> Result<(), ErrorReport> {
+        let row = self.resource.row();
+        let mut waiting = row.waiting(self.total);
+        let Some(other) = waiting.find(|it| Some((it.volume, it.is_tombstone)) != own) else {
+            return Ok(());
+        };
+        let label = format!("{}/{}", self.name(), other.volume.0);
+        let (change, finish, undo) = match other.is_tombstone {
+            true => (
+                "removal",
+                format!("volume del {label}"),
+                "the last word of `layout`",
+            ),
+            false if self.size_of(other.volume) == 0 => {
+                ("addition", format!("volume add {label}"), "the volume")
+            }
+            false => (
+                "growth",
+                format!("resize {label} --size SIZE --extend"),
+                "the last word of `layout`, and restore the volume's `size`",
+            ),
+        };
+        let why = format!("the {change} of {label} is in the files, but not finished");
+        Err(self
+            .refuse(ErrorId::VolumeWaits, why)
+            .next(format!("to finish it: twinadm {finish}"))
+            .next(format!(
+                "to give it up: in the files delete {undo}; then: twinadm apply"
+            )))
+    }
+
+    /// Writes a `layout` that goes on, where the view ends, with a segment for `volume`.
+    pub(super) fn append_segment(
+        &self,
+        file: &mut ConfigFile,
+        volume: VolumeId,
+        is_tombstone: bool,
+    ) -> Result<(), ErrorReport> {
+        let segment = Segment {
+            volume,
+            start: BlockIndex(self.total.0),
+            is_tombstone,
+        };
+        let row = self
+            .resource
+            .row()
+            .up_to(self.total)
+            .then(segment)
+            .ok_or_else(|| {
+                let why = format!(
+                    "its layout is full: inner volumes have grown or left {} times",
+                    VolumeRow::CHANGES_MAX
+                );
+                self.refuse(ErrorId::NoRoom, why)
+                    .next("copy its volumes into a new resource")
+            })?;
+        file.set(Table::Resource(self.name()), "layout", layout_text(&row))
+    }
+
+    /// For each node, the order to make room for a resource of `total` bytes, and for a larger volume.
+    pub(super) fn extensions(&self, extend: Option<(u16, u64)>, total: u64) -> [DiskOrder; 2] {
+        [(); 2].map(|()| DiskOrder {
+            step: PartStep::Look,
+            resource: self.name().to_owned(),
+            create: Vec::new(),
+            allocation: Allocation::Thick,
+            extend,
+            total,
+        })
+    }
+
+    /// Lets both nodes carry out a step of their orders, and returns what they do or would do.
+    pub(super) fn order_disks(
+        &self,
+        context: &Context,
+        orders: &[DiskOrder; 2],
+        step: PartStep,
+    ) -> Result<Vec<String>, ErrorReport> {
+        let mut all = Vec::new();
+        for (node, order) in self.nodes().into_iter().zip(orders) {
+            let steps = order_disks(context, node, order, step)?;
+            for text in steps.iter().filter(|_| step == PartStep::Make) {
+                context.tell(text);
+            }
+            all.extend(steps);
+        }
+        Ok(all)
+    }
+
+    /// The resource's file, with the size that each volume has in the view.
+    pub(super) fn file(&self, context: &Context) -> Result<ConfigFile, ErrorReport> {
+        let mut file = ConfigFile::of_resource(&context.config_dir, self.name())?;
+        for volume in &self.resource.volumes {
+            let size = self.size_of(volume.id);
+            if size > 0 && volume.size.map(|it| it.0) != Some(size) {
+                file.set(
+                    Table::Volume(self.name(), volume.id.0),
+                    "size",
+                    size_text(size),
+                )?;
+            }
+        }
+        Ok(file)
+    }
+
+    /// Saves the file, and puts it in force on both nodes. Returns whether it has changed.
+    pub(super) fn apply(&self, context: &Context, file: ConfigFile) -> Result<bool, ErrorReport> {
+        let edited = file.check()?;
+        if edited.resource(self.name()) != Some(&self.resource) {
+            // The file says where the resource ends, which a growth would make wrong.
+            let [a, b] = self.agreed(context)?;
+            if a.is_resizing || b.is_resizing || a.recorded_blocks != Some(self.total.0) {
+                return Err(self.under_way());
+            }
+        }
+        let changed = file.save()?;
+        apply::apply_resource(context, self.name())?;
+        Ok(changed)
+    }
+
+    /// Gives an order to the Primary, prints its progress, and returns whether it has changed anything.
+    pub(super) fn order(&self, context: &Context, verb: Verb) -> Result<bool, ErrorReport> {
+        let wait = context.timeout.unwrap_or(PART_WAIT);
+        let request = Request {
+            verb,
+            node: Some(self.primary.clone()),
+            timeout_ms: Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
+        };
+        let begun = Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, Some(wait))?;
+        match begun.finish(|message| context.tell(message))? {
+            Response::Done { changed, .. } => Ok(changed),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+/// The node that serves the resource, if both replicas are up to date.
+fn primary(
+    context: &Context,
+    config: &Config,
+    name: &str,
+    what: &str,
+) -> Result<String, ErrorReport> {
+    let mut primary = None;
+    for node in [NodeId::A, NodeId::B].map(|it| config.node_name(it)) {
+        let status = snapshot(&at(context, node), Some(name))?.resources;
+        let serving = status.into_iter().find(|it| it.role == Some(Role::Primary));
+        primary = primary.or(serving.map(|status| (node, status)));
+    }
+    match primary {
+        Some((node, status)) if is_mirrored(&status) => Ok(node.to_owned()),
+        Some(_) => {
+            let why = "both replicas must be connected and up to date";
+            Err(
+                ErrorReport::new(ErrorId::NotUpToDate, what, why).next(format!(
+                    "twinadm wait-sync {name}, then run the command again"
+                )),
+            )
+        }
+        None => Err(
+            ErrorReport::new(ErrorId::NoPrimary, what, "no node serves it").next(format!(
+                "twinadm primary {name}, then run the command again"
+            )),
+        ),
+    }
+}
+
+/// The first volume stands for all: a further one may wait to join.
+fn is_mirrored(status: &ResourceStatus) -> bool {
+    let own = status.volumes.first().and_then(|it| it.disk);
+    let peer = status
+        .peers
+        .first()
+        .filter(|it| it.connection == ConnectionState::Connected);
+    let theirs = peer.and_then(|it| it.volumes.first()).map(|it| it.disk);
+    [own, theirs] == [Some(DiskState::UpToDate); 2]
+}
+
+/// Prints the result in the form that a daemon's answer gets.
+pub(crate) fn put_done(
+    context: &Context,
+    name: &str,
+    changed: bool,
+    message: &str,
+) -> Result<u8, Failure> {
+    match context.output {
+        Output::Plain => context.tell(message),
+        Output::Json => {
+            let done = json!({ "resource": name, "changed": changed, "message": message });
+            context.put_json(&done, true)?;
+        }
+    }
+    Ok(exit::OK)
+}

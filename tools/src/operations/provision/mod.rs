@@ -1,0 +1,239 @@
+//! `create`, `adopt` and `remove`: everything that a resource needs on both nodes is made or removed by one
+//! command. Likewise for a volume that is added, enlarged or removed.
+//!
+//! ```text
+//! create, adopt → plan (pure) → Verb::Part to each node's daemon → its own twinadm: part
+//! volume, resize → Mirrored    → Verb::Disks to each node's daemon → its own twinadm: disks
+//! ```
+//!
+//! Each node makes its own part (docs/design.md#administration); this module decides what the parts are, and in which
+//! order they are made.
+
+mod add_volume;
+mod adopt;
+mod create;
+mod cut;
+mod disks;
+mod file;
+mod filesystem;
+pub(crate) mod lvm;
+mod mirrored;
+mod new_resource;
+mod new_volumes;
+mod part;
+mod pool;
+mod remove;
+mod remove_volume;
+mod resize;
+mod snapshot_support;
+mod space;
+mod target;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use replicator::admin::{
+    DiskOrder, ErrorId, ErrorReport, NodePath, PartOrder, PartReport, PartStep, Request,
+    ResourceStatus, Response, Verb,
+};
+use replicator::meta::MetaOptions;
+use twinblk::config::Config;
+
+use crate::cli::Selected;
+use crate::cli::selector::Selector;
+use crate::client::orders::{snapshot, unexpected};
+use crate::client::wait::{Goal, wait};
+use crate::client::{CONNECT_PATIENCE, Conversation, ask};
+use crate::context::Context;
+use crate::operations::replica::beside::place;
+
+pub(crate) use add_volume::{add_volume, check_addition};
+pub(crate) use adopt::adopt;
+pub(crate) use create::create;
+pub(crate) use disks::run_disks_part;
+pub(crate) use filesystem::{create_directory, free_bytes, try_reflink};
+pub(crate) use mirrored::put_done;
+pub(crate) use new_resource::{
+    NewResource, check_resource, check_thin_resource, ensure_resource, ensure_thin_resource,
+};
+pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volume};
+pub(crate) use part::{run_part, said_of};
+pub(crate) use remove::{remove, run_remove_part};
+pub(crate) use remove_volume::remove_volume;
+pub(crate) use resize::resize;
+
+/// How long a node may take for its part: a disk that was named is read completely.
+const PART_WAIT: Duration = Duration::from_secs(3600);
+
+/// By then two healthy nodes have connected, and disks that are known to be zeroed count as equal.
+const SOON: Duration = Duration::from_secs(5);
+
+/// Where the metadata for both disks of the order are kept; every node gets the same result.
+fn metas(order: &PartOrder, size: u64) -> [PathBuf; 2] {
+    let name = &order.resource;
+    let metas = order.disks.each_ref();
+    let metas = metas.map(|disk| place(name, &disk.path, Some(size), MetaOptions::default()).path);
+    let [a, b] = &order.disks;
+    if metas[0] != metas[1] || a.path == b.path {
+        return metas.map(PathBuf::from);
+    }
+    // The metadata are not beside the disks, and both nodes may be on one machine, so each gets its own name.
+    let [path, _] = metas;
+    let path = Path::new(&path);
+    [a, b].map(|disk| path.with_file_name(format!("{name}.{}.md", disk.node)))
+}
+
+/// Refuses to use one disk for two nodes on the same machine.
+fn check_apart(
+    config: &Config,
+    disks: &[NodePath; 2],
+    next: impl FnOnce(&str, &str) -> String,
+) -> Result<(), ErrorReport> {
+    let [a, b] = disks;
+    if !config.is_loopback() || a.path != b.path {
+        return Ok(());
+    }
+    let what = format!("both nodes would use {}", a.path);
+    let report = ErrorReport::new(ErrorId::DeviceTwice, what, "they are on one machine");
+    Err(report.next(next(&a.node, &b.node)))
+}
+
+/// Lets `node` carry out one step of the order.
+fn order_part(
+    context: &Context,
+    node: &str,
+    order: &PartOrder,
+    step: PartStep,
+) -> Result<PartReport, ErrorReport> {
+    let order = PartOrder {
+        step,
+        ..order.clone()
+    };
+    let order = Box::new(order);
+    ask_part(context, node, Verb::Part { order })
+}
+
+/// Lets `node` carry out one step of the order, and returns what it does or would do, for people.
+fn order_disks(
+    context: &Context,
+    node: &str,
+    order: &DiskOrder,
+    step: PartStep,
+) -> Result<Vec<String>, ErrorReport> {
+    request_disks(
+        context,
+        node,
+        DiskOrder {
+            step,
+            ..order.clone()
+        },
+        |_| (),
+    )
+}
+
+/// Like [`order_disks`]; `warn` gets the node's warnings about the place of new disks.
+fn request_disks(
+    context: &Context,
+    node: &str,
+    order: DiskOrder,
+    warn: impl FnMut(&str),
+) -> Result<Vec<String>, ErrorReport> {
+    let order = Box::new(order);
+    let report = request_part(context, node, Verb::Disks { order }, warn).map_err(|report| {
+        if report.id != ErrorId::BadRequest.code() {
+            return report;
+        }
+        let what = format!("the daemon of {node} is too old for this command");
+        ErrorReport::new(ErrorId::BadRequest, what, "it does not know the request").next(format!(
+            "install this version of twinblk on {node}, and run there: twinadm reexec"
+        ))
+    })?;
+    Ok(report
+        .steps
+        .iter()
+        .map(|it| format!("{node}: {it}"))
+        .collect())
+}
+
+/// Sends a request for a node's part, and prints the messages that come meanwhile.
+fn ask_part(context: &Context, node: &str, verb: Verb) -> Result<PartReport, ErrorReport> {
+    request_part(context, node, verb, |message| {
+        context.tell(&format!("{node}: {message}"))
+    })
+}
+
+fn request_part(
+    context: &Context,
+    node: &str,
+    verb: Verb,
+    on_message: impl FnMut(&str),
+) -> Result<PartReport, ErrorReport> {
+    let request = Request {
+        node: Some(node.to_owned()),
+        ..verb.into()
+    };
+    // After a shorter time the node would continue, but nobody would hear of it.
+    let wait = Some(PART_WAIT);
+    let conversation = Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, wait)?;
+    match conversation.finish(on_message)? {
+        Response::Part(report) => Ok(report),
+        _ => Err(unexpected()),
+    }
+}
+
+/// What the daemon of `node` says of the resource; `None` if it does not know it.
+fn known(
+    context: &Context,
+    resource: &str,
+    node: &str,
+) -> Result<Option<ResourceStatus>, ErrorReport> {
+    let there = at(context, node);
+    match snapshot(&there, Some(resource)) {
+        Ok(status) => Ok(status.resources.into_iter().next()),
+        Err(report) if report.id == ErrorId::NoSuchResource.code() => Ok(None),
+        Err(report) => Err(report),
+    }
+}
+
+/// Lets `node` make its part, and prints the steps that it took.
+fn make(context: &Context, node: &str, order: &PartOrder) -> Result<(), ErrorReport> {
+    for step in order_part(context, node, order, PartStep::Make)?.steps {
+        context.tell(&format!("{node}: {step}"));
+    }
+    Ok(())
+}
+
+/// Whether the resource reaches `goal` within [`SOON`], as `node` sees it.
+fn is_soon(context: &Context, node: &str, resource: &str, goal: Goal) -> bool {
+    let soon = Context {
+        timeout: Some(SOON),
+        quiet: true,
+        ..at(context, node)
+    };
+    let selector = Selector {
+        resource: Some(resource.to_owned()),
+        volume: None,
+        peer: None,
+    };
+    wait(&soon, &Selected { selector }, goal).is_ok()
+}
+
+/// The same context, but for requests to `node`.
+fn at(context: &Context, node: &str) -> Context {
+    Context {
+        node: Some(node.to_owned()),
+        ..context.clone()
+    }
+}
+
+/// The node whose daemon answers here.
+fn answering(context: &Context) -> Result<String, ErrorReport> {
+    let anyone = Context {
+        node: None,
+        ..context.clone()
+    };
+    match ask(&anyone, Verb::Version)? {
+        Response::Version(daemon) => Ok(daemon.node),
+        _ => Err(unexpected()),
+    }
+}

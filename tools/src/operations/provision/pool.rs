@@ -1,0 +1,140 @@
+//! Where new disks are made, and what they are called. Pure.
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::{Allocation, ErrorId, ErrorReport, NodePath};
+use replicator::types::NodeId;
+use twinblk::config::{Config, ResourceConfig};
+
+use super::check_apart;
+use super::lvm::Volume;
+use crate::cli::Pool;
+use crate::client::local;
+use crate::operations::replica::create_md::is_device;
+
+/// Where one node makes new disks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Place {
+    pub(super) node: String,
+    store: Store,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Store {
+    Directory(PathBuf),
+    Group(String, Allocation),
+}
+
+impl Store {
+    /// `text` is `/DIR`, `VG` or `VG/THINPOOL`.
+    fn named(text: &str) -> Self {
+        match text.split_once('/') {
+            Some(("", _)) => Self::Directory(Path::new(text).components().collect()),
+            Some((group, pool)) => Self::Group(group.to_owned(), Allocation::Thin(pool.to_owned())),
+            None => Self::Group(text.to_owned(), Allocation::Thick),
+        }
+    }
+
+    /// The one that holds `disk`; `None` for a partition, for example.
+    fn holding(disk: &Path) -> Option<Self> {
+        match Volume::of(disk) {
+            Some(volume) => Some(Self::Group(volume.group, Allocation::LikeFirst)),
+            None if is_device(disk) => None,
+            None => disk.parent().map(|it| Self::Directory(it.to_owned())),
+        }
+    }
+}
+
+impl Place {
+    pub(super) fn allocation(&self) -> Allocation {
+        match &self.store {
+            Store::Group(_, allocation) => allocation.clone(),
+            Store::Directory(_) => Allocation::Thick,
+        }
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        matches!(self.store, Store::Directory(_))
+    }
+
+    pub(super) fn thin_pool(&self) -> Option<&str> {
+        match &self.store {
+            Store::Group(_, Allocation::Thin(pool)) => Some(pool),
+            _ => None,
+        }
+    }
+
+    /// The path of a volume's new disk.
+    pub(super) fn disk(&self, resource: &str, volume: u16) -> String {
+        let name = match volume {
+            0 => resource.to_owned(),
+            _ => format!("{resource}.{volume}"),
+        };
+        let path = match &self.store {
+            Store::Directory(directory) => directory.join(format!("{name}.img")),
+            Store::Group(group, _) => Path::new("/dev").join(group).join(name),
+        };
+        path.display().to_string()
+    }
+}
+
+/// The places of both data nodes. A pool for one node counts before one for both.
+pub(super) fn places(config: &Config, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
+    choose(config, pools, |_| None)
+}
+
+/// Like [`places`], but a node without a pool uses the place of the resource's first disk.
+pub(super) fn places_beside(
+    config: &Config,
+    pools: &[Pool],
+    resource: &ResourceConfig,
+) -> Result<[Place; 2], ErrorReport> {
+    choose(config, pools, |node| {
+        Store::holding(&resource.volumes.first()?.replica(node).disk)
+    })
+}
+
+fn choose(
+    config: &Config,
+    pools: &[Pool],
+    otherwise: impl Fn(NodeId) -> Option<Store>,
+) -> Result<[Place; 2], ErrorReport> {
+    for node in pools.iter().filter_map(|it| it.node.as_deref()) {
+        local::data_node(config, node)?;
+    }
+    let place = |id: NodeId| -> Result<Place, ErrorReport> {
+        let node = config.node_name(id);
+        let own = pools.iter().find(|it| it.node.as_deref() == Some(node));
+        let pool = own.or_else(|| pools.iter().find(|it| it.node.is_none()));
+        let store = pool.map(|it| Store::named(&it.place));
+        let store = store.or_else(|| otherwise(id)).ok_or_else(|| {
+            let what = format!("it is not known where to create the disk of {node}");
+            let why = match pools.is_empty() {
+                true => "the first disk there is neither a logical volume nor a file",
+                false => "--pool names a place for the other node only",
+            };
+            ErrorReport::new(ErrorId::MissingKey, what, why)
+                .next(format!("add --pool {node}:VG, or --pool {node}:/DIR"))
+        })?;
+        let node = node.to_owned();
+        Ok(Place { node, store })
+    };
+    Ok([place(NodeId::A)?, place(NodeId::B)?])
+}
+
+/// The new disks of a volume on both nodes.
+pub(super) fn disks(
+    config: &Config,
+    places: &[Place; 2],
+    resource: &str,
+    volume: u16,
+) -> Result<[NodePath; 2], ErrorReport> {
+    let disks = places.each_ref().map(|place| NodePath {
+        node: place.node.clone(),
+        path: place.disk(resource, volume),
+    });
+    check_apart(config, &disks, |a, b| {
+        format!("--pool {a}:PLACE --pool {b}:ANOTHER")
+    })?;
+    Ok(disks)
+}

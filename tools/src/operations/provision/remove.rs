@@ -1,0 +1,646 @@
+//! `remove`: ends a resource on both nodes and for all voters.
+//!
+//! ```text
+//! look at both (pure) → Verb::End: the voters' last view → each node: down, metadata erased → each node: files
+//! ```
+//!
+//! The first step decides. After it no node serves the resource again, not even one that was away, and every other
+//! step can be repeated: the command continues where it stopped. The disks and their data are kept.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{
+    ErrorId, ErrorReport, PartReport, RemoveStep, ResourceStatus, Response, Verb, exit,
+};
+use replicator::types::{NodeId, Role};
+use twinblk::config::ResourceConfig;
+use twinblk::disk_owner::{replica_ids_in, superblock_in};
+
+use super::cut::take_out;
+use super::{answering, ask_part, at, known, lvm};
+use crate::cli;
+use crate::client::local::{self, no_such_resource};
+use crate::client::orders::{give_one, put_plan};
+use crate::context::{Context, Failure, Output};
+use crate::operations::config::adjust::apply_files;
+use crate::operations::replica::create_md::is_device;
+use crate::operations::replica::metadata::erase_replica;
+
+/// What a node reports about the resource.
+#[derive(Clone, Debug)]
+enum There {
+    /// The node does not answer.
+    Away,
+    /// The node does not know the resource.
+    Nothing,
+    Known(Box<ResourceStatus>),
+}
+
+impl There {
+    fn status(&self) -> Option<&ResourceStatus> {
+        match self {
+            Self::Known(status) => Some(status),
+            Self::Away | Self::Nothing => None,
+        }
+    }
+}
+
+/// Removes the resource.
+///
+/// # Errors
+/// What was refused or failed. What is done stays done, and the command can be repeated.
+pub(crate) fn remove(context: &Context, arguments: &cli::Remove) -> Result<u8, Failure> {
+    let name = &arguments.resource;
+    let config = context.load_config()?.config;
+    let here = answering(context)?;
+    check_no_node(context, &here)?;
+    let data = config.nodes.iter().map(|node| node.name.as_str());
+    let data = data.filter(|node| config.node_id(node).is_some_and(|it| it.is_data()));
+    let mut found = Vec::new();
+    for node in data {
+        found.push((node, look(context, name, node)?));
+    }
+    if found.iter().all(|(_, there)| there.status().is_none()) {
+        return match config.resource(name) {
+            Some(_) => Err(not_taken_over(name, &here).into()),
+            None if arguments.left_over => Err(no_such_resource(name).into()),
+            None => end_forgotten(context, name, &found),
+        };
+    }
+    match arguments.left_over {
+        true => check_left_over(name, &found)?,
+        false => check(name, &found, arguments.yes_lose.as_deref())?,
+    }
+    let there = found.iter().filter(|(_, it)| !matches!(it, There::Away));
+    let nodes: Vec<&str> = there.map(|(node, _)| *node).collect();
+    for node in &nodes {
+        crate::operations::snapshot::check_none(context, node, name)?;
+    }
+    if context.dry_run {
+        let steps = nodes.iter().map(|node| {
+            format!("{node}: take {name} down, erase its metadata, take it out of the files")
+        });
+        let steps: Vec<_> = [format!("{name}: record its end on the voters")]
+            .into_iter()
+            .chain(steps)
+            .collect();
+        return put_plan(context, &steps);
+    }
+    // `--left-over` comes from a message about an earlier resource: a new one that has its name must not end by it.
+    if !arguments.left_over {
+        ask_for_yes(context, name, &found, arguments.yes_lose.as_deref())?;
+        end(context, name, &found)?;
+    }
+    let may_be_newest = take_apart(context, name, &nodes)?;
+    context.tell_result(&format!("{name}: removed; its name can be used again"));
+    if let Some([volume]) = config.resource(name).map(|it| it.volumes.as_slice()) {
+        let disk = |node: &str| {
+            let replica = volume.replica(config.node_id(node)?);
+            Some(replica.disk.display().to_string())
+        };
+        let disks = found
+            .iter()
+            .filter_map(|(node, _)| Some((*node, disk(node)?)));
+        for line in way_back(name, &disks.collect::<Vec<_>>(), &found, may_be_newest) {
+            context.tell_result(&line);
+        }
+    }
+    for (node, there) in &found {
+        match there {
+            There::Away => context.tell_result(&format!(
+                "{node} is away: its copy of {name} will never be served again; to remove that once {node} is back: \
+                 twinadm remove {name} --left-over"
+            )),
+            There::Nothing | There::Known(_) => {}
+        }
+    }
+    Ok(exit::OK)
+}
+
+/// Refuses `--node`: there is no removal on one node alone.
+fn check_no_node(context: &Context, here: &str) -> Result<(), ErrorReport> {
+    let Some(node) = context.node.as_ref().filter(|it| *it != here) else {
+        return Ok(());
+    };
+    let what = format!("a resource is removed on both nodes, not on {node} alone");
+    let why = "afterwards no node serves it, wherever you run this command";
+    Err(ErrorReport::new(ErrorId::BadCommandLine, what, why)
+        .next("if that is what you want, leave --node out"))
+}
+
+/// Lets each node erase its metadata, and then take the resource out of its files. Returns whether a disk that the
+/// view does not count on may have newer data.
+fn take_apart(context: &Context, name: &str, nodes: &[&str]) -> Result<bool, ErrorReport> {
+    let mut may_be_newest = false;
+    for step in [RemoveStep::Erase, RemoveStep::Forget] {
+        for node in nodes {
+            let report = remove_part(context, node, name, step)?;
+            may_be_newest |= report.may_be_newest;
+            for did in report.steps {
+                context.tell(&format!("{node}: {did}"));
+            }
+        }
+    }
+    Ok(may_be_newest)
+}
+
+fn look(context: &Context, name: &str, node: &str) -> Result<There, ErrorReport> {
+    match known(context, name, node) {
+        Ok(Some(status)) => Ok(There::Known(Box::new(status))),
+        Ok(None) => Ok(There::Nothing),
+        Err(report) if report.id == ErrorId::NodeUnreachable.code() => Ok(There::Away),
+        Err(report) => Err(report),
+    }
+}
+
+fn not_taken_over(name: &str, here: &str) -> ErrorReport {
+    let what = format!("the daemons do not know {name} yet");
+    let why = format!("it is in the files of {here}, but these were not applied yet");
+    ErrorReport::new(ErrorId::NoSuchResource, what, why)
+        .next(format!("twinadm adjust {name}, then run the command again"))
+}
+
+/// Ends a resource that is in no file any more, but that the voters may still remember. It takes proof that no node
+/// serves it, which only the node that served it last can give, or a hold. So every node that answers is tried.
+fn end_forgotten(context: &Context, name: &str, found: &[(&str, There)]) -> Result<u8, Failure> {
+    if let Some((node, _)) = found.iter().find(|(_, it)| matches!(it, There::Away)) {
+        return Err(may_have_it(name, node).into());
+    }
+    if context.dry_run {
+        return put_plan(context, &[format!("{name}: record its end on the voters")]);
+    }
+    let mut refused = None;
+    let nodes = found.iter().filter(|(_, it)| !matches!(it, There::Away));
+    for (node, _) in nodes {
+        let end = Verb::End {
+            resource: name.to_owned(),
+        };
+        match give_one(&at(context, node), name, end) {
+            Ok(_) => {
+                context.tell_result(&format!(
+                    "{name}: it was in no file any more; now its name can be used again"
+                ));
+                return Ok(exit::OK);
+            }
+            Err(failure) => refused = Some(failure),
+        }
+    }
+    Err(refused.unwrap_or_else(|| no_such_resource(name).into()))
+}
+
+/// The error if a node is away: none of the others can say whether it has the last good copy.
+fn may_have_it(name: &str, away: &str) -> ErrorReport {
+    let what = format!("{name} is not removed");
+    let why =
+        format!("it is in no file here, and {away}, which is away, may have the latest writes");
+    ErrorReport::new(ErrorId::NodeUnreachable, what, why)
+        .next(format!("bring {away} back, then: twinadm remove {name}"))
+        .next(format!(
+            "or put {name} back into the files and run twinadm adjust; this then says what would be lost: twinadm \
+             remove {name}"
+        ))
+}
+
+/// Refuses `--left-over` if a resource has this name. Each node's own voter is asked again before anything is erased.
+fn check_left_over(name: &str, found: &[(&str, There)]) -> Result<(), ErrorReport> {
+    let mut known = found
+        .iter()
+        .filter_map(|(node, it)| Some((node, it.status()?)));
+    let Some((node, view)) = known.find_map(|(node, it)| Some((node, it.view?))) else {
+        return Ok(());
+    };
+    let what = format!("{name} is not a left-over");
+    let why = format!("{node} knows a resource with that name: its view is {view}");
+    Err(
+        ErrorReport::new(ErrorId::ResourceExists, what, why).next(format!(
+            "to see what a node still has of an older one, and what to do: twinadm status {name}"
+        )),
+    )
+}
+
+/// Refuses to remove a resource that is in use, or the only record of where the newest data are. Pure.
+fn check(name: &str, found: &[(&str, There)], yes_lose: Option<&str>) -> Result<(), ErrorReport> {
+    let known = || {
+        found
+            .iter()
+            .filter_map(|(node, it)| Some((*node, it.status()?)))
+    };
+    let again = format!("then: twinadm remove {name}");
+    for (node, status) in known() {
+        let clients: u32 = status.volumes.iter().map(|it| it.nbd_clients).sum();
+        let serves = status.role == Some(Role::Primary);
+        let idle = &status.idle_clients;
+        if !serves && clients == 0 && idle.is_empty() {
+            continue;
+        }
+        let why = match (clients, serves) {
+            (0, _) if !idle.is_empty() => {
+                let names = idle.join(", ");
+                format!("{names} has it on {node}, and will connect again")
+            }
+            (0, _) => format!("{node} is Primary of it"),
+            (1, _) => format!("something uses it on {node}"),
+            (clients, _) => format!("{clients} clients use it on {node}"),
+        };
+        let what = format!("{name} is not removed");
+        let mut report = ErrorReport::new(ErrorId::StillServed, what, why);
+        let is_used = clients > 0 || !idle.is_empty();
+        let guest = status.guest.as_ref().filter(|_| is_used);
+        if guest.is_some_and(|it| it.service) {
+            report = report.next(format!(
+                "stop its service: twinadm down {name} --node {node}"
+            ));
+        } else if let Some(guest) = guest {
+            report = report.next(format!(
+                "on {node}: virsh shutdown {}",
+                quoted(&guest.domain)
+            ));
+        } else if is_used {
+            report = report.next("shut down the guest that uses it");
+        }
+        if clients == 0 && !serves {
+            report = report.next(format!(
+                "or, if that process no longer uses it, remove .{name}.guests beside its NBD socket on {node}"
+            ));
+        }
+        if serves {
+            report = report.next(format!("twinadm secondary {name} --node {node}"));
+        }
+        return Err(report.next(again));
+    }
+    // Both know the same view, or the newer one counts.
+    let newest = known().map(|(_, status)| status);
+    let newest = newest
+        .filter(|it| it.view.is_some())
+        .max_by_key(|it| it.view);
+    let Some((view, [only])) = newest.map(|it| (it.view.unwrap_or(0), it.in_sync.as_slice()))
+    else {
+        return Ok(());
+    };
+    let word = format!("{name}@{view}");
+    if yes_lose == Some(&word) {
+        return Ok(());
+    }
+    let what = format!("{name} is not removed");
+    let why = format!(
+        "in view {view} only the disk of {only} is in sync, and afterwards nothing records which of the two is the \
+         good one"
+    );
+    Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        .next(format!(
+            "to make both disks equal first: twinadm up {name} on both nodes, twinadm primary {name} --node {only}, \
+             twinadm wait-sync {name}, twinadm secondary {name} --node {only}"
+        ))
+        .next(format!("if nothing on it is needed: twinadm remove {name} --yes-lose={word}")))
+}
+
+/// Asks for a yes: one mistyped name must not remove the disk of a guest that is off for the weekend.
+fn ask_for_yes(
+    context: &Context,
+    name: &str,
+    found: &[(&str, There)],
+    yes_lose: Option<&str>,
+) -> Result<(), ErrorReport> {
+    let views = found.iter().filter_map(|(_, it)| it.status()?.view);
+    let Some(view) = views.max() else {
+        return Ok(());
+    };
+    // A confirmation of an earlier view, or of an earlier resource with that name, does not count.
+    let typed = yes_lose == Some(format!("{name}@{view}").as_str());
+    let step = format!("{name}: erase its metadata on both nodes and remove it permanently");
+    if typed || context.agrees(&step) {
+        return Ok(());
+    }
+    let what = format!("{name} is not removed until you confirm it");
+    let why =
+        "its metadata is erased on both nodes, and no node serves it again; its disks are kept";
+    Err(ErrorReport::new(ErrorId::NeedsYes, what, why).next(format!("twinadm remove {name} --yes")))
+}
+
+/// Messages about the disks that are kept. Nothing records any more which of them is good, so this says once how to
+/// use it again, and which one is old. `may_be_newest`: a disk that the view does not count on may have newer data.
+/// The same may be true of a node that is away, whose metadata nobody has read.
+fn way_back(
+    name: &str,
+    disks: &[(&str, String)],
+    found: &[(&str, There)],
+    may_be_newest: bool,
+) -> Vec<String> {
+    let known = found.iter().filter_map(|(_, it)| it.status());
+    let newest = known.filter(|it| it.view.is_some());
+    let Some(newest) = newest.max_by_key(|it| it.view) else {
+        return Vec::new();
+    };
+    let is_any_away = found.iter().any(|(_, it)| matches!(it, There::Away));
+    if may_be_newest || is_any_away {
+        return vec![format!(
+            "{name}: each disk may have data that the other one lacks; if you need it after all, delete only the disk \
+             that you do not need, then, with the other one: twinadm adopt {name} --source NODE:DISK"
+        )];
+    }
+    let counts = |node: &str| newest.in_sync.iter().any(|it| it == node);
+    let served = |node: &str| newest.view_primary.as_deref() == Some(node);
+    let (good, old): (Vec<_>, Vec<_>) = disks.iter().partition(|(node, _)| counts(node));
+    let best = good.iter().find(|(node, _)| served(node)).or(good.first());
+    let old = old.into_iter().map(|(node, disk)| {
+        let view = newest.view.unwrap_or(0);
+        format!("{node}: {disk} is old: it lacks everything written since view {view}")
+    });
+    let best = best.map(|(node, disk)| {
+        format!(
+            "{name}: if you need it after all, keep the disk on {node}, and delete only the one on the other node; \
+             then: twinadm adopt {name} --source {}", quoted(&format!("{node}:{disk}"))
+        )
+    });
+    old.chain(best).collect()
+}
+
+/// Ends the resource through the node that served it last: only that node, or a hold, can prove that no node serves
+/// it.
+fn end(context: &Context, name: &str, found: &[(&str, There)]) -> Result<(), Failure> {
+    let known = || {
+        found
+            .iter()
+            .filter_map(|(node, it)| Some((*node, it.status()?)))
+    };
+    let served = known().find(|(node, it)| it.view_primary.as_deref() == Some(node));
+    let Some((node, _)) = served.or_else(|| known().next()) else {
+        return Ok(());
+    };
+    let end = Verb::End {
+        resource: name.to_owned(),
+    };
+    match give_one(&at(context, node), name, end)? {
+        exit::OK => Ok(()),
+        code => Err(Failure::Told(code)),
+    }
+}
+
+fn remove_part(
+    context: &Context,
+    node: &str,
+    name: &str,
+    step: RemoveStep,
+) -> Result<PartReport, ErrorReport> {
+    let resource = name.to_owned();
+    ask_part(context, node, Verb::RemovePart { resource, step })
+}
+
+/// The commands that would delete the disks, for people: this program never runs `lvremove` or `rm` itself.
+fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
+    let replicas = resource.volumes.iter().map(|it| it.replica(node));
+    let paths: BTreeSet<&Path> = replicas
+        .flat_map(|it| it.all().map(AsRef::as_ref))
+        .collect();
+    let (volumes, others): (Vec<_>, Vec<_>) = paths
+        .into_iter()
+        .partition(|path| lvm::Volume::of(path).is_some());
+    // Of a disk or partition, only the contents can be deleted.
+    let (devices, files): (Vec<_>, Vec<_>) = others.into_iter().partition(|path| is_device(path));
+    let command = |word: &str, paths: &[&Path]| {
+        let paths: Vec<_> = paths
+            .iter()
+            .map(|path| quoted(&path.to_string_lossy()).into_owned())
+            .collect();
+        (!paths.is_empty()).then(|| format!("{word} {}", paths.join(" ")))
+    };
+    let commands = [
+        command("lvremove", &volumes),
+        command("wipefs -a", &devices),
+        command("rm", &files),
+    ];
+    let commands: Vec<_> = commands.into_iter().flatten().collect();
+    commands.join("; ")
+}
+
+/// One node's part of `remove`, run by its daemon. The answer has the form of the control socket.
+///
+/// # Errors
+/// If nobody reads the answer.
+pub(crate) fn run_remove_part(
+    context: &Context,
+    arguments: &cli::RemoveHalf,
+) -> Result<u8, Failure> {
+    let context = Context {
+        quiet: true,
+        dry_run: false,
+        output: Output::Plain,
+        ..context.clone()
+    };
+    let name = &arguments.resource;
+    let done = match arguments.step {
+        cli::RemoveHalfStep::Erase => erase(&context, name),
+        cli::RemoveHalfStep::Forget => forget(&context, name).map(|steps| (steps, false)),
+    };
+    let answer = match done {
+        Ok((steps, may_be_newest)) => Response::Part(PartReport {
+            size_bytes: 0,
+            steps,
+            may_be_newest,
+        }),
+        Err(Failure::Report(report)) => Response::Error(*report),
+        Err(_) => {
+            let what = format!("{name} is not removed on {}", context.local_node());
+            let why = "a step failed; the log of its daemon says why";
+            Response::Error(ErrorReport::new(ErrorId::PartFailed, what, why))
+        }
+    };
+    context.put_json(&answer, true)?;
+    Ok(exit::OK)
+}
+
+/// Whether the disks of this node may hold data that no other disk has, according to their metadata: a guest wrote to
+/// them directly, or they had data when the resource was new, and nobody has said that these may be lost.
+fn may_be_newest(resource: &ResourceConfig, node: NodeId) -> bool {
+    let meta = &resource.meta(node);
+    // The metadata may still name volumes that have left the resource.
+    let names = replica_ids_in(resource, meta);
+    let own = superblock_in(meta).filter(|it| it.node == node && names.contains(&it.resource));
+    own.is_some_and(|it| it.has_outside_writes() || it.is_protected())
+}
+
+/// Ends this node's replica. Returns the steps, and [`may_be_newest`].
+fn erase(context: &Context, name: &str) -> Result<(Vec<String>, bool), Failure> {
+    let here = context.local_node();
+    let mut steps = Vec::new();
+    let mut is_unique = false;
+    if known(context, name, &here)?.is_some_and(|it| it.up) {
+        let down = Verb::Down {
+            resource: name.to_owned(),
+            force: false,
+        };
+        match give_one(context, name, down)? {
+            exit::OK => steps.push(format!("{name} is down")),
+            code => return Err(Failure::Told(code)),
+        }
+    }
+    let config = context.load_config()?.config;
+    if let Some(resource) = config.resource(name) {
+        let node = local::data_node(&config, &here)?;
+        is_unique = may_be_newest(resource, node);
+        steps.extend(erase_replica(&config, resource, node)?);
+        if is_unique {
+            steps.push("its disks may have data that no other disk has".to_owned());
+        }
+        let disks = disks_left(resource, node);
+        steps.push(format!(
+            "the disks are kept; if nothing on them is needed any more: {disks}"
+        ));
+    }
+    Ok((steps, is_unique))
+}
+
+fn forget(context: &Context, name: &str) -> Result<Vec<String>, Failure> {
+    let steps = take_out(&context.config_dir, name)?;
+    match apply_files(context, Some(name.to_owned()), false) {
+        Ok(_) => {}
+        // An earlier run has removed it already.
+        Err(report) if report.id == ErrorId::NoSuchResource.code() => {}
+        Err(report) => return Err(report.into()),
+    }
+    Ok(steps)
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::meta::MetaOptions;
+    use std::fs::File;
+    use std::os::unix::fs::FileExt;
+
+    use replicator::meta::layout::SUPERBLOCK_OFFSETS;
+    use replicator::meta::{NewReplica, Superblock};
+    use replicator::types::{BlockCount, ReplicaId, VolumeId, VolumeRow};
+    use twinblk::config::{FileKind, SourceFile, parse};
+
+    use super::*;
+    use crate::render::samples;
+    use test_common::TestDir;
+
+    fn status(in_sync: &[&str], role: Role, clients: u32) -> There {
+        let mut status = samples::healthy().resources.remove(1);
+        status.view = Some(7);
+        status.role = Some(role);
+        status.in_sync = in_sync.iter().map(ToString::to_string).collect();
+        status.volumes[0].nbd_clients = clients;
+        There::Known(Box::new(status))
+    }
+
+    fn refused(there: [There; 2], yes: Option<&str>) -> Option<(String, Vec<String>)> {
+        let [a, b] = there;
+        let found = [("kvm-a", a), ("kvm-b", b)];
+        let report = check("vm-web", &found, yes).err()?;
+        Some((report.id.clone(), report.next))
+    }
+
+    #[test]
+    fn what_is_used_anywhere_stays_and_the_way_out_is_told() {
+        let both = ["kvm-a", "kvm-b"];
+        let idle = || status(&both, Role::Secondary, 0);
+        assert_eq!(refused([idle(), idle()], None), None);
+        assert_eq!(refused([idle(), There::Away], None), None);
+        let (id, next) = refused([idle(), status(&both, Role::Primary, 0)], None).unwrap();
+        assert_eq!(id, ErrorId::StillServed.code());
+        assert_eq!(next[0], "twinadm secondary vm-web --node kvm-b");
+        let (_, next) = refused([status(&both, Role::Primary, 1), There::Away], None).unwrap();
+        assert!(next[0].contains("shut"), "{next:?}");
+        assert!(refused([idle(), status(&both, Role::Secondary, 1)], None).is_some());
+        // A guest that has not used its disk since the daemon restarted.
+        let There::Known(mut quiet) = idle() else {
+            panic!("its status is known");
+        };
+        quiet.idle_clients = vec!["process 7".to_owned()];
+        let (_, next) = refused([idle(), There::Known(quiet)], None).unwrap();
+        assert!(next[1].contains(".vm-web.guests"), "{next:?}");
+    }
+
+    #[test]
+    fn the_only_good_copy_is_forgotten_only_once_its_view_is_typed() {
+        let only = || [status(&["kvm-a"], Role::Secondary, 0), There::Away];
+        let (id, next) = refused(only(), None).unwrap();
+        assert_eq!(id, ErrorId::LastGoodCopy.code());
+        assert!(next[1].ends_with("--yes-lose=vm-web@7"), "{next:?}");
+        assert!(refused(only(), Some("vm-web@6")).is_some());
+        assert!(refused(only(), Some("vm-web@7")).is_none());
+    }
+
+    #[test]
+    fn the_way_back_is_said_once_and_never_of_an_old_disk() {
+        let disks = ["kvm-a", "kvm-b"].map(|node| (node, format!("/dev/{node}")));
+        let said = |in_sync: &[&str], may_be_newest| {
+            let there = || status(in_sync, Role::Secondary, 0);
+            let found = [("kvm-a", there()), ("kvm-b", there())];
+            way_back("vm-web", &disks, &found, may_be_newest)
+        };
+        let both = said(&["kvm-a", "kvm-b"], false);
+        assert!(
+            both.len() == 1 && both[0].contains("--source kvm-"),
+            "{both:?}"
+        );
+        // A guest wrote to the disk that the view does not count on.
+        let unclear = said(&["kvm-a"], true).concat();
+        assert!(
+            !unclear.contains("is old") && !unclear.contains("kvm-a"),
+            "{unclear}"
+        );
+        let one = said(&["kvm-a"], false);
+        assert!(one[0].starts_with("kvm-b: /dev/kvm-b is old"), "{one:?}");
+        assert!(one[1].ends_with("--source kvm-a:/dev/kvm-a"), "{one:?}");
+        // Story: kvm-b has the only copy and is off, and the first `primary` was given on kvm-a by mistake.
+        let known = status(&["kvm-a"], Role::Secondary, 0);
+        let found = [("kvm-a", known), ("kvm-b", There::Away)];
+        let unread = way_back("vm-web", &disks, &found, false).concat();
+        assert!(
+            !unread.contains("is old") && unread.contains("adopt vm-web"),
+            "{unread}"
+        );
+    }
+
+    /// Story: the second volume left the resource, and later a guest wrote to the first one's disk directly.
+    #[test]
+    fn metadata_that_name_a_volume_that_left_still_tell_what_a_guest_wrote() {
+        let file = |kind, text: &str| SourceFile {
+            kind,
+            path: String::new(),
+            text: text.to_owned(),
+        };
+        let files = [
+            file(
+                FileKind::Cluster,
+                include_str!("../../../../docs/examples/twinblk.toml"),
+            ),
+            file(
+                FileKind::Resources,
+                include_str!("../../../../docs/examples/resources.d/vm-web.toml"),
+            ),
+        ];
+        let mut resource = parse(&files).unwrap().config.resources.remove(0);
+        resource.volumes.truncate(1);
+        let dir = TestDir::new("left");
+        let path = dir.join("meta");
+        let first = &mut resource.volumes[0];
+        first.replicas[NodeId::A.index()].meta = Some(path.clone());
+        let sizes = [(first.id, BlockCount(64)), (VolumeId(9), BlockCount(64))];
+        let row = VolumeRow::new(&sizes).unwrap();
+        let mut superblock = Superblock::blank(NewReplica {
+            resource: row.identity(resource.id()),
+            volume: sizes[0].0,
+            node: NodeId::A,
+            replica: ReplicaId(1),
+            size: BlockCount(128),
+            options: MetaOptions::with_slots(0),
+            zero_proven: false,
+        });
+        superblock.row = Some(row);
+        let meta = File::create(&path).unwrap();
+        let mut is_newest = || {
+            for offset in SUPERBLOCK_OFFSETS {
+                meta.write_all_at(&superblock.encode(), offset.0).unwrap();
+            }
+            superblock.note_outside_writes(false);
+            may_be_newest(&resource, NodeId::A)
+        };
+        assert_eq!([is_newest(), is_newest()], [false, true]);
+    }
+}

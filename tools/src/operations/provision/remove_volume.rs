@@ -1,0 +1,137 @@
+//! `volume del`. The last volume of a resource without a `layout` leaves by a shorter view, which the daemon arranges
+//! alone, and which earlier versions understand. Any other one gets a tombstone:
+//!
+//! ```text
+//! look on both nodes → tombstone in the files → the view includes it → the volume leaves the files → disks released
+//! ```
+
+use replicator::admin::{ErrorId, ErrorReport, PartStep, Verb};
+use replicator::types::{VolumeId, VolumeRow};
+use twinblk::config::ResourceConfig;
+
+use super::mirrored::{Mirrored, put_done};
+use crate::cli::selector::Selector;
+use crate::client::orders::{give, put_plan};
+use crate::context::{Context, Failure};
+use crate::operations::config::apply;
+use crate::operations::config::edit::{ConfigFile, Table};
+
+/// Removes the selected volume from its resource.
+///
+/// # Errors
+/// What was refused or failed. The command can be repeated.
+pub(crate) fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> {
+    let name = selector.resource.as_deref().unwrap_or_default();
+    let volume = VolumeId(selector.volume.unwrap_or_default());
+    let order = |resource| Verb::VolumeDel {
+        resource,
+        volume: volume.0,
+    };
+    let usable = context.load_usable().ok();
+    let resource = usable
+        .as_ref()
+        .and_then(|it| it.checked.config.resource(name));
+    if !resource.is_some_and(|it| needs_tombstone(it, volume)) {
+        return give(context, std::slice::from_ref(selector), |resource, _| {
+            order(resource)
+        });
+    }
+    let label = format!("{name}/{}", volume.0);
+    let mirrored = Mirrored::read(context, name, &format!("{label} is not removed"))?;
+    let is_in = mirrored.size_of(volume) > 0;
+    let is_named = mirrored.resource.volumes.iter().any(|it| it.id == volume);
+    let row = mirrored.resource.row();
+    if !is_in && row.place(volume).and_then(|it| row.tombstone(it)).is_none() {
+        let report = mirrored.refuse(ErrorId::VolumeWaits, "it has not been added yet");
+        return Err(report
+            .next("delete it from the files, then: twinadm apply")
+            .into());
+    }
+    let mut steps = Vec::new();
+    if is_in {
+        steps = look(context, &mirrored, volume)?;
+        steps.push(format!(
+            "{name}: remove volume {}; its disks keep their data",
+            volume.0
+        ));
+    }
+    apply::check_resource(context, name)?;
+    if context.dry_run {
+        steps.extend(
+            is_named.then(|| format!("delete volume {} from the files of both nodes", volume.0)),
+        );
+        return put_plan(context, &steps);
+    }
+    if is_in {
+        make_room(context, &mirrored, PartStep::Make)?;
+        mirrored.apply(context, with_tombstone(context, &mirrored, volume)?)?;
+    }
+    if is_named {
+        // It answers once both nodes have recorded the view: only then may their files lack the volume.
+        mirrored.order(context, order(name.to_owned()))?;
+    }
+    let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
+    file.remove_table(Table::Volume(name, volume.0));
+    file.save()?;
+    apply::apply_resource(context, name)?;
+    for node in mirrored.nodes() {
+        // A node keeps the volumes of a resource while another command is at work on it.
+        if mirrored.use_of(context, node, volume, false)?.is_named {
+            let what = format!("{label} is gone, but {node} has not released its disk");
+            let report =
+                ErrorReport::new(ErrorId::OrderUnderWay, what, "another command is under way");
+            return Err(report.next("run the command again").into());
+        }
+    }
+    let message =
+        format!("{label} is gone: both nodes have released its disks, which keep their data");
+    put_done(context, name, is_named, &message)
+}
+
+fn needs_tombstone(resource: &ResourceConfig, volume: VolumeId) -> bool {
+    let row = resource.row();
+    let place = row.place(volume).filter(|it| *it > 0);
+    place.is_some_and(|place| resource.layout.is_some() || place < row.last_place())
+}
+
+/// Checks everything, and returns what the disks need.
+fn look(
+    context: &Context,
+    mirrored: &Mirrored,
+    volume: VolumeId,
+) -> Result<Vec<String>, ErrorReport> {
+    mirrored.check_none_waits(Some((volume, true)))?;
+    let steps = make_room(context, mirrored, PartStep::Look)?;
+    // The Primary asks again. A refusal now leaves nothing in the files.
+    for node in mirrored.nodes() {
+        let known = mirrored.use_of(context, node, volume, true)?;
+        if !known.users.is_empty() {
+            let why = format!("{node}: {}", known.users.join("; "));
+            return Err(mirrored.refuse(ErrorId::StillServed, why).next(
+                "on each host that defines the guest: virsh detach-disk GUEST TARGET --persistent; then run the command again",
+            ));
+        }
+    }
+    with_tombstone(context, mirrored, volume)?.check()?;
+    Ok(steps)
+}
+
+/// The metadata need room for the tombstone.
+fn make_room(
+    context: &Context,
+    mirrored: &Mirrored,
+    step: PartStep,
+) -> Result<Vec<String>, ErrorReport> {
+    let orders = mirrored.extensions(None, mirrored.total_with(VolumeRow::TOMBSTONE.bytes().0)?);
+    mirrored.order_disks(context, &orders, step)
+}
+
+fn with_tombstone(
+    context: &Context,
+    mirrored: &Mirrored,
+    volume: VolumeId,
+) -> Result<ConfigFile, ErrorReport> {
+    let mut file = mirrored.file(context)?;
+    mirrored.append_segment(&mut file, volume, true)?;
+    Ok(file)
+}

@@ -1,0 +1,98 @@
+//! Which replica `create-md --force` forgets, and whether another node has its data.
+
+use replicator::admin::ErrorReport;
+use replicator::types::{NodeId, ReplicaId, ResourceId};
+use twinblk::config::MetaPlace;
+use twinblk::config::{Config, ResourceConfig};
+use twinblk::disk_owner::replica_ids_in;
+
+use super::decide::{Content, MetaFacts};
+use crate::cli;
+use crate::client::standing::Standing;
+use crate::context::Context;
+
+/// The replica whose metadata are overwritten.
+pub(super) struct Forgotten<'c> {
+    /// Its resource; `None` if that is not configured. If its metadata cannot be read, the resource that the
+    /// new ones are for.
+    resource: Option<&'c ResourceConfig>,
+    /// It is a replica of this node.
+    is_here: bool,
+    /// It is not the replica that the new metadata are for.
+    is_other: bool,
+    replica: Option<ReplicaId>,
+}
+
+impl<'c> Forgotten<'c> {
+    /// The replica whose metadata were `found` in the area for `wanted` on `node`.
+    pub(super) fn of(
+        config: &'c Config,
+        (wanted, node): (&'c ResourceConfig, NodeId),
+        found: &MetaFacts,
+    ) -> Self {
+        let MetaFacts::Existing {
+            content:
+                Content::Ours {
+                    resource,
+                    node: made_for,
+                    replica,
+                    ..
+                },
+            ..
+        } = *found
+        else {
+            return Self {
+                resource: Some(wanted),
+                is_here: true,
+                is_other: false,
+                replica: None,
+            };
+        };
+        let owner = owner(config, resource, &wanted.meta(node));
+        Self {
+            resource: owner,
+            is_here: made_for == node,
+            is_other: owner.is_none_or(|it| it.name != wanted.name) || made_for != node,
+            replica: Some(replica),
+        }
+    }
+
+    /// Refuses to forget the replica if no other node has its data, unless `arguments` accept that loss.
+    pub(super) fn check(
+        &self,
+        context: &Context,
+        config: &Config,
+        (wanted, node): (&str, NodeId),
+        arguments: &cli::CreateMd,
+    ) -> Result<(), ErrorReport> {
+        let Some(resource) = self.resource.filter(|_| self.is_here) else {
+            return Ok(());
+        };
+        let state_dir = &arguments.state_dir.state_dir;
+        let standing = Standing::of(context, state_dir, config, (resource, node));
+        let Some(standing) = standing else {
+            return Ok(());
+        };
+        let again = format!("twinadm create-md {wanted} --force");
+        let whose = (resource.name.as_str(), config.node_name(node));
+        standing.check_may_go(whose, self.replica, arguments.yes_lose.as_deref(), &again)
+    }
+
+    /// What was forgotten, as a message.
+    pub(super) fn text(&self) -> String {
+        match self.resource {
+            _ if !self.is_other => "the previous replica is given up".to_owned(),
+            Some(resource) => format!(
+                "the metadata of {} was in this place, and is lost: check `meta`",
+                resource.name
+            ),
+            None => "the metadata of another resource was in this place, and is lost".to_owned(),
+        }
+    }
+}
+
+/// The configured resource that the metadata in `meta` call `id`.
+fn owner<'c>(config: &'c Config, id: ResourceId, meta: &MetaPlace) -> Option<&'c ResourceConfig> {
+    let mut resources = config.resources.iter();
+    resources.find(|it| replica_ids_in(it, meta).contains(&id))
+}

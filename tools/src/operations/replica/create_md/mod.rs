@@ -1,0 +1,340 @@
+//! `create-md`: makes the metadata of a replica, with or without a running daemon. A device is in use if it is
+//! locked; no daemon is asked.
+//!
+//! ```text
+//! configuration → plan (probe opens and locks, decide is pure) → write
+//! ```
+
+mod decide;
+mod forgotten;
+mod missing;
+mod overwritten;
+mod plan;
+mod probe;
+mod same;
+mod users;
+mod write;
+mod zeroing;
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::{ErrorId, ErrorReport, exit};
+use replicator::types::ReplicaId;
+use serde_json::json;
+use twinblk::config::{Config, ResourceConfig, VolumeConfig};
+use twinblk::disk_owner::replica_ids_in;
+
+use crate::cli;
+use crate::cli::selector::Selector;
+use crate::client::local::{self, Replica};
+use crate::client::orders::{first_failure, put_plan};
+use crate::client::standing::founded_size;
+use crate::context::{Context, Failure, Output};
+use replicator::admin::text::size;
+
+pub(crate) use decide::{Forget, after_begin_zeroed, is_device};
+pub(crate) use probe::{data_len, failed, first_byte, lock_area, open_locked};
+pub(crate) use twinblk::disk_users::is_same;
+pub(crate) use users::{check_no_user, check_no_writer};
+pub(crate) use write::write_over;
+
+use decide::{Recipe, Wanted, WantedVolume, check_founded, decide, sizes};
+use overwritten::{Fate, check_disks};
+use plan::{Found, Plan};
+
+/// What the caller knows about the contents of the disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Holds {
+    /// Nothing: only what the disks prove themselves counts.
+    Unknown,
+    /// They were created for this replica a moment ago: anything on them is left over from earlier volumes.
+    LeftOvers,
+    /// They hold data that the other node must get, even if these are only zeroes now.
+    Data,
+    /// They hold the same data as the disks of the other node.
+    Same,
+}
+
+/// What may be lost, and what is known of the disks.
+#[derive(Clone, Copy, Debug)]
+struct Terms<'a> {
+    may_forget: Forget,
+    holds: Holds,
+    /// The typed command, whose author may not know what is lost; `None`: the caller has checked that.
+    typed: Option<&'a cli::CreateMd>,
+}
+
+/// Makes the metadata of all selected volumes on this node. The volumes of one resource are one replica, with one
+/// metadata area. If one of several is refused, the others are still made; the first refusal decides the exit code.
+///
+/// # Errors
+/// What was refused or failed.
+pub(crate) fn create_md(context: &Context, arguments: &cli::CreateMd) -> Result<u8, Failure> {
+    let may_forget = match arguments.force {
+        true => Forget::Any,
+        false => Forget::Nothing,
+    };
+    let holds = match arguments.assume_clean {
+        true => Holds::Same,
+        false => Holds::Unknown,
+    };
+    let terms = Terms {
+        may_forget,
+        holds,
+        typed: Some(arguments),
+    };
+    make_all(context, &arguments.volumes, terms)
+}
+
+/// Like [`create_md`], for a caller that knows which metadata may be lost.
+///
+/// # Errors
+/// What was refused or failed.
+pub(crate) fn make(
+    context: &Context,
+    volumes: &[Selector],
+    may_forget: Forget,
+    holds: Holds,
+) -> Result<u8, Failure> {
+    let terms = Terms {
+        may_forget,
+        holds,
+        typed: None,
+    };
+    make_all(context, volumes, terms)
+}
+
+fn make_all(context: &Context, volumes: &[Selector], terms: Terms<'_>) -> Result<u8, Failure> {
+    let config = context.load_config_for(volumes)?.config;
+    let all = wanted_of(context, &config, volumes)?;
+    let lacking = missing::commands(all.iter().map(|it| &it.wanted), Path::exists);
+    if let Some(first) = all.first().filter(|_| !lacking.is_empty()) {
+        return match context.dry_run {
+            true => put_plan(context, &lacking),
+            false => Err(missing::refusal(&first.wanted.node_name, &lacking).into()),
+        };
+    }
+    let mut code = exit::OK;
+    for replica in &all {
+        let this = match create_one(context, replica, terms) {
+            Err(Failure::Report(report)) if all.len() > 1 => {
+                context.tell_error(&report);
+                report.exit
+            }
+            done => done?,
+        };
+        code = first_failure(code, this);
+    }
+    Ok(code)
+}
+
+/// Refuses what [`make`] would refuse, and disks that others may need; changes nothing. The old replica may still be
+/// attached: `held` are the disks that this node's daemon has open for it. `typed` is the command, and the disks that
+/// it may overwrite.
+///
+/// # Errors
+/// What would be refused.
+pub(crate) fn judge(
+    context: &Context,
+    volumes: &[Selector],
+    may_forget: Forget,
+    held: &[PathBuf],
+    typed: (&str, &[PathBuf]),
+) -> Result<(), Failure> {
+    let config = context.load_config_for(volumes)?.config;
+    for to in wanted_of(context, &config, volumes)? {
+        let To {
+            wanted, resource, ..
+        } = &to;
+        let facts = |volume: &WantedVolume| {
+            let held = held.iter().any(|disk| is_same(disk, &volume.disk));
+            probe::facts_of(&volume.disk, wanted.meta.before(&volume.disk), held)
+        };
+        let facts: Vec<_> = wanted.volumes.iter().map(facts).collect::<Result<_, _>>()?;
+        let sizes = sizes(wanted, &facts)?;
+        let founded = founded_size(context, &resource.name);
+        check_founded(wanted, sizes, founded)?;
+        let found = probe::Meta::look(&wanted.meta, sizes.meta)?;
+        decide(wanted, sizes, &facts, &found, may_forget)?;
+        check_disks(&to, Fate::Overwritten, typed, Some(held))?;
+    }
+    Ok(())
+}
+
+/// One replica that gets metadata.
+struct To<'c> {
+    config: &'c Config,
+    resource: &'c ResourceConfig,
+    wanted: Wanted,
+    /// Only volumes other than the first were selected.
+    further: bool,
+}
+
+/// The replicas of the selected resources, as they are configured.
+fn wanted_of<'c>(
+    context: &Context,
+    config: &'c Config,
+    volumes: &[Selector],
+) -> Result<Vec<To<'c>>, Failure> {
+    let node = local::data_node(config, &local::node_name(context, "create-md")?)?;
+    let volume = |volume: &VolumeConfig| WantedVolume {
+        disk: volume.replica(node).disk.clone(),
+        size: volume.size,
+    };
+    let wanted = |replica: &Replica<'c>| {
+        let Replica {
+            resource,
+            first,
+            further,
+        } = replica;
+        let wanted = Wanted {
+            resource: resource.replica_id(),
+            names: replica_ids_in(resource, &resource.meta(node)),
+            volume: first.id,
+            node,
+            label: local::label(resource),
+            node_name: config.node_name(node).to_owned(),
+            volumes: resource.volumes.iter().map(volume).collect(),
+            row: resource.row(),
+            options: first.options,
+            meta: resource.meta(node),
+        };
+        To {
+            config,
+            resource,
+            wanted,
+            further: *further,
+        }
+    };
+    Ok(local::replicas(config, volumes)?
+        .iter()
+        .map(wanted)
+        .collect())
+}
+
+fn create_one(context: &Context, to: &To<'_>, terms: Terms<'_>) -> Result<u8, Failure> {
+    let wanted = &to.wanted;
+    let found = Found::look(context, to, terms)?;
+    if to.further && terms.may_forget != Forget::Nothing && found.area.has_ours() {
+        return Err(covers_all(&wanted.label).into());
+    }
+    if to.further && wanted.is_made(&found.area) {
+        // Made together with the first volume. A script that goes through the volumes one by one must not be refused.
+        context.tell(&format!(
+            "{} on {}: the metadata exists already, for all its volumes",
+            wanted.label, wanted.node_name
+        ));
+        return Ok(exit::OK);
+    }
+    let mut plan = Plan::new(context, to, terms, &found)?;
+    if context.dry_run {
+        return put_plan(context, &[would(wanted, &plan.recipe)]);
+    }
+    let Found { disks, meta, .. } = found;
+    if terms.holds == Holds::LeftOvers && !plan.recipe.zero_proven {
+        // Nothing was refused, so from here on the disks belong to this replica.
+        plan.recipe.zero_proven = disks.iter().all(probe::Disk::make_zero);
+    }
+    // The metadata name these devices, so that they do not count for others, even before they are used.
+    let devices = wanted
+        .row
+        .by_place(disks.iter().map(probe::Disk::identity).collect());
+    let replica = write::write(wanted, &plan.recipe, devices, meta)?;
+    put_done(context, wanted, &plan, replica)
+}
+
+/// The refusal to give up metadata for one volume of several.
+fn covers_all(label: &str) -> ErrorReport {
+    let what = format!("the metadata of {label} covers all its volumes");
+    let why = "--force would give up the whole existing replica, not one volume of it; to add a volume to a resource \
+               that has data: twinadm volume add";
+    ErrorReport::new(ErrorId::MetadataExists, what, why)
+        .next(format!("to give it up: twinadm create-md {label} --force"))
+}
+
+fn put_done(
+    context: &Context,
+    wanted: &Wanted,
+    plan: &Plan<'_>,
+    replica: ReplicaId,
+) -> Result<u8, Failure> {
+    let recipe = &plan.recipe;
+    match context.output {
+        Output::Plain => {
+            context.tell(&did(wanted, recipe, plan.fate));
+            if let Some(forgotten) = &plan.forgotten {
+                let (label, node, text) = (&wanted.label, &wanted.node_name, forgotten.text());
+                context.tell(&format!("{label} on {node}: {text}"));
+            }
+        }
+        Output::Json => context.put_json(
+            &json!({
+                "volume": wanted.label,
+                "node": wanted.node_name,
+                "meta": wanted.meta.path,
+                "meta_bytes": recipe.needed.0,
+                "size_bytes": recipe.size.bytes().0,
+                "zero_proven": recipe.zero_proven,
+                "assumed_equal": recipe.same.is_some(),
+                "replica": format!("{:032x}", replica.0),
+            }),
+            true,
+        )?,
+    }
+    Ok(exit::OK)
+}
+
+fn would(wanted: &Wanted, recipe: &Recipe) -> String {
+    let how = if recipe.make_file {
+        "create the file"
+    } else {
+        "use"
+    };
+    let forget = if recipe.forget {
+        ", giving up the previous replica"
+    } else {
+        ""
+    };
+    format!(
+        "{} on {}: {how} {} ({}) for {} of {}{forget}",
+        wanted.label,
+        wanted.node_name,
+        wanted.meta,
+        size(recipe.needed.0),
+        volumes(wanted),
+        size(recipe.size.bytes().0),
+    )
+}
+
+fn did(wanted: &Wanted, recipe: &Recipe, fate: Fate) -> String {
+    let zero = match recipe.same {
+        _ if recipe.zero_proven => {
+            "the disk is all zeroes: no first sync if the other disk is, too"
+        }
+        Some(_) => {
+            "the disk is assumed to hold the same as the other node's: nothing is copied if you use --assume-clean \
+             there, too"
+        }
+        None if fate == Fate::Overwritten => {
+            "everything on the disk will be overwritten with the other node's data"
+        }
+        None => "the disk may hold data: the data of the first Primary is copied to the other node",
+    };
+    format!(
+        "{} on {}: metadata created in {} ({}), for {} of {}; {zero}",
+        wanted.label,
+        wanted.node_name,
+        wanted.meta,
+        size(recipe.needed.0),
+        volumes(wanted),
+        size(recipe.size.bytes().0),
+    )
+}
+
+/// `a volume`, or the number of volumes.
+fn volumes(wanted: &Wanted) -> String {
+    match wanted.volumes.len() {
+        1 => "a volume".to_owned(),
+        count => format!("{count} volumes"),
+    }
+}

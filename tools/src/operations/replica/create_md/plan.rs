@@ -1,0 +1,128 @@
+//! Plans the metadata of one replica: looks at its disks and its metadata area, decides, and refuses what would lose
+//! data. Writes nothing.
+
+use replicator::admin::ErrorReport;
+
+use super::decide::{DiskFacts, MetaFacts, Recipe, Sizes, check_founded, decide, sizes};
+use super::forgotten::Forgotten;
+use super::overwritten::{Fate, check_disks, check_new_if_internal, holds_data};
+use super::probe::{Disk, Meta};
+use super::{Holds, Terms, To, same};
+use crate::client::standing::{Standing, founded_size, is_founded, stored_size};
+use crate::context::Context;
+
+/// The disks of a replica and its metadata area. They stay locked while this exists.
+pub(super) struct Found {
+    pub(super) disks: Vec<Disk>,
+    facts: Vec<DiskFacts>,
+    sizes: Sizes,
+    pub(super) meta: Meta,
+    pub(super) area: MetaFacts,
+}
+
+impl Found {
+    pub(super) fn look(
+        context: &Context,
+        to: &To<'_>,
+        terms: Terms<'_>,
+    ) -> Result<Self, ErrorReport> {
+        let wanted = &to.wanted;
+        let disks = wanted.volumes.iter();
+        let disks: Vec<_> = disks
+            .map(|volume| Disk::open(&volume.disk, wanted.meta.before(&volume.disk)))
+            .collect::<Result<_, _>>()?;
+        let meta = Meta::open(&wanted.meta)?;
+        let facts: Vec<_> = disks.iter().map(Disk::facts).collect();
+        let sizes = sizes(wanted, &facts)?;
+        // Internal metadata at the wrong place would lie in the guest's data, so a stopped daemon is no excuse.
+        let stored = || {
+            let typed = terms.typed.filter(|_| wanted.meta.is_internal())?;
+            let replica = (to.resource, wanted.node);
+            stored_size(&typed.state_dir.state_dir, to.config, replica)
+        };
+        let founded = founded_size(context, &to.resource.name).or_else(stored);
+        check_founded(wanted, sizes, founded)?;
+        let area = meta.facts(sizes.meta)?;
+        Ok(Self {
+            disks,
+            facts,
+            sizes,
+            meta,
+            area,
+        })
+    }
+}
+
+/// The metadata that will be written, and what becomes of what was there.
+pub(super) struct Plan<'c> {
+    pub(super) recipe: Recipe,
+    /// The replica whose metadata are overwritten.
+    pub(super) forgotten: Option<Forgotten<'c>>,
+    /// What becomes of the data on the disks.
+    pub(super) fate: Fate,
+}
+
+impl<'c> Plan<'c> {
+    pub(super) fn new(
+        context: &Context,
+        to: &To<'c>,
+        terms: Terms<'_>,
+        found: &Found,
+    ) -> Result<Self, ErrorReport> {
+        let (config, resource, wanted) = (to.config, to.resource, &to.wanted);
+        let Found {
+            disks, facts, area, ..
+        } = found;
+        // Before `decide`, whose advice for an area that is not empty is to erase it.
+        if let Some(typed) = terms.typed.filter(|_| !area.has_ours()) {
+            let replica = (resource, wanted.node);
+            if !is_founded(context, &typed.state_dir.state_dir, config, replica) {
+                check_new_if_internal(wanted)?;
+            }
+        }
+        let mut recipe = decide(wanted, found.sizes, facts, area, terms.may_forget)?;
+        let forgotten = recipe
+            .forget
+            .then(|| Forgotten::of(config, (resource, wanted.node), area));
+        if let (Some(forgotten), Some(typed)) = (&forgotten, terms.typed) {
+            forgotten.check(context, config, (&resource.name, wanted.node), typed)?;
+        }
+        let fate = match terms.holds {
+            // Nothing is copied to a disk that is said to hold the same already.
+            Holds::Same => Fate::Kept,
+            _ => fate_of(context, to, terms),
+        };
+        if let Some(typed) = terms.typed {
+            let force = if typed.force { " --force" } else { "" };
+            let again = format!("twinadm create-md {}{force}", resource.name);
+            check_disks(to, fate, (&again, &typed.yes_overwrite), None)?;
+            let given_up = (typed.yes_overwrite.as_slice(), typed.force);
+            recipe.protects = fate == Fate::Kept && holds_data(wanted, disks, given_up)?;
+        }
+        // If the caller says what the disks hold, zeroes are data like any other. With `Same` the other disk may hold
+        // data that this one has lost.
+        recipe.zero_proven &= matches!(terms.holds, Holds::Unknown | Holds::LeftOvers);
+        if terms.holds == Holds::Same {
+            recipe.same = Some(same::content(wanted, disks)?);
+        }
+        Ok(Self {
+            recipe,
+            forgotten,
+            fate,
+        })
+    }
+}
+
+/// What will become of the data on the disks. The only up-to-date copy is kept: it is not attached with new metadata
+/// (E0429), so nothing is copied over it.
+fn fate_of(context: &Context, to: &To<'_>, terms: Terms<'_>) -> Fate {
+    let Some(typed) = terms.typed else {
+        return Fate::Kept;
+    };
+    let (state_dir, replica) = (&typed.state_dir.state_dir, (to.resource, to.wanted.node));
+    let alone = Standing::of(context, state_dir, to.config, replica).is_some_and(|it| it.alone);
+    match !alone && is_founded(context, state_dir, to.config, replica) {
+        true => Fate::Overwritten,
+        false => Fate::Kept,
+    }
+}

@@ -1,0 +1,171 @@
+//! Refuses to overwrite a disk that belongs to somebody (docs/design.md#disk-ownership), and says what to type if it
+//! may be overwritten.
+//!
+//! A program that writes to the disk at the moment is found where the disk is locked (`create_md::check_no_writer`).
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::types::NodeId;
+use twinblk::config::{Config, ResourceConfig};
+use twinblk::disk_identity;
+use twinblk::disk_owner::{Content, Facts, Owner, Ownership, content_of, neighbours, owner_among};
+
+use crate::operations::guest::defined_with;
+use crate::operations::replica::create_md::failed;
+
+/// For whom a disk would be overwritten. A disk that already belongs to this resource or guest is accepted.
+#[derive(Clone, Copy)]
+pub(crate) struct Heir<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) node: NodeId,
+    /// The resource that gets the disk; `None` for a guest that leaves its resource.
+    pub(crate) resource: Option<&'a ResourceConfig>,
+}
+
+/// A command that overwrites everything on a disk.
+#[derive(Clone, Copy)]
+pub(crate) struct Order<'a> {
+    /// What the disk is overwritten with, such as `the data of kvm-b`.
+    pub(crate) with: &'a str,
+    /// The command, to be typed again.
+    pub(crate) again: &'a str,
+    /// The disks that may be overwritten: their paths, as they were typed.
+    pub(crate) yes_overwrite: &'a [PathBuf],
+}
+
+/// Refuses a disk that has a known owner, and one that holds something recognisable until its path is typed.
+///
+/// # Errors
+/// If the disk is refused, or cannot be read.
+pub(crate) fn check(heir: Heir<'_>, disk: &Path, order: Order<'_>) -> Result<(), ErrorReport> {
+    judge(heir.facts_of(disk)?, disk, order)
+}
+
+/// Like [`check`], for a disk that probably belongs to this resource already: refuses it only if another owner is
+/// known, whatever it holds.
+///
+/// # Errors
+/// If it has another owner, or cannot be read.
+pub(crate) fn check_owner(
+    heir: Heir<'_>,
+    disk: &Path,
+    order: Order<'_>,
+) -> Result<(), ErrorReport> {
+    let facts = Facts {
+        content: Content::Unknown,
+        ..heir.facts_of(disk)?
+    };
+    judge(facts, disk, order)
+}
+
+/// Refuses the disk of another resource. A disk whose data will be served needs no other check: it is expected to
+/// hold something, and a guest may still be defined with it.
+///
+/// # Errors
+/// If another resource has the disk.
+pub(crate) fn check_resources(heir: Heir<'_>, disk: &Path) -> Result<(), ErrorReport> {
+    let Some(owner) = heir.other_resource(disk).map(Owner::Resource) else {
+        return Ok(());
+    };
+    let name = heir.resource.map_or("", |it| &it.name);
+    let what = format!("{} is not used for {name}", disk.display());
+    Err(of_others(what, &owner))
+}
+
+impl Heir<'_> {
+    fn other_resource(self, disk: &Path) -> Option<String> {
+        let name = self.resource.map_or("", |it| &it.name);
+        let others = neighbours(&self.config.resources, self.node, name);
+        let owner = owner_among(&others, disk, &disk_identity::at(disk));
+        owner.map(str::to_owned)
+    }
+
+    fn facts_of(self, disk: &Path) -> Result<Facts, ErrorReport> {
+        // Its own guest may still be defined as before it had a resource.
+        let own = self.resource.and_then(|it| it.guest.as_ref());
+        let own = own.map(|it| it.domain.as_str());
+        Ok(Facts {
+            writer: None,
+            resource: self.other_resource(disk),
+            guest: defined_with(self.config.node(self.node), disk, own),
+            content: content_of(disk).map_err(|error| failed(disk, &error))?,
+        })
+    }
+}
+
+fn judge(facts: Facts, disk: &Path, order: Order<'_>) -> Result<(), ErrorReport> {
+    let Order { with, again, .. } = order;
+    let path = disk.display();
+    let what = format!("{path} is not overwritten with {with}");
+    match facts.ownership() {
+        Ownership::Free | Ownership::LeftOvers => Ok(()),
+        Ownership::MaybeNeeded(_) if order.yes_overwrite.iter().any(|it| it == disk) => Ok(()),
+        Ownership::MaybeNeeded(content) => {
+            let why = format!("it holds {content}");
+            let path = disk.to_string_lossy();
+            let path = quoted(&path);
+            Err(ErrorReport::new(ErrorId::DiskNotEmpty, what, why)
+                .next(format!("to see what it is: blkid -p {path}"))
+                .next("if it is needed, name the right disk")
+                .next(format!(
+                    "if nothing on it is needed: {again} --yes-overwrite={path}"
+                )))
+        }
+        Ownership::Owned(owner) => Err(of_others(what, &owner)),
+    }
+}
+
+fn of_others(what: String, owner: &Owner) -> ErrorReport {
+    let report = ErrorReport::new(ErrorId::DiskOfOthers, what, owner.to_string());
+    let report = report.next("name the right disk");
+    match owner {
+        Owner::Guest(guest) => report.next(format!(
+            "if {guest} does not need it any more, take it out of its definition: virsh edit {}", quoted(guest)
+        )),
+        Owner::Resource(name) => report
+            .next(format!(
+                "if it was the disk of a volume that {name} has no more: twinadm up {name}, which releases it"
+            ))
+            .next(format!(
+                "if you do not need {name} any more, first: twinadm wipe-md {name} --yes"
+            )),
+        Owner::Writer(_) => report,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Story: the new disk is called vm-mail2, and vm-mail was typed.
+    #[test]
+    fn a_disk_with_something_on_it_is_overwritten_once_its_own_path_is_typed() {
+        let disk = Path::new("/dev/vg1/vm-mail");
+        let refusal = |facts: &Facts, typed: &[&str]| {
+            let typed: Vec<_> = typed.iter().map(PathBuf::from).collect();
+            let order = Order {
+                with: "the data of kvm-b",
+                again: "twinadm replace-disk vm-web kvm-a:/dev/vg1/vm-mail",
+                yes_overwrite: &typed,
+            };
+            judge(facts.clone(), disk, order).err()
+        };
+        let mut facts = Facts::default();
+        for free in [Content::Nothing, Content::Unknown] {
+            facts.content = free;
+            assert_eq!(refusal(&facts, &[]), None);
+        }
+        facts.content = Content::Known("a partition table");
+        let refused = refusal(&facts, &["/dev/vg1/vm-mail2"]).unwrap();
+        assert_eq!(refused.id, ErrorId::DiskNotEmpty.code());
+        let word = "--yes-overwrite=/dev/vg1/vm-mail";
+        assert!(refused.next[2].ends_with(word), "{refused:?}");
+        assert_eq!(refusal(&facts, &["/dev/vg1/vm-mail"]), None);
+        facts.guest = Some("mail".to_owned());
+        let refused = refusal(&facts, &["/dev/vg1/vm-mail"]).unwrap();
+        assert_eq!(refused.id, ErrorId::DiskOfOthers.code());
+        assert!(refused.why.contains("mail"), "{refused:?}");
+    }
+}

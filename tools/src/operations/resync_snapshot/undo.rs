@@ -1,0 +1,329 @@
+//! `undo-resync`: restores this node's replica to its state before a resync whose source is lost permanently.
+//!
+//! Invariants: from before the first block changes until everything is restored, the replica's metadata say that
+//! everything may differ and that it is unusable, and nothing attaches it. So whatever is interrupted, a source that
+//! comes back copies everything, and the command can be repeated. A merge is never postponed: at some later boot it
+//! would undo what guests have written since.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Verb, exit};
+use replicator::types::{ConnectionState, DiskState, Role};
+use twinblk::config::Config;
+
+use super::seen::SUFFIX;
+use super::{disks, volumes};
+use crate::cli;
+use crate::cli::selector::Selector;
+use crate::client::local;
+use crate::client::orders::{give, put_plan, snapshot};
+use crate::context::clock;
+use crate::context::{Context, Failure};
+use crate::operations::provision::lvm::Volume;
+use crate::operations::replica::create_md::check_no_writer;
+use crate::operations::replica::metadata::{Undo, goes_back};
+
+/// Time between two checks of the merges.
+const MERGE_POLL: Duration = Duration::from_secs(1);
+
+/// Restores the replica.
+///
+/// # Errors
+/// If there is no snapshot to go back to, the source is there, its loss was not confirmed, or a step fails.
+pub(crate) fn undo_resync(context: &Context, arguments: &cli::UndoResync) -> Result<u8, Failure> {
+    let name = &arguments.resource;
+    let config = context.load_config()?.config;
+    let here = local::node_name(context, "undo-resync")?;
+    let disks = disks(&config, &here, name)?;
+    let there = Context {
+        node: Some(here.clone()),
+        ..context.clone()
+    };
+    let status = snapshot(&there, Some(name))?;
+    let known = status.resources.first();
+    let known = known.ok_or_else(|| local::no_such_resource(name))?;
+    let since = way_back(known, &here)?;
+    check_disks(known, &disks)?;
+    let volumes = volumes::of(&disks)?;
+    let began = goes_back(&config, name, &here)?;
+    let seen = volumes.iter().map(volumes::look);
+    let seen = seen.collect::<Result<Vec<_>, _>>()?;
+    if !seen.iter().all(|it| it.may_go_back(began)) {
+        return Err(no_way_back(name, "LVM has no complete snapshot of it any more").into());
+    }
+    let word = format!("{name}@{since}");
+    let steps = [
+        format!("{name}: down on {here}"),
+        format!("{name}: every disk of it as it was at {since} (lvconvert --merge)"),
+        format!("{name}: up, as a complete but old copy"),
+    ];
+    if context.dry_run {
+        return put_plan(context, &steps);
+    }
+    if arguments.yes_lose.as_deref() != Some(word.as_str()) {
+        return Err(would_lose(known, &here, &since, &word).into());
+    }
+    let selectors = [Selector {
+        resource: Some(name.clone()),
+        volume: None,
+        peer: None,
+    }];
+    let code = give(&there, &selectors, |resource, _| Verb::Down {
+        resource,
+        force: false,
+    })?;
+    if code != exit::OK {
+        return Ok(code);
+    }
+    let went = disks
+        .iter()
+        .try_for_each(|disk| check_no_writer(disk, None));
+    went.and_then(|()| go_back(context, &config, name, &here, &volumes))
+        .map_err(|report| left_down(report, name, volumes.iter().any(volumes::may_be_merging)))?;
+    let code = give(&there, &selectors, |resource, _| Verb::Up { resource })?;
+    if code == exit::OK {
+        context.tell_result(&format!(
+            "{name} on {here} is as it was at {since}. To serve it from here: twinadm primary {name} --force"
+        ));
+    }
+    Ok(code)
+}
+
+/// Everything that happens between `down` and `up`.
+fn go_back(
+    context: &Context,
+    config: &Config,
+    name: &str,
+    here: &str,
+    volumes: &[Volume],
+) -> Result<(), ErrorReport> {
+    let undo = Undo::open(config, name, here)?;
+    let began = undo.look()?;
+    let went = volumes
+        .iter()
+        .try_for_each(|volume| volumes::close(volume, began))
+        .and_then(|()| undo.begin())
+        // All merges begin before the first one is waited for: no volume stays deactivated, and no merge is
+        // postponed.
+        .and_then(|()| volumes.iter().try_for_each(volumes::go_back))
+        .and_then(|()| wait_for_merges(context, name, volumes))
+        .and_then(|()| undo.end());
+    if went.is_err() {
+        // The replica cannot come up without its volumes. Only the first error is reported.
+        volumes.iter().for_each(|it| drop(volumes::open(it)));
+    }
+    went?;
+    volumes.iter().try_for_each(volumes::forget_way_back)
+}
+
+/// Waits until LVM has copied everything back, however long that takes. All merges have begun, so the replica could
+/// be resynced meanwhile.
+fn wait_for_merges(context: &Context, name: &str, volumes: &[Volume]) -> Result<(), ErrorReport> {
+    let mut is_told = false;
+    loop {
+        let back = volumes.iter().map(volumes::is_back);
+        if back.collect::<Result<Vec<_>, _>>()?.iter().all(|it| *it) {
+            return Ok(());
+        }
+        if !is_told {
+            context.tell(&format!(
+                "LVM copies the overwritten data back, which may take hours. If the other host returns meanwhile, \
+                 stop this command (Ctrl-C), then: twinadm up {name}"
+            ));
+            is_told = true;
+        }
+        clock::pause(MERGE_POLL);
+    }
+}
+
+/// Adds to `report` that the resource is still down. Suggests `up` only if no LVM merge can be pending: it would
+/// later overwrite resynced data with old data. Pure.
+fn left_down(report: ErrorReport, name: &str, may_be_merging: bool) -> ErrorReport {
+    let why = format!("{}; {name} is down", report.why);
+    let next = if may_be_merging {
+        format!(
+            "leave {name} down: LVM has not finished with its volumes. Close whatever has them open, and run the \
+             command again"
+        )
+    } else {
+        format!("run the command again; or, to resync instead: twinadm up {name}")
+    };
+    ErrorReport { why, ..report }.next(next)
+}
+
+/// Refuses if the daemon uses other disks than the files name now, since its snapshots are of those. Pure.
+fn check_disks(known: &ResourceStatus, disks: &[PathBuf]) -> Result<(), ErrorReport> {
+    let in_use = known.volumes.iter().map(|it| it.disk_path.as_deref());
+    let mut pairs = in_use.zip(disks);
+    let other = pairs.find(|(used, listed)| used.is_some_and(|used| Path::new(used) != *listed));
+    let Some((Some(used), listed)) = other else {
+        return Ok(());
+    };
+    let why = format!("{used} is in use, but the files say {}", listed.display());
+    Err(no_way_back(&known.name, &why).next("write the disk that is in use into the files"))
+}
+
+/// When the snapshot was taken, as the daemon recorded it; or why the replica cannot go back. Pure.
+fn way_back(known: &ResourceStatus, here: &str) -> Result<String, ErrorReport> {
+    let name = &known.name;
+    if let Some(snapshots) = left_beside_mixture(known, here) {
+        let why = format!(
+            "{here} was made Primary by force during a resync: its copy is part old, part new, and was served since"
+        );
+        return Err(no_way_back(name, &why).next(format!(
+            "copy damaged files out of the snapshots from before the resync: {snapshots}"
+        )));
+    }
+    if known.role == Some(Role::Primary) {
+        return Err(no_way_back(
+            name,
+            &format!("{here} serves it, so it is not the target of a resync"),
+        ));
+    }
+    if known.in_sync.iter().any(|node| node == here) {
+        let why = format!("{here} is in sync in the newest view: its copy is complete");
+        return Err(no_way_back(name, &why));
+    }
+    let has_all = |disk: Option<DiskState>| disk == Some(DiskState::UpToDate);
+    let source = known.peers.iter().find(|peer| {
+        let whole = peer.volumes.iter().all(|it| has_all(Some(it.disk)));
+        peer.connection == ConnectionState::Connected && whole
+    });
+    if let Some(source) = source {
+        let why = format!(
+            "{} is connected and has everything: the resync continues",
+            source.node
+        );
+        return Err(no_way_back(name, &why).next(format!("twinadm wait-sync {name}")));
+    }
+    match &known.resync_snapshot {
+        None => Err(no_way_back(name, "no snapshot was taken before a resync")),
+        Some(kept) => match (&kept.taken, &kept.why) {
+            (Some(taken), None) => Ok(taken.clone()),
+            (_, why) => {
+                let why = why
+                    .as_deref()
+                    .unwrap_or("it is not known when it was taken");
+                Err(no_way_back(
+                    name,
+                    &format!("the snapshot cannot be used: {why}"),
+                ))
+            }
+        },
+    }
+}
+
+/// The snapshots that are still there after `primary --force` of a replica whose resync had not ended. Pure.
+fn left_beside_mixture(known: &ResourceStatus, here: &str) -> Option<String> {
+    let kept = known.resync_snapshot.as_ref()?;
+    let counts = known.in_sync.iter().any(|node| node == here);
+    let disks = known.volumes.iter().filter_map(|it| it.disk_path.as_ref());
+    let snapshots: Vec<_> = disks.map(|disk| format!("{disk}{SUFFIX}")).collect();
+    (known.forced && counts && kept.taken.is_some() && kept.why.is_none())
+        .then(|| snapshots.join(", "))
+}
+
+fn no_way_back(name: &str, why: &str) -> ErrorReport {
+    let what = format!("the replica of {name} is not restored");
+    ErrorReport::new(ErrorId::NoWayBack, what, why)
+}
+
+fn would_lose(known: &ResourceStatus, here: &str, since: &str, word: &str) -> ErrorReport {
+    let name = &known.name;
+    let peer = known
+        .peers
+        .first()
+        .map_or("the peer", |peer| peer.node.as_str());
+    let what = format!("{name} on {here} is not restored to {since} until you confirm it");
+    let why = format!(
+        "afterwards everything written since {since} is only on {peer}, also what was copied from there already"
+    );
+    ErrorReport::new(ErrorId::WouldLose, what, why)
+        .next(format!(
+            "to lose nothing, bring {peer} back; the resync continues automatically"
+        ))
+        .next(format!(
+            "if {peer} is lost permanently: twinadm undo-resync {name} --yes-lose={word}"
+        ))
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::ResyncSnapshotStatus;
+
+    use super::*;
+    use crate::render::samples::healthy;
+
+    #[test]
+    fn only_a_target_without_its_source_goes_back() {
+        let judge = |known: &ResourceStatus| way_back(known, "kvm-b").map_err(|report| report.why);
+        let mut target = healthy().resources.remove(0);
+        assert_eq!(target.role, Some(Role::Secondary));
+        assert!(judge(&target).unwrap_err().contains("kvm-b is in sync"));
+        target.in_sync = vec!["kvm-a".to_owned()];
+        let kept = |taken: Option<&str>, why: Option<&str>| {
+            Some(ResyncSnapshotStatus {
+                taken: taken.map(str::to_owned),
+                why: why.map(str::to_owned),
+            })
+        };
+        target.resync_snapshot = kept(Some("then"), None);
+        assert!(judge(&target).unwrap_err().contains("the resync continues"));
+        target.peers[0].connection = ConnectionState::Connecting;
+        assert_eq!(judge(&target).as_deref(), Ok("then"));
+        target.resync_snapshot = kept(Some("then"), Some("full"));
+        assert!(judge(&target).unwrap_err().contains("full"));
+        target.resync_snapshot = kept(None, None);
+        assert!(judge(&target).is_err());
+        target.resync_snapshot = None;
+        assert!(judge(&target).is_err());
+        target.resync_snapshot = kept(Some("then"), None);
+        target.role = Some(Role::Primary);
+        assert!(judge(&target).unwrap_err().contains("serves it"));
+    }
+
+    #[test]
+    fn a_mixture_that_was_forced_is_sent_to_the_snapshot() {
+        let mut forced = healthy().resources.remove(0);
+        forced.in_sync = vec!["kvm-b".to_owned()];
+        forced.forced = true;
+        forced.volumes[0].disk_path = Some("/dev/vg0/web".to_owned());
+        let names_snapshot = |known: &ResourceStatus| {
+            let steps = way_back(known, "kvm-b").unwrap_err().next;
+            steps
+                .iter()
+                .any(|it| it.ends_with(": /dev/vg0/web.before-resync"))
+        };
+        assert!(!names_snapshot(&forced), "there is none");
+        forced.resync_snapshot = Some(ResyncSnapshotStatus {
+            taken: Some("then".to_owned()),
+            why: None,
+        });
+        for role in [Role::Primary, Role::Secondary] {
+            forced.role = Some(role);
+            assert!(names_snapshot(&forced), "{role:?}");
+        }
+        forced.forced = false;
+        assert!(!names_snapshot(&forced), "it was added, and is complete");
+    }
+
+    #[test]
+    fn nobody_is_sent_to_up_beside_a_merge() {
+        let offers_up = |may_be_merging| {
+            let report = left_down(no_way_back("web", "it is open"), "web", may_be_merging);
+            assert!(report.why.contains("web is down"));
+            report.next.iter().any(|it| it.contains("twinadm up"))
+        };
+        assert!(offers_up(false));
+        assert!(!offers_up(true));
+    }
+
+    #[test]
+    fn snapshots_of_other_disks_are_no_way_back() {
+        let mut target = healthy().resources.remove(0);
+        target.volumes[0].disk_path = Some("/dev/vg0/old".to_owned());
+        assert!(check_disks(&target, &["/dev/vg0/old".into()]).is_ok());
+        assert!(check_disks(&target, &["/dev/vg0/new".into()]).is_err());
+    }
+}
