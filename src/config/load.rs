@@ -10,7 +10,7 @@ use super::diagnostic::Diagnostic;
 use super::source::{FileKind, SourceFile};
 use super::usable::{Earlier, Usable, select};
 use super::{Checked, lexical, parse};
-use crate::input_file::{self, Cause, ReadError, Text};
+use crate::host::input_file::{self, Cause, ReadError, Text};
 
 /// Longest file read; a cluster file has some KiB, a resource file less.
 const FILE_LEN_MAX: u64 = 4 << 20;

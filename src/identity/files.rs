@@ -448,7 +448,7 @@ pub fn is_in_use(state_dir: &Path) -> Result<bool, KeysError> {
     if !exists(&path)? {
         return Ok(false);
     }
-    let file = crate::input_file::open(&path).map_err(|error| system(&path)(error.into()))?;
+    let file = crate::host::input_file::open(&path).map_err(|error| system(&path)(error.into()))?;
     match Flock::lock(file, FlockArg::LockSharedNonblock) {
         Ok(_) => Ok(false),
         Err((_, nix::errno::Errno::EWOULDBLOCK)) => Ok(true),
@@ -490,7 +490,8 @@ pub(super) fn replace_file(path: &Path, name: &str, bytes: &[u8]) -> Result<(), 
 
 /// Reads a whole file of keys. One that other users can read is refused: it is no secret any more.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, KeysError> {
-    let mut file = crate::input_file::open(path).map_err(|error| system(path)(error.into()))?;
+    let mut file =
+        crate::host::input_file::open(path).map_err(|error| system(path)(error.into()))?;
     let metadata = file.metadata().map_err(system(path))?;
     let mode = metadata.permissions().mode() & 0o777;
     if mode & 0o077 != 0 {

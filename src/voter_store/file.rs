@@ -14,10 +14,10 @@ use thiserror::Error;
 
 use super::layout::{self, ENTRY_LEN, SECTOR_LEN};
 use super::record::{BadField, NodeRecord};
-use crate::bad_sectors::read_by;
 use crate::controller::{CodecError, VoterRecord};
+use crate::host::bad_sectors::read_by;
+use crate::host::input_file;
 use crate::identity::files::DAEMONS_LOCK;
-use crate::input_file;
 
 /// Most resources that one voter can know, including removed ones. 16 KiB each: 64 MiB of root disk.
 pub const RESOURCES_MAX: usize = 4096;

@@ -24,7 +24,7 @@ use crate::daemon::net::request::Asker;
 use crate::daemon::os::state_file;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::settings::Settings;
-use crate::system_error;
+use crate::host::system_error;
 
 const ENABLED_TIMERS: &str = "/etc/systemd/system/timers.target.wants";
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use nix::fcntl::OFlag;
 use crate::daemon::os::nbd_device::Device;
 use crate::daemon::os::subprocess;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
-use crate::disk_users;
+use crate::host::disk_users;
 
 /// First argument of a daemon process that only opens the next one exclusively, and syncs the further ones.
 pub(crate) const PROBE: &str = "--probe-device";

@@ -14,7 +14,7 @@ const LEN_MAX: u64 = 4 << 20;
 /// # Errors
 /// If it cannot be read, or is longer than any of ours.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
-    let bytes = crate::input_file::read_bytes(path, LEN_MAX)?;
+    let bytes = crate::host::input_file::read_bytes(path, LEN_MAX)?;
     String::from_utf8(bytes)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8 text"))
 }

@@ -24,7 +24,7 @@ use crate::daemon::os::socket_group;
 use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::report::metrics::Listen;
 use crate::daemon::shard::api::NbdTcp;
-use crate::system_error;
+use crate::host::system_error;
 use crate::voter_store::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore};
 
 /// How long to retry an address that a killed predecessor may still hold. Its end took up to 0.4 s on a busy

@@ -16,9 +16,9 @@ use crate::controller::{Blocker, Order, OrderRefusal};
 use crate::daemon::state::board::BoardState;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::AttachFailure;
-use crate::disk_users;
 use crate::guests::{Blocked, Fault, KillReason, State};
-use crate::system_error::remedy;
+use crate::host::disk_users;
+use crate::host::system_error::remedy;
 
 pub(crate) use replicator::admin::STILL_LEAVING;
 
@@ -541,7 +541,7 @@ pub(crate) fn service_overdue(state: &State) -> Option<String> {
 /// Formats a report for stderr: what, why, and what to do next.
 #[must_use]
 pub(crate) fn render(report: &ErrorReport) -> String {
-    let report = crate::system_error::attribute(report.clone());
+    let report = crate::host::system_error::attribute(report.clone());
     let mut text = format!("error[{}]: {}\n", report.id, report.what);
     if !report.why.is_empty() {
         text.push_str(&format!("  why    {}\n", report.why));

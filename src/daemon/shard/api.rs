@@ -33,8 +33,8 @@ use crate::daemon::net::incoming::IncomingCall;
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
-use crate::disk_identity::Identified;
-use crate::disk_owner::Neighbour;
+use crate::host::disk_identity::Identified;
+use crate::host::disk_owner::Neighbour;
 
 pub(crate) use crate::daemon::state::shard_snapshot::{
     AttachFailure, DeviceClaim, NbdClient, OpenDevices, PathTraffic, READ_ONLY_SUFFIX,

@@ -10,8 +10,8 @@ use replicator::meta::superblock::unreadable_page;
 use replicator::meta::{Superblock, SuperblockWriter};
 
 use crate::config::MetaPlace;
-use crate::disk_owner::superblock_copies;
-use crate::meta_area::MetaArea;
+use crate::host::disk_owner::superblock_copies;
+use crate::host::meta_area::MetaArea;
 
 /// Applies `change` to the superblock of the metadata at `meta`; durable when this returns. Writes nothing if the
 /// change has been made before. May block.
@@ -62,7 +62,7 @@ mod tests {
     use replicator::types::{BlockCount, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
 
     use super::*;
-    use crate::disk_owner::superblock_in;
+    use crate::host::disk_owner::superblock_in;
     use test_common::TestDir;
 
     /// Story: after a power cut one superblock copy cannot be read, and libvirt has started a guest on the disk itself.

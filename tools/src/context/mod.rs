@@ -170,7 +170,7 @@ impl Context {
 
     /// Prints an error on stderr.
     pub fn tell_error(&self, report: &ErrorReport) {
-        let report = &twinblk::system_error::attribute(report.clone());
+        let report = &twinblk::host::system_error::attribute(report.clone());
         match self.output {
             Output::Plain => tell(&message::coloured(&message::error_text(report), self.color)),
             Output::Json => tell(&message::error_json(report)),

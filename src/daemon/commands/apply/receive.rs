@@ -16,7 +16,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed};
 use crate::daemon::state::settings::Settings;
-use crate::output_file::{replace_text, sync_directory_of};
+use crate::host::output_file::{replace_text, sync_directory_of};
 
 /// Describes this node's files to the node that asks.
 pub(crate) fn list_files(settings: &Settings, asker: Asker) -> Outcome {

@@ -32,7 +32,7 @@ use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::shard::api::{NbdAccess, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
-use crate::disk_users;
+use crate::host::disk_users;
 
 /// How long `adjust` waits until the guests whose tables it has removed are released. One that is being started,
 /// stopped or migrated is released afterwards.

@@ -34,8 +34,8 @@ use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::replicas;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient, ShardSnapshot};
-use crate::disk_owner::neighbours;
 use crate::guests::Stop;
+use crate::host::disk_owner::neighbours;
 
 /// How long bringing a resource up may take: the metadata of a large volume has to be read.
 const UP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -20,7 +20,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::shard::offline_metadata::change_superblock;
 use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::settings::{Settings, timing};
-use crate::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
+use crate::host::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
 use crate::policy::first_promotion::{self, Approval, PeerDisks, Refusal};
 
 /// How long the disks of this node are examined. A hard disk that is busy with a resync needs some seconds for a few
@@ -132,7 +132,7 @@ pub(crate) fn give_way(
             };
             change_superblock(&resource.meta(settings.node()), change).map_err(|error| {
                 let what = format!("the metadata of {name} on {node} cannot be changed");
-                crate::system_error::report(what, &error)
+                crate::host::system_error::report(what, &error)
             })?;
         }
         _ => shards.admin(resource, AdminRequest::GiveWay),

@@ -32,8 +32,9 @@ use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::AttachFailure;
-use crate::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
-use crate::{disk_identity, disk_users};
+use crate::host::disk_identity;
+use crate::host::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
+use crate::host::disk_users;
 
 /// How long opening a busy device is retried: the process that held it may still be exiting (R14).
 const BUSY_PATIENCE: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ use replicator::types::{
 use super::api::{AttachSetup, ShardEvent, ShardSetup};
 use super::reactor::{KeyMap, Reactor, Timer};
 use super::resources::{Resource, Resources};
-use crate::disk_identity::Identified;
+use crate::host::disk_identity::Identified;
 use attach::Attacher;
 pub(super) use jobs::VolumeChange;
 use jobs::{Jobs, Lengths, Outcome, off_shard};

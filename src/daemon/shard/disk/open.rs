@@ -12,9 +12,9 @@ use super::outside_writes::may_be_written;
 use super::owner_check::{Expected, is_filled};
 use crate::config::MetaPlace;
 use crate::daemon::shard::api::{AttachSetup, ResourceSetup};
-use crate::disk_identity;
-use crate::disk_identity::Identified;
-use crate::disk_users;
+use crate::host::disk_identity;
+use crate::host::disk_identity::Identified;
+use crate::host::disk_users;
 
 /// The data device of each volume and the metadata area, open and locked.
 pub type Devices = (Vec<Disk>, Disk);

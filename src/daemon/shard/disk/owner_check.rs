@@ -24,9 +24,9 @@ use super::open::Devices;
 use super::outside_writes::first_written;
 use crate::config::MetaPlace;
 use crate::daemon::shard::offline_metadata::{change_locked, change_superblock};
-use crate::disk_identity::{self, path_of};
-use crate::disk_owner::{Content, Neighbour, content_of, is_still_zero, owner_among};
-use crate::disk_users;
+use crate::host::disk_identity::{self, path_of};
+use crate::host::disk_owner::{Content, Neighbour, content_of, is_still_zero, owner_among};
+use crate::host::disk_users;
 
 /// What is known about an attach before its devices are opened.
 pub(super) struct Expected {

@@ -16,7 +16,7 @@ use crate::config::size_text;
 use crate::daemon::shard::api::{AttachFailure, OpenDevices, ResourceSetup, ShardEvent};
 use crate::daemon::shard::reactor::{Owner, Place, Reactor};
 use crate::daemon::shard::resources::Resource;
-use crate::disk_identity;
+use crate::host::disk_identity;
 
 /// The data devices and the metadata area of a resource, and what went wrong with them.
 #[derive(Default)]

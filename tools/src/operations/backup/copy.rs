@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::{io, thread};
 
 use nix::fcntl::OFlag;
-use twinblk::system_error;
+use twinblk::host::system_error;
 
 use super::digests::{self, Digest, digest};
 use super::error::Result;

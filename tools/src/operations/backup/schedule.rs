@@ -5,7 +5,7 @@ use std::time::Duration;
 use replicator::admin::text::quoted;
 use replicator::admin::{BackupEvent, Call, Command, ErrorId, ErrorReport, Status, Verb, exit};
 use twinblk::config::duration_text;
-use twinblk::system_error;
+use twinblk::host::system_error;
 
 use super::error::Result;
 use crate::client::orders::{self, put_plan};

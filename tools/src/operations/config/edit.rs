@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use replicator::admin::{ErrorId, ErrorReport};
 use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, TableLike, Value};
 use twinblk::config::{Config, Diagnostic, Earlier, SourceFile, load_usable, parse, read_source};
-use twinblk::output_file::replace_text;
+use twinblk::host::output_file::replace_text;
 
 use crate::client::local::no_such_resource;
 

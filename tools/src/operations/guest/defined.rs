@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk::config::{Config, NodeConfig};
-use twinblk::disk_users::is_partition_of;
 use twinblk::guests::definition::{Source, sources};
+use twinblk::host::disk_users::is_partition_of;
 
 use super::libvirt::Libvirt;
 use super::overlay::lies_on;

@@ -16,7 +16,7 @@ use replicator::admin::{
 };
 use replicator::types::{NodeId, Role};
 use twinblk::config::ResourceConfig;
-use twinblk::disk_owner::{replica_ids_in, superblock_in};
+use twinblk::host::disk_owner::{replica_ids_in, superblock_in};
 
 use super::cut::take_out;
 use super::{answering, ask_part, at, known, lvm};

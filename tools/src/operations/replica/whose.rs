@@ -9,8 +9,10 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
 use twinblk::config::{Config, ResourceConfig};
-use twinblk::disk_identity;
-use twinblk::disk_owner::{Content, Facts, Owner, Ownership, content_of, neighbours, owner_among};
+use twinblk::host::disk_identity;
+use twinblk::host::disk_owner::{
+    Content, Facts, Owner, Ownership, content_of, neighbours, owner_among,
+};
 
 use crate::operations::guest::defined_with;
 use crate::operations::replica::create_md::failed;

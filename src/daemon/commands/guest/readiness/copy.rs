@@ -90,7 +90,7 @@ pub(super) fn send(
             false => Err(io::Error::other("it changed during the copy")),
         }
     };
-    transfer().map_err(|error| crate::system_error::without_device(what, &error))?;
+    transfer().map_err(|error| crate::host::system_error::without_device(what, &error))?;
     done(false, format!("{path} is sent"))
 }
 

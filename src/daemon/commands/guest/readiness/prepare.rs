@@ -133,7 +133,7 @@ pub(super) fn prepare(
                 Remedy::CreateDirectory(path) => copy::create_directories(Path::new(path)),
                 _ => Ok(()),
             };
-            done.map_err(|error| crate::system_error::without_device(&what, &error))?;
+            done.map_err(|error| crate::host::system_error::without_device(&what, &error))?;
             if let Some((verb, name)) = virsh_words(remedy) {
                 check.libvirt.ask(&[verb, "--", name]).map_err(|fault| {
                     ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault)).next(

@@ -29,9 +29,9 @@ use crate::daemon::hypervisor::domains::Domains;
 use crate::daemon::hypervisor::memory::guest_memory;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::{Settings, timing};
-use crate::disk_users::Holders;
 use crate::guests::GuestTiming;
 use crate::guests::definition::build_of;
+use crate::host::disk_users::Holders;
 
 /// Where the kernel describes devices.
 const SYS: &str = "/sys";

@@ -7,7 +7,7 @@ use std::{fs, io};
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk::config::canonical::{Value, key_text, toml_text};
 use twinblk::config::{Config, FileKind, SourceFile, parse};
-use twinblk::output_file::replace_text;
+use twinblk::host::output_file::replace_text;
 
 use crate::context::{Context, Failure};
 

@@ -10,8 +10,8 @@ use std::path::Path;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ResourceId;
 use twinblk::config::{FileKind, FurtherCluster, SourceFile, parse, read_source};
+use twinblk::host::input_file;
 use twinblk::identity::token::Token;
-use twinblk::input_file;
 
 use super::{Place, get_keys};
 use crate::context::{Context, Failure};

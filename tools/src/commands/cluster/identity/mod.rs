@@ -12,12 +12,12 @@ use replicator::admin::{ErrorId, ErrorReport, Response, Verb, exit};
 use replicator::types::NodeId;
 use serde_json::json;
 use twinblk::config::{Config, Scope, load};
+use twinblk::host::input_file;
 use twinblk::identity::authority::{Authority, IssueError, NodeKey, fingerprint};
 use twinblk::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};
 use twinblk::identity::joining::{JoinError, Joiner, fetch_configuration, join as join_cluster};
 use twinblk::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
 use twinblk::identity::tokens::{self, TOKEN_LIFE};
-use twinblk::input_file;
 
 use crate::cli;
 use crate::client::ask_within;

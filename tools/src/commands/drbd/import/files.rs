@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::ErrorId;
 use twinblk::config::{Diagnostic, FileKind, SourceFile, SourceSpan};
-use twinblk::input_file::{ReadError, Text, read_argument, read_text};
+use twinblk::host::input_file::{ReadError, Text, read_argument, read_text};
 
 use super::patterns::{ExpandError, Expander, NAMES_MAX, is_pattern};
 use crate::drbd;

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
-use twinblk::input_file::read_bytes;
+use twinblk::host::input_file::read_bytes;
 
 use crate::cli;
 use crate::client::orders::put_plan;

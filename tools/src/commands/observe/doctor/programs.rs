@@ -9,10 +9,10 @@ use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorId, ErrorReport, exit};
 use replicator::types::NodeId;
 use twinblk::config::Config;
-use twinblk::disk_users::{
+use twinblk::guests::definition::security_label;
+use twinblk::host::disk_users::{
     Holders, is_partition_of, is_same, lvm_filter_step, may_be_scanned_by_lvm,
 };
-use twinblk::guests::definition::security_label;
 
 use super::judge::{Check, Facts};
 use crate::client::local::{data_node, node_name};

@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use replicator::admin::{ErrorId, ErrorReport};
 use serde::{Deserialize, Serialize};
-use twinblk::input_file::read_bytes;
+use twinblk::host::input_file::read_bytes;
 
 use crate::context::clock::{Deadline, POLL, pause};
 use crate::operations::replica::create_md::failed;

@@ -4,7 +4,7 @@ use replicator::admin::ErrorReport;
 use replicator::types::{NodeId, ReplicaId, ResourceId};
 use twinblk::config::MetaPlace;
 use twinblk::config::{Config, ResourceConfig};
-use twinblk::disk_owner::replica_ids_in;
+use twinblk::host::disk_owner::replica_ids_in;
 
 use super::decide::{Content, MetaFacts};
 use crate::cli;

@@ -22,7 +22,7 @@ use replicator::admin::{ErrorId, ErrorReport, exit};
 use replicator::types::ReplicaId;
 use serde_json::json;
 use twinblk::config::{Config, ResourceConfig, VolumeConfig};
-use twinblk::disk_owner::replica_ids_in;
+use twinblk::host::disk_owner::replica_ids_in;
 
 use crate::cli;
 use crate::cli::selector::Selector;
@@ -34,7 +34,7 @@ use replicator::admin::text::size;
 
 pub(crate) use decide::{Forget, after_begin_zeroed, is_device};
 pub(crate) use probe::{data_len, failed, first_byte, lock_area, open_locked};
-pub(crate) use twinblk::disk_users::is_same;
+pub(crate) use twinblk::host::disk_users::is_same;
 pub(crate) use users::{check_no_user, check_no_writer};
 pub(crate) use write::write_over;
 

@@ -7,8 +7,8 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Superblock;
 use twinblk::config::size_text;
-use twinblk::disk_identity;
-use twinblk::disk_owner::{Content, content_of, superblock_in};
+use twinblk::host::disk_identity;
+use twinblk::host::disk_owner::{Content, content_of, superblock_in};
 
 use super::decide::Wanted;
 use super::probe::{Disk, failed};

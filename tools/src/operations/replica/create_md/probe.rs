@@ -14,8 +14,8 @@ use replicator::meta::superblock::{ChooseError, ReplicaState};
 use replicator::meta::{PAGE_LEN, Superblock, probe as probe_superblocks};
 use replicator::types::{ByteLen, DeviceIdentity};
 use twinblk::config::MetaPlace;
-use twinblk::disk_identity;
-use twinblk::meta_area::MetaArea;
+use twinblk::host::disk_identity;
+use twinblk::host::meta_area::MetaArea;
 
 use super::decide::{Content, DiskFacts, DrbdFacts, MetaFacts, is_device};
 use super::users::{check_no_writer, taken};
@@ -187,7 +187,7 @@ impl Meta {
             Self::Missing => Ok(MetaFacts::Missing),
             Self::Existing(lock) => meta_facts(lock, needed).map_err(|error| {
                 let what = "the metadata area cannot be read";
-                twinblk::system_error::report(what, &error)
+                twinblk::host::system_error::report(what, &error)
             }),
         }
     }
@@ -334,6 +334,6 @@ pub(crate) fn failed(disk: &Path, error: &io::Error) -> ErrorReport {
             format!("you may not use {path}"),
             error.to_string(),
         ),
-        _ => twinblk::system_error::report(format!("{path} cannot be used"), error),
+        _ => twinblk::host::system_error::report(format!("{path} cannot be used"), error),
     }
 }

@@ -19,7 +19,7 @@ use replicator::admin::{ErrorId, ErrorReport, exit};
 use replicator::types::NodeId;
 use serde_json::json;
 use twinblk::config::{Config, ResourceConfig};
-use twinblk::disk_owner::replica_ids_in;
+use twinblk::host::disk_owner::replica_ids_in;
 
 use crate::cli;
 use crate::cli::selector::Selector;

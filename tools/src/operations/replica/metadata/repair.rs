@@ -15,8 +15,8 @@ use replicator::meta::{
 };
 use replicator::types::DeviceIdentity;
 use twinblk::config::Config;
-use twinblk::disk_identity;
-use twinblk::meta_area::MetaArea;
+use twinblk::host::disk_identity;
+use twinblk::host::meta_area::MetaArea;
 
 use super::area;
 use super::report::{self, Wanted};

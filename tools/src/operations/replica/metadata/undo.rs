@@ -10,7 +10,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::inspect::Contents;
 use replicator::meta::{Inspection, ReplicaState, note_undone_resync};
 use twinblk::config::Config;
-use twinblk::meta_area::MetaArea;
+use twinblk::host::meta_area::MetaArea;
 
 use super::area::{self, Area};
 use super::repair::{open, write};

@@ -25,7 +25,7 @@ impl ReadError {
     pub(crate) fn limit_remedy(&self) -> Option<&'static str> {
         match &self.cause {
             #[cfg(feature = "identity")]
-            Cause::Io(error) => crate::system_error::limit_remedy(error),
+            Cause::Io(error) => crate::host::system_error::limit_remedy(error),
             _ => None,
         }
     }
