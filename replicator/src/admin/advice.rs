@@ -746,6 +746,14 @@ fn peer_disk_away(resource: &ResourceStatus, peer: &PeerStatus) -> Option<Advice
         .find(|volume| volume.disk != DiskState::UpToDate)?;
     let disk = volume.disk;
     let name = &resource.name;
+    if disk == DiskState::Attaching && resource.waiting_volume() == Some(volume.volume) {
+        let label = format!("{name}/{}", volume.volume);
+        return Some(Advice {
+            problem: Some(ErrorId::PeerDiskAway),
+            status: format!("{label} is configured, but not served until it has been added"),
+            action: Some(format!("twinadm volume add {label}")),
+        });
+    }
     let mend = matches!(disk, DiskState::Diskless | DiskState::Failed).then(|| {
         let mend = match peer.disk_ailment {
             Some(Ailment::Full) => "free space",

@@ -98,6 +98,10 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
     assert_eq!(cluster.adm(A, &["adjust", "--dry-run"]).ok(), "");
     let lines = cluster.adm(A, &["dstate", RES]).ok();
     assert_eq!(lines, "UpToDate/UpToDate\nAttaching/Attaching\n");
+    let advice = format!("twinadm volume add {log}");
+    cluster.wait_problem(A, "W0136", &advice);
+    let waited = cluster.adm(A, &["wait-sync", RES, "--timeout", "200ms"]);
+    assert_contains!(waited.stderr, "is not in sync yet", &advice);
     assert!(Nbd::attach(&cluster.nbd_socket(A), &log, LIMIT).is_err());
     let refused = cluster.adm(A, &["resize", &log]).exits(4);
     assert_contains!(refused, "E0459");
@@ -132,6 +136,7 @@ fn a_volume_joins_a_resource_in_use_and_fails_over_with_it() {
     let told = cluster.adm(B, &["volume", "add", &log, "--force"]);
     assert_eq!(told.code, Some(0), "{told:?}");
     assert_contains!(told.stderr, "vm-web/1 was added");
+    cluster.wait_no_problem(A, "W0136");
     let again = cluster.adm(A, &["volume", "add", &log]);
     assert_contains!(again.stderr, "already");
 

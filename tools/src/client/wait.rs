@@ -33,6 +33,7 @@ pub(crate) fn wait(
 ) -> Result<u8, Failure> {
     let deadline = Deadline::after(context.timeout);
     let mut progress = ProgressLine::new(context);
+    let mut told = None;
     loop {
         let mut status = selected(context, Some(&arguments.selector))?;
         if arguments.selector.resource.is_none() {
@@ -49,6 +50,16 @@ pub(crate) fn wait(
         if deadline.is_over() {
             progress.end();
             return Err(timed_out(resource, goal).into());
+        }
+        // Not an error: that command may be running.
+        if let Some(command) = missing_addition(resource, goal)
+            && told.as_ref() != Some(&command)
+        {
+            progress.end();
+            context.tell(&format!(
+                "waiting for a volume that is not added yet: {command}"
+            ));
+            told = Some(command);
         }
         progress.show(resource);
         pause(POLL);
@@ -89,7 +100,17 @@ fn timed_out(resource: &ResourceStatus, goal: Goal) -> ErrorReport {
         Goal::InSync => "in sync",
     };
     let what = format!("{} is not {wanted} yet", resource.name);
-    ErrorReport::new(ErrorId::TimedOut, what, resource_line(resource))
+    let report = ErrorReport::new(ErrorId::TimedOut, what, resource_line(resource));
+    match missing_addition(resource, goal) {
+        Some(command) => report.next(command),
+        None => report,
+    }
+}
+
+/// The `volume add` without which the goal is never reached.
+fn missing_addition(resource: &ResourceStatus, goal: Goal) -> Option<String> {
+    let volume = resource.waiting_volume().filter(|_| goal == Goal::InSync)?;
+    Some(format!("twinadm volume add {}/{volume}", resource.name))
 }
 
 /// The progress of a resync, redrawn in place. Only shown on a terminal.
