@@ -113,10 +113,17 @@ pub(super) fn add_disk(lab: &Lab) -> Result<()> {
     );
     lab.run(KvmA, &script)?;
     wait::within(NOTICED_WITHIN, "status reports the new disk", || {
-        let status = lab.attempt(KvmA, "twinadm status --check")?;
-        Ok((status.exit == Some(12)).then_some(()))
+        // The changed definition may cause another problem first.
+        let status = lab.attempt(
+            KvmA,
+            "twinadm status | tee status.txt; grep -q vdb status.txt",
+        )?;
+        Ok((status.exit == Some(0)).then_some(()))
     })?;
-    lab.run(KvmA, "twinadm status | grep vdb")?;
+    lab.run(
+        KvmA,
+        "code=0; twinadm status --check || code=$?; test $code = 12",
+    )?;
     wait_for_added_disk(lab, KvmA)?;
     protect(lab)
 }
