@@ -765,15 +765,6 @@ impl ResyncStatus {
     pub fn unreadable_byte(&self) -> Option<&str> {
         self.held.as_deref()?.strip_prefix(UNREADABLE_BYTE)
     }
-
-    /// The first volume that is in the configuration, and waits for `volume add`.
-    #[must_use]
-    pub fn waiting_volume(&self) -> Option<u16> {
-        let find = |disk| self.volumes.iter().find(|it| it.disk == Some(disk));
-        // The volumes of a replica attach together.
-        let waiting = find(DiskState::UpToDate).and(find(DiskState::Attaching));
-        waiting.map(|it| it.volume)
-    }
 }
 
 impl VolumeStatus {
@@ -797,6 +788,15 @@ impl PeerStatus {
 }
 
 impl ResourceStatus {
+    /// The first volume that is in the configuration, and waits for `volume add`.
+    #[must_use]
+    pub fn waiting_volume(&self) -> Option<u16> {
+        let find = |disk| self.volumes.iter().find(|it| it.disk == Some(disk));
+        // The volumes of a replica attach together.
+        let waiting = find(DiskState::UpToDate).and(find(DiskState::Attaching));
+        waiting.map(|it| it.volume)
+    }
+
     /// Disk state of volume `volume`; `None` unless up.
     #[must_use]
     pub fn disk(&self, volume: u16) -> Option<DiskState> {
