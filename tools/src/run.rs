@@ -20,12 +20,12 @@ use crate::commands::drbd::import;
 use crate::commands::drbd::queries::{self, VolumeQuery};
 use crate::commands::observe::{doctor, events, explain, status, support, top};
 use crate::commands::role::{drill, force, split_brain};
-use crate::commands::{bench, demo, drbd, manual, schema};
+use crate::commands::{bench, demo, drbd, guest, manual, metadata, schema};
 use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::{adjust, apply};
-use crate::operations::replica::{create_md, metadata};
-use crate::operations::{guest, provision, replace_disk, resync_snapshot, snapshot};
+use crate::operations::replica::create_md;
+use crate::operations::{protect, provision, remove, replace, resize, resync_snapshot, snapshot};
 use crate::render::message::error_json;
 use crate::render::words;
 
@@ -60,9 +60,9 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
 fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
     match command {
         cli::Command::Verb(verb) => run_verb(context, verb),
-        cli::Command::VolumeAdd(it, flags) if flags.attach => guest::attach_volume(context, it),
+        cli::Command::VolumeAdd(it, flags) if flags.attach => protect::attach_volume(context, it),
         cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
-        cli::Command::GuestHandoff(it) => guest::run_handoff(context, it),
+        cli::Command::GuestHandoff(it) => protect::run_handoff(context, it),
         cli::Command::Backup(cli::BackupCommand::Unschedule(it)) => {
             crate::operations::backup::unschedule(context, &it.resource)
         }
@@ -106,9 +106,9 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         Verb::ResumeSync(it) => give(context, &it.resources, |resource, _| {
             admin::Verb::ResumeSync { resource }
         }),
-        Verb::Resize(arguments) => provision::resize(context, arguments),
+        Verb::Resize(arguments) => resize::resize(context, arguments),
         Verb::Volume(cli::VolumeVerb::Add(arguments)) => provision::add_volume(context, arguments),
-        Verb::Volume(cli::VolumeVerb::Del(arguments)) => orders::volume_del(context, arguments),
+        Verb::Volume(cli::VolumeVerb::Del(arguments)) => resize::volume_del(context, arguments),
         Verb::Map(it) => give(context, &it.volumes, |resource, at| admin::Verb::Map {
             resource,
             volume: at.volume,
@@ -176,7 +176,7 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         Verb::FreezeAutomation(arguments) => nodes::switch(context, arguments, &nodes::FREEZE),
         Verb::Reexec => reexec::reexec(context),
         Verb::ConfirmFenced(arguments) => nodes::confirm_fenced(context, arguments),
-        Verb::ReplaceDisk(arguments) => replace_disk::replace_disk(context, arguments),
+        Verb::ReplaceDisk(arguments) => replace::replace_disk(context, arguments),
         Verb::UndoResync(arguments) => resync_snapshot::undo_resync(context, arguments),
         Verb::KeepReplica(arguments) => resync_snapshot::keep_replica(context, arguments),
         Verb::Voter(verb) => voter::order_voter(context, verb),
@@ -198,8 +198,8 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         Verb::Adopt(arguments) => provision::adopt(context, arguments),
         Verb::MakeHalf => provision::run_part(context),
         Verb::DisksHalf => provision::run_disks_part(context),
-        Verb::Remove(arguments) => provision::remove(context, arguments),
-        Verb::RemoveHalf(arguments) => provision::run_remove_part(context, arguments),
+        Verb::Remove(arguments) => remove::remove(context, arguments),
+        Verb::RemoveHalf(arguments) => remove::run_remove_part(context, arguments),
         Verb::ImportDrbd(arguments) => import::import_drbd(context, arguments),
         Verb::CreateMd(arguments) => create_md::create_md(context, arguments),
         Verb::DumpMd(arguments) => metadata::dump_md(context, arguments),

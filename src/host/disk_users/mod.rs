@@ -39,6 +39,12 @@ pub fn reader(disks: &[PathBuf], daemon: Option<i32>) -> Option<(PathBuf, String
     user(disks, daemon, false, |_| true)
 }
 
+/// Whether `path` can only mean a device. /dev/shm holds files, like any tmpfs.
+#[must_use]
+pub fn is_device(path: &Path) -> bool {
+    path.starts_with("/dev") && !path.starts_with("/dev/shm")
+}
+
 /// Whether both paths lead to the same file or device.
 #[must_use]
 pub fn is_same(a: &Path, b: &Path) -> bool {

@@ -47,26 +47,6 @@ pub(crate) fn resync(context: &Context, arguments: &cli::Resync) -> Result<u8, F
     Ok(code)
 }
 
-/// `volume del`: asks for confirmation first, since only people know which guests of other hosts have the volume.
-///
-/// # Errors
-/// As [`give`], or if this is not confirmed.
-pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Result<u8, Failure> {
-    let selector = &arguments.volume;
-    let name = selector.resource.as_deref().unwrap_or_default();
-    let label = format!("{name}/{}", selector.volume.unwrap_or_default());
-    let step = format!("remove {label}, which no guest of any host needs any more");
-    if !context.dry_run && !context.agrees(&step) {
-        let what = format!("{label} is not removed: this was not confirmed");
-        let why = "afterwards no client can open it, also none on other hosts";
-        let report = ErrorReport::new(ErrorId::NeedsYes, what, why);
-        return Err(report
-            .next(format!("twinadm volume del {label} --yes"))
-            .into());
-    }
-    crate::operations::provision::remove_volume(context, selector)
-}
-
 /// Gives an order for each selected resource: what `make` returns for its name and selector. If one fails, the others
 /// are still tried; the first failure decides the exit code. Answers are printed in the order of the resources.
 ///

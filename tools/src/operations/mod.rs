@@ -3,8 +3,12 @@
 pub(crate) mod backup;
 pub(crate) mod config;
 pub(crate) mod guest;
+pub(crate) mod migrate;
+pub(crate) mod protect;
 pub(crate) mod provision;
-pub(crate) mod replace_disk;
+pub(crate) mod remove;
+pub(crate) mod replace;
 pub(crate) mod replica;
+pub(crate) mod resize;
 pub(crate) mod resync_snapshot;
 pub(crate) mod snapshot;

@@ -7,12 +7,11 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk::config::{Config, NodeConfig};
 use twinblk::guests::definition::{Source, sources};
-use twinblk::host::disk_users::is_partition_of;
+use twinblk::host::disk_users::{is_partition_of, is_same};
 
 use super::libvirt::Libvirt;
 use super::overlay::lies_on;
 use crate::client::local;
-use crate::operations::replica::create_md::is_same;
 
 /// The first domain, running or not, that has `disk`; `own` is ignored.
 pub(crate) fn defined_with(
@@ -28,7 +27,7 @@ pub(crate) fn defined_with(
 
 /// Whether a guest with this definition uses `disk` under any name. A definition that cannot be parsed is searched as
 /// text.
-pub(super) fn uses(libvirt: &Libvirt, definition: &str, disk: &Path) -> bool {
+pub(crate) fn uses(libvirt: &Libvirt, definition: &str, disk: &Path) -> bool {
     let Ok(sources) = sources(definition) else {
         return definition.contains(&*disk.to_string_lossy());
     };
@@ -40,7 +39,7 @@ pub(super) fn uses(libvirt: &Libvirt, definition: &str, disk: &Path) -> bool {
 }
 
 /// The first domain, running or not, that has an export of the resource `name` as a disk; `own` is ignored.
-pub(super) fn defined_with_export(
+pub(crate) fn defined_with_export(
     node: Option<&NodeConfig>,
     name: &str,
     own: &str,
@@ -58,7 +57,7 @@ pub(super) fn defined_with_export(
 }
 
 /// Whether `source` is a volume of `resource`, by the name of the export or by the resource's socket.
-pub(super) fn is_export_of(source: &Source, resource: &str) -> bool {
+pub(crate) fn is_export_of(source: &Source, resource: &str) -> bool {
     // In an argument for QEMU, `:exportname` may follow the path.
     let is_socket = |path: &str| {
         let path = path.split(':').next().unwrap_or_default();

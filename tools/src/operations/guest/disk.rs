@@ -20,19 +20,19 @@ use crate::context::Context;
 const DEFINITION: [&str; 3] = ["dumpxml", "--inactive", "--security-info"];
 
 /// A guest's disk as libvirt has it.
-pub(super) struct Found<'a> {
-    pub(super) libvirt: Libvirt,
-    pub(super) disk: &'a GuestDisk,
+pub(crate) struct Found<'a> {
+    pub(crate) libvirt: Libvirt,
+    pub(crate) disk: &'a GuestDisk,
     /// The disk as the domain will be started next.
-    pub(super) defined: Disk,
+    pub(crate) defined: Disk,
     /// XML of the domain as it will be started next.
     definition: String,
     /// XML of the running domain; `None` if it does not run.
-    pub(super) running: Option<String>,
+    pub(crate) running: Option<String>,
 }
 
 impl<'a> Found<'a> {
-    pub(super) fn look(
+    pub(crate) fn look(
         config: &Config,
         node: &str,
         disk: &'a GuestDisk,
@@ -78,7 +78,7 @@ impl<'a> Found<'a> {
     }
 
     /// Like [`Self::look`], for the libvirt of this host.
-    pub(super) fn here(
+    pub(crate) fn here(
         context: &Context,
         config: &Config,
         disk: &'a GuestDisk,
@@ -87,7 +87,7 @@ impl<'a> Found<'a> {
     }
 
     /// Refuses a disk that was changed in the definition but not in the running domain.
-    pub(super) fn check_pending(&self) -> Result<(), ErrorReport> {
+    pub(crate) fn check_pending(&self) -> Result<(), ErrorReport> {
         let source = |domain: &str| Some(disk_of(domain, &self.disk.target)?.top.source);
         let next = Some(&self.defined.top.source);
         if self
@@ -109,28 +109,28 @@ impl<'a> Found<'a> {
     }
 
     /// The device or file that the disk is stored on, if it is not on a server.
-    pub(super) fn path(&self) -> Option<PathBuf> {
+    pub(crate) fn path(&self) -> Option<PathBuf> {
         self.libvirt.path_of(self.defined.top.source.as_ref()?)
     }
 
     /// Whether the disk is stored on the export `name` of the daemon at `socket`.
-    pub(super) fn is_export(&self, name: &str, socket: &Path) -> bool {
+    pub(crate) fn is_export(&self, name: &str, socket: &Path) -> bool {
         let (name, socket) = (name.to_owned(), Some(socket.display().to_string()));
         self.defined.top.source == Some(Source::Export { name, socket })
     }
 
     /// The definition without this disk.
-    pub(super) fn other_disks(&self) -> String {
+    pub(crate) fn other_disks(&self) -> String {
         let own = disk_with(&self.definition, &self.disk.target).unwrap_or_default();
         self.definition.replacen(own, "", 1)
     }
 
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{} of {}", self.disk.target, self.disk.domain)
     }
 
     /// Length of the disk in bytes, as the guest sees it.
-    pub(super) fn len(&self) -> Result<u64, ErrorReport> {
+    pub(crate) fn len(&self) -> Result<u64, ErrorReport> {
         let words = [self.disk.domain.as_str(), self.disk.target.as_str()];
         let said = self.libvirt.ask(&["domblkinfo"], &words)?;
         let mut lines = said
@@ -145,7 +145,7 @@ impl<'a> Found<'a> {
         })
     }
 
-    pub(super) fn must_run(&self, otherwise: &str) -> Result<(), ErrorReport> {
+    pub(crate) fn must_run(&self, otherwise: &str) -> Result<(), ErrorReport> {
         if self.running.is_some() {
             return Ok(());
         }
@@ -160,7 +160,7 @@ impl<'a> Found<'a> {
         )
     }
 
-    pub(super) fn must_be_off(&self, otherwise: &str) -> Result<(), ErrorReport> {
+    pub(crate) fn must_be_off(&self, otherwise: &str) -> Result<(), ErrorReport> {
         if self.running.is_none() {
             return self.must_start_anew();
         }
@@ -171,7 +171,7 @@ impl<'a> Found<'a> {
 
     /// Refuses a guest whose memory was saved: the memory belongs to the old disk, and libvirt restores both
     /// together.
-    pub(super) fn must_start_anew(&self) -> Result<(), ErrorReport> {
+    pub(crate) fn must_start_anew(&self) -> Result<(), ErrorReport> {
         let domain = self.disk.domain.as_str();
         let said = self.libvirt.ask(&["dominfo"], &[domain])?;
         let mut lines = said
@@ -193,7 +193,7 @@ impl<'a> Found<'a> {
     }
 
     /// Copies the disk to `backing` while the guest writes, then lets the guest go on with the copy.
-    pub(super) fn copy_to(&self, backing: &Backing) -> Result<(), ErrorReport> {
+    pub(crate) fn copy_to(&self, backing: &Backing) -> Result<(), ErrorReport> {
         let GuestDisk { domain, target } = self.disk;
         let disk = disk_with(&self.definition, target).ok_or_else(unexpected)?;
         let disk = self.with_copy(disk, backing)?;
@@ -211,13 +211,13 @@ impl<'a> Found<'a> {
 
     /// Changes the definition so that the guest is next started with `backing`, which has the same bytes as the old
     /// disk.
-    pub(super) fn define(&self, backing: &Backing) -> Result<(), ErrorReport> {
+    pub(crate) fn define(&self, backing: &Backing) -> Result<(), ErrorReport> {
         let new = with_storage(&self.definition, &self.disk.target, backing);
         self.libvirt.define(&new.ok_or_else(unexpected)?)
     }
 
     /// Like [`Self::define`], after [`Self::copy_to`].
-    pub(super) fn define_copy(&self, backing: &Backing) -> Result<(), ErrorReport> {
+    pub(crate) fn define_copy(&self, backing: &Backing) -> Result<(), ErrorReport> {
         // The copy may have taken hours. libvirt has put the new disk into the definition itself, but not how to open
         // it.
         let definition = self.libvirt.ask(&DEFINITION, &[&self.disk.domain])?;
@@ -234,15 +234,15 @@ impl<'a> Found<'a> {
 }
 
 /// The related commands for the same disk, as they are typed.
-pub(super) struct DomainWords {
-    pub(super) bind: String,
-    pub(super) unbind: String,
-    pub(super) migrate_in: String,
-    pub(super) migrate_out: String,
+pub(crate) struct DomainWords {
+    pub(crate) bind: String,
+    pub(crate) unbind: String,
+    pub(crate) migrate_in: String,
+    pub(crate) migrate_out: String,
 }
 
 impl DomainWords {
-    pub(super) fn of(found: &Found<'_>, place: &str) -> Self {
+    pub(crate) fn of(found: &Found<'_>, place: &str) -> Self {
         let GuestDisk { domain, target } = found.disk;
         let (domain, target, place) = (quoted(domain), quoted(target), quoted(place));
         let order =
@@ -256,6 +256,6 @@ impl DomainWords {
     }
 }
 
-pub(super) fn unfit(what: &str, why: &str) -> ErrorReport {
+pub(crate) fn unfit(what: &str, why: &str) -> ErrorReport {
     ErrorReport::new(ErrorId::GuestDiskUnfit, what, why)
 }

@@ -9,12 +9,12 @@ use std::path::Path;
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
 use twinblk::guests::definition::Source;
+use twinblk::host::disk_users::is_same;
 
 use super::defined::is_export_of;
 use super::disk::{Found, unfit};
 use super::overlay::{lies_on, open_image};
 use crate::context::Context;
-use crate::operations::replica::create_md::is_same;
 
 /// The first bytes of images, with libvirt's names of their formats.
 const MAGICS: [(&[u8], &str); 5] = [
@@ -33,17 +33,17 @@ pub(crate) fn image_format(begin: &[u8]) -> Option<&'static str> {
 
 /// What a disk is about to be stored on.
 #[derive(Clone, Copy)]
-pub(super) struct NewSource<'a> {
+pub(crate) struct NewSource<'a> {
     /// The device or file; for a resource, its replica on this host.
-    pub(super) data: &'a Path,
-    pub(super) resource: Option<&'a str>,
+    pub(crate) data: &'a Path,
+    pub(crate) resource: Option<&'a str>,
 }
 
 /// The format with which the guest opens `new`: the one that it uses now, unless it leaves a snapshot on top of `new`.
 ///
 /// # Errors
 /// If `new` holds another format, or the old source has settings that a new one would lack.
-pub(super) fn format_of(
+pub(crate) fn format_of(
     context: &Context,
     found: &Found<'_>,
     new: NewSource<'_>,

@@ -48,7 +48,7 @@ pub(crate) struct Libvirt {
 }
 
 impl Libvirt {
-    pub(super) fn of(node: Option<&NodeConfig>) -> Self {
+    pub(crate) fn of(node: Option<&NodeConfig>) -> Self {
         Self {
             uri: node.map_or(USUAL_URI, |it| &it.libvirt).to_owned(),
             is_read_only: false,
@@ -66,13 +66,13 @@ impl Libvirt {
     }
 
     /// The output of a verb with its options. `words` are never taken for options, whatever they look like.
-    pub(super) fn ask(&self, verb: &[&str], words: &[&str]) -> Result<String, ErrorReport> {
+    pub(crate) fn ask(&self, verb: &[&str], words: &[&str]) -> Result<String, ErrorReport> {
         let name = verb.first().copied().unwrap_or_default();
         self.output_of(name, self.said(verb, words))
     }
 
     /// Like [`Self::ask`] for several verbs about one domain, in one process. Only a failure of the last one is an error.
-    pub(super) fn ask_each<const N: usize>(
+    pub(crate) fn ask_each<const N: usize>(
         &self,
         verbs: [&str; N],
         domain: &str,
@@ -122,7 +122,7 @@ impl Libvirt {
     }
 
     /// The device or file that `source` names, if it names one.
-    pub(super) fn path_of(&self, source: &Source) -> Option<PathBuf> {
+    pub(crate) fn path_of(&self, source: &Source) -> Option<PathBuf> {
         let (pool, volume) = match source {
             Source::Path(path) => return Some(path.into()),
             Source::Export { .. } => return None,
@@ -137,7 +137,7 @@ impl Libvirt {
     }
 
     /// Defines the domain as in `definition`.
-    pub(super) fn define(&self, definition: &str) -> Result<(), ErrorReport> {
+    pub(crate) fn define(&self, definition: &str) -> Result<(), ErrorReport> {
         let mut command = self.virsh();
         command.args(["define", "/dev/stdin"]);
         self.run(command, definition, "define", Command::spawn)?;
@@ -147,7 +147,7 @@ impl Libvirt {
 
     /// Adds the element `disk` to the running guest (`--live`) or to its definition (`--config`). It keeps its address
     /// unless that is taken there.
-    pub(super) fn attach(
+    pub(crate) fn attach(
         &self,
         scope: &str,
         uuid: &str,
@@ -165,7 +165,7 @@ impl Libvirt {
     }
 
     /// Runs a verb that changes something, for as long as that takes, with `input` as its standard input.
-    pub(super) fn change(
+    pub(crate) fn change(
         &self,
         verb: &[&str],
         words: &[&str],
@@ -182,7 +182,7 @@ impl Libvirt {
     /// paused if the command `before_resume` fails.
     ///
     /// This goes on if the program is killed, and keeps `lock` open until it has ended.
-    pub(super) fn pivot(
+    pub(crate) fn pivot(
         &self,
         uuid: &str,
         targets: &[String],

@@ -1,122 +1,41 @@
-//! `guest`: what a libvirt domain needs to use a resource as its disk, and how it gets it.
+//! What operations share about libvirt guests: their disks, and the XML that names a volume.
 
-mod defined;
-mod disk;
-mod fitness;
-mod format;
-mod libvirt;
-mod moving;
-mod overlay;
-mod protection;
+pub(crate) mod defined;
+pub(crate) mod disk;
+pub(crate) mod format;
+pub(crate) mod libvirt;
+pub(crate) mod overlay;
 mod saved;
-mod vhost_user;
+pub(crate) mod vhost_user;
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorReport, exit};
+use replicator::admin::ErrorReport;
 use replicator::types::NodeId;
 use twinblk::config::Config;
 use twinblk::guests::definition::{Backing, VHOST_USER, escaped, with_backing, with_snapshots};
+use twinblk::host::disk_users::is_device;
 
 pub(crate) use self::defined::{check_no_snapshot, defined_with};
 pub(crate) use self::format::image_format;
 pub(crate) use self::libvirt::Libvirt;
-pub(crate) use self::protection::{attach_volume, run_handoff};
 pub(crate) use self::saved::check_not_saved;
-use crate::cli::selector::VolumeName;
-use crate::cli::{Guest, OneResource, Transport};
 use crate::client::local;
-use crate::context::{Context, Failure};
-use crate::operations::replica::create_md::is_device;
+use crate::context::Context;
 
 /// Seconds for which QEMU waits for a daemon that is restarting.
 const RECONNECT_DELAY: u32 = 30;
 
 /// Attributes of the driver of a disk that twinblk writes anew.
-const TUNING: &str = " cache='none' discard='unmap'";
+pub(crate) const TUNING: &str = " cache='none' discard='unmap'";
 
 /// Like [`TUNING`], for an export. An I/O error pauses the guest instead of reaching it, and the guest goes on once the
 /// volume is served again.
-const EXPORT_TUNING: &str =
+pub(crate) const EXPORT_TUNING: &str =
     " cache='none' discard='unmap' detect_zeroes='unmap' error_policy='stop' rerror_policy='stop'";
 
-/// Name of the disk in the guest, if the configuration has none.
-const TARGET: &str = "vda";
-
-/// `guest`.
-///
-/// # Errors
-/// See each verb.
-pub(crate) fn guest(context: &Context, verb: &Guest) -> Result<u8, Failure> {
-    match verb {
-        Guest::Protect(arguments) => protection::protect(context, arguments),
-        Guest::Release(arguments) => protection::release(context, arguments),
-        Guest::Xml(arguments) => xml(context, arguments, Transport::Nbd),
-        Guest::XmlOver(over) => xml(context, &over.arguments, over.transport),
-        Guest::MigrateIn(arguments) => moving::migrate_in(context, arguments),
-        Guest::MigrateOut(arguments) => moving::migrate_out(context, arguments),
-        Guest::Bind(arguments) => moving::bind(context, arguments, Transport::Nbd),
-        Guest::BindOver(over) => moving::bind(context, &over.arguments, over.transport),
-        Guest::Unbind(arguments) => moving::unbind(context, arguments),
-    }
-}
-
-/// Prints the disk element of the volume, or one for each volume of the resource.
-///
-/// # Errors
-/// If the configuration is invalid or has no such resource.
-fn xml(context: &Context, arguments: &OneResource, transport: Transport) -> Result<u8, Failure> {
-    let config = context.load_config()?.config;
-    let named = VolumeName::parse(&arguments.resource)?;
-    let resource = config
-        .resource(named.resource)
-        .ok_or_else(|| local::no_such_resource(named.resource))?;
-    let index = named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
-    let count = named.number.map_or(resource.volumes.len(), |_| 1);
-    let target = resource.guest.as_ref().and_then(|it| it.target.as_deref());
-    let first = target.unwrap_or(TARGET);
-    // A volume keeps its target when an earlier one is removed.
-    let row = resource.row();
-    if transport == Transport::VhostUser {
-        vhost_user::check_target(first)?;
-        for (nr, socket) in row
-            .disk_places()
-            .zip(&vhost_user::sockets(context, resource)?)
-            .skip(index)
-            .take(count)
-        {
-            context.put(&vhost_user::disk(socket, &target_after(first, nr)))?;
-        }
-        context.tell(&format!(
-            "the domain also needs {}",
-            vhost_user::SHARED_MEMORY
-        ));
-        return Ok(exit::OK);
-    }
-    let socket = socket_of(context, &config, &resource.name)?;
-    let reconnects = reconnects();
-    for (nr, volume) in row
-        .disk_places()
-        .zip(&resource.volumes)
-        .skip(index)
-        .take(count)
-    {
-        let export = match nr {
-            0 => resource.name.clone(),
-            _ => format!("{}/{}", resource.name, volume.id.0),
-        };
-        context.put(&disk(
-            &export,
-            &socket,
-            &target_after(first, nr),
-            reconnects,
-        ))?;
-    }
-    Ok(exit::OK)
-}
-
 /// Whether disks get `<reconnect>`. Without it a guest pauses while the daemon restarts, and the daemon resumes it.
-fn reconnects() -> bool {
+pub(crate) fn reconnects() -> bool {
     Libvirt::of(None).supports_reconnect().unwrap_or(true)
 }
 
@@ -125,7 +44,11 @@ fn reconnects() -> bool {
 ///
 /// # Errors
 /// If the path depends on the node, and the selected one has no data.
-fn socket_of(context: &Context, config: &Config, resource: &str) -> Result<PathBuf, ErrorReport> {
+pub(crate) fn socket_of(
+    context: &Context,
+    config: &Config,
+    resource: &str,
+) -> Result<PathBuf, ErrorReport> {
     let name = match &context.node {
         Some(node) => node.clone(),
         None => local::node_name(context, "guest")?,
@@ -141,7 +64,7 @@ fn socket_of(context: &Context, config: &Config, resource: &str) -> Result<PathB
 }
 
 /// The disk name that comes `places` after `first`: `vdb` after `vda`, and `vdaa` after `vdz`.
-fn target_after(first: &str, places: usize) -> String {
+pub(crate) fn target_after(first: &str, places: usize) -> String {
     const LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
     let last = first.char_indices().next_back();
     let (at, letter) = last.unwrap_or((0, ' '));
@@ -158,7 +81,7 @@ fn target_after(first: &str, places: usize) -> String {
 }
 
 /// The disk element for one export.
-fn disk(export: &str, socket: &Path, target: &str, reconnects: bool) -> String {
+pub(crate) fn disk(export: &str, socket: &Path, target: &str, reconnects: bool) -> String {
     let bus = match target.starts_with("sd") {
         true => "scsi",
         false => "virtio",
@@ -175,7 +98,7 @@ fn disk(export: &str, socket: &Path, target: &str, reconnects: bool) -> String {
 
 /// The domain with `backing` behind the disk `target`. libvirt may take no snapshot of a volume: the guest would then write
 /// to a local file.
-fn with_storage(domain: &str, target: &str, backing: &Backing) -> Option<String> {
+pub(crate) fn with_storage(domain: &str, target: &str, backing: &Backing) -> Option<String> {
     let is_volume = matches!(backing.kind, "network" | VHOST_USER);
     with_snapshots(&with_backing(domain, target, backing)?, target, !is_volume)
 }
@@ -204,7 +127,7 @@ fn virt_install_options(export: &str, socket: &Path, reconnects: bool) -> String
 }
 
 /// A `driver` element with further `attributes`.
-fn driver(format: &str, attributes: &str) -> String {
+pub(crate) fn driver(format: &str, attributes: &str) -> String {
     format!(
         "<driver name='qemu' type='{}'{attributes}/>",
         escaped(format)
@@ -212,7 +135,12 @@ fn driver(format: &str, attributes: &str) -> String {
 }
 
 /// The part of a disk element that names an export of the daemon on this host.
-fn backing_of_export(socket: &Path, export: &str, driver: String, reconnects: bool) -> Backing {
+pub(crate) fn backing_of_export(
+    socket: &Path,
+    export: &str,
+    driver: String,
+    reconnects: bool,
+) -> Backing {
     let (export, socket) = (escaped(export), escaped(&socket.display().to_string()));
     let reconnect = match reconnects {
         true => format!("  <reconnect delay='{RECONNECT_DELAY}'/>\n  "),
@@ -230,7 +158,7 @@ fn backing_of_export(socket: &Path, export: &str, driver: String, reconnects: bo
 }
 
 /// The part of a disk element that names a device or a file.
-fn backing_of_path(path: &Path, driver: String) -> Backing {
+pub(crate) fn backing_of_path(path: &Path, driver: String) -> Backing {
     let (kind, attribute) = match is_device(path) {
         true => ("block", "dev"),
         false => ("file", "file"),

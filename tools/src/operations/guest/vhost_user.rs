@@ -12,14 +12,14 @@ use super::driver;
 use crate::context::Context;
 
 /// The element of a domain that lets the daemon reach the guest's buffers.
-pub(super) const SHARED_MEMORY: &str =
+pub(crate) const SHARED_MEMORY: &str =
     "<memoryBacking><source type='memfd'/><access mode='shared'/></memoryBacking>";
 
 /// Absolute paths of the sockets of all volumes.
 ///
 /// # Errors
 /// If the resource has none.
-pub(super) fn sockets(
+pub(crate) fn sockets(
     context: &Context,
     resource: &ResourceConfig,
 ) -> Result<Vec<PathBuf>, ErrorReport> {
@@ -39,7 +39,7 @@ pub(super) fn sockets(
 
 /// The part of a disk element that names a socket. Without `reconnect` a restart of the daemon would cost the guest its
 /// disk.
-pub(super) fn backing(socket: &Path) -> Backing {
+pub(crate) fn backing(socket: &Path) -> Backing {
     let path = escaped(&socket.display().to_string());
     Backing {
         kind: VHOST_USER,
@@ -51,7 +51,7 @@ pub(super) fn backing(socket: &Path) -> Backing {
 }
 
 /// The disk element for one volume.
-pub(super) fn disk(socket: &Path, target: &str) -> String {
+pub(crate) fn disk(socket: &Path, target: &str) -> String {
     let (
         Backing {
             kind,
@@ -66,7 +66,7 @@ pub(super) fn disk(socket: &Path, target: &str) -> String {
 }
 
 /// Refuses a disk that is not on the virtio bus.
-pub(super) fn check_target(target: &str) -> Result<(), ErrorReport> {
+pub(crate) fn check_target(target: &str) -> Result<(), ErrorReport> {
     if target.starts_with("vd") {
         return Ok(());
     }
@@ -78,7 +78,7 @@ pub(super) fn check_target(target: &str) -> Result<(), ErrorReport> {
 }
 
 /// Refuses a disk that the guest could not use over vhost-user. `format`: that of its data.
-pub(super) fn check_disk(found: &Found<'_>, format: &str) -> Result<(), ErrorReport> {
+pub(crate) fn check_disk(found: &Found<'_>, format: &str) -> Result<(), ErrorReport> {
     check_target(&found.disk.target)?;
     let what = format!("{} stays as it is", found.name());
     if format != "raw" {
@@ -97,7 +97,7 @@ pub(super) fn check_disk(found: &Found<'_>, format: &str) -> Result<(), ErrorRep
 }
 
 /// Refuses to copy a disk that uses vhost-user.
-pub(super) fn check_copy(found: &Found<'_>) -> Result<(), ErrorReport> {
+pub(crate) fn check_copy(found: &Found<'_>) -> Result<(), ErrorReport> {
     if !found.defined.is_vhost_user {
         return Ok(());
     }

@@ -14,7 +14,7 @@ use twinblk::config::{Difference, Earlier, SourceFile, load_usable, parse};
 ///
 /// # Errors
 /// If a file cannot be read or written, or a person has to remove the resource.
-pub(super) fn take_out(config_dir: &Path, name: &str) -> Result<Vec<String>, ErrorReport> {
+pub(crate) fn take_out(config_dir: &Path, name: &str) -> Result<Vec<String>, ErrorReport> {
     let usable = load_usable(config_dir, Earlier::default());
     let usable = usable.map_err(|found| by_hand(name, &first(&found)))?;
     if let Some(file) = usable.refusal_of(name) {

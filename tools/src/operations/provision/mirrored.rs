@@ -30,20 +30,20 @@ use crate::operations::config::edit::{ConfigFile, Table};
 const AGREE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The resource as its files and both daemons have it.
-pub(super) struct Mirrored {
-    pub(super) config: Config,
-    pub(super) resource: ResourceConfig,
+pub(crate) struct Mirrored {
+    pub(crate) config: Config,
+    pub(crate) resource: ResourceConfig,
     /// Name of the node that serves it.
-    pub(super) primary: String,
+    pub(crate) primary: String,
     /// Its size in the view.
-    pub(super) total: BlockCount,
+    pub(crate) total: BlockCount,
     /// The refusal's first sentence.
     what: String,
 }
 
 impl Mirrored {
     /// Refuses with `what` unless both nodes answer, are in sync, and have the volumes that the files here define.
-    pub(super) fn read(context: &Context, name: &str, what: &str) -> Result<Self, Failure> {
+    pub(crate) fn read(context: &Context, name: &str, what: &str) -> Result<Self, Failure> {
         let selector = Selector {
             resource: Some(name.to_owned()),
             volume: None,
@@ -68,33 +68,33 @@ impl Mirrored {
         Ok(mirrored)
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.resource.name
     }
 
-    pub(super) fn nodes(&self) -> [&str; 2] {
+    pub(crate) fn nodes(&self) -> [&str; 2] {
         [NodeId::A, NodeId::B].map(|node| self.config.node_name(node))
     }
 
-    pub(super) fn refuse(&self, id: ErrorId, why: impl Into<String>) -> ErrorReport {
+    pub(crate) fn refuse(&self, id: ErrorId, why: impl Into<String>) -> ErrorReport {
         ErrorReport::new(id, self.what.clone(), why.into())
     }
 
     /// Bytes of a volume in the view; 0 if it is not part of the resource.
-    pub(super) fn size_of(&self, volume: VolumeId) -> u64 {
+    pub(crate) fn size_of(&self, volume: VolumeId) -> u64 {
         let row = self.resource.row();
         row.place(volume)
             .map_or(0, |place| row.size_of(place, self.total).bytes().0)
     }
 
     /// The number after that of the last volume in the view.
-    pub(super) fn next_volume(&self) -> u16 {
+    pub(crate) fn next_volume(&self) -> u16 {
         let last = self.resource.row().up_to(self.total).ids().last();
         last.map_or(0, |it| it.0.saturating_add(1))
     }
 
     /// Bytes of the resource with `more` bytes.
-    pub(super) fn total_with(&self, more: u64) -> Result<u64, ErrorReport> {
+    pub(crate) fn total_with(&self, more: u64) -> Result<u64, ErrorReport> {
         const TOTAL_MAX: u64 = 64 << 40;
         let total = self.total.bytes().0.saturating_add(more);
         if more > 0 && more.is_multiple_of(BLOCK_LEN) && total <= TOTAL_MAX {
@@ -105,7 +105,7 @@ impl Mirrored {
     }
 
     /// What `node` knows of a volume. With `may_leave` it also looks for its users.
-    pub(super) fn use_of(
+    pub(crate) fn use_of(
         &self,
         context: &Context,
         node: &str,
@@ -193,7 +193,7 @@ impl Mirrored {
 
     /// Refuses if the files have a segment that waits to join, unless that is the command's `own`: its volume, and whether
     /// it is a tombstone.
-    pub(super) fn check_none_waits(
+    pub(crate) fn check_none_waits(
         &self,
         own: Option<(VolumeId, bool)>,
     ) -> Result<(), ErrorReport> {
@@ -228,7 +228,7 @@ impl Mirrored {
     }
 
     /// Writes a `layout` that goes on, where the view ends, with a segment for `volume`.
-    pub(super) fn append_segment(
+    pub(crate) fn append_segment(
         &self,
         file: &mut ConfigFile,
         volume: VolumeId,
@@ -256,7 +256,7 @@ impl Mirrored {
     }
 
     /// For each node, the order to make room for a resource of `total` bytes, and for a larger volume.
-    pub(super) fn extensions(&self, extend: Option<(u16, u64)>, total: u64) -> [DiskOrder; 2] {
+    pub(crate) fn extensions(&self, extend: Option<(u16, u64)>, total: u64) -> [DiskOrder; 2] {
         [(); 2].map(|()| DiskOrder {
             step: PartStep::Look,
             resource: self.name().to_owned(),
@@ -268,7 +268,7 @@ impl Mirrored {
     }
 
     /// Lets both nodes carry out a step of their orders, and returns what they do or would do.
-    pub(super) fn order_disks(
+    pub(crate) fn order_disks(
         &self,
         context: &Context,
         orders: &[DiskOrder; 2],
@@ -286,7 +286,7 @@ impl Mirrored {
     }
 
     /// The resource's file, with the size that each volume has in the view.
-    pub(super) fn file(&self, context: &Context) -> Result<ConfigFile, ErrorReport> {
+    pub(crate) fn file(&self, context: &Context) -> Result<ConfigFile, ErrorReport> {
         let mut file = ConfigFile::of_resource(&context.config_dir, self.name())?;
         for volume in &self.resource.volumes {
             let size = self.size_of(volume.id);
@@ -302,7 +302,7 @@ impl Mirrored {
     }
 
     /// Saves the file, and puts it in force on both nodes. Returns whether it has changed.
-    pub(super) fn apply(&self, context: &Context, file: ConfigFile) -> Result<bool, ErrorReport> {
+    pub(crate) fn apply(&self, context: &Context, file: ConfigFile) -> Result<bool, ErrorReport> {
         let edited = file.check()?;
         if edited.resource(self.name()) != Some(&self.resource) {
             // The file says where the resource ends, which a growth would make wrong.
@@ -317,7 +317,7 @@ impl Mirrored {
     }
 
     /// Gives an order to the Primary, prints its progress, and returns whether it has changed anything.
-    pub(super) fn order(&self, context: &Context, verb: Verb) -> Result<bool, ErrorReport> {
+    pub(crate) fn order(&self, context: &Context, verb: Verb) -> Result<bool, ErrorReport> {
         let wait = context.timeout.unwrap_or(PART_WAIT);
         let request = Request {
             verb,

@@ -1,5 +1,4 @@
-//! `create`, `adopt` and `remove`: everything that a resource needs on both nodes is made or removed by one
-//! command. Likewise for a volume that is added, enlarged or removed.
+//! `create`, `adopt` and `volume add`: one command makes everything that a resource or a volume needs on both nodes.
 //!
 //! ```text
 //! create, adopt → plan (pure) → Verb::Part to each node's daemon → its own twinadm: part
@@ -12,19 +11,16 @@
 mod add_volume;
 mod adopt;
 mod create;
-mod cut;
+pub(crate) mod cut;
 mod disks;
 mod file;
 mod filesystem;
 pub(crate) mod lvm;
-mod mirrored;
+pub(crate) mod mirrored;
 mod new_resource;
 mod new_volumes;
 mod part;
 mod pool;
-mod remove;
-mod remove_volume;
-mod resize;
 mod snapshot_support;
 mod space;
 mod target;
@@ -58,9 +54,6 @@ pub(crate) use new_resource::{
 };
 pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volume};
 pub(crate) use part::{run_part, said_of};
-pub(crate) use remove::{remove, run_remove_part};
-pub(crate) use remove_volume::remove_volume;
-pub(crate) use resize::resize;
 
 /// How long a node may take for its part: a disk that was named is read completely.
 const PART_WAIT: Duration = Duration::from_secs(3600);
@@ -156,7 +149,11 @@ fn request_disks(
 }
 
 /// Sends a request for a node's part, and prints the messages that come meanwhile.
-fn ask_part(context: &Context, node: &str, verb: Verb) -> Result<PartReport, ErrorReport> {
+pub(crate) fn ask_part(
+    context: &Context,
+    node: &str,
+    verb: Verb,
+) -> Result<PartReport, ErrorReport> {
     request_part(context, node, verb, |message| {
         context.tell(&format!("{node}: {message}"))
     })
@@ -182,7 +179,7 @@ fn request_part(
 }
 
 /// What the daemon of `node` says of the resource; `None` if it does not know it.
-fn known(
+pub(crate) fn known(
     context: &Context,
     resource: &str,
     node: &str,
@@ -219,7 +216,7 @@ fn is_soon(context: &Context, node: &str, resource: &str, goal: Goal) -> bool {
 }
 
 /// The same context, but for requests to `node`.
-fn at(context: &Context, node: &str) -> Context {
+pub(crate) fn at(context: &Context, node: &str) -> Context {
     Context {
         node: Some(node.to_owned()),
         ..context.clone()
@@ -227,7 +224,7 @@ fn at(context: &Context, node: &str) -> Context {
 }
 
 /// The node whose daemon answers here.
-fn answering(context: &Context) -> Result<String, ErrorReport> {
+pub(crate) fn answering(context: &Context) -> Result<String, ErrorReport> {
     let anyone = Context {
         node: None,
         ..context.clone()

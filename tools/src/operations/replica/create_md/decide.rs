@@ -8,6 +8,7 @@ use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen, NodeId, ReplicaId, ResourceId, VolumeId, VolumeRow};
 use twinblk::config::{MetaPlace, size_text};
+use twinblk::host::disk_users::is_device;
 
 use crate::drbd::metadata::DataState;
 use replicator::admin::text::size;
@@ -496,11 +497,6 @@ fn wipe(meta: &MetaPlace) -> String {
     } else {
         format!("rm {}", quoted(&path.to_string_lossy()))
     }
-}
-
-/// Whether `path` can only mean a device. /dev/shm holds files, like any tmpfs.
-pub(crate) fn is_device(path: &Path) -> bool {
-    path.starts_with("/dev") && !path.starts_with("/dev/shm")
 }
 
 fn resource_of(wanted: &Wanted) -> &str {

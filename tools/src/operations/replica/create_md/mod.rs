@@ -32,9 +32,9 @@ use crate::client::standing::founded_size;
 use crate::context::{Context, Failure, Output};
 use replicator::admin::text::size;
 
-pub(crate) use decide::{Forget, after_begin_zeroed, is_device};
+pub(crate) use decide::{Forget, after_begin_zeroed};
 pub(crate) use probe::{data_len, failed, first_byte, lock_area, open_locked};
-pub(crate) use twinblk::host::disk_users::is_same;
+pub(crate) use twinblk::host::disk_users::{is_device, is_same};
 pub(crate) use users::{check_no_user, check_no_writer};
 pub(crate) use write::write_over;
 

@@ -17,7 +17,8 @@ use twinblk::config::MetaPlace;
 use twinblk::host::disk_identity;
 use twinblk::host::meta_area::MetaArea;
 
-use super::decide::{Content, DiskFacts, DrbdFacts, MetaFacts, is_device};
+use super::decide::{Content, DiskFacts, DrbdFacts, MetaFacts};
+use super::is_device;
 use super::users::{check_no_writer, taken};
 use super::zeroing::make_zero;
 use crate::drbd::metadata;

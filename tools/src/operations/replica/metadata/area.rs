@@ -19,21 +19,21 @@ use crate::operations::replica::create_md::{failed, is_device};
 const LOOKS_MAX: u32 = 3;
 
 /// The result of reading an area.
-pub(super) struct Seen {
-    pub(super) inspection: Inspection,
+pub(crate) struct Seen {
+    pub(crate) inspection: Inspection,
     /// Its lock was held meanwhile, so parts may be from different moments.
-    pub(super) in_use: bool,
+    pub(crate) in_use: bool,
 }
 
 /// An open area.
-pub(super) struct Area {
+pub(crate) struct Area {
     area: MetaArea,
     path: PathBuf,
 }
 
 impl Area {
     /// Opens the area without a lock, so it can be read while it is in use, and keeps no other program out.
-    pub(super) fn open(place: &MetaPlace) -> Result<Self, ErrorReport> {
+    pub(crate) fn open(place: &MetaPlace) -> Result<Self, ErrorReport> {
         let path = &place.path;
         let refuse = |error: &io::Error| match error.kind() {
             io::ErrorKind::NotFound => missing(path),
@@ -54,7 +54,7 @@ impl Area {
     }
 
     /// Reads the whole area, again if it is damaged while it is in use.
-    pub(super) fn look(&self) -> Result<Seen, ErrorReport> {
+    pub(crate) fn look(&self) -> Result<Seen, ErrorReport> {
         let mut looks = 1;
         loop {
             let before = self.is_locked();
@@ -99,7 +99,7 @@ impl Area {
 }
 
 /// Reads the whole area once.
-pub(super) fn inspect(file: &MetaArea) -> io::Result<Inspection> {
+pub(crate) fn inspect(file: &MetaArea) -> io::Result<Inspection> {
     let mut inspector = Inspector::new(file.measure()?);
     let mut buffer = Vec::new();
     while let Some(range) = inspector.next_read() {
@@ -122,7 +122,7 @@ fn check_kind(path: &Path, metadata: &std::fs::Metadata) -> Result<(), ErrorRepo
 
 /// The error for a path where nothing exists. A missing device should have been made; a missing file only means that
 /// there are no metadata yet.
-pub(super) fn missing(path: &Path) -> ErrorReport {
+pub(crate) fn missing(path: &Path) -> ErrorReport {
     let what = format!("{} does not exist", path.display());
     if is_device(path) {
         let why = "it is named as `meta` in the resource's file";
@@ -133,7 +133,7 @@ pub(super) fn missing(path: &Path) -> ErrorReport {
 }
 
 /// Random id of this boot; `None` if the kernel does not say.
-pub(super) fn boot_id() -> Option<u128> {
+pub(crate) fn boot_id() -> Option<u128> {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let digits: String = text.trim().split('-').collect();
     u128::from_str_radix(&digits, 16).ok()

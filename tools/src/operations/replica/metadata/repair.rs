@@ -29,7 +29,7 @@ use replicator::admin::text::size;
 ///
 /// # Errors
 /// If the metadata are not this replica's, or nothing safe can be said about what was lost.
-pub(super) fn plan(wanted: &Wanted, seen: &Inspection) -> Result<Vec<String>, ErrorReport> {
+pub(crate) fn plan(wanted: &Wanted, seen: &Inspection) -> Result<Vec<String>, ErrorReport> {
     let what = || format!("{} is not repaired", wanted.place);
     if seen.refusal.is_some() && !is_begin_zeroed(seen) {
         let problem = report::problem(wanted, seen);
@@ -58,7 +58,7 @@ pub(super) fn plan(wanted: &Wanted, seen: &Inspection) -> Result<Vec<String>, Er
 
 /// Refuses repairs that only people can decide on, until they say `yes`. A disk that belongs to another resource is
 /// refused in any case.
-pub(super) fn check_confirmed(
+pub(crate) fn check_confirmed(
     config: &Config,
     wanted: &Wanted,
     seen: &Inspection,
@@ -106,7 +106,7 @@ fn is_put_back(seen: &Inspection) -> bool {
 
 /// Raises the sequence number to the time of day in milliseconds. The node remembers the highest number that it
 /// wrote, and it never writes 1000 times a second: so metadata that people have restored on purpose count as newer.
-pub(super) fn count_on(superblock: &mut Superblock) {
+pub(crate) fn count_on(superblock: &mut Superblock) {
     superblock.sequence = superblock.sequence.max(clock::unix_millis());
 }
 
@@ -190,7 +190,7 @@ fn steps(seen: &Inspection) -> Vec<String> {
 /// Repairs the area. Marks are durable before what they replace is overwritten, and a superblock copy is overwritten
 /// only while the other one is whole: a crash at any moment leaves metadata that can be opened, with the same marks.
 /// `is_only_copy`: the newest view counts on no other replica.
-pub(super) fn repair(
+pub(crate) fn repair(
     file: &MetaArea,
     wanted: &Wanted,
     seen: &Inspection,
@@ -240,7 +240,7 @@ pub(super) fn repair(
     file.sync_all()
 }
 
-pub(super) fn open(file: &MetaArea, seen: &Inspection) -> io::Result<Recovered> {
+pub(crate) fn open(file: &MetaArea, seen: &Inspection) -> io::Result<Recovered> {
     let mut loader = Loader::new(seen.area);
     let mut buffer = Vec::new();
     while let Some(range) = loader.next_read() {
@@ -253,7 +253,7 @@ pub(super) fn open(file: &MetaArea, seen: &Inspection) -> io::Result<Recovered> 
         .map_err(|error: MetaError| io::Error::other(error))
 }
 
-pub(super) fn write(file: &MetaArea, page: &MetaPage) -> io::Result<()> {
+pub(crate) fn write(file: &MetaArea, page: &MetaPage) -> io::Result<()> {
     file.write_all_at(&page.bytes, page.offset.0)
 }
 

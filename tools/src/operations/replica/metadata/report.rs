@@ -19,157 +19,157 @@ const SCHEMA: &str = "twinblk.metadata/1";
 
 /// The replica whose metadata should be in the area.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(crate) struct Wanted {
     /// The ids by which its metadata may know the resource: that of all configured volumes, and those of the
     /// first few of them.
-    pub(super) resource: Vec<ResourceId>,
-    pub(super) resource_name: String,
+    pub(crate) resource: Vec<ResourceId>,
+    pub(crate) resource_name: String,
     /// `RES/VOL`, or `RES` where there are several volumes.
-    pub(super) label: String,
+    pub(crate) label: String,
     /// Number of the first volume.
-    pub(super) volume: VolumeId,
+    pub(crate) volume: VolumeId,
     /// Only volumes other than the first were selected.
-    pub(super) further: bool,
-    pub(super) node: NodeId,
-    pub(super) node_name: String,
-    pub(super) place: MetaPlace,
+    pub(crate) further: bool,
+    pub(crate) node: NodeId,
+    pub(crate) node_name: String,
+    pub(crate) place: MetaPlace,
     /// The disks of its volumes, by their places in the row. That of a removed volume is empty.
-    pub(super) disks: Vec<std::path::PathBuf>,
+    pub(crate) disks: Vec<std::path::PathBuf>,
 }
 
 impl Wanted {
     /// The name for messages.
-    pub(super) fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         self.label.clone()
     }
 
     /// Whether the superblock is that of this replica.
-    pub(super) fn fits(&self, superblock: &Superblock) -> bool {
+    pub(crate) fn fits(&self, superblock: &Superblock) -> bool {
         self.resource.contains(&superblock.resource)
             && (superblock.volume, superblock.node) == (self.volume, self.node)
     }
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Metadata {
-    pub(super) schema: &'static str,
-    pub(super) volume: String,
-    pub(super) node: String,
-    pub(super) meta: String,
-    pub(super) offset: u64,
-    pub(super) area_bytes: u64,
-    pub(super) in_use: bool,
-    pub(super) superblocks: [CopyReport; 2],
-    pub(super) choice: Option<&'static str>,
-    pub(super) replica: Option<Replica>,
-    pub(super) activity_log: Option<Log>,
-    pub(super) bitmap: Option<Bitmap>,
-    pub(super) problem: Option<String>,
+pub(crate) struct Metadata {
+    pub(crate) schema: &'static str,
+    pub(crate) volume: String,
+    pub(crate) node: String,
+    pub(crate) meta: String,
+    pub(crate) offset: u64,
+    pub(crate) area_bytes: u64,
+    pub(crate) in_use: bool,
+    pub(crate) superblocks: [CopyReport; 2],
+    pub(crate) choice: Option<&'static str>,
+    pub(crate) replica: Option<Replica>,
+    pub(crate) activity_log: Option<Log>,
+    pub(crate) bitmap: Option<Bitmap>,
+    pub(crate) problem: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct CopyReport {
-    pub(super) copy: u8,
-    pub(super) offset: u64,
+pub(crate) struct CopyReport {
+    pub(crate) copy: u8,
+    pub(crate) offset: u64,
     /// `whole`, `empty`, `foreign`, `damaged`, `too-new`, `beyond-end`.
-    pub(super) content: &'static str,
-    pub(super) format: Option<u16>,
-    pub(super) sequence: Option<u64>,
-    pub(super) replica: Option<String>,
-    pub(super) counts: bool,
+    pub(crate) content: &'static str,
+    pub(crate) format: Option<u16>,
+    pub(crate) sequence: Option<u64>,
+    pub(crate) replica: Option<String>,
+    pub(crate) counts: bool,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Replica {
-    pub(super) id: String,
-    pub(super) ours: bool,
-    pub(super) resource: String,
-    pub(super) volume: u16,
-    pub(super) node_index: u8,
-    pub(super) state: &'static str,
-    pub(super) in_sync_since: Option<u64>,
-    pub(super) last_view: Option<u64>,
-    pub(super) in_sync_from: Option<u64>,
-    pub(super) data_generation: Option<String>,
-    pub(super) bitmap_base: Option<String>,
-    pub(super) boot_id: String,
-    pub(super) size_bytes: u64,
-    pub(super) needed_bytes: u64,
-    pub(super) flags: Flags,
-    pub(super) features: FeatureBits,
+pub(crate) struct Replica {
+    pub(crate) id: String,
+    pub(crate) ours: bool,
+    pub(crate) resource: String,
+    pub(crate) volume: u16,
+    pub(crate) node_index: u8,
+    pub(crate) state: &'static str,
+    pub(crate) in_sync_since: Option<u64>,
+    pub(crate) last_view: Option<u64>,
+    pub(crate) in_sync_from: Option<u64>,
+    pub(crate) data_generation: Option<String>,
+    pub(crate) bitmap_base: Option<String>,
+    pub(crate) boot_id: String,
+    pub(crate) size_bytes: u64,
+    pub(crate) needed_bytes: u64,
+    pub(crate) flags: Flags,
+    pub(crate) features: FeatureBits,
     /// `off` or `crc32c`.
-    pub(super) integrity: &'static str,
+    pub(crate) integrity: &'static str,
     /// In the order of the volumes.
-    pub(super) disks: Vec<Disk>,
+    pub(crate) disks: Vec<Disk>,
 }
 
 /// The disk with which the metadata were last used.
 #[derive(Debug, Serialize)]
-pub(super) struct Disk {
-    pub(super) volume: u16,
-    pub(super) identity: Option<String>,
+pub(crate) struct Disk {
+    pub(crate) volume: u16,
+    pub(crate) identity: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
 #[allow(clippy::struct_excessive_bools, reason = "the flags of the superblock")]
-pub(super) struct Flags {
-    pub(super) open: bool,
-    pub(super) full_sync_needed: bool,
-    pub(super) bits_coarse: bool,
-    pub(super) zero_proven: bool,
-    pub(super) unwritten_bits_set: bool,
-    pub(super) may_be_ahead: bool,
-    pub(super) may_be_behind: bool,
-    pub(super) put_back: bool,
+pub(crate) struct Flags {
+    pub(crate) open: bool,
+    pub(crate) full_sync_needed: bool,
+    pub(crate) bits_coarse: bool,
+    pub(crate) zero_proven: bool,
+    pub(crate) unwritten_bits_set: bool,
+    pub(crate) may_be_ahead: bool,
+    pub(crate) may_be_behind: bool,
+    pub(crate) put_back: bool,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct FeatureBits {
-    pub(super) compat: String,
-    pub(super) ro_compat: String,
-    pub(super) incompat: String,
+pub(crate) struct FeatureBits {
+    pub(crate) compat: String,
+    pub(crate) ro_compat: String,
+    pub(crate) incompat: String,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Log {
+pub(crate) struct Log {
     /// `whole`, `none`, `lost`, `cut-off`.
-    pub(super) content: &'static str,
-    pub(super) why: Option<String>,
-    pub(super) slots: u16,
-    pub(super) slots_used: Option<u64>,
-    pub(super) pages: u32,
-    pub(super) newest: Option<u64>,
-    pub(super) extent_bytes: u64,
+    pub(crate) content: &'static str,
+    pub(crate) why: Option<String>,
+    pub(crate) slots: u16,
+    pub(crate) slots_used: Option<u64>,
+    pub(crate) pages: u32,
+    pub(crate) newest: Option<u64>,
+    pub(crate) extent_bytes: u64,
     /// Runs of consecutive extents, ascending.
-    pub(super) extents: Vec<Run>,
+    pub(crate) extents: Vec<Run>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Run {
-    pub(super) first: u32,
-    pub(super) count: u32,
+pub(crate) struct Run {
+    pub(crate) first: u32,
+    pub(crate) count: u32,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Bitmap {
-    pub(super) pages: u32,
-    pub(super) written: u32,
-    pub(super) unwritten: u32,
-    pub(super) damaged: u32,
-    pub(super) missing: u32,
+pub(crate) struct Bitmap {
+    pub(crate) pages: u32,
+    pub(crate) written: u32,
+    pub(crate) unwritten: u32,
+    pub(crate) damaged: u32,
+    pub(crate) missing: u32,
     /// Numbers of the first damaged pages.
-    pub(super) damaged_pages: Vec<u32>,
-    pub(super) block_bytes: u64,
-    pub(super) blocks_per_page: u64,
-    pub(super) marked_on_disk_blocks: u64,
-    pub(super) marked_on_disk_bytes: u64,
-    pub(super) marked_blocks: u64,
-    pub(super) marked_bytes: u64,
-    pub(super) all_marked: bool,
+    pub(crate) damaged_pages: Vec<u32>,
+    pub(crate) block_bytes: u64,
+    pub(crate) blocks_per_page: u64,
+    pub(crate) marked_on_disk_blocks: u64,
+    pub(crate) marked_on_disk_bytes: u64,
+    pub(crate) marked_blocks: u64,
+    pub(crate) marked_bytes: u64,
+    pub(crate) all_marked: bool,
 }
 
 impl Metadata {
-    pub(super) fn new(wanted: &Wanted, seen: &Inspection, in_use: bool) -> Self {
+    pub(crate) fn new(wanted: &Wanted, seen: &Inspection, in_use: bool) -> Self {
         let contents = seen.contents.as_ref();
         let counting = contents.map(|it| counting(it.choice));
         let copy = |at: usize| copy_report(at, &seen.copies[at], counting == Some(at));
@@ -232,7 +232,7 @@ fn copy_report(at: usize, copy: &CopyContent, counts: bool) -> CopyReport {
 }
 
 impl Replica {
-    pub(super) fn new(wanted: &Wanted, contents: &Contents) -> Self {
+    pub(crate) fn new(wanted: &Wanted, contents: &Contents) -> Self {
         let it = &contents.superblock;
         let resource = if wanted.resource.contains(&it.resource) {
             wanted.resource_name.clone()
@@ -308,7 +308,7 @@ fn state_word(state: ReplicaState) -> &'static str {
 }
 
 /// The state, with its view if it has one: `Outdated`, `InSync since view 3`.
-pub(super) fn state_words(state: ReplicaState) -> String {
+pub(crate) fn state_words(state: ReplicaState) -> String {
     match state {
         ReplicaState::InSync { since } => format!("InSync since view {since}"),
         other => state_word(other).to_owned(),
@@ -386,12 +386,12 @@ impl Bitmap {
 }
 
 /// An id as 32 hexadecimal digits, as it is printed everywhere.
-pub(super) fn id_text(id: u128) -> String {
+pub(crate) fn id_text(id: u128) -> String {
     format!("{id:032x}")
 }
 
 /// What is wrong with the metadata; `None` if they are whole and belong to this replica.
-pub(super) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
+pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
     let path = &wanted.place;
     let report = |id, what: String, why: String| Some(ErrorReport::new(id, what, why));
     match seen.refusal {

@@ -19,7 +19,7 @@ use crate::operations::replica::create_md::write_over;
 
 /// The lost replica, if the view counts on one of this node whose metadata are gone, and a new one has taken its
 /// place.
-pub(super) fn lost<'s>(
+pub(crate) fn lost<'s>(
     wanted: &Wanted,
     standing: Option<&'s Standing>,
     seen: &Inspection,
@@ -86,7 +86,7 @@ fn too_short(wanted: &Wanted, lost: &Standing, blocks: u64) -> ErrorReport {
 }
 
 /// What would be done, in words.
-pub(super) fn step(wanted: &Wanted, lost: &Standing) -> String {
+pub(crate) fn step(wanted: &Wanted, lost: &Standing) -> String {
     format!(
         "accept {} as the data of the replica in view {}; every block counts as out of sync",
         disks(wanted),
@@ -95,7 +95,7 @@ pub(super) fn step(wanted: &Wanted, lost: &Standing) -> String {
 }
 
 /// The error that asks to confirm that the disk is the old one.
-pub(super) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
+pub(crate) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
     let (name, node) = (&wanted.resource_name, &wanted.node_name);
     let what = format!(
         "{} is not accepted as the data of {name} until you confirm it",
@@ -123,7 +123,7 @@ pub(super) fn ask(wanted: &Wanted, lost: &Standing) -> ErrorReport {
 }
 
 /// Writes metadata that make this the replica which `lost` describes. A crash leaves no replica at all, or this one.
-pub(super) fn take_back(file: &MetaArea, new: &Superblock, lost: &Standing) -> io::Result<()> {
+pub(crate) fn take_back(file: &MetaArea, new: &Superblock, lost: &Standing) -> io::Result<()> {
     let mut again = again(new, lost);
     count_on(&mut again);
     let plan = format(&again).map_err(io::Error::other)?;

@@ -34,17 +34,17 @@ enum Reach {
 
 /// What will be erased.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     reach: Reach,
     /// What is lost by that, in words.
-    pub(super) lost: String,
+    pub(crate) lost: String,
 }
 
 /// What to erase in a locked area; `None` if it holds none of our metadata.
 ///
 /// # Errors
 /// If the contents are not this replica's metadata.
-pub(super) fn plan(
+pub(crate) fn plan(
     wanted: &Wanted,
     seen: &Inspection,
     leftovers: bool,
@@ -71,7 +71,7 @@ pub(super) fn plan(
 ///
 /// # Errors
 /// If it holds either.
-pub(super) fn check_copies(wanted: &Wanted, seen: &Inspection) -> Result<(), ErrorReport> {
+pub(crate) fn check_copies(wanted: &Wanted, seen: &Inspection) -> Result<(), ErrorReport> {
     for copy in &seen.copies {
         match copy {
             CopyContent::Not(SuperblockError::Foreign) => {
@@ -127,7 +127,7 @@ fn plan_for(seen: &Inspection) -> Plan {
 ///
 /// # Errors
 /// If the resource is up.
-pub(super) fn check_down(
+pub(crate) fn check_down(
     wanted: &Wanted,
     status: Option<&ResourceStatus>,
 ) -> Result<(), ErrorReport> {
@@ -142,7 +142,7 @@ pub(super) fn check_down(
 
 /// Whether an area without a superblock holds the rest of our metadata, and nothing else in the place of the
 /// activity log.
-pub(super) fn has_leftovers(file: &MetaArea, seen: &Inspection) -> io::Result<bool> {
+pub(crate) fn has_leftovers(file: &MetaArea, seen: &Inspection) -> io::Result<bool> {
     if seen.refusal != Some(MetaError::NoMetadata) {
         return Ok(false);
     }
@@ -175,7 +175,7 @@ pub(crate) fn is_rest(file: &MetaArea, len: u64) -> io::Result<bool> {
 }
 
 /// Erases the metadata; returns how many bytes were overwritten, since they were not zero.
-pub(super) fn erase(file: &MetaArea, len: u64, plan: &Plan) -> io::Result<u64> {
+pub(crate) fn erase(file: &MetaArea, len: u64, plan: &Plan) -> io::Result<u64> {
     let mut erased = 0;
     let mut page = ZERO_PAGE;
     for offset in SUPERBLOCK_OFFSETS {
@@ -238,14 +238,14 @@ fn visit(
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use replicator::meta::inspect::Inspector;
     use replicator::types::{ByteLen, NodeId, ResourceId, VolumeId};
 
     use super::*;
     use crate::render::samples;
 
-    pub(in crate::operations::replica::metadata) fn wanted() -> Wanted {
+    pub(crate) fn wanted() -> Wanted {
         Wanted {
             resource: vec![ResourceId::of_name("vm-web")],
             resource_name: "vm-web".to_owned(),
@@ -259,7 +259,7 @@ pub(super) mod tests {
         }
     }
 
-    pub(in crate::operations::replica::metadata) fn seen(page: [u8; PAGE_LEN]) -> Inspection {
+    pub(crate) fn seen(page: [u8; PAGE_LEN]) -> Inspection {
         let mut inspector = Inspector::new(ByteLen(1 << 20));
         while let Some(range) = inspector.next_read() {
             let mut bytes = page.to_vec();

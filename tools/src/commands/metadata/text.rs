@@ -2,7 +2,9 @@
 //! pairs. Pure.
 
 use super::generations::Generations;
-use super::report::{Bitmap, CopyReport, Disk, Log, Metadata, Replica, Run};
+use crate::operations::replica::metadata::report::{
+    Bitmap, CopyReport, Disk, Log, Metadata, Replica, Run,
+};
 
 /// The output of `dump-md`.
 pub(super) fn text(metadata: &Metadata) -> String {

@@ -36,16 +36,16 @@ use self::plan::{Facts, Plan, is_on};
 use self::preparation::Preparation;
 use self::steps::{Executor, place};
 use self::survey::{Hosts, NoMigration};
-use super::reconnects;
 use crate::cli::{Protect, Release};
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
+use crate::operations::guest::reconnects;
 
 /// `guest protect`.
 ///
 /// # Errors
 /// A refusal, before anything is changed; or what has failed, and then the command can be repeated.
-pub(super) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Failure> {
+pub(crate) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Failure> {
     let name = &arguments.domain;
     let hosts = Hosts::find(context)?;
     let file = hosts.journal_of(name)?;
@@ -101,7 +101,7 @@ pub(super) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
 ///
 /// # Errors
 /// As [`protect`].
-pub(super) fn release(context: &Context, arguments: &Release) -> Result<u8, Failure> {
+pub(crate) fn release(context: &Context, arguments: &Release) -> Result<u8, Failure> {
     let name = &arguments.domain;
     let hosts = Hosts::find(context)?;
     let file = hosts.journal_of(name)?;

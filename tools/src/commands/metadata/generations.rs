@@ -10,7 +10,7 @@ use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ConnectionState, DiskState, Role};
 use serde::Serialize;
 
-use super::report::{Replica, Wanted, id_text};
+use crate::operations::replica::metadata::report::{Replica, Wanted, id_text};
 use replicator::admin::text::size;
 
 /// Value of [`Generations::schema`].
@@ -324,8 +324,8 @@ mod tests {
         BlockCount, DataGeneration, ExtentNr, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId,
     };
 
-    use super::super::wipe::tests::wanted;
     use super::*;
+    use crate::operations::replica::metadata::wipe::tests::wanted;
     use crate::render::samples;
 
     fn contents(change: impl FnOnce(&mut Contents)) -> Contents {

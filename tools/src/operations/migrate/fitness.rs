@@ -12,29 +12,29 @@ use replicator::types::{ByteLen, NodeId, Role};
 use twinblk::config::{Config, ResourceConfig, size_text};
 use twinblk::guests::definition::{Source, sources};
 
-use super::defined::uses;
-use super::disk::{DomainWords, Found, unfit};
-use super::overlay::lies_on;
 use crate::cli::selector::VolumeName;
 use crate::cli::{CopyTo, GuestDisk};
 use crate::client::local;
 use crate::client::orders::snapshot;
 use crate::commands::bench::export::Export;
 use crate::context::Context;
+use crate::operations::guest::defined::uses;
+use crate::operations::guest::disk::{DomainWords, Found, unfit};
+use crate::operations::guest::overlay::lies_on;
 use crate::operations::replica::create_md::{
     check_no_writer, failed as path_failed, first_byte, is_device, is_same,
 };
 use crate::operations::replica::whose::{Heir, Order, check};
 
 /// A resource that starts a guest.
-pub(super) struct Starts<'a> {
-    pub(super) name: &'a str,
+pub(crate) struct Starts<'a> {
+    pub(crate) name: &'a str,
     domain: &'a str,
 }
 
 /// Name of the resource that starts a guest accepted by `is_wanted`. The files here are searched, and then what each
 /// daemon has in force, since files may have changed meanwhile. A node that is away is skipped.
-pub(super) fn starter(
+pub(crate) fn starter(
     context: &Context,
     config: &Config,
     is_wanted: impl Fn(&Starts<'_>) -> bool,
@@ -69,7 +69,7 @@ pub(super) fn starter(
 
 /// Refuses to take a guest's disk out of a resource that starts this guest: a failure would bring the old data back.
 /// Refuses `path` if it is configured as a disk of a resource, which nothing else may write to.
-pub(super) fn must_be_free(
+pub(crate) fn must_be_free(
     context: &Context,
     config: &Config,
     found: &Found<'_>,
@@ -110,7 +110,7 @@ pub(super) fn must_be_free(
 }
 
 /// Refuses a `place` that an `other` guest of this host is defined with, running or not: both would write to it.
-pub(super) fn check_no_other_guest(
+pub(crate) fn check_no_other_guest(
     context: &Context,
     found: &Found<'_>,
     place: &str,
@@ -129,7 +129,7 @@ pub(super) fn check_no_other_guest(
 }
 
 /// Refuses a volume that is another disk of the same guest.
-pub(super) fn check_export_unused(
+pub(crate) fn check_export_unused(
     found: &Found<'_>,
     volume: VolumeName<'_>,
 ) -> Result<(), ErrorReport> {
@@ -149,7 +149,7 @@ pub(super) fn check_export_unused(
 }
 
 /// Refuses a device or file that is another disk of the same guest.
-pub(super) fn check_path_unused(found: &Found<'_>, path: &Path) -> Result<(), ErrorReport> {
+pub(crate) fn check_path_unused(found: &Found<'_>, path: &Path) -> Result<(), ErrorReport> {
     match uses(&found.libvirt, &found.other_disks(), path) {
         true => Err(used_twice(found, &path.to_string_lossy())),
         false => Ok(()),
@@ -167,7 +167,7 @@ fn used_twice(found: &Found<'_>, place: &str) -> ErrorReport {
 }
 
 /// Refuses a resource that is not served here, is in use, has another length than the disk, or holds data.
-pub(super) fn check_resource(
+pub(crate) fn check_resource(
     context: &Context,
     resource: &ResourceStatus,
     named: VolumeName<'_>,
@@ -272,7 +272,7 @@ fn other_size(
 }
 
 /// Refuses a resource that starts another guest, or whose disk is older than what the guest writes to.
-pub(super) fn check_heir(
+pub(crate) fn check_heir(
     context: &Context,
     (resource, node): (&ResourceConfig, NodeId),
     found: &Found<'_>,
@@ -309,14 +309,14 @@ pub(super) fn check_heir(
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CopyTarget {
+pub(crate) enum CopyTarget {
     Missing,
     Ready,
 }
 
 /// Accepts a free device or file that is blank and as long as the disk, or a path where a file can be made. Data are
 /// accepted only with `--yes-overwrite`.
-pub(super) fn look_at_place(
+pub(crate) fn look_at_place(
     context: &Context,
     config: &Config,
     order: &CopyTo,

@@ -9,12 +9,12 @@ use replicator::admin::{ErrorId, ErrorReport, PartStep, Verb};
 use replicator::types::VolumeId;
 use twinblk::config::size_text;
 
-use super::mirrored::{Mirrored, put_done};
 use crate::cli;
 use crate::client::orders::{give, put_plan};
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
+use crate::operations::provision::mirrored::{Mirrored, put_done};
 
 /// Enlarges a volume of a resource that is served.
 ///

@@ -9,18 +9,39 @@ use replicator::admin::{ErrorId, ErrorReport, PartStep, Verb};
 use replicator::types::{VolumeId, VolumeRow};
 use twinblk::config::ResourceConfig;
 
-use super::mirrored::{Mirrored, put_done};
+use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::orders::{give, put_plan};
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
+use crate::operations::provision::mirrored::{Mirrored, put_done};
+
+/// `volume del`: asks for confirmation first, since only people know which guests of other hosts have the volume.
+///
+/// # Errors
+/// As [`give`], or if this is not confirmed.
+pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Result<u8, Failure> {
+    let selector = &arguments.volume;
+    let name = selector.resource.as_deref().unwrap_or_default();
+    let label = format!("{name}/{}", selector.volume.unwrap_or_default());
+    let step = format!("remove {label}, which no guest of any host needs any more");
+    if !context.dry_run && !context.agrees(&step) {
+        let what = format!("{label} is not removed: this was not confirmed");
+        let why = "afterwards no client can open it, also none on other hosts";
+        let report = ErrorReport::new(ErrorId::NeedsYes, what, why);
+        return Err(report
+            .next(format!("twinadm volume del {label} --yes"))
+            .into());
+    }
+    remove_volume(context, selector)
+}
 
 /// Removes the selected volume from its resource.
 ///
 /// # Errors
 /// What was refused or failed. The command can be repeated.
-pub(crate) fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> {
+fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> {
     let name = selector.resource.as_deref().unwrap_or_default();
     let volume = VolumeId(selector.volume.unwrap_or_default());
     let order = |resource| Verb::VolumeDel {

@@ -18,13 +18,13 @@ use replicator::types::{NodeId, Role};
 use twinblk::config::ResourceConfig;
 use twinblk::host::disk_owner::{replica_ids_in, superblock_in};
 
-use super::cut::take_out;
-use super::{answering, ask_part, at, known, lvm};
 use crate::cli;
 use crate::client::local::{self, no_such_resource};
 use crate::client::orders::{give_one, put_plan};
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::adjust::apply_files;
+use crate::operations::provision::cut::take_out;
+use crate::operations::provision::{answering, ask_part, at, known, lvm};
 use crate::operations::replica::create_md::is_device;
 use crate::operations::replica::metadata::erase_replica;
 

@@ -1,0 +1,135 @@
+//! `guest bind` and `guest unbind`: change the storage of a disk in the definition of a guest that is off, without a copy.
+
+use std::fs::File;
+
+use replicator::admin::exit;
+use replicator::admin::text::quoted;
+use twinblk::guests::definition::Backing;
+
+use crate::cli::selector::VolumeName;
+use crate::cli::{IntoResource, ToPath, Transport};
+use crate::client::local;
+use crate::client::orders::{put_plan, unexpected};
+use crate::context::{Context, Failure};
+use crate::operations::guest::defined::{defined_with, defined_with_export};
+use crate::operations::guest::disk::{DomainWords, Found};
+use crate::operations::guest::format::{NewSource, format_of};
+use crate::operations::guest::{
+    backing_of_export, backing_of_path, driver, reconnects, socket_of, vhost_user,
+};
+use crate::operations::migrate::fitness::{
+    check_export_unused, check_heir, check_no_other_guest, check_path_unused, must_be_free,
+};
+use crate::operations::replica::create_md::{check_no_writer, failed as path_failed};
+
+/// `guest bind`.
+///
+/// # Errors
+/// If the guest runs, or has no such disk.
+pub(crate) fn bind(
+    context: &Context,
+    arguments: &IntoResource,
+    transport: Transport,
+) -> Result<u8, Failure> {
+    let config = context.load_config()?.config;
+    let named = VolumeName::parse(&arguments.resource)?;
+    let (name, export) = (named.resource, &named.export());
+    let resource = config
+        .resource(name)
+        .ok_or_else(|| local::no_such_resource(name))?;
+    let found = Found::here(context, &config, &arguments.disk)?;
+    found.must_be_off(&DomainWords::of(&found, &arguments.resource).migrate_in)?;
+    let node = local::data_node(&config, &local::node_name(context, "guest")?)?;
+    check_heir(context, (resource, node), &found)?;
+    let other = defined_with_export(config.node(node), name, &arguments.disk.domain);
+    check_no_other_guest(context, &found, name, other)?;
+    check_export_unused(&found, named)?;
+    let index = named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
+    let volume = &resource.volumes[index];
+    let new = NewSource {
+        data: &volume.replica(node).disk,
+        resource: Some(name),
+    };
+    let format = format_of(context, &found, new)?;
+    if transport == Transport::VhostUser {
+        let sockets = vhost_user::sockets(context, resource)?;
+        vhost_user::check_disk(&found, &format)?;
+        let backing = vhost_user::backing(sockets.get(index).ok_or_else(unexpected)?);
+        return redefine(context, &found, &backing, export);
+    }
+    let driver = driver(&format, " error_policy='stop'");
+    let socket = socket_of(context, &config, name)?;
+    let backing = backing_of_export(&socket, export, driver, reconnects());
+    let code = redefine(context, &found, &backing, export)?;
+    if let Some(other) = found
+        .defined
+        .read_error_policy
+        .as_ref()
+        .filter(|it| *it != "stop")
+    {
+        context.tell_result(&format!(
+            "it keeps rerror_policy='{other}', so reads may fail while its volume is not served"
+        ));
+    }
+    match found.defined.error_policy.as_deref() {
+        Some("stop") => {}
+        None => context.tell_result(
+            "it also gets error_policy='stop': while its volume is not served, the guest pauses instead of getting I/O \
+             errors",
+        ),
+        Some(other) => context.tell_result(&format!(
+            "it keeps error_policy='{other}', so the guest may get I/O errors while the daemon restarts; to pause it \
+             instead, write 'stop' there: virsh edit {}",
+            quoted(&arguments.disk.domain)
+        )),
+    }
+    Ok(code)
+}
+
+/// `guest unbind`.
+///
+/// # Errors
+/// If the guest runs, or has no such disk, or the place does not exist.
+pub(crate) fn unbind(context: &Context, arguments: &ToPath) -> Result<u8, Failure> {
+    let config = context.load_config()?.config;
+    let found = Found::here(context, &config, &arguments.disk)?;
+    let path = arguments.path.display().to_string();
+    found.must_be_off(&DomainWords::of(&found, &path).migrate_out)?;
+    must_be_free(context, &config, &found, &arguments.path)?;
+    check_path_unused(&found, &arguments.path)?;
+    let node = local::data_node(&config, &local::node_name(context, "guest")?)?;
+    let domain = Some(arguments.disk.domain.as_str());
+    let other = defined_with(config.node(node), &arguments.path, domain);
+    check_no_other_guest(context, &found, &path, other)?;
+    check_no_writer(&arguments.path, None)?;
+    File::open(&arguments.path).map_err(|error| path_failed(&arguments.path, &error))?;
+    let new = NewSource {
+        data: &arguments.path,
+        resource: None,
+    };
+    let driver = driver(&format_of(context, &found, new)?, "");
+    redefine(
+        context,
+        &found,
+        &backing_of_path(&arguments.path, driver),
+        &path,
+    )
+}
+
+fn redefine(
+    context: &Context,
+    found: &Found<'_>,
+    backing: &Backing,
+    place: &str,
+) -> Result<u8, Failure> {
+    let told = format!(
+        "{} will be {place} from its next start on; no data was copied",
+        found.name()
+    );
+    if context.dry_run {
+        return put_plan(context, &[told]);
+    }
+    found.define(backing)?;
+    context.tell_result(&told);
+    Ok(exit::OK)
+}

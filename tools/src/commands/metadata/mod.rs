@@ -1,0 +1,276 @@
+//! Verbs that show, erase and repair metadata, with or without a running daemon.
+//!
+//! ```text
+//! configuration → area (opens read-only, looks) → report (pure values) → text or JSON
+//! ```
+
+mod generations;
+mod text;
+
+use std::io;
+
+use replicator::admin::{ErrorId, ErrorReport, exit};
+use serde_json::json;
+use twinblk::config::Config;
+
+use self::generations::{Generations, Surroundings};
+use crate::cli;
+use crate::cli::selector::Selector;
+use crate::client::local;
+use crate::client::orders::{first_failure, put_plan};
+use crate::client::standing::{Standing, status_of};
+use crate::context::{Context, Failure, Output};
+use crate::operations::replica::create_md::{failed, is_device, lock_area};
+use crate::operations::replica::metadata::area::{self, Area};
+use crate::operations::replica::metadata::report::{self, Metadata, Wanted};
+use crate::operations::replica::metadata::{repair, same_data, wanted, wipe};
+
+/// Shows the metadata of all selected volumes on this node. If one cannot be shown, the others still are; the first
+/// problem decides the exit code.
+///
+/// # Errors
+/// If the configuration or a selector is wrong, or nobody reads the output.
+pub(crate) fn dump_md(context: &Context, arguments: &cli::Volumes) -> Result<u8, Failure> {
+    for_each(context, "dump-md", &arguments.volumes, |_, wanted| {
+        let seen = Area::open(&wanted.place)?.look()?;
+        let metadata = Metadata::new(wanted, &seen.inspection, seen.in_use);
+        match context.output {
+            Output::Plain => context.put(&text::text(&metadata))?,
+            Output::Json => context.put_json(&metadata, true)?,
+        }
+        if seen.in_use {
+            let label = wanted.label();
+            context.tell(&format!("{label}: it is in use, so this may be changing"));
+        }
+        match report::problem(wanted, &seen.inspection) {
+            None => Ok(exit::OK),
+            Some(report) => Err(report.into()),
+        }
+    })
+}
+
+/// Shows what decides which replica is newest: the metadata, and if a daemon answers, also the view and the peer.
+///
+/// # Errors
+/// If the configuration or a selector is wrong, or nobody reads the output.
+pub(crate) fn show_gi(context: &Context, arguments: &cli::Volumes) -> Result<u8, Failure> {
+    for_each(context, "show-gi", &arguments.volumes, |_, wanted| {
+        let seen = Area::open(&wanted.place)?.look()?;
+        let problem = report::problem(wanted, &seen.inspection);
+        if let Some(contents) = &seen.inspection.contents {
+            let status = status_of(context, &wanted.resource_name);
+            let around = Surroundings {
+                in_use: seen.in_use,
+                boot_id: area::boot_id(),
+                status: status.as_ref(),
+            };
+            let shown = Generations::new(wanted, contents, &around);
+            match context.output {
+                Output::Plain => context.put(&text::generations(&shown))?,
+                Output::Json => context.put_json(&shown, true)?,
+            }
+        }
+        match problem {
+            None => Ok(exit::OK),
+            Some(report) => Err(report.into()),
+        }
+    })
+}
+
+/// Erases the metadata of all selected volumes on this node.
+///
+/// # Errors
+/// If the configuration or a selector is wrong, or nobody reads the output.
+pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, Failure> {
+    for_each(context, "wipe-md", &arguments.volumes, |config, wanted| {
+        if wanted.further {
+            // The metadata belong to the whole replica, and are erased when the resource or its first volume is
+            // named.
+            let (label, node) = (wanted.label(), &wanted.node_name);
+            context.tell(&format!(
+                "{label} on {node}: only its first volume has metadata, which covers all volumes"
+            ));
+            return match context.dry_run {
+                true => put_plan(context, &[]),
+                false => put_wiped(context, wanted, 0, None),
+            };
+        }
+        let status = status_of(context, &wanted.resource_name);
+        wipe::check_down(wanted, status.as_ref())?;
+        let path = &wanted.place.path;
+        let Some(lock) = lock_area(&wanted.place, !context.dry_run)? else {
+            return nothing_to_wipe(context, wanted);
+        };
+        let failed = |error: io::Error| failed(path, &error);
+        let seen = area::inspect(&lock).map_err(failed)?;
+        let leftovers = wipe::has_leftovers(&lock, &seen).map_err(failed)?;
+        let Some(plan) = wipe::plan(wanted, &seen, leftovers)? else {
+            return nothing_to_wipe(context, wanted);
+        };
+        let (label, node, shown) = (wanted.label(), &wanted.node_name, &wanted.place);
+        if let Some(standing) = standing_of(context, &arguments.state_dir, config, wanted) {
+            let name = &wanted.resource_name;
+            let replica = seen.contents.as_ref().map(|it| it.superblock.replica);
+            let again = format!("twinadm wipe-md {name} --yes");
+            let yes_lose = arguments.yes_lose.as_deref();
+            standing.check_may_go((name, node), replica, yes_lose, &again)?;
+        }
+        if context.dry_run {
+            let step = format!("{label} on {node}: erase {shown}; lost: {}", plan.lost);
+            return put_plan(context, &[step]);
+        }
+        if !context.yes {
+            let what = format!("the metadata of {label} in {shown} is not erased without --yes");
+            let why = format!("this would be lost: {}", plan.lost);
+            return Err(ErrorReport::new(ErrorId::NeedsYes, what, why).into());
+        }
+        let erased = wipe::erase(&lock, seen.area.0, &plan).map_err(failed)?;
+        context.tell(&format!(
+            "{label} on {node}: metadata erased from {shown}; lost: {}. The data is untouched",
+            plan.lost
+        ));
+        put_wiped(context, wanted, erased, Some(&plan.lost))
+    })
+}
+
+/// Repairs the damaged metadata of all selected volumes on this node.
+///
+/// # Errors
+/// If the configuration or a selector is wrong, or nobody reads the output.
+pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<u8, Failure> {
+    for_each(
+        context,
+        "repair-md",
+        &arguments.volumes,
+        |config, wanted| repair_one(context, arguments, config, wanted),
+    )
+}
+
+fn repair_one(
+    context: &Context,
+    arguments: &cli::RepairMd,
+    config: &Config,
+    wanted: &Wanted,
+) -> Result<u8, Failure> {
+    let path = &wanted.place.path;
+    let lock = lock_area(&wanted.place, !context.dry_run)?.ok_or_else(|| area::missing(path))?;
+    let failed = |error: io::Error| failed(path, &error);
+    let seen = area::inspect(&lock).map_err(failed)?;
+    let mut steps = repair::plan(wanted, &seen)?;
+    let standing = standing_of(context, &arguments.state_dir, config, wanted);
+    let lost = same_data::lost(wanted, standing.as_ref(), &seen)?;
+    steps.extend(lost.map(|lost| same_data::step(wanted, lost)));
+    let (label, node) = (wanted.label(), &wanted.node_name);
+    if context.dry_run {
+        let step = |step: &String| format!("{label} on {node}: {step}");
+        return put_plan(context, &steps.iter().map(step).collect::<Vec<_>>());
+    }
+    repair::check_confirmed(config, wanted, &seen, context.yes)?;
+    match (lost, &seen.contents) {
+        (Some(lost), Some(new)) => {
+            let word = lost.word(&wanted.resource_name);
+            if arguments.yes_same_data.as_ref() != Some(&word) {
+                return Err(same_data::ask(wanted, lost).into());
+            }
+            same_data::take_back(&lock, &new.superblock, lost).map_err(failed)?;
+        }
+        _ if steps.is_empty() => {
+            context.tell(&format!("{label} on {node}: nothing to repair"));
+        }
+        _ => {
+            let is_only_copy = standing.as_ref().is_some_and(|it| it.alone);
+            repair::repair(&lock, wanted, &seen, is_only_copy).map_err(failed)?;
+        }
+    }
+    put_repaired(context, wanted, &steps)
+}
+
+fn put_repaired(context: &Context, wanted: &Wanted, steps: &[String]) -> Result<u8, Failure> {
+    let (label, node) = (wanted.label(), &wanted.node_name);
+    for step in steps {
+        context.tell(&format!("{label} on {node}: done: {step}"));
+    }
+    if context.output == Output::Json {
+        let done = json!({
+            "volume": label,
+            "node": node,
+            "meta": wanted.place.path,
+            "repaired": steps,
+        });
+        context.put_json(&done, true)?;
+    }
+    Ok(exit::OK)
+}
+
+fn nothing_to_wipe(context: &Context, wanted: &Wanted) -> Result<u8, Failure> {
+    let path = &wanted.place.path;
+    if is_device(path) && !path.exists() {
+        return Err(area::missing(path).into());
+    }
+    if context.dry_run {
+        return put_plan(context, &[]);
+    }
+    let (label, node) = (wanted.label(), &wanted.node_name);
+    context.tell(&format!("{label} on {node}: no metadata"));
+    put_wiped(context, wanted, 0, None)
+}
+
+fn put_wiped(
+    context: &Context,
+    wanted: &Wanted,
+    erased: u64,
+    lost: Option<&str>,
+) -> Result<u8, Failure> {
+    if context.output == Output::Json {
+        let done = json!({
+            "volume": wanted.label(),
+            "node": wanted.node_name,
+            "meta": wanted.place.path,
+            "erased_bytes": erased,
+            "lost": lost,
+        });
+        context.put_json(&done, true)?;
+    }
+    Ok(exit::OK)
+}
+
+fn standing_of(
+    context: &Context,
+    state_dir: &cli::StateDir,
+    config: &Config,
+    wanted: &Wanted,
+) -> Option<Standing> {
+    let resource = config.resource(&wanted.resource_name)?;
+    Standing::of(
+        context,
+        &state_dir.state_dir,
+        config,
+        (resource, wanted.node),
+    )
+}
+
+fn for_each(
+    context: &Context,
+    verb: &str,
+    volumes: &[Selector],
+    mut each: impl FnMut(&Config, &Wanted) -> Result<u8, Failure>,
+) -> Result<u8, Failure> {
+    let config = context.load_config_for(volumes)?.config;
+    let node = local::data_node(&config, &local::node_name(context, verb)?)?;
+    let mut code = exit::OK;
+    for replica in local::replicas(&config, volumes)? {
+        let wanted = wanted(&config, &replica, node);
+        let this = match each(&config, &wanted) {
+            Ok(code) => code,
+            Err(Failure::Report(report)) => tell(context, &report),
+            Err(failure) => return Err(failure),
+        };
+        code = first_failure(code, this);
+    }
+    Ok(code)
+}
+
+fn tell(context: &Context, report: &ErrorReport) -> u8 {
+    context.tell_error(report);
+    report.exit
+}
