@@ -9,6 +9,8 @@ pub(crate) mod libvirt_hook;
 #[cfg(feature = "daemon")]
 pub(crate) mod mapping;
 pub mod newer_data;
+#[cfg(feature = "daemon")]
+pub(crate) mod operations;
 pub mod ownership;
 #[cfg(feature = "daemon")]
 pub(crate) mod readiness;

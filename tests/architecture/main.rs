@@ -163,9 +163,11 @@ const DAEMON: &[(&str, &[&str])] = &[
     ("hypervisor", &["report", "mapping"]),
     ("quorum", &["report", "hypervisor", "shard"]),
     ("preflight", &["report", "shard"]),
+    ("operations", &["report", "peer", "hypervisor", "shard"]),
     (
         "commands",
         &[
+            "operations",
             "report",
             "peer",
             "hooks",
@@ -179,6 +181,7 @@ const DAEMON: &[(&str, &[&str])] = &[
     (
         "monitors",
         &[
+            "operations",
             "report",
             "peer",
             "hooks",
@@ -191,11 +194,20 @@ const DAEMON: &[(&str, &[&str])] = &[
     ),
     (
         "rpc",
-        &["report", "peer", "shard", "mapping", "quorum", "commands"],
+        &[
+            "operations",
+            "report",
+            "peer",
+            "shard",
+            "mapping",
+            "quorum",
+            "commands",
+        ],
     ),
     (
         "runtime",
         &[
+            "operations",
             "report",
             "peer",
             "hypervisor",

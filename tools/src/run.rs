@@ -20,12 +20,14 @@ use crate::commands::drbd::import;
 use crate::commands::drbd::queries::{self, VolumeQuery};
 use crate::commands::observe::{doctor, events, explain, status, support, top};
 use crate::commands::role::{drill, force, split_brain};
-use crate::commands::{bench, demo, drbd, guest, manual, metadata, schema};
+use crate::commands::{bench, demo, drbd, guest, manual, metadata, schema, tasks};
 use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::{adjust, apply};
 use crate::operations::replica::create_md;
-use crate::operations::{protect, provision, remove, replace, resize, resync_snapshot, snapshot};
+use crate::operations::{
+    protect, provision, remove, replace, resize, resync_snapshot, snapshot, worker,
+};
 use crate::render::message::error_json;
 use crate::render::words;
 
@@ -62,7 +64,8 @@ fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
         cli::Command::Verb(verb) => run_verb(context, verb),
         cli::Command::VolumeAdd(it, flags) if flags.attach => protect::attach_volume(context, it),
         cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
-        cli::Command::GuestHandoff(it) => protect::run_handoff(context, it),
+        cli::Command::Tasks(it) => tasks::tasks(context, it),
+        cli::Command::Worker(it) => worker::worker(context, it),
         cli::Command::Backup(cli::BackupCommand::Unschedule(it)) => {
             crate::operations::backup::unschedule(context, &it.resource)
         }
@@ -196,8 +199,8 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         Verb::Identity(cli::IdentityVerb::Finish(it)) => identity::finish(context, it),
         Verb::Create(arguments) => provision::create(context, arguments),
         Verb::Adopt(arguments) => provision::adopt(context, arguments),
-        Verb::MakeHalf => provision::run_part(context),
-        Verb::DisksHalf => provision::run_disks_part(context),
+        Verb::MakeHalf => worker::from_stdin(context, admin::Job::Part),
+        Verb::DisksHalf => worker::from_stdin(context, admin::Job::Disks),
         Verb::Remove(arguments) => remove::remove(context, arguments),
         Verb::RemoveHalf(arguments) => remove::run_remove_part(context, arguments),
         Verb::ImportDrbd(arguments) => import::import_drbd(context, arguments),

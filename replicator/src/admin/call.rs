@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::BackupEvent;
 use super::libvirt_hook::LibvirtAction;
+use super::operation::{OperationList, OperationRequest};
 use super::readiness::{GuestDescription, ReadinessReport, ReadinessStep};
 use super::request::{Request, Response, Verb};
 
@@ -39,6 +40,9 @@ pub enum Command {
     },
     /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
     LibvirtHook(LibvirtAction),
+    /// List or change the records of operations.
+    #[allow(missing_docs, reason = "explained above")]
+    Operation { request: OperationRequest },
     /// Check or prepare a host for a guest or service.
     Readiness(ReadinessStep),
     /// A request that version 0.2.0 knows.
@@ -51,6 +55,8 @@ pub enum Command {
 #[serde(tag = "reply", rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum Reply {
+    /// The answer to [`Command::Operation`].
+    Operations(Box<OperationList>),
     /// Whether a host could run a guest or service.
     Readiness(ReadinessReport),
     /// The answer to [`ReadinessStep::Fingerprints`].

@@ -768,6 +768,16 @@ catalogue! {
     DiskNotReplicated = "W0321", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN"];
     /// libvirt could start, save or restore a managed guest in a way that damages its disks.
     LibvirtUnguarded = "W0322", exit::DEGRADED, ["twinadm doctor names the cause and the remedy"];
+    /// A command that paused a guest was interrupted, and the daemon has not resumed the guest yet.
+    GuestLeftPaused = "W0323", exit::DEGRADED, ["twinadm tasks shows the cause"];
+    /// A command that changes disks or files was interrupted halfway.
+    OperationInterrupted = "W0324", exit::DEGRADED, ["resume or abandon it: twinadm tasks"];
+    /// A conflicting operation is running on the resource, on this host or the other.
+    OperationRunning = "E0546", exit::REFUSED, ["twinadm tasks shows how far it is"];
+    /// An interrupted rollback or restore has left volumes half written.
+    VolumesIncomplete = "E0547", exit::REFUSED, ["finish it: twinadm tasks shows how"];
+    /// No interrupted task has that id.
+    NoSuchTask = "E0548", exit::REFUSED, ["twinadm tasks lists them"];
     /// libvirt was about to start, restore or migrate a managed guest in a way that could damage its disks.
     LibvirtActionRefused = "E0545", exit::REFUSED, ["use the command that the message names"];
 }

@@ -24,10 +24,12 @@ mod guest_check;
 mod guest_state;
 mod history;
 mod host;
+mod job;
 mod latency;
 mod libvirt_hook;
 mod metrics;
 mod net_bench;
+mod operation;
 mod problem;
 mod provision;
 mod readiness;
@@ -37,6 +39,7 @@ mod request;
 pub mod samples;
 mod snapshot;
 mod status;
+mod status_report;
 pub mod text;
 mod time;
 pub mod version;
@@ -53,10 +56,15 @@ pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};
 pub use guest_state::{GuestStateReport, GuestStateStatus, GuestStateStep};
 pub use history::{HISTORY_SCHEMA, HistoryEntry, HistoryReport};
 pub use host::{AddressReport, GuestReport, HOST_SCHEMA, HostReport, StoreReport, VotesReport};
+pub use job::{Job, ResyncSnapshotStep};
 pub use latency::{LatencyStatus, WaitsStatus};
 pub use libvirt_hook::{LibvirtAction, LibvirtOperation};
 pub use metrics::{METRICS, Metric, MetricKind};
 pub use net_bench::{NetCase, NetEnd, NetReport};
+pub use operation::{
+    OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationList, OperationProgress,
+    OperationRequest, OperationState, Undo, UndoAction,
+};
 pub use problem::{Problem, Severity};
 pub use provision::{
     Allocation, DiskOrder, DiskOrigin, NodePath, PartOrder, PartReport, PartStep, RememberedView,
@@ -81,6 +89,7 @@ pub use status::{
     ResyncSnapshotStatus, ResyncStatus, SCHEMA, STILL_LEAVING, Status, UNREADABLE_BYTE, UnusedFile,
     VERIFY_DONE, VERIFY_REFUTED, VerifyStatus, VolumeStatistics, VolumeStatus, WatchdogStatus,
 };
+pub use status_report::StatusReport;
 pub use time::{rfc3339_millis, rfc3339_seconds, unix_seconds};
 pub use what_if::{FateKind, FateReport, WHAT_IF_SCHEMA, WhatIfReport};
 pub use why::{

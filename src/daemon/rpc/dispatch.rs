@@ -4,7 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{Call, Command, ErrorId, ErrorReport, Reply, Request, Response, Verb};
+use replicator::admin::{
+    Call, Command, ErrorId, ErrorReport, OperationRequest, Reply, Request, Response, Verb,
+};
 use replicator::protocol::ForwardPreamble;
 use replicator::types::NodeId;
 
@@ -50,6 +52,8 @@ use crate::daemon::commands::volume::delete::report_volume_use;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
+use crate::daemon::operations::report::send_status;
+use crate::daemon::operations::{self, Operations};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::decisions::note_history;
@@ -83,6 +87,15 @@ pub(crate) struct Dispatcher {
 }
 
 impl Dispatcher {
+    fn operations(&self) -> Operations<'_> {
+        Operations {
+            settings: &self.settings,
+            board: &self.board,
+            shards: &self.shards,
+            peers: &self.peers,
+        }
+    }
+
     /// The other node that must carry out the request, or `None` for this one, and the request as it must be
     /// carried out.
     fn route(
@@ -185,6 +198,9 @@ impl Dispatcher {
         let resource = request.verb.resource().map(str::to_owned);
         let order = request.verb.words();
         let response = self.carry_out_and_place(request.verb, timeout, asker, answers);
+        if let Ok(Response::Status(status)) = response {
+            return send_status(board, *status, resource.as_deref(), answers);
+        }
         match (order, resource) {
             (Some(order), Some(resource)) => {
                 note_order(settings, history, &resource, &order, asker, &response);
@@ -398,11 +414,18 @@ impl Dispatcher {
 
     fn carry_out_call(
         &self,
-        command: Command,
+        call: Call,
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> Result<Reply, ErrorReport> {
+        let (command, timeout) = (call.command, call.timeout_ms.map(Duration::from_millis));
         match command {
+            Command::Operation { .. } if !self.settings.node().is_data() => {
+                Err(holds_no_data(&self.settings))
+            }
+            Command::Operation { request } => {
+                operations::answer(self.operations(), request, timeout, asker, answers)
+            }
             Command::BackupEvent { .. } => {
                 backup::carry_out(&self.settings, command).map(Reply::Response)
             }
@@ -426,8 +449,13 @@ impl Dispatcher {
 impl ControlHandler for Dispatcher {
     fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
         match self.route(request, asker) {
-            Ok((None, request)) => self.carry_out_here(request, asker, answers),
-            Ok((Some(other), request)) => self.peers.pass_on(other, &request, asker, answers),
+            Ok((target, request)) => {
+                let serve = |request, answers: &mut dyn Answers| match target {
+                    None => self.carry_out_here(request, asker, answers),
+                    Some(other) => self.peers.pass_on(other, &request, asker, answers),
+                };
+                operations::guard(self.operations(), request, asker, answers, serve)
+            }
             Err(report) => answers.send(&Response::Error(report)),
         }
     }
@@ -435,7 +463,7 @@ impl ControlHandler for Dispatcher {
     fn handle_call(&self, call: Call, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
         let reply = match check(&self.settings, &call, asker) {
             Ok(Some(other)) => return self.peers.pass_call_on(other, &call, asker, answers),
-            Ok(None) => self.carry_out_call(call.command, asker, answers),
+            Ok(None) => self.carry_out_call(call, asker, answers),
             Err(report) => Err(report),
         };
         let reply = reply.unwrap_or_else(|report| Reply::Response(Response::Error(report)));
@@ -495,7 +523,9 @@ fn check(settings: &Settings, request: &Call, asker: Asker) -> Result<Option<Nod
                 | Verb::Host
                 | Verb::WhatIf { .. }
                 | Verb::History { .. }
-        )
+        ) | Command::Operation {
+            request: OperationRequest::List | OperationRequest::Refresh
+        }
     );
     if !reads && !asker.may_change {
         return Err(not_permitted(settings, asker));

@@ -28,7 +28,7 @@ use crate::daemon::state::history::History;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::{Invocation, Settings};
 use crate::daemon::state::shutdown::Shutdown;
-use crate::daemon::{Program, hypervisor};
+use crate::daemon::{Program, hypervisor, operations};
 use crate::guests::watchdog_timeout;
 
 /// All handles of one node. Nothing below `runtime` and `arbitrator` sees this.
@@ -89,6 +89,9 @@ impl Handles {
         };
         let settings = Arc::new(Settings::new(invocation, controller.node, config));
         let board = Board::default();
+        if program == Program::Daemon {
+            operations::store::load(&settings, &board)?;
+        }
         let shutdown = Arc::new(Shutdown::new(&board)?);
         let quorum = Arc::new(QuorumHandle::new(&shutdown)?);
         let (shards, isolation) = (Arc::default(), Arc::default());

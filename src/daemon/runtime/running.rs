@@ -38,6 +38,8 @@ use crate::daemon::monitors::guest_state::GuestStateMonitor;
 use crate::daemon::monitors::hooks::{self, HooksThread};
 use crate::daemon::monitors::key_rotation::KeyMonitor;
 use crate::daemon::monitors::mapping::MappingMonitor;
+use crate::daemon::monitors::operations::recovery::OperationRecovery;
+use crate::daemon::monitors::operations::sync::OperationSync;
 use crate::daemon::monitors::ping::PingMonitor;
 use crate::daemon::monitors::placement::PlacementMonitor;
 use crate::daemon::monitors::problems::ProblemMonitor;
@@ -471,6 +473,14 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.history,
             &node.placement_file,
         )),
+        Box::new(OperationSync::new(
+            &node.settings,
+            &node.board,
+            &node.quorum,
+            &node.shards,
+            &node.peers,
+        )),
+        Box::new(OperationRecovery::new(&node.settings, &node.board)),
         Box::new(ResyncMonitor::new(
             &node.settings,
             &node.board,

@@ -11,6 +11,7 @@ use replicator::types::{QuiesceId, ResourceId};
 use super::handles::Handles;
 use crate::controller::{EngineReport, Input};
 use crate::daemon::net::security::LogRateLimiter;
+use crate::daemon::operations::reconcile::defer_add;
 use crate::daemon::quorum::store::{Persisted, StoreRequest, StoreSink};
 use crate::daemon::report::decisions::note_transition;
 use crate::daemon::report::transitions::transitions;
@@ -74,7 +75,9 @@ impl NodeSink {
                 known.tally.note_connected(view);
             });
         }
-        if let Some(report) = seam::report_of(event) {
+        if let Some(report) = seam::report_of(event)
+            && let Some(report) = defer_add(&node.settings, &node.board, resource, report)
+        {
             node.quorum.tell(Input::Engine { resource, report });
         }
     }

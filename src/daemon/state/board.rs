@@ -19,6 +19,7 @@ use super::guest_rules::RulesBoard;
 use super::guest_state::StateCopy;
 use super::hook_state::HookBoard;
 use super::lease_margin::LeaseMargin;
+use super::operations::OperationBoard;
 use super::outcomes::Outcomes;
 use super::passage::Passage;
 use super::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
@@ -89,6 +90,8 @@ pub struct BoardState {
     pub(crate) probed: [Probed; 3],
     /// What the daemon found wrong with its own host.
     pub(crate) self_check: Vec<Problem>,
+    /// The operations of both hosts.
+    pub(crate) operations: OperationBoard,
     /// Managed guests that were renamed or undefined in libvirt.
     pub(crate) lost_domains: Vec<Problem>,
     /// Grows whenever the records of named snapshots may have changed.

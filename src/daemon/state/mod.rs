@@ -14,6 +14,7 @@ pub(crate) mod history_file;
 pub(crate) mod hook_state;
 pub(crate) mod lease_margin;
 pub(crate) mod newer_there;
+pub(crate) mod operations;
 pub(crate) mod outcomes;
 pub(crate) mod passage;
 pub(crate) mod placement;

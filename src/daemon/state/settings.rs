@@ -8,6 +8,7 @@ use replicator::io::clock;
 use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
 
 use super::file_ledger::FileLedger;
+use super::operations::OperationClaims;
 use super::resources::Resources;
 use crate::config::{Config, ResourceConfig, ResyncConfig, TimingProfile};
 use crate::controller::Timing;
@@ -44,12 +45,14 @@ pub(crate) struct Settings {
     resources: Resources,
     adjusting: Mutex<()>,
     ledger: FileLedger,
+    operations: OperationClaims,
 }
 
 impl Settings {
     pub(crate) fn new(invocation: Invocation, node: NodeId, mut config: Config) -> Self {
         Self {
             ledger: FileLedger::open(&invocation.state_dir),
+            operations: OperationClaims::default(),
             invocation,
             started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
             node,
@@ -108,6 +111,10 @@ impl Settings {
     /// What is known of the other nodes' configuration files.
     pub(crate) fn ledger(&self) -> &FileLedger {
         &self.ledger
+    }
+
+    pub(crate) fn operations(&self) -> &OperationClaims {
+        &self.operations
     }
 
     pub(crate) fn node_name(&self, node: NodeId) -> &str {

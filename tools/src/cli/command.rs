@@ -7,7 +7,7 @@ use clap::builder::Resettable;
 use clap::{ArgMatches, Args, FromArgMatches, Parser, Subcommand};
 
 use super::volumes::VolumeAddFlags;
-use super::{EXIT_CODES, Globals, GuestHandoff, OneResource, Verb, VolumeAdd};
+use super::{EXIT_CODES, Globals, OneResource, Tasks, Verb, VolumeAdd, Worker};
 
 /// Adds flags or verbs to a command.
 type Extension = fn(clap::Command) -> clap::Command;
@@ -17,7 +17,8 @@ const EXTENSIONS: &[(&[&str], Extension)] = &[
     (&["volume", "add"], VolumeAddFlags::augment_args),
     (&["backup"], BackupCommand::augment_subcommands),
     (&[], |top| {
-        top.subcommand(GuestHandoff::augment_args(clap::Command::new("guest-handoff")).hide(true))
+        top.subcommand(Tasks::augment_args(clap::Command::new("tasks")))
+            .subcommand(Worker::augment_args(clap::Command::new("worker")).hide(true))
     }),
 ];
 
@@ -38,7 +39,8 @@ pub(crate) enum Command {
     Verb(Verb),
     VolumeAdd(VolumeAdd, VolumeAddFlags),
     Backup(BackupCommand),
-    GuestHandoff(GuestHandoff),
+    Tasks(Tasks),
+    Worker(Worker),
 }
 
 /// Further verbs of `backup`.
@@ -58,7 +60,8 @@ impl FromArgMatches for Command {
         Ok(match words[..] {
             ["volume", "add"] => Self::VolumeAdd(read(own)?, read(own)?),
             ["backup", "unschedule"] => Self::Backup(BackupCommand::Unschedule(read(own)?)),
-            ["guest-handoff"] => Self::GuestHandoff(read(own)?),
+            ["tasks"] => Self::Tasks(read(own)?),
+            ["worker"] => Self::Worker(read(own)?),
             _ => Self::Verb(read(matches)?),
         })
     }

@@ -62,13 +62,6 @@ pub struct Protect {
     pub pools: Vec<Pool>,
 }
 
-/// One step of `guest protect`, run while the guest is paused
-#[derive(Clone, Debug, Args)]
-pub(crate) struct GuestHandoff {
-    pub(crate) resource: String,
-    pub(crate) domain: String,
-}
-
 /// `guest release`.
 #[derive(Clone, Debug, Args)]
 pub struct Release {

@@ -40,6 +40,7 @@ const GROUPS: &[Group] = &[
             "top",
             "why",
             "history",
+            "tasks",
             "doctor",
             "quorum",
             "events2",

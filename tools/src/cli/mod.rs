@@ -14,7 +14,6 @@ pub use self::configuring::{Adjust, Apply, Check, Dump, DumpFormat};
 pub use self::drill::{Drill, DrillIsolate};
 pub use self::explaining::{History, Quorum, WhatIf, WhatIfKill, Why};
 pub use self::globals::{ColorChoice, Globals, OutputForm};
-pub(crate) use self::guest::GuestHandoff;
 pub use self::guest::{
     CopyInto, CopyTo, Guest, GuestDisk, IntoResource, Over, Protect, Release, ToPath, Transport,
 };
@@ -39,6 +38,7 @@ pub use self::snapshot::{
     SnapshotClone, SnapshotCreate, SnapshotName, SnapshotResource, SnapshotRollback, SnapshotVerb,
 };
 pub use self::syncing::{Invalidate, InvalidateRemote, Resolve, Resync, SplitBrain, Verify};
+pub(crate) use self::tasks::{Tasks, Worker};
 pub use self::verb::Verb;
 pub use self::volumes::{Resize, Unmap, VolumeAdd, VolumeDel, VolumeVerb};
 
@@ -61,6 +61,7 @@ mod selecting;
 mod serving;
 mod snapshot;
 mod syncing;
+mod tasks;
 mod verb;
 mod volumes;
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::{
-    Call, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Request, Response, Verb,
+    Call, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Request, Response, StatusReport, Verb,
 };
 
 use crate::context::Context;
@@ -25,6 +25,9 @@ pub const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a daemon may take to answer a request that needs no waiting. After that a daemon that is stopped
 /// or hangs counts as unreachable.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+
+/// A job may list all snapshots of a resource.
+const JOB_LEN_MAX: u64 = 16 << 20;
 
 /// One request and its answers.
 pub struct Conversation {
@@ -154,6 +157,33 @@ pub fn ask_within(
     patience: Duration,
     verb: Verb,
 ) -> Result<Response, ErrorReport> {
+    begin_question(context, patience, verb)?.finish(|message| context.tell(message))
+}
+
+/// Like [`ask`] for a status, which keeps the fields that [`Response::Status`] lacks.
+pub(crate) fn ask_status(context: &Context, verb: Verb) -> Result<StatusReport, ErrorReport> {
+    #[derive(serde::Deserialize)]
+    #[serde(tag = "reply", rename_all = "kebab-case")]
+    enum Line {
+        Status(Box<StatusReport>),
+        Error(ErrorReport),
+        Progress { message: String },
+    }
+    let mut conversation = begin_question(context, CONNECT_PATIENCE, verb)?;
+    loop {
+        match conversation.next_line()? {
+            Line::Status(report) => return Ok(*report),
+            Line::Error(report) => return Err(report),
+            Line::Progress { message } => context.tell(&message),
+        }
+    }
+}
+
+fn begin_question(
+    context: &Context,
+    patience: Duration,
+    verb: Verb,
+) -> Result<Conversation, ErrorReport> {
     let request = Request {
         node: context.node.clone(),
         ..verb.into()
@@ -167,7 +197,7 @@ pub fn ask_within(
             .set_read_timeout(Some(timeout))
             .map_err(|error| unreachable_daemon(&conversation.socket, &error))?;
     }
-    conversation.finish(|message| context.tell(message))
+    Ok(conversation)
 }
 
 /// Sends any request, and returns its final answer. Each line of that may take `wait` and 5 s more.
@@ -175,15 +205,46 @@ pub fn ask_within(
 /// # Errors
 /// See [`Conversation`].
 pub fn call(context: &Context, call: &Call, wait: Duration) -> Result<Reply, ErrorReport> {
-    let mut conversation =
-        Conversation::open(&context.run_dir, CONNECT_PATIENCE, call, Some(wait))?;
+    call_within(context, CONNECT_PATIENCE, call, wait)
+}
+
+/// Like [`call`], but waits for a missing socket as long as `patience` says.
+pub(crate) fn call_within(
+    context: &Context,
+    patience: Duration,
+    call: &Call,
+    wait: Duration,
+) -> Result<Reply, ErrorReport> {
+    let mut conversation = Conversation::open(&context.run_dir, patience, call, Some(wait))?;
+    let mut last = None;
     loop {
         match conversation.next_line()? {
-            Reply::Response(Response::Progress { message }) => context.tell(&message),
+            Reply::Response(Response::Progress { message }) if last.as_ref() == Some(&message) => {}
+            Reply::Response(Response::Progress { message }) => context.tell(last.insert(message)),
             Reply::Response(Response::Error(report)) => return Err(report),
             reply => return Ok(reply),
         }
     }
+}
+
+/// Reads what the daemon sends to its worker.
+pub(crate) fn read_job<T: serde::de::DeserializeOwned>(input: impl Read) -> Result<T, ErrorReport> {
+    serde_json::from_reader(input.take(JOB_LEN_MAX)).map_err(|error| {
+        ErrorReport::new(
+            ErrorId::BadRequest,
+            "this is not a job of the daemon",
+            error.to_string(),
+        )
+    })
+}
+
+/// Checks that the control socket exists.
+pub(crate) fn check_socket(run_dir: &Path) -> Result<(), ErrorReport> {
+    let socket = run_dir.join("control.sock");
+    socket
+        .metadata()
+        .map(drop)
+        .map_err(|error| unreachable_daemon(&socket, &error))
 }
 
 fn connect(socket: &Path, patience: Duration) -> Result<UnixStream, ErrorReport> {

@@ -3,14 +3,16 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Request, Response, Status, Verb, exit};
+use replicator::admin::{
+    ErrorId, ErrorReport, Request, Response, Status, StatusReport, Verb, exit,
+};
 use serde_json::json;
 
 use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::foreseen::refusal;
 use crate::client::unknown_resource::{NOT_CONFIGURED, explained};
-use crate::client::{CONNECT_PATIENCE, Conversation, ask};
+use crate::client::{CONNECT_PATIENCE, Conversation, ask_status};
 use crate::context::{Context, Failure, Output};
 use crate::render::dry_run::plan;
 
@@ -235,16 +237,18 @@ pub(crate) fn put_plan(context: &Context, steps: &[String]) -> Result<u8, Failur
 /// # Errors
 /// If the daemon cannot be reached or there is no such resource.
 pub(crate) fn snapshot(context: &Context, resource: Option<&str>) -> Result<Status, ErrorReport> {
+    status_report(context, resource).map(|it| it.status)
+}
+
+fn status_report(context: &Context, resource: Option<&str>) -> Result<StatusReport, ErrorReport> {
     let verb = Verb::Status {
         resource: resource.map(str::to_owned),
     };
-    let answer = ask(context, verb).map_err(|report| match resource {
+    let mut answer = ask_status(context, verb).map_err(|report| match resource {
         Some(name) => explained(context, name, report),
         None => report,
     })?;
-    let Response::Status(mut status) = answer else {
-        return Err(unexpected());
-    };
+    let status = &mut answer.status;
     if let Some(name) = resource {
         status.resources.retain(|found| found.name == name);
         if status.resources.is_empty() {
@@ -253,7 +257,7 @@ pub(crate) fn snapshot(context: &Context, resource: Option<&str>) -> Result<Stat
             return Err(explained(context, name, report));
         }
     }
-    Ok(*status)
+    Ok(answer)
 }
 
 /// The daemon's status of what is selected, or of everything.
@@ -264,12 +268,20 @@ pub(crate) fn selected(
     context: &Context,
     selector: Option<&Selector>,
 ) -> Result<Status, ErrorReport> {
+    selected_report(context, selector).map(|it| it.status)
+}
+
+/// Like [`selected`], with the operations.
+pub(crate) fn selected_report(
+    context: &Context,
+    selector: Option<&Selector>,
+) -> Result<StatusReport, ErrorReport> {
     let name = selector.and_then(|selector| selector.resource.as_deref());
-    let mut status = snapshot(context, name)?;
+    let mut report = status_report(context, name)?;
     if let Some(selector) = selector {
-        selector.narrow(&mut status)?;
+        selector.narrow(&mut report.status)?;
     }
-    Ok(status)
+    Ok(report)
 }
 
 /// The error for an answer that does not fit the request.

@@ -10,3 +10,4 @@ pub(crate) mod metadata;
 pub(crate) mod observe;
 pub(crate) mod role;
 pub(crate) mod schema;
+pub(crate) mod tasks;

@@ -38,11 +38,31 @@ pub(crate) fn exit_on_termination() {
     exit_on(signals);
 }
 
+/// Lets the program go on when its terminal is lost, unless [`exit_on_termination`] handles that. Threads and children
+/// inherit it.
+pub(crate) fn survive_hangup() {
+    SigSet::from(Signal::SIGHUP).thread_block().unwrap_or(());
+}
+
+/// Postpones Ctrl-Z, or ends that.
+pub(crate) fn defer_stop(is_deferred: bool) {
+    let how = match is_deferred {
+        true => SigmaskHow::SIG_BLOCK,
+        false => SigmaskHow::SIG_UNBLOCK,
+    };
+    (Signal::SIGTSTP | Signal::SIGTTOU)
+        .thread_swap_mask(how)
+        .ok();
+}
+
 fn exit_on(signals: SigSet) {
     if signals.thread_block().is_err() {
         return;
     }
     let wait = move || {
+        // The main thread alone decides whether these take effect.
+        survive_hangup();
+        defer_stop(true);
         while signals.wait().is_ok() {
             // The second Ctrl-C ends the program even if the child does not react to the first.
             if IS_LEFT_TO_CHILD.load(Ordering::SeqCst) && !IS_PRESSED.swap(true, Ordering::SeqCst) {

@@ -1,15 +1,19 @@
 //! Percent, rate and ETA of a copy: redrawn in place on a terminal, and now and then as a line for a log.
 
 use std::io::{IsTerminal, Write};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use replicator::admin::ResyncStatus;
 use replicator::admin::text::resync_line;
+use replicator::admin::{OperationProgress, ResyncStatus};
 
 use crate::context::clock::now;
 use crate::context::{Context, Output};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Also gets the progress of every copy of this process.
+pub(crate) static OBSERVER: OnceLock<fn(OperationProgress)> = OnceLock::new();
 
 pub(crate) struct CopyProgress<'a> {
     context: &'a Context,
@@ -36,6 +40,12 @@ impl<'a> CopyProgress<'a> {
         let bytes = u128::from(done.saturating_sub(before));
         let rate = (bytes * 1000).checked_div((now - began).as_millis());
         let rate = rate.and_then(|it| u64::try_from(it).ok());
+        if let Some(observe) = OBSERVER.get() {
+            let mut progress = OperationProgress::default();
+            (progress.done_bytes, progress.total_bytes) = (done, total);
+            progress.rate_bytes_per_second = rate;
+            observe(progress);
+        }
         let line = resync_line(&ResyncStatus::new(done, total, rate, None));
         if self.redraws {
             // The terminal may be gone.

@@ -12,3 +12,5 @@ pub(crate) mod replica;
 pub(crate) mod resize;
 pub(crate) mod resync_snapshot;
 pub(crate) mod snapshot;
+pub(crate) mod task;
+pub(crate) mod worker;

@@ -28,7 +28,7 @@ pub struct EventPrinter {
 }
 
 /// Fields that say which object it is; the rest are its states.
-const IDENTITY: [&str; 3] = ["name", "peer", "volume"];
+const IDENTITY: [&str; 4] = ["name", "peer", "volume", "task"];
 
 impl EventPrinter {
     /// Makes a printer for events of this form.

@@ -8,6 +8,7 @@ use replicator::admin::{Event, Response};
 use super::status::Reporter;
 use crate::daemon::commands::checks::check_known;
 use crate::daemon::net::request::Answers;
+use crate::daemon::operations::report::{self, records_of};
 use crate::daemon::report::current::moment;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
@@ -29,8 +30,10 @@ pub(crate) fn stream_events(
     // The generation is read before the status: a change in between is only seen twice.
     let mut seen = board.read(|board| board.generation);
     let mut old = reporter.status(resource);
+    let mut old_records = records_of(board, resource);
     let millis = moment().unix_millis;
-    for event in Event::snapshot(&old, millis) {
+    let operations = report::existing(&old_records, millis);
+    for event in Event::snapshot(&old, millis).into_iter().chain(operations) {
         answers.send(&Response::Event(event))?;
     }
     answers.send(&Response::Event(Event::end_of_snapshot(millis)))?;
@@ -41,10 +44,15 @@ pub(crate) fn stream_events(
         let Some(generation) = changed else { continue };
         seen = generation;
         let new = reporter.status(resource);
-        for event in Event::changes(&old, &new, moment().unix_millis) {
+        let (records, millis) = (records_of(board, resource), moment().unix_millis);
+        let operations = report::changes(&old_records, &records, millis);
+        for event in Event::changes(&old, &new, millis)
+            .into_iter()
+            .chain(operations)
+        {
             answers.send(&Response::Event(event))?;
         }
-        old = new;
+        (old, old_records) = (new, records);
     }
     Ok(())
 }

@@ -4,13 +4,10 @@
 //! Invariant: another node can have disks created or extended here, but these requests give it no existing data, and
 //! no file of its choice. That does not confine a data node: with `apply` it can replace this node's configuration.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::io;
 
 use replicator::admin::{
-    DiskOrder, DiskOrigin, ErrorId, ErrorReport, NodePath, PartOrder, PartStep, REQUEST_LEN_MAX,
+    DiskOrder, DiskOrigin, ErrorId, ErrorReport, Job, NodePath, PartOrder, PartStep,
     RememberedView, Response,
 };
 use replicator::types::{NodeId, ResourceId};
@@ -18,24 +15,16 @@ use replicator::types::{NodeId, ResourceId};
 use crate::daemon::commands::checks::asker_words;
 use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::os::subprocess;
+use crate::daemon::operations::worker;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::status::in_sync_names;
 use crate::daemon::state::settings::Settings;
-
-/// The command of `twinadm` that does it. No help shows it.
-const WORD: &str = "make-half";
-/// Likewise for a [`DiskOrder`].
-const DISKS_WORD: &str = "disks-half";
 
 /// Directories in /dev that belong to other devices, so no volume group is called like them.
 const OF_DEVICES: [&str; 18] = [
     "block", "bsg", "bus", "char", "cpu", "disk", "dri", "drbd", "input", "loop", "mapper", "md",
     "net", "pts", "shm", "snd", "vfio", "zvol",
 ];
-
-/// Longest answer line that is read from `twinadm`: steps and paths.
-const LINE_LEN_MAX: u64 = 4 * REQUEST_LEN_MAX as u64;
 
 /// Has `twinadm` carry out the order, and passes its answers on.
 ///
@@ -93,7 +82,7 @@ pub(crate) fn make_node_part(
         }),
         ..order.clone()
     };
-    run_twinadm(settings, WORD, serde_json::to_vec(&order), answers)
+    worker::run(settings, &Job::Part(order), answers)
 }
 
 /// Has `twinadm` create or extend disks, and passes its answers on.
@@ -116,7 +105,7 @@ pub(crate) fn provide_disks(
             asker_words(settings, asker)
         );
     }
-    run_twinadm(settings, DISKS_WORD, serde_json::to_vec(order), answers)
+    worker::run(settings, &Job::Disks(order.clone()), answers)
 }
 
 fn check_disk_order(
@@ -146,86 +135,6 @@ fn check_disk_order(
             refused(path, why).next("name a pool like vg0 or /srv/images with --pool")
         })
     })
-}
-
-fn run_twinadm(
-    settings: &Settings,
-    word: &str,
-    order: serde_json::Result<Vec<u8>>,
-    answers: &mut dyn Answers,
-) -> io::Result<()> {
-    let response = match start_twinadm(settings, &[word], order) {
-        Ok(child) => hand_on(child, answers)?,
-        Err(error) => Some(failed(&format!("it cannot be run: {error}"))),
-    };
-    response.map_or(Ok(()), |response| answers.send(&response))
-}
-
-/// A command for the `twinadm` that belongs to this daemon, set up for this node.
-pub(crate) fn own_twinadm(settings: &Settings) -> Command {
-    let beside = settings.program_path().with_file_name("twinadm");
-    let program = match beside.is_file() {
-        true => beside,
-        false => PathBuf::from("twinadm"),
-    };
-    let mut command = subprocess::command(program);
-    command.arg("--config").arg(settings.config_dir());
-    command.arg("--run-dir").arg(settings.run_dir());
-    command.args(["--node", settings.name()]);
-    command
-}
-
-/// Starts `twinadm` with these words, and `order` on its standard input.
-pub(crate) fn start_twinadm(
-    settings: &Settings,
-    words: &[&str],
-    order: serde_json::Result<Vec<u8>>,
-) -> io::Result<Child> {
-    let mut child = own_twinadm(settings)
-        .args(words)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        // A signal that ends the daemon must not end it in the middle of a step.
-        .process_group(0)
-        .spawn()?;
-    if let Some(mut pipe) = child.stdin.take() {
-        // If it does not read its input, its answer says what is wrong.
-        pipe.write_all(&order?).ok();
-    }
-    Ok(child)
-}
-
-/// Passes the answers of `child` on until it ends. If none of them was final, returns the one that is missing.
-pub(crate) fn hand_on(mut child: Child, answers: &mut dyn Answers) -> io::Result<Option<Response>> {
-    let mut gone = Ok(());
-    let mut is_answered = false;
-    if let Some(stdout) = child.stdout.take() {
-        let mut lines = BufReader::new(stdout);
-        let mut line = Vec::new();
-        while !is_answered
-            && (&mut lines)
-                .take(LINE_LEN_MAX)
-                .read_until(b'\n', &mut line)?
-                > 0
-        {
-            let Ok(response) = serde_json::from_slice::<Response>(&line) else {
-                break;
-            };
-            is_answered = response.is_final();
-            // Even if the client is gone, keep reading, so that the child ends after a whole step.
-            gone = gone.and_then(|()| answers.send(&response));
-            line.clear();
-        }
-    }
-    let status = child.wait()?;
-    gone?;
-    Ok((!is_answered).then(|| failed(&format!("it ended with {status}"))))
-}
-
-pub(crate) fn failed(why: &str) -> Response {
-    let what = "twinadm could not do this node's part";
-    let report = ErrorReport::new(ErrorId::PartFailed, what, why);
-    Response::Error(report)
 }
 
 /// Checks whether another node may give this order. The error says why not.

@@ -7,12 +7,11 @@
 use std::io;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, RemoveStep, Response};
+use replicator::admin::{ErrorId, ErrorReport, Job, RemoveStep, Response};
 use replicator::io::clock;
 use replicator::types::{NodeId, ResourceId, Role};
 
 use super::idle_clients::{forget_idle_clients, idle_clients};
-use super::provision::{failed, hand_on, start_twinadm};
 use super::up_down::Claim;
 use crate::config::{ResourceConfig, name_fault};
 use crate::controller::Order;
@@ -23,15 +22,13 @@ use crate::daemon::commands::snapshot::replace;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, backup, done};
 use crate::daemon::hypervisor::guest_state::GuestState;
 use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::operations::{self, worker};
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::errors::{self, names_for};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_rules::forget_departure;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
-
-/// Hidden subcommand of `twinadm` that removes this node's part.
-const WORD: &str = "remove-half";
 
 /// How long to wait for news of a committed view: the next beacon of the other node repeats it.
 const NEWS_PATIENCE: Duration = Duration::from_secs(5);
@@ -83,11 +80,12 @@ impl RemovePart<'_> {
             forget_departure(self.settings, name);
             replace::forget(self.settings, self.board, name);
         }
-        let response = match start_twinadm(self.settings, &[WORD, word, name], Ok(Vec::new())) {
-            Ok(child) => hand_on(child, answers)?,
-            Err(error) => Some(failed(&format!("it cannot be run: {error}"))),
-        };
-        response.map_or(Ok(()), |response| answers.send(&response))
+        operations::forget(self.settings, self.board, name);
+        let resource = name.to_owned();
+        let answered = worker::run(self.settings, &Job::Remove { resource, step }, answers);
+        // While the resource was configured, a merge may have brought the peer's lock back.
+        operations::forget(self.settings, self.board, name);
+        answered
     }
 }
 

@@ -27,6 +27,7 @@ use crate::daemon::commands::role::majority::check_majority;
 use crate::daemon::commands::snapshot::replace;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
+use crate::daemon::operations;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
 use crate::daemon::shard::api::{AttachSetup, ResourceSetup, ShardCommand, Shards};
@@ -470,6 +471,7 @@ fn add(
     drop(resync);
     // Before a disk is attached, and so before any client can be served.
     replace::enforce(settings, board, shards, &resource.name);
+    operations::enforce(settings, board, shards, &resource.name);
     // An `adjust` at the same moment may have sent its change before this engine existed.
     let now = terms_of(settings, resource);
     if now != terms {

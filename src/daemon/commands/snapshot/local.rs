@@ -7,16 +7,16 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use replicator::admin::{
-    ContentOrigin, ErrorId, ErrorReport, Response, SnapshotInfo, SnapshotKind, SnapshotState,
+    ContentOrigin, ErrorId, ErrorReport, Job, Response, SnapshotInfo, SnapshotKind, SnapshotState,
     SnapshotStep, StorageOrder, StorageStep,
 };
 
 use super::records::{self, Records};
 use super::{Subject, step_done};
 use crate::config::duration_text;
-use crate::daemon::commands::resource::provision::start_twinadm;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
+use crate::daemon::operations::worker;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::settings::Settings;
 
@@ -202,8 +202,7 @@ fn run(
         lock: Records::new(settings, resource).dir().display().to_string(),
     };
     let (sender, ended) = channel();
-    let words = ["snapshot", "storage"];
-    start_twinadm(settings, &words, serde_json::to_vec(&order))
+    worker::start(settings, &Job::Storage(order))
         .and_then(|child| {
             spawn_named("snapshot", STACK_LEN, move || {
                 sender.send(child.wait_with_output()).ok();

@@ -2,7 +2,7 @@
 //! (docs/design.md#snapshots). An engine asks for one, and copies nothing before it gets an answer; nothing else waits.
 //!
 //! ```text
-//! engine: SnapshotWanted → board → here: twinadm keep-replica take → SnapshotDone → accepted? → written down
+//! engine: SnapshotWanted → board → here: the worker takes it → SnapshotDone → accepted? → written down
 //! every 10 s: the view counts on the replica again → drop      it overflowed, or was merged back → noted
 //! ```
 //!
@@ -14,19 +14,18 @@ pub(crate) mod health;
 pub(crate) mod recovery;
 
 use std::io::Read;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::Response;
+use replicator::admin::{Job, Response, ResyncSnapshotStep as Step};
 use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
 
 use super::scheduler::Monitor;
 use crate::config::ResourceConfig;
-use crate::daemon::commands::resource::provision::own_twinadm;
+use crate::daemon::operations::worker;
 use crate::daemon::os::subprocess::ends_within;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
@@ -151,9 +150,8 @@ impl SnapshotMonitor {
         // This replaces an older record. If this process dies, the next run knows what LVM may have left behind.
         let noted = self.file.note(&resource.name, Some(begun));
         noted.map_err(|error| format!("the snapshot cannot be recorded: {error}"))?;
-        let bytes = BlockCount(question.blocks).bytes().0.to_string();
-        self.errand(resource, &["take", "--bytes", &bytes])
-            .map(drop)
+        let bytes = BlockCount(question.blocks).bytes().0;
+        self.errand(resource, Step::Take { bytes }).map(drop)
     }
 
     /// Removes snapshots that are not needed any more, and notes those that are of no use.
@@ -167,7 +165,7 @@ impl SnapshotMonitor {
             let view = board.read(|board| board.controller_state(id)?.view);
             let is_over = view.is_some_and(|view| is_over(&view, &kept, self.settings.node()));
             let step = step(is_over, &kept);
-            match self.errand(&resource, &[step]) {
+            match self.errand(&resource, step) {
                 Ok(answer) if is_over || answer == "gone" => {
                     tracing::info!(
                         resource = name,
@@ -196,7 +194,7 @@ impl SnapshotMonitor {
                     let why = Some(why);
                     self.note(&name, Some(Kept { why, ..kept }));
                 }
-                Err(why) => tracing::debug!(resource = name, "{step} of its snapshot: {why}"),
+                Err(why) => tracing::debug!(resource = name, "{step:?} of its snapshot: {why}"),
             }
         }
     }
@@ -213,7 +211,7 @@ impl SnapshotMonitor {
             return;
         }
         let name = &resource.name;
-        match self.errand(resource, &["drop"]) {
+        match self.errand(resource, Step::Drop) {
             Ok(_) => {
                 let why = "its thin pool is nearly full";
                 tracing::warn!(
@@ -250,12 +248,11 @@ impl SnapshotMonitor {
     }
 
     /// Runs this node's own `twinadm` for one step, and returns its answer within [`PATIENCE`].
-    fn errand(&mut self, resource: &ResourceConfig, words: &[&str]) -> Result<String, String> {
-        let (step, options) = words.split_first().ok_or("no errand")?;
+    fn errand(&mut self, resource: &ResourceConfig, step: Step) -> Result<String, String> {
         let end = clock::now().plus(PATIENCE);
         if let Some(late) = &mut self.late {
             // Other steps are tried again later. A resync asks only once for its snapshot, which takes time, too.
-            if *step == "take" && !self.hangs {
+            if matches!(step, Step::Take { .. }) && !self.hangs {
                 self.hangs = !ends_within(late, PATIENCE / 2);
             }
             match late.try_wait() {
@@ -263,19 +260,11 @@ impl SnapshotMonitor {
                 _ => (self.late, self.hangs) = (None, false),
             }
         }
-        let mut command = own_twinadm(&self.settings);
         // The disks in force: the files may say something else by now.
         let volumes = resource.volumes.iter();
         let disks = volumes.map(|it| &it.replica(self.settings.node()).disk);
-        command.args(["keep-replica", step]).args(options);
-        command.arg("--").args(disks);
-        // In a process group of its own: a signal that ends the daemon must not interrupt LVM.
-        command
-            .process_group(0)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped());
-        let mut child = command
-            .spawn()
+        let disks = disks.cloned().collect();
+        let mut child = worker::start(&self.settings, &Job::ResyncSnapshot { step, disks })
             .map_err(|error| format!("twinadm: {error}"))?;
         if !ends_within(&child, end.since(clock::now())) {
             self.late = Some(child);
@@ -296,10 +285,10 @@ impl SnapshotMonitor {
 
 /// What to do about a snapshot. One that is of no use, such as one that LVM made too late, would still fill its
 /// thin pool, and stop all volumes there. Pure.
-fn step(is_over: bool, kept: &Kept) -> &'static str {
+fn step(is_over: bool, kept: &Kept) -> Step {
     match is_over || kept.why.is_some() {
-        true => "drop",
-        false => "look",
+        true => Step::Drop,
+        false => Step::Look,
     }
 }
 
@@ -362,9 +351,12 @@ mod tests {
             taken,
             why: why.map(str::to_owned),
         };
-        assert_eq!(step(false, &kept(Some(1), None)), "look");
-        assert_eq!(step(false, &kept(None, Some("LVM took longer"))), "drop");
-        assert_eq!(step(false, &kept(Some(1), Some("overflowed"))), "drop");
-        assert_eq!(step(true, &kept(Some(1), None)), "drop");
+        assert_eq!(step(false, &kept(Some(1), None)), Step::Look);
+        assert_eq!(
+            step(false, &kept(None, Some("LVM took longer"))),
+            Step::Drop
+        );
+        assert_eq!(step(false, &kept(Some(1), Some("overflowed"))), Step::Drop);
+        assert_eq!(step(true, &kept(Some(1), None)), Step::Drop);
     }
 }

@@ -1,18 +1,18 @@
 //! Finishes what an interrupted snapshot or rollback has left: thaws the guest, and ends the replacement.
 
 use std::collections::BTreeMap;
-use std::process::{Child, Stdio};
+use std::process::Child;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::Replacement;
+use replicator::admin::{Job, Operation, OperationKind, Replacement};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId, Role, ViewNumber};
 
-use crate::daemon::commands::resource::provision::own_twinadm;
 use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::commands::snapshot::{Subject, freeze, replace};
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::operations::worker;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
@@ -128,9 +128,8 @@ impl Finisher {
             && it.read(|known| known.writer.is_none())
         {
             let resource = &it.resource.name;
-            let mut twinadm = own_twinadm(it.settings);
-            twinadm.args(["--quiet", "snapshot", "finish", resource]);
-            match twinadm.stdin(Stdio::null()).stdout(Stdio::null()).spawn() {
+            let operation = Operation::new(OperationKind::Rollback, resource);
+            match worker::start(it.settings, &Job::Recover(Box::new(operation))) {
                 Ok(process) => self.process = Some(process),
                 Err(error) => {
                     tracing::error!(%error, resource, "twinadm cannot be run to finish a rollback");

@@ -36,6 +36,7 @@ pub(super) fn cluster_status(
         self_check: (board.self_check.iter())
             .chain(&board.evacuation)
             .chain(&board.lost_domains)
+            .chain(&board.operations.problems)
             .chain(
                 board
                     .resources

@@ -3,14 +3,17 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, ResourceStatus, Status, exit, rfc3339_seconds};
+use replicator::admin::{
+    ErrorReport, Operation, ResourceStatus, StatusReport, exit, rfc3339_seconds,
+};
 
 use crate::cli::{self, StatusSchema};
-use crate::client::orders::selected;
+use crate::client::orders::{selected, selected_report};
 use crate::context::clock::{pause, unix_millis};
 use crate::context::{Context, Failure, Output};
 use crate::render::drbd9::drbd9;
 use crate::render::health::{health, nagios};
+use crate::render::tasks::{task_line, task_status};
 use replicator::admin::text::{Detail, resource_line, status_text};
 
 /// Shortest pause between two updates of `--watch`.
@@ -33,13 +36,13 @@ pub(crate) fn status(context: &Context, arguments: &cli::Status) -> Result<u8, F
     if let Some(interval) = arguments.watch {
         return watch(context, arguments, interval.max(WATCH_MIN));
     }
-    let status = selected(context, arguments.selector.as_ref())?;
+    let status = selected_report(context, arguments.selector.as_ref())?;
     match schema(context, arguments) {
-        None => context.put(&status_text(&status, detail(context, arguments)))?,
+        None => context.put(&text(&status, detail(context, arguments)))?,
         Some(schema) => put_status(context, &status, schema, arguments.problems, false)?,
     }
     Ok(if arguments.check {
-        health(&status).exit()
+        health(&status.status).exit()
     } else {
         exit::OK
     })
@@ -77,20 +80,34 @@ fn detail(context: &Context, arguments: &cli::Status) -> Detail {
     }
 }
 
+fn text(report: &StatusReport, detail: Detail) -> String {
+    let mut text = status_text(&report.status, detail);
+    text.extend(shown_tasks(report, detail.problems_only).map(task_status));
+    text
+}
+
+fn shown_tasks(report: &StatusReport, problems_only: bool) -> impl Iterator<Item = &Operation> {
+    report
+        .operations
+        .iter()
+        .filter(move |it| !problems_only || it.is_interrupted())
+}
+
 fn put_status(
     context: &Context,
-    status: &Status,
+    status: &StatusReport,
     schema: StatusSchema,
     problems_only: bool,
     one_line: bool,
 ) -> Result<(), Failure> {
     let mut status = status.clone();
     status
+        .status
         .resources
         .retain(|resource| !problems_only || resource.problem.is_some());
     match schema {
         StatusSchema::Twinblk => context.put_json(&status, one_line),
-        StatusSchema::Drbd9 => context.put_json(&drbd9(&status), one_line),
+        StatusSchema::Drbd9 => context.put_json(&drbd9(&status.status), one_line),
     }
 }
 
@@ -114,24 +131,24 @@ fn watch(context: &Context, arguments: &cli::Status, interval: Duration) -> Resu
     let on_terminal = std::io::stdout().is_terminal();
     let selector = arguments.selector.as_ref();
     let mut last = Shown::default();
-    let mut answer: Result<Status, ErrorReport> = Ok(selected(context, selector)?);
+    let mut answer: Result<StatusReport, ErrorReport> = Ok(selected_report(context, selector)?);
     loop {
         match (schema(context, arguments), on_terminal) {
             (None, true) => redraw(context, arguments, &answer)?,
             (schema, _) => last.put_changes(context, &answer, schema, arguments.problems)?,
         }
         pause(interval);
-        answer = selected(context, selector);
+        answer = selected_report(context, selector);
     }
 }
 
 fn redraw(
     context: &Context,
     arguments: &cli::Status,
-    answer: &Result<Status, ErrorReport>,
+    answer: &Result<StatusReport, ErrorReport>,
 ) -> Result<(), Failure> {
     let text = match answer {
-        Ok(status) => status_text(status, detail(context, arguments)),
+        Ok(status) => text(status, detail(context, arguments)),
         Err(report) => crate::render::message::error_text(report),
     };
     context.put(&format!("{REDRAW}{text}"))
@@ -141,7 +158,7 @@ fn redraw(
 #[derive(Default)]
 struct Shown {
     lines: Vec<(String, String)>,
-    document: Option<Status>,
+    document: Option<StatusReport>,
     error: Option<String>,
 }
 
@@ -149,7 +166,7 @@ impl Shown {
     fn put_changes(
         &mut self,
         context: &Context,
-        answer: &Result<Status, ErrorReport>,
+        answer: &Result<StatusReport, ErrorReport>,
         schema: Option<StatusSchema>,
         problems_only: bool,
     ) -> Result<(), Failure> {
@@ -173,15 +190,20 @@ impl Shown {
     fn put_lines(
         &mut self,
         context: &Context,
-        status: &Status,
+        status: &StatusReport,
         problems_only: bool,
     ) -> Result<(), Failure> {
         let shown = status
+            .status
             .resources
             .iter()
             .filter(|r| !problems_only || r.problem.is_some());
         let lines: Vec<(String, String)> = shown
             .map(|resource| (resource.name.clone(), resource_line(resource)))
+            .chain(
+                shown_tasks(status, problems_only)
+                    .map(|it| (format!("task {}", it.id), task_line(it))),
+            )
             .collect();
         let at = rfc3339_seconds(unix_millis());
         for line in &lines {
@@ -201,12 +223,12 @@ impl Shown {
     fn put_document(
         &mut self,
         context: &Context,
-        status: &Status,
+        status: &StatusReport,
         schema: StatusSchema,
         problems_only: bool,
     ) -> Result<(), Failure> {
         let mut compared = status.clone();
-        compared.generated.clear();
+        compared.status.generated.clear();
         if self.document.as_ref() != Some(&compared) {
             self.document = Some(compared);
             put_status(context, status, schema, problems_only, true)?;

@@ -3,7 +3,7 @@
 //! The schema of `status --json` is generated from the types. That of the files is written by hand, and a test
 //! compares it with every key that the configuration prints.
 
-use replicator::admin::{ErrorId, ErrorReport, Status, exit};
+use replicator::admin::{ErrorId, ErrorReport, StatusReport, exit};
 use serde_json::Value;
 
 use crate::cli::{Schema, SchemaOf};
@@ -25,7 +25,7 @@ pub(crate) fn schema(context: &Context, arguments: &Schema) -> Result<u8, Failur
 }
 
 fn of_status() -> Result<Value, ErrorReport> {
-    serde_json::to_value(schemars::schema_for!(Status)).map_err(|error| {
+    serde_json::to_value(schemars::schema_for!(StatusReport)).map_err(|error| {
         ErrorReport::new(
             ErrorId::BadRequest,
             "the schema cannot be printed",

@@ -6,13 +6,12 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ErrorReport, exit};
+use replicator::admin::{ErrorReport, Job, exit};
 
 use super::domain::Domain;
 use super::plan::is_on;
 use super::refusal::Refusal;
 use super::survey::Hosts;
-use crate::cli::GuestHandoff;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::clock::{Deadline, pause};
 use crate::context::{Context, Failure};
@@ -74,14 +73,12 @@ impl Handoff<'_> {
             "--run-dir".into(),
             context.run_dir.clone(),
         ];
-        let words = [
-            "--node",
-            here,
-            "guest-handoff",
-            "--",
-            self.resource,
-            self.domain,
-        ];
+        let job = Job::Handoff {
+            resource: self.resource.to_owned(),
+            domain: self.domain.to_owned(),
+        };
+        let job = serde_json::json!(job).to_string();
+        let words = ["--node", here, "worker", &job];
         paths
             .map(OsString::from)
             .into_iter()
@@ -90,12 +87,11 @@ impl Handoff<'_> {
     }
 }
 
-/// The hidden verb `guest-handoff`.
+/// Carries out a [`Job::Handoff`].
 ///
 /// # Errors
 /// If the guest must stay paused.
-pub(crate) fn run_handoff(context: &Context, arguments: &GuestHandoff) -> Result<u8, Failure> {
-    let GuestHandoff { resource, domain } = arguments;
+pub(crate) fn run_handoff(context: &Context, resource: &str, domain: &str) -> Result<u8, Failure> {
     let hosts = &Hosts::find(context)?;
     if context.dry_run {
         return put_plan(context, &[format!("{domain}: define it on {}", hosts.peer)]);

@@ -28,12 +28,12 @@ use crate::context::{Context, Failure};
 use crate::operations::replica::beside::{metadata_len, place};
 use crate::operations::replica::create_md::{failed, is_same};
 
-/// Carries out the order that is on standard input.
+/// Carries out an order of the daemon.
 ///
 /// # Errors
 /// If nobody reads the answer.
-pub(crate) fn run_disks_part(context: &Context) -> Result<u8, Failure> {
-    answer_order(context, carry_out)
+pub(crate) fn run_disks_part(context: &Context, order: &DiskOrder) -> Result<u8, Failure> {
+    answer_order(context, order, carry_out)
 }
 
 fn carry_out(context: &Context, order: &DiskOrder) -> Result<PartReport, ErrorReport> {

@@ -10,14 +10,13 @@
 //! even then.
 
 use std::fs::File;
-use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    DiskOrigin, ErrorId, ErrorReport, PartOrder, PartReport, PartStep, REQUEST_LEN_MAX,
-    ResourceStatus, Response, Verb, exit,
+    DiskOrigin, ErrorId, ErrorReport, PartOrder, PartReport, PartStep, ResourceStatus, Response,
+    Verb, exit,
 };
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
@@ -38,17 +37,18 @@ use crate::operations::replica::create_md::{
     self, Forget, Holds, check_no_user, check_no_writer, data_len, is_same, open_locked,
 };
 
-/// Carries out the order that is on standard input.
+/// Carries out an order of the daemon.
 ///
 /// # Errors
 /// If nobody reads the answer.
-pub(crate) fn run_part(context: &Context) -> Result<u8, Failure> {
-    answer_order(context, carry_out)
+pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<u8, Failure> {
+    answer_order(context, order, carry_out)
 }
 
-/// Reads an order from standard input, and prints the result of `carry_out` as an answer of the control socket.
-pub(super) fn answer_order<O: serde::de::DeserializeOwned>(
+/// Prints the result of `carry_out` as an answer of the control socket.
+pub(super) fn answer_order<O>(
     context: &Context,
+    order: &O,
     carry_out: fn(&Context, &O) -> Result<PartReport, ErrorReport>,
 ) -> Result<u8, Failure> {
     // Messages of the steps become part of the answer.
@@ -58,7 +58,7 @@ pub(super) fn answer_order<O: serde::de::DeserializeOwned>(
         output: Output::Plain,
         ..context.clone()
     };
-    let answer = match read_order().and_then(|order| carry_out(&context, &order)) {
+    let answer = match carry_out(&context, order) {
         Ok(report) => Response::Part(report),
         // The command talks to two nodes, so the error names this one.
         Err(report) => Response::Error(said_of(&context.local_node(), report)),
@@ -75,17 +75,6 @@ pub(crate) fn said_of(node: &str, report: ErrorReport) -> ErrorReport {
         next: next.collect(),
         ..report
     }
-}
-
-fn read_order<O: serde::de::DeserializeOwned>() -> Result<O, ErrorReport> {
-    let mut text = Vec::new();
-    let limit = u64::try_from(REQUEST_LEN_MAX).unwrap_or(u64::MAX);
-    let read = std::io::stdin().take(limit).read_to_end(&mut text);
-    let order = read.and_then(|_| Ok(serde_json::from_slice(&text)?));
-    order.map_err(|error| {
-        let what = "this is not a request for a node's part of a resource";
-        ErrorReport::new(ErrorId::BadRequest, what, error.to_string())
-    })
 }
 
 /// The order as this node sees it.

@@ -20,7 +20,8 @@ use replicator::types::Role;
 
 pub(crate) use self::omissions::{omissions, warn_of_omissions};
 pub(crate) use self::replace::{Reservation, Source, confirm};
-pub(crate) use self::verbs::snapshot;
+pub(crate) use self::storage::run as run_storage;
+pub(crate) use self::verbs::{finish, snapshot};
 use crate::client::orders::{self, unexpected};
 use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::context::Context;

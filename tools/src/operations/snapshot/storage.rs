@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -24,8 +24,6 @@ use crate::context::{Context, Failure};
 use crate::operations::provision::lvm::{self, Volume};
 use crate::operations::provision::{said_of, try_reflink};
 
-const ORDER_LEN_MAX: u64 = 16 << 20;
-
 /// From this use on, a thick snapshot or a thin pool counts as filling up. No snapshot is added to a pool that is full.
 const FILLING_PERCENT: u8 = 80;
 pub(super) const FULL_PERCENT: u8 = 95;
@@ -37,8 +35,8 @@ const STAGE_LEN: usize = 16 << 20;
 const ROOM_MIN: u64 = 64 << 20;
 
 /// Carries out the order, and prints the answer in the form of the control socket.
-pub(super) fn run(context: &Context) -> Result<u8, Failure> {
-    let answer = match carry_out() {
+pub(crate) fn run(context: &Context, order: StorageOrder) -> Result<u8, Failure> {
+    let answer = match carry_out(order) {
         Ok(snapshots) => Response::Snapshots(Box::new(SnapshotReport {
             snapshots,
             ..SnapshotReport::default()
@@ -49,12 +47,7 @@ pub(super) fn run(context: &Context) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-fn carry_out() -> Result<Vec<SnapshotInfo>, ErrorReport> {
-    let input = io::BufReader::new(io::stdin().take(ORDER_LEN_MAX));
-    let mut order: StorageOrder = serde_json::from_reader(input).map_err(|error| {
-        let what = "this is not a request about snapshots";
-        ErrorReport::new(ErrorId::BadRequest, what, error.to_string())
-    })?;
+fn carry_out(mut order: StorageOrder) -> Result<Vec<SnapshotInfo>, ErrorReport> {
     let lock =
         || Flock::lock(File::open(&order.lock)?, FlockArg::LockExclusive).map_err(|it| it.1.into());
     let changes = matches!(order.step, StorageStep::Take | StorageStep::Remove);

@@ -34,7 +34,9 @@ pub(crate) fn snapshot(context: &Context, verb: &SnapshotVerb) -> Result<u8, Fai
         SnapshotVerb::Remove(arguments) => remove(context, arguments),
         SnapshotVerb::Rollback(arguments) => rollback(context, arguments),
         SnapshotVerb::Clone(arguments) => clone(context, arguments),
-        SnapshotVerb::Storage => storage::run(context),
+        SnapshotVerb::Storage => {
+            storage::run(context, crate::client::read_job(std::io::stdin().lock())?)
+        }
         SnapshotVerb::Finish(it) => finish(context, &it.resource),
     }
 }
@@ -276,7 +278,7 @@ fn roll_back(
 }
 
 /// Ends a recorded replacement if nothing is half written, and otherwise finishes it if it is a rollback.
-fn finish(context: &Context, resource: &str) -> Result<u8, Failure> {
+pub(crate) fn finish(context: &Context, resource: &str) -> Result<u8, Failure> {
     let reservation = Reservation::take(context, resource)?;
     match reservation.origin().cloned() {
         Some(_) if !reservation.is_half_written() => reservation.end()?,

@@ -1,0 +1,50 @@
+//! What a daemon asks of its worker, `twinadm worker`. The worker answers with lines of [`Response`](super::Response).
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::operation::Operation;
+use super::provision::{DiskOrder, PartOrder, RemoveStep};
+use super::snapshot::StorageOrder;
+
+/// Work that may hang in LVM, libvirt or a filesystem, and so gets a process of its own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the jobs explain their fields")]
+pub enum Job {
+    /// Create this node's part of a resource.
+    Part(PartOrder),
+    /// Create or extend disks.
+    Disks(DiskOrder),
+    /// Remove this node's part of a resource.
+    Remove { resource: String, step: RemoveStep },
+    /// Work on the snapshots that preserve these disks during a resync.
+    ResyncSnapshot {
+        step: ResyncSnapshotStep,
+        disks: Vec<PathBuf>,
+    },
+    /// Work on named snapshots.
+    Storage(StorageOrder),
+    /// Finish or undo what an interrupted operation has left.
+    Recover(Box<Operation>),
+    /// Give the peer the definition of a guest whose disks were just pivoted.
+    Handoff { resource: String, domain: String },
+}
+
+/// A step of [`Job::ResyncSnapshot`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ResyncSnapshotStep {
+    /// Take the snapshots.
+    Take {
+        /// How much the resync will copy.
+        bytes: u64,
+    },
+    /// Check whether they are usable.
+    Look,
+    /// Remove them.
+    Drop,
+}

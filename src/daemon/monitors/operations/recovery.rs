@@ -1,0 +1,161 @@
+//! Finishes or undoes what an interrupted operation has left: a paused or frozen guest, or a locked resource.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use replicator::admin::{Job, Operation, UndoAction};
+use replicator::io::clock;
+use replicator::types::{Instant, ResourceId, Role, ViewNumber};
+
+use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::operations::{store, undo, worker};
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
+use crate::policy::operations::exclusion::{conflicts, lock_of};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Pause after an attempt that did not succeed. It doubles up to [`Remedy::pause_max`].
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+pub(crate) struct OperationRecovery {
+    settings: Arc<Settings>,
+    board: Board,
+    /// The count of changes to the records at the last pass.
+    seen: Option<u64>,
+    has_work: bool,
+    /// By resource and start time, which a worker's record shares with the one that it resumes.
+    attempts: BTreeMap<(String, u64, Remedy), Attempts>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Remedy {
+    /// The daemon thaws or resumes the guest.
+    Undo,
+    /// A worker looks after the guest.
+    RecoverGuest,
+    /// A worker completes the volumes, if it can. In a new view it is tried again at once.
+    RecoverVolumes(ViewNumber),
+}
+
+#[derive(Default)]
+struct Attempts {
+    running: Option<JoinHandle<()>>,
+    pause: Duration,
+    retry_at: Instant,
+}
+
+impl Remedy {
+    fn pause_max(self) -> Duration {
+        match self {
+            Self::Undo => PAUSE_MIN,
+            Self::RecoverGuest => Duration::from_secs(15),
+            Self::RecoverVolumes(_) => Duration::from_secs(300),
+        }
+    }
+
+    fn apply(self, settings: &Settings, board: &Board, record: Operation) {
+        if self == Self::Undo {
+            return undo::settle(settings, board, &record.id);
+        }
+        let resource = record.resource.clone();
+        let started = worker::start(settings, &Job::Recover(Box::new(record)));
+        if let Err(error) = started.and_then(|it| it.wait_with_output()) {
+            tracing::error!(%error, resource, "twinadm cannot be run to finish an interrupted operation");
+        }
+    }
+}
+
+impl OperationRecovery {
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            seen: None,
+            has_work: false,
+            attempts: BTreeMap::new(),
+        }
+    }
+
+    fn remedy(&self, record: &Operation, all: &[Operation]) -> Option<Remedy> {
+        let owes = |action| {
+            record.node == self.settings.name() && record.undo.iter().any(|it| it.action == action)
+        };
+        if owes(UndoAction::Thaw) || owes(UndoAction::Resume) {
+            return Some(Remedy::Undo);
+        }
+        if owes(UndoAction::Recover) {
+            return Some(Remedy::RecoverGuest);
+        }
+        lock_of(all, &record.resource).filter(|it| it.id == record.id)?;
+        self.board.read(|board| {
+            let engine = &board
+                .shard_state(ResourceId::of_name(&record.resource))?
+                .engine;
+            (engine.role == Role::Primary).then_some(Remedy::RecoverVolumes(engine.view))
+        })
+    }
+}
+
+impl Monitor for OperationRecovery {
+    fn name(&self) -> &'static str {
+        "task-recovery"
+    }
+
+    fn interval(&self) -> Duration {
+        match self.has_work {
+            true => CHECK_INTERVAL,
+            false => IDLE,
+        }
+    }
+
+    fn has_news(&self, board: &BoardState) -> bool {
+        self.seen != Some(board.operations.changes)
+    }
+
+    fn run(&mut self) {
+        if self.seen.is_none() {
+            undo::import_released(&self.settings, &self.board);
+        }
+        store::reap(&self.settings, &self.board);
+        self.seen = Some(self.board.read(|board| board.operations.changes));
+        let all = store::records(&self.board);
+        self.has_work = all.iter().any(|it| it.is_running() || it.needs_recovery());
+        let mut earlier = std::mem::take(&mut self.attempts);
+        for record in all.iter().filter(|it| it.needs_recovery()) {
+            let Some(remedy) = self.remedy(record, &all) else {
+                continue;
+            };
+            let key = (record.resource.clone(), record.started_unix_millis, remedy);
+            let attempts = earlier.remove(&key).unwrap_or_default();
+            let attempts = self.attempts.entry(key).or_insert(attempts);
+            let is_busy = record.is_running()
+                || all
+                    .iter()
+                    .any(|it| it.is_running() && conflicts(it, record));
+            if attempts.is_due(remedy) && !is_busy {
+                let (settings, board, record) = (
+                    Arc::clone(&self.settings),
+                    self.board.clone(),
+                    record.clone(),
+                );
+                let apply = move || remedy.apply(&settings, &board, record);
+                // Without a thread, the next pass tries again.
+                attempts.running = spawn_named("task-remedy", STACK_LEN, apply).ok();
+            }
+        }
+    }
+}
+
+impl Attempts {
+    fn is_due(&mut self, remedy: Remedy) -> bool {
+        if self.running.take_if(|it| it.is_finished()).is_some() {
+            self.pause = (self.pause * 2).clamp(PAUSE_MIN, remedy.pause_max());
+            self.retry_at = clock::now().plus(self.pause);
+        }
+        self.running.is_none() && clock::now() >= self.retry_at
+    }
+}

@@ -1,0 +1,108 @@
+//! Lets an operation begin once no conflicting one runs on either host.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorReport, Operation, Response};
+use replicator::io::clock;
+use replicator::types::NodeId;
+
+use super::reconcile::{self, PeerError};
+use super::{Operations, store, text};
+use crate::daemon::net::request::Answers;
+use crate::daemon::os::process_stat::ProcessStat;
+use crate::policy::operations::exclusion::{Obstacle, obstacle};
+use crate::policy::operations::lifecycle;
+
+/// How long to wait for a conflicting operation, unless the client names a timeout.
+pub(super) const WAIT: Duration = Duration::from_secs(5);
+
+/// The same for one that only cleans up after a command that was killed.
+const WAIT_FOR_RECOVERY: Duration = Duration::from_secs(60);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// When both nodes have backed off, the first one retries sooner, and wins.
+const RETRY_INTERVAL_FIRST: Duration = Duration::from_millis(10);
+
+/// How long to retry a peer that sends beacons but does not answer, or that is admitting an operation itself.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What happens once nothing is in the way.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Record,
+    CheckOnly,
+}
+
+pub(super) fn admit(
+    it: Operations<'_>,
+    new: &Operation,
+    mode: Mode,
+    timeout: Option<Duration>,
+    answers: &mut dyn Answers,
+) -> Result<(), ErrorReport> {
+    let began = clock::now();
+    loop {
+        let starting = &it.settings.operations().starting;
+        starting
+            .lock()
+            .extend((mode == Mode::Record).then(|| new.clone()));
+        let found = attempt(it, new, mode);
+        starting.lock().retain(|it| it.id != new.id);
+        let Some((obstacle, other)) = found else {
+            return Ok(());
+        };
+        let wait = timeout.unwrap_or_else(|| default_wait(new, &other));
+        let (wait, pause) = match (obstacle, it.settings.node()) {
+            (Obstacle::Incomplete, _) => return Err(text::half_written(new, &other)),
+            (Obstacle::Running, _) => (wait, RETRY_INTERVAL),
+            (Obstacle::Starting, NodeId::A) => (wait.max(PEER_TIMEOUT), RETRY_INTERVAL_FIRST),
+            (Obstacle::Starting, _) => (wait.max(PEER_TIMEOUT), RETRY_INTERVAL),
+        };
+        let message = format!("waiting for {}", text::name(&other));
+        if clock::now().since(began) >= wait
+            || answers.send(&Response::Progress { message }).is_err()
+            || it
+                .board
+                .wait(pause, |board| board.stopping.then_some(()))
+                .is_some()
+            || answers.is_gone()
+        {
+            return Err(text::excluded(new, &other));
+        }
+    }
+}
+
+fn default_wait(new: &Operation, other: &Operation) -> Duration {
+    let has_ended = |pid| !ProcessStat::of(pid).is_ok_and(|it| !it.is_ending);
+    match other.is_recovery || other.node == new.node && other.pid.is_some_and(has_ended) {
+        true => WAIT_FOR_RECOVERY,
+        false => WAIT,
+    }
+}
+
+fn attempt(it: Operations<'_>, new: &Operation, mode: Mode) -> Option<(Obstacle, Operation)> {
+    let starting = starting_on_peer(it);
+    store::reap(it.settings, it.board);
+    store::note(it.settings, it.board, |records| {
+        let found = obstacle(new, records, &starting).map(|(why, other)| (why, other.clone()));
+        if found.is_none() && mode == Mode::Record {
+            lifecycle::begin(records, new.clone());
+        }
+        found
+    })
+}
+
+/// Also merges the peer's records. Without an answer, those that this node has already decide.
+fn starting_on_peer(it: Operations<'_>) -> Vec<Operation> {
+    let deadline = clock::now().plus(PEER_TIMEOUT);
+    loop {
+        match reconcile::pull(it) {
+            Ok(list) => return list.starting,
+            Err(PeerError::NoAnswer(_)) if clock::now() < deadline => {
+                it.board.wait(RETRY_INTERVAL, |_| None::<()>);
+            }
+            Err(_) => return Vec::new(),
+        }
+    }
+}

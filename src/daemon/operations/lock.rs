@@ -1,0 +1,83 @@
+//! Keeps guests and clients away from a resource with incomplete volumes. Only a process with a reservation gets in.
+
+use std::collections::BTreeSet;
+
+use replicator::admin::{ErrorReport, Operation, OperationState};
+use replicator::types::ResourceId;
+
+use super::store;
+use crate::daemon::shard::api::{ShardCommand, Shards};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+use crate::guests::Stop;
+use crate::policy::operations::exclusion::lock_of;
+use crate::policy::operations::lifecycle;
+
+/// The record that locks the resource on this node.
+pub(crate) fn incomplete(board: &Board, resource: &str) -> Option<Operation> {
+    lock_of(&store::records(board), resource).cloned()
+}
+
+/// Records an operation that an older version has begun, as interrupted. It replaces an earlier one for the same work.
+pub(crate) fn import(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    operation: Operation,
+) -> Result<(), ErrorReport> {
+    let mut new = store::own(settings, operation);
+    new.state = OperationState::Interrupted;
+    store::commit(settings, board, |all| lifecycle::import(all, new))?;
+    enforce_all(settings, board, shards);
+    Ok(())
+}
+
+/// Unlocks a resource that an older version has finished writing.
+pub(crate) fn complete(
+    settings: &Settings,
+    board: &Board,
+    shards: &Shards,
+    resource: &str,
+) -> Result<(), ErrorReport> {
+    store::commit(settings, board, |all| {
+        lifecycle::finish_imported(all, resource)
+    })?;
+    enforce_all(settings, board, shards);
+    Ok(())
+}
+
+/// Closes the records of a resource that was removed.
+pub(crate) fn forget(settings: &Settings, board: &Board, resource: &str) {
+    store::note(settings, board, |all| lifecycle::forget(all, resource));
+}
+
+/// Locks a resource that the shard has just been given, if it has incomplete volumes.
+pub(crate) fn enforce(settings: &Settings, board: &Board, shards: &Shards, name: &str) {
+    enforce_all(settings, board, shards);
+    let all = settings.operations().locked.lock();
+    if all.contains(name) {
+        let (resource, locked) = (ResourceId::of_name(name), true);
+        shards.send(ShardCommand::Lock { resource, locked });
+    }
+}
+
+/// Makes the locks follow the records.
+pub(super) fn enforce_all(settings: &Settings, board: &Board, shards: &Shards) {
+    let mut present = settings.operations().locked.lock();
+    let records = store::records(board);
+    let locks = records.iter().filter(|it| !it.incomplete.is_empty());
+    let wanted: BTreeSet<_> = locks.map(|it| it.resource.clone()).collect();
+    for name in present.symmetric_difference(&wanted) {
+        let (resource, locked) = (ResourceId::of_name(name), wanted.contains(name));
+        shards.send(ShardCommand::Lock { resource, locked });
+        board.update(|board| {
+            let guest = &mut board.resource(resource).guest;
+            if locked {
+                guest.begin_stop(Stop::KeptOff);
+            } else {
+                guest.end_stop();
+            }
+        });
+    }
+    *present = wanted;
+}

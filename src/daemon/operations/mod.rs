@@ -1,0 +1,44 @@
+//! The records of long changes to resources. [`crate::policy::operations`] makes the decisions.
+//!
+//! | file | job |
+//! |---|---|
+//! | `store.rs` | keeps the records durable, and notices dead processes |
+//! | `admission.rs` | exclusion across both hosts |
+//! | `requests.rs` | serves `twinadm` and the peer |
+//! | `gate.rs` | makes an operation of a single request |
+//! | `reconcile.rs` | exchanges records with the peer |
+//! | `lock.rs` | keeps clients and guests away from incomplete volumes |
+//! | `undo.rs` | guests that the daemon has paused or frozen |
+//! | `worker.rs` | starts the worker process |
+//! | `report.rs` | `status` and `events2` |
+//! | `text.rs` | refusals and problems |
+
+mod admission;
+mod gate;
+mod lock;
+pub(crate) mod reconcile;
+pub(crate) mod report;
+mod requests;
+pub(crate) mod store;
+mod text;
+pub(crate) mod undo;
+pub(crate) mod worker;
+
+pub(crate) use self::gate::guard;
+pub(crate) use self::lock::{complete, enforce, forget, import, incomplete};
+pub(crate) use self::reconcile::is_peer_older;
+pub(crate) use self::requests::answer;
+pub(crate) use self::undo::owe;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+
+/// The handles for work that involves the peer.
+#[derive(Clone, Copy)]
+pub(crate) struct Operations<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) shards: &'a Shards,
+    pub(crate) peers: &'a PeerClient,
+}

@@ -1,0 +1,217 @@
+//! Exchanges records with the peer. They travel only in answers, since a request is too short for them.
+//!
+//! Invariant: a node that may be promoted without force knows the incomplete volumes of its replica. The Primary waits
+//! for it before it writes to them, before the peer joins `in_sync`, and before a replaced peer gets its vote.
+
+use std::time::Duration;
+
+use replicator::admin::{Command, ErrorId, ErrorReport, OperationList, OperationRequest, Reply};
+use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
+
+use super::{Operations, lock, store};
+use crate::controller::EngineReport;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
+use crate::policy::operations::lifecycle;
+use crate::policy::operations::merge::{Authority, Standing, covers, merge};
+
+const PULL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Includes a call back to this node, and a write to the peer's disk.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long to wait until a peer has stored a lock, or has left the view.
+const SHARE_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PeerError {
+    #[error("its version records no operations")]
+    Older,
+    #[error("it is unreachable")]
+    Away,
+    /// It sends beacons, so its operations may still run.
+    #[error("{0}")]
+    NoAnswer(String),
+}
+
+pub(crate) fn is_peer_older(board: &Board) -> bool {
+    board.read(|board| board.operations.is_peer_older)
+}
+
+pub(crate) fn is_peer_seen(settings: &Settings, board: &BoardState) -> bool {
+    (board.node.as_ref()).is_some_and(|it| it.voters[settings.peer().index()].seen)
+}
+
+/// The records of this node.
+pub(super) fn list(settings: &Settings, board: &Board) -> OperationList {
+    store::reap(settings, board);
+    let mut list = OperationList::default();
+    settings.name().clone_into(&mut list.node);
+    // Before the records: an operation enters those before it leaves this list.
+    list.starting
+        .clone_from(&settings.operations().starting.lock());
+    let resources = settings.resources().all();
+    board.read(|board| {
+        list.version = (settings.started().to_bits(), board.generation);
+        list.operations = board.operations.records.to_vec();
+        list.store_error.clone_from(&board.operations.store_error);
+        let served = resources.iter().filter_map(|resource| {
+            let engine = &board.shard_state(resource.id())?.engine;
+            let is_in_sync = engine.peer_disk == DiskState::UpToDate
+                && counts_on_peer(settings, board, resource.id());
+            (engine.role == Role::Primary).then(|| (resource.name.clone(), is_in_sync))
+        });
+        list.served = served.collect();
+    });
+    list
+}
+
+/// Merges the peer's records into this node's.
+pub(super) fn pull(it: Operations<'_>) -> Result<OperationList, PeerError> {
+    ask(it, OperationRequest::List, PULL_TIMEOUT)
+}
+
+/// Has both nodes merge each other's records.
+pub(crate) fn exchange(it: Operations<'_>) -> Result<OperationList, PeerError> {
+    let mut theirs = ask(it, OperationRequest::Refresh, EXCHANGE_TIMEOUT)?;
+    match theirs.peer_error.take().or(theirs.store_error.take()) {
+        Some(why) => Err(PeerError::NoAnswer(why)),
+        None => Ok(theirs),
+    }
+}
+
+fn ask(
+    it: Operations<'_>,
+    request: OperationRequest,
+    timeout: Duration,
+) -> Result<OperationList, PeerError> {
+    let Operations {
+        settings, board, ..
+    } = it;
+    let answer = match it.peers.ask_peer(Command::Operation { request }, timeout) {
+        Ok(Reply::Operations(theirs)) => Ok(*theirs),
+        Err(report) if report.id != ErrorId::BadRequest.code() => {
+            if board.read(|board| is_peer_seen(settings, board)) {
+                return Err(PeerError::NoAnswer(report.what));
+            }
+            note_peer_away(settings, board);
+            return Err(PeerError::Away);
+        }
+        _ => Err(PeerError::Older),
+    };
+    if is_peer_older(board) != answer.is_err() {
+        board.update(|board| board.operations.is_peer_older = answer.is_err());
+    }
+    let theirs = answer.inspect_err(|_| note_peer_away(settings, board))?;
+    store::learn(settings, board, theirs.version, |own| {
+        merge(settings.name(), own, &theirs.operations, |name| {
+            authority(it, &theirs, name)
+        })
+    });
+    lock::enforce_all(settings, board, it.shards);
+    Ok(theirs)
+}
+
+/// The peer's operations count as interrupted until it says otherwise.
+fn note_peer_away(settings: &Settings, board: &Board) {
+    store::note(settings, board, |all| {
+        lifecycle::interrupt(all, |it| it.node != settings.name())
+    });
+}
+
+fn authority(it: Operations<'_>, theirs: &OperationList, name: &str) -> Authority {
+    let Some(id) = it.settings.resources().named(name).map(|it| it.id()) else {
+        return Authority::Own;
+    };
+    let peer = it.settings.peer();
+    let standing = it.board.read(|board| {
+        let view = board.controller_state(id).and_then(|it| it.view);
+        Standing {
+            is_primary: board
+                .shard_state(id)
+                .is_some_and(|it| it.engine.role == Role::Primary),
+            is_peer_outdated: view
+                .is_some_and(|it| it.primary != peer && !it.in_sync.contains(peer)),
+            follows_peer: theirs.served.get(name) == Some(&true),
+        }
+    });
+    standing.authority()
+}
+
+fn counts_on_peer(settings: &Settings, board: &BoardState, id: ResourceId) -> bool {
+    let view = board.controller_state(id).and_then(|it| it.view);
+    view.is_some_and(|it| it.in_sync.contains(settings.peer()))
+}
+
+/// Has the peer store the incomplete volumes of a resource. An older peer is told by the operation itself.
+pub(crate) fn send_lock(it: Operations<'_>, name: &str) -> Result<(), PeerError> {
+    match exchange(it) {
+        Ok(theirs) if !covers(&theirs.operations, &store::records(it.board), name) => Err(
+            PeerError::NoAnswer("it does not follow this node".to_owned()),
+        ),
+        Ok(_) | Err(PeerError::Older) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Waits until the peer knows the incomplete volumes of a resource, or can rejoin only past [`defer_add`].
+pub(super) fn share_lock(it: Operations<'_>, name: &str) -> Result<(), ErrorReport> {
+    let (id, now) = (ResourceId::of_name(name), replicator::io::clock::now);
+    let deadline = now().plus(SHARE_TIMEOUT);
+    let is_out = |board: &mut BoardState| {
+        let is_connected = board.shard_state(id)?.engine.connection == ConnectionState::Connected;
+        let is_deciding = board.controller_state(id)?.proposal.is_some();
+        (!is_connected && !is_deciding && !counts_on_peer(it.settings, board, id)).then_some(())
+    };
+    while let Err(error) = send_lock(it, name) {
+        if it.board.wait(RETRY_INTERVAL, is_out).is_some() {
+            break;
+        }
+        if now() >= deadline {
+            let peer = it.settings.peer_name();
+            let what = format!("{peer} has not recorded that {name} is being overwritten");
+            return Err(
+                ErrorReport::new(ErrorId::NodeUnreachable, what, error.to_string()).next(format!(
+                    "check {peer}, or go on without it: twinadm disconnect {name}"
+                )),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Holds back the report on which the controller adds the peer to `in_sync`, if volumes are incomplete. A monitor
+/// delivers it after [`send_lock`]; the controller ignores it if that attempt is over by then.
+pub(crate) fn defer_add(
+    settings: &Settings,
+    board: &Board,
+    id: ResourceId,
+    report: EngineReport,
+) -> Option<EngineReport> {
+    let is_add = matches!(report, EngineReport::AddPrepared { .. });
+    if !is_add || lock::incomplete(board, &settings.resource_name(id)).is_none() {
+        return Some(report);
+    }
+    settings
+        .operations()
+        .deferred_adds
+        .lock()
+        .insert(id, report);
+    board.update(|board| board.operations.news += 1);
+    None
+}
+
+/// A host that has lost its state directory may still be in sync, and lacks only its vote to be promoted.
+pub(super) fn before_readmission(it: Operations<'_>) -> Result<(), ErrorReport> {
+    if !it.board.read(|board| is_peer_seen(it.settings, board)) {
+        return Ok(());
+    }
+    exchange(it).ok();
+    let records = store::records(it.board);
+    let served = list(it.settings, it.board).served;
+    let mut locks = records
+        .iter()
+        .filter(|it| !it.incomplete.is_empty() && served.contains_key(&it.resource));
+    locks.try_for_each(|lock| share_lock(it, &lock.resource))
+}

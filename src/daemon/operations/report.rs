@@ -1,0 +1,114 @@
+//! Operations in `status` and `events2`.
+
+use std::io;
+
+use replicator::admin::{Event, EventKind, Operation, Status, StatusReport};
+use serde::Serialize;
+
+use super::store;
+use crate::daemon::net::request::Answers;
+use crate::daemon::state::board::Board;
+
+/// A client of version 0.2.0 reads this as `Response::Status`.
+#[derive(Serialize)]
+#[serde(tag = "reply", rename_all = "kebab-case")]
+enum StatusLine {
+    Status(StatusReport),
+}
+
+/// The records of one resource, or of all.
+pub(crate) fn records_of(board: &Board, resource: Option<&str>) -> Vec<Operation> {
+    let all = store::records(board);
+    all.iter()
+        .filter(|it| it.concerns(resource.unwrap_or_default()))
+        .cloned()
+        .collect()
+}
+
+/// Answers with `status` and the unfinished operations.
+pub(crate) fn send_status(
+    board: &Board,
+    status: Status,
+    resource: Option<&str>,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let mut report = StatusReport::from(status);
+    report.operations = records_of(board, resource);
+    report.operations.retain(Operation::is_unfinished);
+    let mut line = serde_json::to_vec(&StatusLine::Status(report))?;
+    line.push(b'\n');
+    answers.send_line(&line)
+}
+
+pub(crate) fn existing(records: &[Operation], unix_millis: u64) -> impl Iterator<Item = Event> {
+    let unfinished = records.iter().filter(|it| it.is_unfinished());
+    unfinished.map(move |it| event(EventKind::Exists, it, unix_millis))
+}
+
+/// An operation exists while it is unfinished. Its last event says how it has ended.
+pub(crate) fn changes(old: &[Operation], new: &[Operation], unix_millis: u64) -> Vec<Event> {
+    use EventKind::{Change, Create, Destroy};
+    let mut events = Vec::new();
+    for discarded in old
+        .iter()
+        .filter(|it| it.is_unfinished() && new.iter().all(|new| new.id != it.id))
+    {
+        let mut event = event(Destroy, discarded, unix_millis);
+        event.fields.retain(|it| it.0 != "state");
+        events.push(event);
+    }
+    for now in new {
+        let before = old.iter().find(|it| it.id == now.id);
+        let is_same =
+            before.is_some_and(|it| (&it.state, &it.incomplete) == (&now.state, &now.incomplete));
+        let kinds: &[_] = match (before.map(Operation::is_unfinished), now.is_unfinished()) {
+            (None, false) => &[Create, Destroy],
+            (None | Some(false), true) => &[Create],
+            (Some(true), false) => &[Destroy],
+            (Some(true), true) if !is_same => &[Change],
+            (Some(_), _) => &[],
+        };
+        events.extend(kinds.iter().map(|kind| event(*kind, now, unix_millis)));
+    }
+    events
+}
+
+fn event(event: EventKind, it: &Operation, unix_millis: u64) -> Event {
+    let volumes: Vec<_> = it.incomplete.iter().map(u16::to_string).collect();
+    let volumes = volumes.join(",");
+    let fields = [
+        (
+            "name",
+            if it.resource.is_empty() {
+                "all"
+            } else {
+                &it.resource
+            },
+        ),
+        ("task", &it.id),
+        ("kind", it.kind.word()),
+        ("node", &it.node),
+        ("state", it.state.word()),
+        (
+            "incomplete",
+            if volumes.is_empty() { "none" } else { &volumes },
+        ),
+    ];
+    // The name of a resource that does not exist yet is not validated.
+    let word = |value: &str| value.replace(|it: char| !it.is_ascii_graphic(), "?");
+    let progress = it
+        .progress
+        .iter()
+        .flat_map(|it| [("done", it.done_bytes), ("total", it.total_bytes)]);
+    Event {
+        unix_millis,
+        event,
+        object: "operation".to_owned(),
+        fields: fields
+            .map(|(name, value)| (name.to_owned(), word(value)))
+            .into(),
+        statistics: progress
+            .map(|(name, bytes)| (name.to_owned(), bytes.to_string()))
+            .collect(),
+    }
+}

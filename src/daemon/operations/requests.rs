@@ -1,0 +1,157 @@
+//! Serves the requests about operations.
+
+use std::time::Duration;
+
+use replicator::admin::{
+    ErrorId, ErrorReport, Operation, OperationChange, OperationList, OperationRequest,
+    OperationState, Reply,
+};
+use replicator::types::Role;
+
+use super::admission::{Mode, admit};
+use super::{Operations, lock, reconcile, store, text};
+use crate::daemon::net::request::{Answers, Asker};
+use crate::policy::operations::exclusion::preemptor;
+
+pub(crate) fn answer(
+    it: Operations<'_>,
+    request: OperationRequest,
+    timeout: Option<Duration>,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> Result<Reply, ErrorReport> {
+    let (is_local, list) = (asker.relayed_by.is_none(), || {
+        reconcile::list(it.settings, it.board)
+    });
+    let list = match request {
+        OperationRequest::List => list(),
+        OperationRequest::Refresh => {
+            let error = reconcile::pull(it).err();
+            let mut list = list();
+            list.peer_error = error.map(|why| format!("{}: {why}", it.settings.peer_name()));
+            list
+        }
+        OperationRequest::Begin { operation, dry_run } if is_local => {
+            let new = checked(it, *operation, asker)?;
+            let mode = if dry_run {
+                Mode::CheckOnly
+            } else {
+                Mode::Record
+            };
+            admit(it, &new, mode, timeout, answers)?;
+            let mut list = list();
+            list.operations
+                .retain(|it| it.resource == new.resource && it.is_unfinished());
+            list
+        }
+        OperationRequest::Update { id, changes } if is_local => {
+            update(it, &id, &changes)?;
+            OperationList::default()
+        }
+        OperationRequest::Abandon { id, dry_run } => {
+            abandon(it, &id, dry_run)?;
+            OperationList::default()
+        }
+        _ => {
+            let (what, why) = (
+                "the operation is not recorded",
+                "its process runs on another host",
+            );
+            return Err(ErrorReport::new(ErrorId::NotFromElsewhere, what, why));
+        }
+    };
+    Ok(Reply::Operations(Box::new(list)))
+}
+
+fn checked(
+    it: Operations<'_>,
+    operation: Operation,
+    asker: Asker,
+) -> Result<Operation, ErrorReport> {
+    let mut new = store::own(it.settings, operation);
+    let is_known = store::records(it.board).iter().any(|it| it.id == new.id);
+    if is_known
+        || store::lock_path(it.settings, &new.id).is_none()
+        || !new.is_running()
+        || new.needs_recovery()
+    {
+        let why = "it needs a new id, and must not have changed anything yet";
+        return Err(ErrorReport::new(
+            ErrorId::BadValue,
+            "the operation is not recorded",
+            why,
+        ));
+    }
+    new.pid = asker.pid;
+    // After a failover the command is resumed on the other node.
+    if matches!(&new.command[..], [flag, node, ..] if flag == "--node" && *node == new.node) {
+        new.command.drain(..2);
+    }
+    Ok(new)
+}
+
+fn update(it: Operations<'_>, id: &str, changes: &[OperationChange]) -> Result<(), ErrorReport> {
+    use OperationChange::{Data, Incomplete, Step, Undo};
+    let Operations {
+        settings, board, ..
+    } = it;
+    let records = store::records(board);
+    let own =
+        (records.iter()).find(|it| it.id == id && it.node == settings.name() && it.is_running());
+    let own = own.ok_or_else(|| text::unknown(id))?;
+    let has = |is_meant: fn(&OperationChange) -> bool| changes.iter().any(is_meant);
+    if let Some(other) =
+        preemptor(&records, id).filter(|_| has(|it| matches!(it, Step(_) | Incomplete(_))))
+    {
+        return Err(text::preempted(own, other));
+    }
+    let changes_lock = has(|it| matches!(it, Incomplete(_)));
+    if changes_lock {
+        check_primary(it, &own.resource)?;
+    }
+    let edit = store::applying(id, changes);
+    match has(|it| matches!(it, Data(_) | Undo(_) | Incomplete(_))) {
+        true => store::commit(settings, board, edit)?,
+        false => store::note(settings, board, edit),
+    }
+    if changes_lock {
+        lock::enforce_all(settings, board, it.shards);
+        match lock::incomplete(board, &own.resource) {
+            Some(_) => reconcile::share_lock(it, &own.resource)?,
+            // A monitor would do that a moment later, but the next command may be a move.
+            None => drop(reconcile::exchange(it)),
+        }
+    }
+    Ok(())
+}
+
+fn check_primary(it: Operations<'_>, name: &str) -> Result<(), ErrorReport> {
+    let resource = it.settings.resources().named(name);
+    if resource.is_some_and(|resource| it.board.engine(&resource, |it| it.role == Role::Primary)) {
+        return Ok(());
+    }
+    let what = format!("{name} cannot be written on {}", it.settings.name());
+    Err(
+        ErrorReport::new(ErrorId::NoPrimary, what, "this host is not its Primary").next(format!(
+            "run the command on the Primary: twinadm status {name}"
+        )),
+    )
+}
+
+fn abandon(it: Operations<'_>, id: &str, dry_run: bool) -> Result<(), ErrorReport> {
+    let mut result = Ok(());
+    store::commit(it.settings, it.board, |records| {
+        match records.iter_mut().find(|it| it.id == id) {
+            None => result = Err(text::unknown(id)),
+            Some(record) if record.is_running() || !record.incomplete.is_empty() => {
+                result = Err(text::not_abandoned(record));
+            }
+            Some(record) if record.is_unfinished() && !dry_run => {
+                record.state = OperationState::Abandoned;
+                record.undo.clear();
+            }
+            Some(_) => {}
+        }
+    })?;
+    result
+}

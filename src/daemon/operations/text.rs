@@ -1,0 +1,152 @@
+//! Refusals and problems that are about operations.
+
+use replicator::admin::text::quoted;
+use replicator::admin::{
+    Code, ErrorId, ErrorReport, Operation, OperationKind, Problem, UndoAction,
+};
+
+use crate::policy::operations::exclusion::lock_of;
+
+pub(super) fn name(it: &Operation) -> String {
+    format!("{} on {} (task {})", title(it), it.node, it.id)
+}
+
+fn title(it: &Operation) -> String {
+    match it.resource.as_str() {
+        "" => format!("the {}", it.kind.word()),
+        resource => format!("the {} of {resource}", it.kind.word()),
+    }
+}
+
+pub(super) fn excluded(new: &Operation, other: &Operation) -> ErrorReport {
+    let what = format!("{} cannot begin now", title(new));
+    let why = format!("{} is running: {}", name(other), other.command_line());
+    let report = ErrorReport::new(Code::OperationRunning, what, why)
+        .next("run the command again when that has ended: twinadm tasks shows how far it is");
+    let report = how_to_stop(other)
+        .into_iter()
+        .fold(report, ErrorReport::next);
+    match new.resource.is_empty() {
+        true => report.next("or name another resource in the command"),
+        false => report,
+    }
+}
+
+fn how_to_stop(it: &Operation) -> Option<String> {
+    it.pid
+        .map(|pid| format!("to interrupt it, end process {pid} on {}", it.node))
+}
+
+pub(super) fn preempted(own: &Operation, other: &Operation) -> ErrorReport {
+    let what = format!("{} cannot continue", title(own));
+    let why = format!("{} began while {} was unreachable", name(other), own.node);
+    ErrorReport::new(Code::OperationRunning, what, why)
+        .next("check `twinadm tasks`, then run the command again")
+}
+
+pub(super) fn half_written(new: &Operation, lock: &Operation) -> ErrorReport {
+    incomplete(format!("{} cannot begin now", title(new)), lock)
+}
+
+fn incomplete(what: String, lock: &Operation) -> ErrorReport {
+    let why = format!("{} has left {} half written", name(lock), volumes(lock));
+    ways_to_complete(lock).fold(
+        ErrorReport::new(Code::VolumesIncomplete, what, why),
+        ErrorReport::next,
+    )
+}
+
+pub(super) fn not_abandoned(it: &Operation) -> ErrorReport {
+    let what = format!("task {} cannot be abandoned", it.id);
+    if !it.is_running() {
+        return incomplete(what, it);
+    }
+    let report = ErrorReport::new(Code::OperationRunning, what, "it is running");
+    how_to_stop(it).into_iter().fold(report, ErrorReport::next)
+}
+
+pub(super) fn unknown(id: &str) -> ErrorReport {
+    ErrorReport::new(
+        Code::NoSuchTask,
+        format!("there is no task {id}"),
+        "this node has no such record",
+    )
+}
+
+fn volumes(lock: &Operation) -> String {
+    let names = lock
+        .incomplete
+        .iter()
+        .map(|it| format!("{}/{it}", lock.resource));
+    names.collect::<Vec<_>>().join(", ")
+}
+
+fn ways_to_complete(lock: &Operation) -> impl Iterator<Item = String> {
+    let command = lock.command_line();
+    let first = match lock.kind {
+        _ if lock.is_running() => "wait for it: twinadm tasks".to_owned(),
+        _ if !lock.is_interrupted() => {
+            format!("wait for the resync: twinadm wait-sync {}", lock.resource)
+        }
+        _ if lock.command.is_empty() => "repeat the restore or rollback on the Primary".to_owned(),
+        OperationKind::Rollback => {
+            format!("wait; to see why it does not end, on the Primary: {command}")
+        }
+        _ => format!("finish it, on the Primary: {command}"),
+    };
+    let second = "or replace it by another snapshot or a backup".to_owned();
+    [first]
+        .into_iter()
+        .chain(lock.is_interrupted().then_some(second))
+}
+
+/// What `status` on `node` warns about.
+pub(super) fn problems(node: &str, records: &[Operation]) -> Vec<Problem> {
+    let unfinished = || records.iter().filter(|it| it.needs_recovery());
+    let locks = unfinished()
+        .filter(|it| lock_of(records, &it.resource).is_some_and(|lock| lock.id == it.id));
+    let own = unfinished().filter(|it| it.node == node && !it.is_running());
+    locks
+        .map(locked)
+        .chain(own.filter_map(not_undone))
+        .collect()
+}
+
+fn locked(lock: &Operation) -> Problem {
+    let resource = &lock.resource;
+    let what = match lock.kind {
+        OperationKind::Rollback => format!("{resource} is being rolled back"),
+        _ => format!("the content of {resource} is being replaced"),
+    };
+    Problem::new(ErrorId::BeingReplaced, what)
+        .why(format!(
+            "{} may be half written, so no guest or client can use it",
+            volumes(lock)
+        ))
+        .steps(ways_to_complete(lock))
+        .about(resource)
+}
+
+fn not_undone(record: &Operation) -> Option<Problem> {
+    let (undo, resource) = (record.undo.first()?, &record.resource);
+    let cause = record
+        .error
+        .as_deref()
+        .unwrap_or("a command was interrupted");
+    let problem = match undo.action {
+        UndoAction::Thaw => {
+            let domain = &undo.target;
+            let what = format!("the filesystems of {domain} may still be frozen: {cause}");
+            Problem::new(ErrorId::GuestFrozen, what).steps([format!(
+                "check the agent in the guest; this is repeated automatically: virsh domfsthaw {}",
+                quoted(domain)
+            )])
+        }
+        _ => Problem::new(
+            Code::GuestLeftPaused,
+            format!("the guest of {resource} may still be paused: {cause}"),
+        )
+        .steps(["the daemon keeps trying to resume it: twinadm tasks"]),
+    };
+    Some(problem.about(resource))
+}

@@ -1,0 +1,167 @@
+//! Guests that the daemon pauses or freezes for a moment.
+//!
+//! Invariant: from before such a change until it is known to be undone, a record names it.
+
+use std::fs;
+
+use replicator::admin::{
+    ErrorId, ErrorReport, Operation, OperationChange, OperationKind, Undo, UndoAction,
+};
+use replicator::types::Role;
+
+use super::store::{self, Hold};
+use crate::daemon::hypervisor::{GuestAgent, GuestMonitor};
+use crate::daemon::os::process_stat::ProcessStat;
+use crate::daemon::os::state_file;
+use crate::daemon::report::errors::guest_fault;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+use crate::guests::Fault;
+
+const SETTLED: [OperationChange; 2] = [OperationChange::Undo(Vec::new()), OperationChange::Discard];
+
+/// The duty to undo a change. Unless it is settled, a monitor takes it over.
+pub(crate) struct Debt<'a> {
+    hold: Hold<'a>,
+    was_owed: bool,
+}
+
+impl Debt<'_> {
+    /// Whether an earlier command has left the same change behind.
+    pub(crate) fn was_owed(&self) -> bool {
+        self.was_owed
+    }
+
+    /// Notes that the change is undone, or was never made.
+    pub(crate) fn settle(self) {
+        self.hold.note(&SETTLED);
+    }
+}
+
+/// Durably records a change that is about to be made.
+pub(crate) fn owe<'a>(
+    settings: &'a Settings,
+    board: &'a Board,
+    resource: &str,
+    undo: Undo,
+) -> Result<Debt<'a>, ErrorReport> {
+    let mut new = store::own(settings, Operation::new(OperationKind::Cleanup, resource));
+    new.undo.push(undo);
+    let mut debt = None;
+    store::commit(settings, board, |records| {
+        let earlier = (records.iter())
+            .find(|it| (&it.kind, &it.node, &it.undo) == (&new.kind, &new.node, &new.undo));
+        let was_owed = earlier.is_some();
+        debt = Hold::take(settings, board, &earlier.unwrap_or(&new).id)
+            .map(|hold| Debt { hold, was_owed });
+        records.extend((!was_owed).then_some(new));
+    })?;
+    debt.ok_or_else(|| {
+        let what = format!("the guest of {resource} is busy");
+        ErrorReport::new(
+            ErrorId::OrderUnderWay,
+            what,
+            "an earlier freeze or pause has not ended",
+        )
+    })
+}
+
+/// Tries once to thaw or resume the guest of a record that no longer runs. It may wait long for the guest.
+pub(crate) fn settle(settings: &Settings, board: &Board, id: &str) {
+    let Some(hold) = Hold::take(settings, board, id) else {
+        return;
+    };
+    let Some(mut record) = store::records(board).iter().find(|it| it.id == id).cloned() else {
+        return;
+    };
+    record.undo.retain(|undo| {
+        let undone = carry_out(settings, board, &record.resource, undo);
+        !undone.unwrap_or_else(|fault| {
+            record.error = Some(guest_fault(&fault));
+            false
+        })
+    });
+    if record.undo.is_empty() && record.kind == OperationKind::Cleanup {
+        return hold.note(&SETTLED);
+    }
+    store::note(settings, board, |all| {
+        if let Some(own) = all.iter_mut().find(|it| it.id == id) {
+            own.undo.retain(|it| record.undo.contains(it));
+            own.error = record.error;
+        }
+    });
+}
+
+/// Returns whether nothing is left to do.
+fn carry_out(
+    settings: &Settings,
+    board: &Board,
+    resource: &str,
+    undo: &Undo,
+) -> Result<bool, Fault> {
+    let libvirt = settings
+        .config()
+        .node(settings.node())
+        .map_or("", |it| &it.libvirt);
+    match undo.action {
+        UndoAction::Thaw => {
+            let agent = GuestAgent::new(libvirt, &undo.target);
+            agent
+                .thaw()
+                .err()
+                .filter(|_| !agent.is_guest_off())
+                .map_or(Ok(true), Err)
+        }
+        UndoAction::Resume => {
+            let pid = undo
+                .target
+                .parse()
+                .ok()
+                .filter(|pid| ProcessStat::of(*pid).is_ok());
+            let resource = settings
+                .resources()
+                .named(resource)
+                .filter(|_| pid.is_some());
+            let Some((resource, guest)) = resource
+                .as_ref()
+                .and_then(|it| Some((it, it.guest.as_ref()?)))
+            else {
+                return Ok(true);
+            };
+            let shown =
+                board.read(|board| board.resources.get(&resource.id())?.guest.shown.clone());
+            let is_served = board.engine(resource, |it| it.role == Role::Primary);
+            match shown.filter(|it| it.looked) {
+                Some(shown) if shown.pid == pid && is_served => {
+                    GuestMonitor { guest, libvirt }.resume().map(|()| true)
+                }
+                // Another process has got that id.
+                Some(shown) => Ok(shown.pid != pid && (shown.pid.is_some() || !shown.here)),
+                None => Ok(false),
+            }
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Takes over the files in which version 0.2.0 noted a frozen or paused guest.
+pub(crate) fn import_released(settings: &Settings, board: &Board) {
+    for resource in settings.resources().all() {
+        let name = &resource.name;
+        let frozen = settings
+            .state_dir()
+            .join("snapshots")
+            .join(name)
+            .join("frozen");
+        let paused = settings.run_dir().join(format!("{name}.paused"));
+        for (action, path) in [(UndoAction::Thaw, frozen), (UndoAction::Resume, paused)] {
+            let Ok(text) = state_file::read(&path) else {
+                continue;
+            };
+            let target: String = serde_json::from_str(&text).unwrap_or(text);
+            if owe(settings, board, name, Undo::new(action, &target)).is_ok() {
+                fs::remove_file(path).ok();
+            }
+        }
+    }
+}

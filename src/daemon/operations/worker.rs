@@ -1,0 +1,82 @@
+//! Starts `twinadm worker` for a job, so that an LVM or a libvirt that hangs cannot block a thread that the daemon needs.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+
+use replicator::admin::{ErrorId, ErrorReport, Job, REQUEST_LEN_MAX, Response};
+
+use crate::daemon::net::request::Answers;
+use crate::daemon::os::subprocess;
+use crate::daemon::state::settings::Settings;
+
+/// Longest answer line that is passed on: steps and paths.
+const LINE_LEN_MAX: u64 = 4 * REQUEST_LEN_MAX as u64;
+
+/// Starts a worker. Its answers come on its standard output.
+pub(crate) fn start(settings: &Settings, job: &Job) -> io::Result<Child> {
+    let job = serde_json::to_vec(job)?;
+    let beside = settings.program_path().with_file_name("twinadm");
+    let program = match beside.is_file() {
+        true => beside,
+        false => PathBuf::from("twinadm"),
+    };
+    let mut command = subprocess::command(program);
+    command.arg("--config").arg(settings.config_dir());
+    command.arg("--run-dir").arg(settings.run_dir());
+    command.args(["--node", settings.name(), "worker"]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    // A signal that ends the daemon must not end it in the middle of a step.
+    let mut child = command.process_group(0).spawn()?;
+    if let Some(mut pipe) = child.stdin.take() {
+        // If it does not read its input, its answer says what is wrong.
+        pipe.write_all(&job).ok();
+    }
+    Ok(child)
+}
+
+/// Has a worker carry out the job, and passes its answers on.
+///
+/// # Errors
+/// If the client is gone. The job is finished all the same.
+pub(crate) fn run(settings: &Settings, job: &Job, answers: &mut dyn Answers) -> io::Result<()> {
+    let response = match start(settings, job) {
+        Ok(child) => hand_on(child, answers)?,
+        Err(error) => Some(failed(&format!("it cannot be run: {error}"))),
+    };
+    response.map_or(Ok(()), |response| answers.send(&response))
+}
+
+/// Passes the answers of `child` on until it ends. If none of them was final, returns the one that is missing.
+fn hand_on(mut child: Child, answers: &mut dyn Answers) -> io::Result<Option<Response>> {
+    let mut gone = Ok(());
+    let mut is_answered = false;
+    if let Some(stdout) = child.stdout.take() {
+        let mut lines = BufReader::new(stdout);
+        let mut line = Vec::new();
+        while !is_answered
+            && (&mut lines)
+                .take(LINE_LEN_MAX)
+                .read_until(b'\n', &mut line)?
+                > 0
+        {
+            let Ok(response) = serde_json::from_slice::<Response>(&line) else {
+                break;
+            };
+            is_answered = response.is_final();
+            // Even if the client is gone, keep reading, so that the child ends after a whole step.
+            gone = gone.and_then(|()| answers.send(&response));
+            line.clear();
+        }
+    }
+    let status = child.wait()?;
+    gone?;
+    Ok((!is_answered).then(|| failed(&format!("it ended with {status}"))))
+}
+
+fn failed(why: &str) -> Response {
+    let what = "twinadm could not do this node's part";
+    let report = ErrorReport::new(ErrorId::PartFailed, what, why);
+    Response::Error(report)
+}

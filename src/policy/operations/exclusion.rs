@@ -1,0 +1,104 @@
+//! Which operations may run together on a resource.
+
+use replicator::admin::{Operation, OperationKind};
+
+/// What an operation does to its resource.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Access {
+    /// Changes which volumes exist, their sizes, or the guest's disks.
+    Layout,
+    /// Exchanges or reverts the disks of one replica.
+    Replica,
+    /// Overwrites the volumes.
+    Write,
+    /// Copies the volumes, or works on such copies.
+    Read,
+    /// Distributes the configuration files.
+    Files,
+    /// Changes the Primary.
+    Role,
+    None,
+}
+
+fn access(kind: &OperationKind) -> Access {
+    use OperationKind as Kind;
+    match kind {
+        Kind::ReplaceDisk | Kind::UndoResync => Access::Replica,
+        Kind::Rollback | Kind::Restore => Access::Write,
+        Kind::Snapshot | Kind::SnapshotRemove | Kind::Clone | Kind::Backup => Access::Read,
+        Kind::Apply => Access::Files,
+        Kind::Move => Access::Role,
+        Kind::Cleanup => Access::None,
+        // The strictest access also suits the kinds of later versions.
+        _ => Access::Layout,
+    }
+}
+
+/// The exclusion table.
+fn excludes(one: &OperationKind, other: &OperationKind) -> bool {
+    use Access::{Files, Layout, None, Read, Replica, Role, Write};
+    let (one, other) = (access(one), access(other));
+    match (one.min(other), one.max(other)) {
+        (_, None) | (Replica, Role) | (Write, Files) => false,
+        (Layout | Replica | Write, _) => true,
+        (Read | Files | Role | None, _) => false,
+    }
+}
+
+/// Whether it would copy a half-written volume, or take one away from the operation that can complete it.
+fn needs_complete_volumes(kind: &OperationKind) -> bool {
+    use OperationKind::{Backup, Protect, Release, Snapshot, VolumeDel};
+    matches!(kind, VolumeDel | Snapshot | Backup | Protect | Release)
+}
+
+/// Whether the two may not run together. A process never excludes itself.
+pub(crate) fn conflicts(one: &Operation, other: &Operation) -> bool {
+    let is_same_process = one.node == other.node && one.pid.is_some() && one.pid == other.pid;
+    let is_of_guest =
+        |it: &Operation| matches!(it.kind, OperationKind::Protect | OperationKind::Release);
+    let is_same_guest = is_of_guest(one)
+        && is_of_guest(other)
+        && !one.subject.is_empty()
+        && one.subject == other.subject;
+    !is_same_process
+        && (one.concerns(&other.resource) || is_same_guest)
+        && excludes(&one.kind, &other.kind)
+}
+
+/// Why an operation may not begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// Another one runs.
+    Running,
+    /// The peer is admitting another one at this moment. Both back off.
+    Starting,
+    /// Another one has left volumes half written.
+    Incomplete,
+}
+
+/// What keeps `new` from beginning, and the operation that causes it.
+///
+/// A node lists `new` as starting before it reads the peer's records and its `starting` ones, and until `new` is
+/// recorded. So of two that begin at once, at least one sees the other.
+pub(crate) fn obstacle<'a>(
+    new: &Operation,
+    records: &'a [Operation],
+    starting: &'a [Operation],
+) -> Option<(Obstacle, &'a Operation)> {
+    let running =
+        |all: &'a [Operation]| all.iter().find(|it| it.is_running() && conflicts(new, it));
+    let incomplete = lock_of(records, &new.resource).filter(|_| needs_complete_volumes(&new.kind));
+    (running(records).map(|it| (Obstacle::Running, it)))
+        .or(incomplete.map(|it| (Obstacle::Incomplete, it)))
+        .or(running(starting).map(|it| (Obstacle::Starting, it)))
+}
+
+/// The newest record that has left volumes of `resource` incomplete.
+pub(crate) fn lock_of<'a>(records: &'a [Operation], resource: &str) -> Option<&'a Operation> {
+    (records.iter()).rfind(|it| it.resource == resource && !it.incomplete.is_empty())
+}
+
+/// The operation that began while the host of the one with `id` was unreachable.
+pub(crate) fn preemptor<'a>(records: &'a [Operation], id: &str) -> Option<&'a Operation> {
+    (records.iter()).find(|it| it.preempts.iter().any(|it| it == id))
+}

@@ -1,0 +1,99 @@
+//! Merges the peer's records into this node's.
+//!
+//! A record belongs to the node that runs it; the other one may only close it once it is interrupted. The incomplete
+//! volumes are the exception: they describe a replica, so they follow the data from the Primary to the Secondary.
+
+use std::collections::BTreeSet;
+
+use replicator::admin::{Operation, OperationState};
+
+/// Whose incomplete volumes describe this node's replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Authority {
+    /// No data come from the peer.
+    Own,
+    /// The replica may hold data of either node.
+    Both,
+    /// The replica equals that of the peer, which is Primary.
+    Peer,
+}
+
+/// What a node knows about the direction in which the data of a resource flow.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Standing {
+    pub(crate) is_primary: bool,
+    /// The newest view has the peer neither as Primary nor in sync.
+    pub(crate) is_peer_outdated: bool,
+    /// The peer says that it is Primary, and that this node is in sync.
+    pub(crate) follows_peer: bool,
+}
+
+impl Standing {
+    pub(crate) fn authority(self) -> Authority {
+        match (self.is_primary || self.is_peer_outdated, self.follows_peer) {
+            (true, _) => Authority::Own,
+            (false, true) => Authority::Peer,
+            (false, false) => Authority::Both,
+        }
+    }
+}
+
+/// The records of `node` after it has read all those of its peer.
+pub(crate) fn merge(
+    node: &str,
+    own: &[Operation],
+    theirs: &[Operation],
+    authority: impl Fn(&str) -> Authority,
+) -> Vec<Operation> {
+    let mut seen = BTreeSet::new();
+    let all = own.iter().chain(theirs).filter(|it| seen.insert(&it.id));
+    let merged = all.filter_map(|record| {
+        let [here, there] = [own, theirs].map(|all| all.iter().find(|it| it.id == record.id));
+        let counted = match authority(&record.resource) {
+            Authority::Own => [here, None],
+            Authority::Both => [here, there],
+            Authority::Peer => [None, there],
+        };
+        let incomplete = volumes_of(counted.into_iter().flatten());
+        let (original, copy) = match record.node == node {
+            true => (here, there),
+            false => (there, here),
+        };
+        let mut merged = match original {
+            Some(original) => original.clone(),
+            // Its node has pruned it, or was replaced.
+            None if incomplete.is_empty() => return None,
+            None => orphan(record),
+        };
+        if let Some(copy) = copy.filter(|it| merged.is_interrupted() && is_closed(it)) {
+            merged.state = copy.state.clone();
+        }
+        merged.incomplete = incomplete.into_iter().collect();
+        Some(merged)
+    });
+    merged.collect()
+}
+
+/// Whether `theirs` lock every volume of `resource` that `own` do.
+pub(crate) fn covers(theirs: &[Operation], own: &[Operation], resource: &str) -> bool {
+    let [theirs, own] =
+        [theirs, own].map(|all| volumes_of(all.iter().filter(|it| it.resource == resource)));
+    own.is_subset(&theirs)
+}
+
+fn volumes_of<'a>(records: impl Iterator<Item = &'a Operation>) -> BTreeSet<u16> {
+    records.flat_map(|it| &it.incomplete).copied().collect()
+}
+
+fn is_closed(record: &Operation) -> bool {
+    !record.is_running() && !record.is_interrupted()
+}
+
+fn orphan(record: &Operation) -> Operation {
+    let mut orphan = record.clone();
+    orphan.undo.clear();
+    if orphan.is_running() {
+        orphan.state = OperationState::Interrupted;
+    }
+    orphan
+}

@@ -1,0 +1,161 @@
+//! `tasks`: lists operations, and resumes or abandons an interrupted one.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::{self, Path};
+use std::process::Command;
+
+use replicator::admin::{
+    Code, ErrorId, ErrorReport, Operation, OperationList, OperationRequest, exit,
+};
+use serde_json::json;
+
+use crate::cli;
+use crate::client::orders::{put_plan, snapshot};
+use crate::context::clock::unix_millis;
+use crate::context::{Context, Failure, Output};
+use crate::operations::task::request;
+use crate::render::tasks::tasks_text;
+
+const SCHEMA: &str = "twinblk.tasks/1";
+
+/// How many finished operations the table has without `--verbose`.
+const RECENT_MAX: usize = 20;
+
+pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Failure> {
+    let list = request(context, context.node.as_deref(), OperationRequest::Refresh)
+        .map_err(explain_older)?;
+    match (&arguments.resume, &arguments.abandon) {
+        (Some(id), _) => resume(context, &list.node, find(&list, id)?),
+        (_, Some(id)) => abandon(context, &list, find(&list, id)?),
+        _ => show(
+            context,
+            list,
+            arguments.resource.as_deref().filter(|it| *it != "all"),
+        ),
+    }
+}
+
+fn explain_older(report: ErrorReport) -> ErrorReport {
+    if report.id != ErrorId::BadRequest.code() {
+        return report;
+    }
+    ErrorReport::new(
+        ErrorId::BadRequest,
+        "the daemon records no tasks",
+        "it runs an older version",
+    )
+    .next("upgrade it, then: twinadm reexec")
+}
+
+fn find<'a>(list: &'a OperationList, id: &str) -> Result<&'a Operation, ErrorReport> {
+    list.operations
+        .iter()
+        .find(|it| it.id == id)
+        .ok_or_else(|| {
+            let why = format!("{} has no record with that id", list.node);
+            ErrorReport::new(Code::NoSuchTask, format!("there is no task {id:?}"), why)
+        })
+}
+
+fn show(context: &Context, list: OperationList, resource: Option<&str>) -> Result<u8, Failure> {
+    let mut all = list.operations;
+    if let Some(name) = resource {
+        // A resource that is removed, or not created yet, is known only by its operations.
+        if !all.iter().any(|it| it.resource == name) {
+            snapshot(context, resource)?;
+        }
+        all.retain(|it| it.concerns(name));
+    }
+    all.sort_by_key(|it| (it.is_unfinished(), it.started_unix_millis));
+    if context.output == Output::Json {
+        let document = json!({ "schema": SCHEMA, "node": list.node, "peer_error": list.peer_error, "operations": all });
+        return context.put_json(&document, false).map(|()| exit::OK);
+    }
+    let verbose = context.verbose > 0;
+    if !verbose {
+        let finished = all.partition_point(|it| !it.is_unfinished());
+        all.drain(..finished.saturating_sub(RECENT_MAX));
+    }
+    match all.is_empty() {
+        true => context.tell("there are no tasks"),
+        false => context.put(&tasks_text(&all, unix_millis(), verbose))?,
+    }
+    if let Some(why) = list.peer_error {
+        context.tell(&format!("this list may lack tasks of {why}"));
+    }
+    Ok(exit::OK)
+}
+
+fn resume(context: &Context, here: &str, task: &Operation) -> Result<u8, Failure> {
+    let refused = |id: Code, why: String| {
+        ErrorReport::new(id, format!("task {} is not resumed", task.id), why)
+    };
+    if task.is_running() {
+        return Err(refused(Code::OperationRunning, "it is running".to_owned()).into());
+    }
+    if !task.is_interrupted() || task.command.is_empty() {
+        let why = format!("it is {}, and has no command to repeat", task.state.word());
+        return Err(refused(Code::NoSuchTask, why).into());
+    }
+    if task.node != here && !task.kind.replaces_content() {
+        let report = refused(
+            ErrorId::NotFromElsewhere.into(),
+            format!("it ran on {}", task.node),
+        );
+        return Err(report
+            .next(format!("run this command on {}", task.node))
+            .into());
+    }
+    context.tell(&task.command_line());
+    let error = command_of(context, task).map_or_else(|error| error, |mut it| it.exec());
+    Err(refused(ErrorId::SystemRefused.into(), error.to_string()).into())
+}
+
+/// The task's command, with the options of this process.
+fn command_of(context: &Context, task: &Operation) -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command
+        .arg("--config")
+        .arg(path::absolute(&context.config_dir)?);
+    command
+        .arg("--run-dir")
+        .arg(path::absolute(&context.run_dir)?);
+    let has = |flags: &[&str]| task.command.iter().any(|it| flags.contains(&it.as_str()));
+    if let Some(node) = context.node.as_ref().filter(|_| !has(&["--node"])) {
+        command.args(["--node", node]);
+    }
+    command.args(context.dry_run.then_some("--dry-run"));
+    command.args((context.output == Output::Json).then_some("--output=json"));
+    command.args((context.yes && !has(&["-y", "--yes"])).then_some("--yes"));
+    command.args(&task.command);
+    if let Some(directory) = task.directory.as_ref().filter(|it| Path::new(it).is_dir()) {
+        command.current_dir(directory);
+    }
+    Ok(command)
+}
+
+fn abandon(context: &Context, list: &OperationList, task: &Operation) -> Result<u8, Failure> {
+    let (id, dry_run) = (task.id.clone(), context.dry_run);
+    // Only its own node can drop what it has to undo.
+    let node = if list.peer_error.is_none() {
+        &task.node
+    } else {
+        &list.node
+    };
+    request(
+        context,
+        Some(node),
+        OperationRequest::Abandon { id, dry_run },
+    )?;
+    let id = &task.id;
+    if dry_run {
+        let step = task.is_unfinished().then(|| format!("abandon task {id}"));
+        return put_plan(context, step.as_slice());
+    }
+    context.tell_result(&match task.is_unfinished() {
+        true => format!("task {id} is abandoned; what it has changed stays"),
+        false => format!("task {id} has ended already"),
+    });
+    Ok(exit::OK)
+}

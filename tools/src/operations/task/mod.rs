@@ -1,0 +1,350 @@
+//! Runs a long verb as an operation that the daemons know.
+//!
+//! ```text
+//! run: exclusion ─▶ survey ── facts ──▶ plan (pure) ── steps ──▶ execute, or print for -n
+//! ```
+//!
+//! Each step is idempotent, and the survey sees what earlier steps did. So the same command resumes an interrupted
+//! one. What a survey cannot see goes into the record before it happens: [`Task::set_data`], [`Task::set_undo`],
+//! [`Task::set_incomplete`].
+
+#[cfg(test)]
+pub(crate) mod crash;
+mod intent;
+mod record;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use replicator::admin::{
+    Code, ErrorId, ErrorReport, Operation, OperationChange, OperationProgress, OperationState,
+    Undo, exit,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub(crate) use self::intent::Intent;
+use self::record::Record;
+pub(crate) use self::record::{request, unfinished};
+use crate::client::orders::put_plan;
+use crate::context::clock::Deadline;
+use crate::context::{Context, Failure, interrupt, progress};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Longest step or error in a record, in characters.
+const TEXT_LEN_MAX: usize = 400;
+
+/// The operations of this process, outermost first.
+static RUNNING: Mutex<Vec<Task>> = Mutex::new(Vec::new());
+
+/// A step of a plan.
+pub(crate) trait Step {
+    /// Its lines for `-n`; there may be none.
+    fn describe(&self) -> String;
+}
+
+impl Step for String {
+    fn describe(&self) -> String {
+        self.clone()
+    }
+}
+
+/// An action with its text.
+impl<A> Step for (A, String) {
+    fn describe(&self) -> String {
+        self.1.clone()
+    }
+}
+
+/// What has become of a plan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Executed {
+    /// It was printed, and this is the exit code.
+    DryRun(u8),
+    Done,
+}
+
+/// A running operation.
+#[derive(Clone)]
+pub(crate) struct Task {
+    /// A nested verb may have other options than its parent.
+    context: Context,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    resource: String,
+    record: Record,
+    previous: Option<Operation>,
+    state: Mutex<State>,
+}
+
+struct State {
+    data: BTreeMap<String, String>,
+    incomplete: Vec<u16>,
+    /// Until then, `previous` stays the one to resume.
+    has_taken_over: bool,
+    next_progress: Deadline,
+}
+
+/// Runs `work` while no conflicting operation runs on either host. Within another operation on the same resource, it
+/// becomes part of that one.
+pub(crate) fn run<T>(
+    context: &Context,
+    intent: Intent,
+    work: impl FnOnce(&Task) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    if let Some(Task { shared, .. }) = current(&intent.operation.resource) {
+        let context = context.clone();
+        return work(&Task { context, shared });
+    }
+    let task = Task::begin(context, &intent)?;
+    locked(&RUNNING).push(task.clone());
+    let result = work(&task);
+    locked(&RUNNING).retain(|it| !Arc::ptr_eq(&it.shared, &task.shared));
+    task.end(&intent, result.as_ref().err());
+    result
+}
+
+/// The operation of this process on `resource`.
+pub(crate) fn current(resource: &str) -> Option<Task> {
+    locked(&RUNNING)
+        .iter()
+        .find(|it| it.shared.resource == resource)
+        .cloned()
+}
+
+/// What [`Task::set_data`] has stored in a record.
+pub(crate) fn data_of<T: DeserializeOwned>(
+    operation: &Operation,
+    key: &str,
+) -> Result<Option<T>, ErrorReport> {
+    parse(operation.data.get(key))
+}
+
+impl Task {
+    fn begin(context: &Context, intent: &Intent) -> Result<Self, ErrorReport> {
+        let new = &intent.operation;
+        let (record, others) = Record::begin(context, new)?;
+        let previous = match &intent.recovers {
+            Some(id) => others.iter().find(|it| it.id == *id && it.needs_recovery()),
+            // One that was killed in its survey has not taken over.
+            None => (others
+                .iter()
+                .filter(|it| it.is_interrupted() && new.resumes(it)))
+            .max_by_key(|it| (it.needs_recovery(), !it.data.is_empty())),
+        };
+        if let (Some(id), None) = (&intent.recovers, previous) {
+            record.update(vec![OperationChange::Discard]).ok();
+            let what = format!("task {id} is not recovered");
+            return Err(ErrorReport::new(
+                Code::NoSuchTask,
+                what,
+                "it has ended meanwhile",
+            ));
+        }
+        interrupt::survive_hangup();
+        progress::OBSERVER.get_or_init(|| note_progress);
+        let incomplete: BTreeSet<_> = others
+            .iter()
+            .flat_map(|it| &it.incomplete)
+            .copied()
+            .collect();
+        let state = State {
+            data: previous.map(|it| it.data.clone()).unwrap_or_default(),
+            incomplete: incomplete.into_iter().collect(),
+            has_taken_over: false,
+            next_progress: Deadline::after(Some(Duration::ZERO)),
+        };
+        let shared = Arc::new(Shared {
+            resource: new.resource.clone(),
+            record,
+            previous: previous.cloned(),
+            state: Mutex::new(state),
+        });
+        let context = context.clone();
+        Ok(Self { context, shared })
+    }
+
+    fn end(&self, intent: &Intent, failure: Option<&Failure>) {
+        use OperationChange::{Discard, End, TakeOver};
+        let error = failure.and_then(|failure| match failure {
+            Failure::Report(it) => Some(shortened(&format!("{}: {}", it.what, it.why))),
+            Failure::Told(exit::OK) => None,
+            Failure::Told(code) => Some(format!("it ended with exit code {code}")),
+            Failure::ReaderGone => Some("its output was closed".to_owned()),
+        });
+        let (state, is_recovery) = (self.state(), intent.recovers.is_some());
+        let can_resume = state.has_taken_over && !state.data.is_empty();
+        let changes = match error {
+            _ if is_recovery && !state.has_taken_over => vec![Discard],
+            _ if can_resume && (is_recovery || error.is_some()) => {
+                vec![End(OperationState::Interrupted, error)]
+            }
+            Some(_) => vec![End(OperationState::Failed, error)],
+            None => {
+                // An inherited undo may need the data.
+                let inherits = !state.has_taken_over && !state.data.is_empty();
+                let data = inherits.then(|| OperationChange::Data(state.data.clone()));
+                data.into_iter()
+                    .chain([TakeOver, End(OperationState::Done, None)])
+                    .collect()
+            }
+        };
+        // A daemon that misses this finds the operation interrupted.
+        self.shared.record.update(changes).ok();
+        interrupt::defer_stop(false);
+    }
+
+    /// Carries out a plan, or prints it for `-n`.
+    pub(crate) fn execute<S: Step>(
+        &self,
+        steps: &[S],
+        mut carry_out: impl FnMut(&S) -> Result<(), Failure>,
+    ) -> Result<Executed, Failure> {
+        if self.context.dry_run {
+            let texts: Vec<_> = steps.iter().map(Step::describe).collect();
+            let lines = texts.iter().flat_map(|it| it.lines()).map(str::to_owned);
+            return put_plan(&self.context, &lines.collect::<Vec<_>>()).map(Executed::DryRun);
+        }
+        for step in steps {
+            match self.begin_step(&step.describe()) {
+                Err(report) if report.id == Code::OperationRunning.code() => {
+                    return Err(report.into());
+                }
+                // A step that needs the daemon reports its absence itself.
+                _ => carry_out(step)?,
+            }
+        }
+        Ok(Executed::Done)
+    }
+
+    /// Names the present step in the record.
+    pub(crate) fn step(&self, text: impl AsRef<str>) {
+        self.begin_step(text.as_ref()).ok();
+    }
+
+    fn begin_step(&self, text: &str) -> Result<(), ErrorReport> {
+        let first = text.lines().next();
+        first.map_or(Ok(()), |it| {
+            self.change(OperationChange::Step(shortened(it)))
+        })
+    }
+
+    /// The interrupted operation that this one resumes.
+    pub(crate) fn previous(&self) -> Option<&Operation> {
+        self.shared.previous.as_ref()
+    }
+
+    /// What this operation, or the one that it resumes, has stored under `key`.
+    pub(crate) fn data<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, ErrorReport> {
+        parse(self.state().data.get(key))
+    }
+
+    /// Durably stores a few KiB for the command that resumes this one. Whoever may read the status can read them.
+    pub(crate) fn set_data<T: Serialize + ?Sized>(
+        &self,
+        key: &str,
+        value: &T,
+    ) -> Result<(), ErrorReport> {
+        let text = serde_json::to_string(value).map_err(|error| {
+            ErrorReport::new(
+                ErrorId::BadValue,
+                "the operation cannot be recorded",
+                error.to_string(),
+            )
+        })?;
+        let mut data = self.state().data.clone();
+        data.insert(key.to_owned(), text);
+        self.change(OperationChange::Data(data))
+    }
+
+    pub(crate) fn clear_data(&self, key: &str) -> Result<(), ErrorReport> {
+        let mut data = self.state().data.clone();
+        data.remove(key);
+        self.change(OperationChange::Data(data))
+    }
+
+    /// The volumes of the resource that may be half written, by whichever operation.
+    pub(crate) fn incomplete(&self) -> Vec<u16> {
+        self.state().incomplete.clone()
+    }
+
+    /// On the Primary: replaces [`Self::incomplete`], durably on each host that could serve the resource.
+    pub(crate) fn set_incomplete(&self, volumes: &[u16]) -> Result<(), ErrorReport> {
+        self.change(OperationChange::Incomplete(volumes.to_vec()))
+    }
+
+    /// Durably records what the daemon undoes if this process ends. Ctrl-Z waits until that is nothing.
+    pub(crate) fn set_undo(&self, undo: &[Undo]) -> Result<(), ErrorReport> {
+        self.change(OperationChange::Undo(undo.to_vec()))?;
+        interrupt::defer_stop(!undo.is_empty());
+        Ok(())
+    }
+
+    /// If this process is killed, the operation runs on while a child has this file open.
+    pub(crate) fn lock_handle(&self) -> Option<File> {
+        self.shared.record.lock_handle()
+    }
+
+    /// Whether a daemon keeps the record.
+    pub(crate) fn is_recorded(&self) -> bool {
+        matches!(self.shared.record, Record::Kept { .. })
+    }
+
+    fn change(&self, change: OperationChange) -> Result<(), ErrorReport> {
+        let (mut state, mut changes) = (self.state(), Vec::new());
+        if !state.has_taken_over {
+            changes.push(OperationChange::TakeOver);
+            if !state.data.is_empty() && !matches!(change, OperationChange::Data(_)) {
+                changes.push(OperationChange::Data(state.data.clone()));
+            }
+        }
+        changes.push(change.clone());
+        if !self.context.dry_run {
+            self.shared.record.update(changes)?;
+            state.has_taken_over = true;
+        }
+        match change {
+            OperationChange::Data(data) => state.data = data,
+            OperationChange::Incomplete(volumes) => state.incomplete = volumes,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        locked(&self.shared.state)
+    }
+}
+
+fn note_progress(progress: OperationProgress) {
+    for task in locked(&RUNNING).iter() {
+        let mut state = task.state();
+        if state.next_progress.is_over() {
+            task.shared.record.note_progress(progress);
+            state.next_progress = Deadline::after(Some(PROGRESS_INTERVAL));
+        }
+    }
+}
+
+fn parse<T: DeserializeOwned>(text: Option<&String>) -> Result<Option<T>, ErrorReport> {
+    text.map(|it| serde_json::from_str(it))
+        .transpose()
+        .map_err(|error| {
+            let what = "the record of an interrupted operation is not understood";
+            ErrorReport::new(ErrorId::BadValue, what, error.to_string())
+                .next("finish it with the version that began it, or abandon it: twinadm tasks")
+        })
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_LEN_MAX).collect()
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,176 @@
+//! The daemon's record of an operation of this process, and the lock file that shows the process to be alive.
+
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::fcntl::{Flock, FlockArg};
+use replicator::admin::{
+    Call, Command, ErrorId, ErrorReport, OPERATION_LOCKS, Operation, OperationChange,
+    OperationList, OperationProgress, OperationRequest, Reply,
+};
+
+use crate::client::orders::unexpected;
+use crate::client::{self, CONNECT_PATIENCE};
+use crate::context::Context;
+
+/// The daemon may wait for its disk and for its peer.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(40);
+
+pub(super) enum Record {
+    Kept {
+        context: Context,
+        lock: LockFile,
+    },
+    /// A dry run, an arbitrator, or a daemon of an older version.
+    Unsupported,
+    /// No daemon could be asked. The verb still checks its input, but nothing can be recorded.
+    Unavailable(ErrorReport),
+}
+
+impl Record {
+    /// Waits until `new` may run. Also returns the unfinished operations of its resource.
+    pub(super) fn begin(
+        context: &Context,
+        new: &Operation,
+    ) -> Result<(Self, Vec<Operation>), ErrorReport> {
+        let locks = context.run_dir.join(OPERATION_LOCKS);
+        if !locks.is_dir() {
+            let record = match client::check_socket(&context.run_dir) {
+                Err(report) => Self::Unavailable(report),
+                Ok(()) => Self::Unsupported,
+            };
+            return Ok((record, Vec::new()));
+        }
+        let (mut operation, dry_run) = (Box::new(new.clone()), context.dry_run);
+        let lock = (!dry_run).then(|| LockFile::create(&locks)).transpose();
+        let lock = lock.map_err(|error| not_locked(&locks, &error))?;
+        operation.id.extend(lock.as_ref().map(|it| it.id.as_str()));
+        let context = context.clone();
+        match request(
+            &context,
+            None,
+            OperationRequest::Begin { operation, dry_run },
+        ) {
+            Ok(list) => Ok((
+                lock.map_or(Self::Unsupported, |lock| Self::Kept { context, lock }),
+                list.operations,
+            )),
+            Err(it) if it.id == ErrorId::BadRequest.code() => Ok((Self::Unsupported, Vec::new())),
+            Err(it) if dry_run && it.id == ErrorId::Permission.code() => {
+                Ok((Self::Unsupported, Vec::new()))
+            }
+            Err(report) => Err(report),
+        }
+    }
+
+    pub(super) fn update(&self, changes: Vec<OperationChange>) -> Result<(), ErrorReport> {
+        self.send(changes, CONNECT_PATIENCE, REPLY_TIMEOUT)
+    }
+
+    /// Does not wait for a daemon that is down.
+    pub(super) fn note_progress(&self, progress: OperationProgress) {
+        self.send(
+            vec![OperationChange::Progress(progress)],
+            Duration::ZERO,
+            Duration::ZERO,
+        )
+        .ok();
+    }
+
+    fn send(
+        &self,
+        changes: Vec<OperationChange>,
+        patience: Duration,
+        wait: Duration,
+    ) -> Result<(), ErrorReport> {
+        match self {
+            Self::Kept { context, lock } => {
+                let id = lock.id.clone();
+                let request = OperationRequest::Update { id, changes };
+                let call = Call::new(Command::Operation { request }, None);
+                client::call_within(context, patience, &call, wait).map(drop)
+            }
+            Self::Unsupported => Ok(()),
+            Self::Unavailable(report) => Err(report.clone()),
+        }
+    }
+
+    pub(super) fn lock_handle(&self) -> Option<File> {
+        match self {
+            Self::Kept { lock, .. } => lock.file.try_clone().ok(),
+            Self::Unsupported | Self::Unavailable(_) => None,
+        }
+    }
+}
+
+/// Sends a request to `node`, or to the daemon of this host.
+pub(crate) fn request(
+    context: &Context,
+    node: Option<&str>,
+    request: OperationRequest,
+) -> Result<OperationList, ErrorReport> {
+    let mut call = Call::new(Command::Operation { request }, node);
+    call.timeout_ms = context
+        .timeout
+        .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
+    let wait = context
+        .timeout
+        .map_or(REPLY_TIMEOUT, |it| it.min(REPLY_TIMEOUT));
+    match client::call(context, &call, wait)? {
+        Reply::Operations(list) => Ok(*list),
+        _ => Err(unexpected()),
+    }
+}
+
+/// The running and interrupted operations of both hosts.
+pub(crate) fn unfinished(context: &Context) -> Result<Vec<Operation>, ErrorReport> {
+    if !context.run_dir.join(OPERATION_LOCKS).is_dir() {
+        return Ok(Vec::new());
+    }
+    match request(context, None, OperationRequest::Refresh) {
+        Ok(list) => Ok(list
+            .operations
+            .into_iter()
+            .filter(Operation::is_unfinished)
+            .collect()),
+        Err(report) if report.id == ErrorId::BadRequest.code() => Ok(Vec::new()),
+        Err(report) => Err(report),
+    }
+}
+
+pub(super) struct LockFile {
+    id: String,
+    path: PathBuf,
+    file: Flock<File>,
+}
+
+impl LockFile {
+    fn create(directory: &Path) -> io::Result<Self> {
+        let id = format!("{:08x}", RandomState::new().hash_one(()) >> 32);
+        let path = directory.join(&id);
+        let file =
+            Flock::lock(File::create_new(&path)?, FlockArg::LockExclusive).map_err(|it| it.1)?;
+        Ok(Self { id, path, file })
+    }
+}
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        fs::remove_file(&self.path).ok();
+    }
+}
+
+fn not_locked(directory: &Path, error: &io::Error) -> ErrorReport {
+    let id = match error.kind() {
+        io::ErrorKind::PermissionDenied => ErrorId::Permission,
+        _ => ErrorId::SystemRefused,
+    };
+    ErrorReport::new(
+        id,
+        "the operation cannot begin",
+        format!("{}: {error}", directory.display()),
+    )
+}

@@ -1,0 +1,79 @@
+//! `twinadm worker`: carries out one [`Job`] of the daemon.
+
+use std::io;
+
+use replicator::admin::{
+    ErrorId, ErrorReport, Job, Operation, RemoveStep, Response, ResyncSnapshotStep, exit,
+};
+use serde::de::DeserializeOwned;
+
+use crate::cli::{self, KeepStep, RemoveHalfStep};
+use crate::client::read_job;
+use crate::context::{Context, Failure};
+use crate::operations::{protect, provision, remove, resync_snapshot, snapshot};
+
+/// The hidden verb `worker`.
+pub(crate) fn worker(context: &Context, arguments: &cli::Worker) -> Result<u8, Failure> {
+    match &arguments.job {
+        Some(text) => carry_out(context, read_job(text.as_bytes())?),
+        None => from_stdin(context, |job| job),
+    }
+}
+
+/// Carries out the job on standard input. A daemon of version 0.2.0 names its kind by a verb, and sends only the rest.
+pub(crate) fn from_stdin<T: DeserializeOwned>(
+    context: &Context,
+    job: fn(T) -> Job,
+) -> Result<u8, Failure> {
+    match read_job(io::stdin().lock()) {
+        Ok(input) => carry_out(context, job(input)),
+        Err(report) => context
+            .put_json(&Response::Error(report), true)
+            .map(|()| exit::OK),
+    }
+}
+
+fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
+    match job {
+        Job::Part(order) => provision::run_part(context, &order),
+        Job::Disks(order) => provision::run_disks_part(context, &order),
+        Job::Remove { resource, step } => {
+            let step = match step {
+                RemoveStep::Erase => RemoveHalfStep::Erase,
+                RemoveStep::Forget => RemoveHalfStep::Forget,
+            };
+            remove::run_remove_part(context, &cli::RemoveHalf { step, resource })
+        }
+        Job::ResyncSnapshot { step, disks } => {
+            let (step, bytes) = match step {
+                ResyncSnapshotStep::Take { bytes } => (KeepStep::Take, bytes),
+                ResyncSnapshotStep::Look => (KeepStep::Look, 0),
+                ResyncSnapshotStep::Drop => (KeepStep::Drop, 0),
+                _ => return Err(unknown("job")),
+            };
+            resync_snapshot::keep_replica(context, &cli::KeepReplica { step, disks, bytes })
+        }
+        Job::Storage(order) => snapshot::run_storage(context, order),
+        Job::Recover(operation) => {
+            let quiet = Context {
+                quiet: true,
+                ..context.clone()
+            };
+            recover(&quiet, &operation)
+        }
+        Job::Handoff { resource, domain } => protect::run_handoff(context, &resource, &domain),
+        _ => Err(unknown("job")),
+    }
+}
+
+fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
+    match &operation.kind {
+        kind if kind.replaces_content() => snapshot::finish(context, &operation.resource),
+        kind => Err(unknown(kind.word())),
+    }
+}
+
+fn unknown(work: &str) -> Failure {
+    let what = format!("this version of twinadm cannot finish that {work}");
+    ErrorReport::new(ErrorId::BadRequest, what, "a later version has begun it").into()
+}

@@ -1,0 +1,130 @@
+//! Formats operations, for `tasks` and `status`.
+
+use replicator::admin::text::{duration, resync_line};
+use replicator::admin::{Operation, ResyncStatus, rfc3339_seconds};
+
+const HEAD: [&str; 7] = [
+    "TASK", "KIND", "RESOURCE", "NODE", "STATE", "STARTED", "TIME",
+];
+
+/// A table of operations. Unfinished and failed ones have details below their row, and with `verbose` all do.
+pub(crate) fn tasks_text(operations: &[Operation], unix_millis: u64, verbose: bool) -> String {
+    let mut rows = vec![(HEAD.map(str::to_owned), Vec::new())];
+    rows.extend(
+        operations
+            .iter()
+            .map(|it| (row(it, unix_millis), details(it, verbose))),
+    );
+    let widths: [usize; HEAD.len()] = std::array::from_fn(|column| {
+        rows.iter()
+            .map(|it| it.0[column].chars().count())
+            .max()
+            .unwrap_or(0)
+    });
+    let entries = rows.iter().map(|(cells, details)| {
+        let padded = cells
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}"));
+        entry(padded.collect::<Vec<_>>().join("  ").trim_end(), details)
+    });
+    entries.collect()
+}
+
+/// An operation on one line, which changes only with its state.
+pub(crate) fn task_line(it: &Operation) -> String {
+    let (kind, state) = (it.kind.word(), it.state.word());
+    printable(&format!(
+        "task {}: {kind} of {} on {}, {state}",
+        it.id,
+        resource(it),
+        it.node
+    ))
+}
+
+/// The lines of an operation in `status`.
+pub(crate) fn task_status(it: &Operation) -> String {
+    entry(&task_line(it), &details(it, false))
+}
+
+fn entry(head: &str, details: &[String]) -> String {
+    (details.iter()).fold(printable(head) + "\n", |text, it| {
+        text + "  " + &printable(it) + "\n"
+    })
+}
+
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, "?")
+}
+
+fn resource(it: &Operation) -> &str {
+    if it.resource.is_empty() {
+        "all"
+    } else {
+        &it.resource
+    }
+}
+
+fn row(it: &Operation, unix_millis: u64) -> [String; HEAD.len()] {
+    let end = it
+        .ended_unix_millis
+        .or(it.is_running().then_some(unix_millis));
+    let time = end.map(|end| duration(end.saturating_sub(it.started_unix_millis) / 1000));
+    let started = rfc3339_seconds(it.started_unix_millis);
+    let time = time.as_deref().unwrap_or("--");
+    [
+        it.id.as_str(),
+        it.kind.word(),
+        resource(it),
+        &it.node,
+        it.state.word(),
+        &started,
+        time,
+    ]
+    .map(str::to_owned)
+}
+
+fn details(it: &Operation, verbose: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    if (verbose || it.is_unfinished()) && !it.command.is_empty() {
+        lines.push(format!("command: {}", it.command_line()));
+    }
+    if it.is_running() || it.is_interrupted() {
+        lines.extend(it.step.iter().map(|step| format!("step: {step}")));
+        lines.extend(it.progress.map(|progress| {
+            let rate = progress.rate_bytes_per_second.filter(|_| it.is_running());
+            resync_line(&ResyncStatus::new(
+                progress.done_bytes,
+                progress.total_bytes,
+                rate,
+                None,
+            ))
+        }));
+    }
+    if !it.incomplete.is_empty() {
+        let volumes = it
+            .incomplete
+            .iter()
+            .map(|nr| format!("{}/{nr}", it.resource));
+        lines.push(format!(
+            "incomplete: {}",
+            volumes.collect::<Vec<_>>().join(", ")
+        ));
+    }
+    lines.extend(it.error.iter().map(|error| format!("error: {error}")));
+    if it.is_interrupted() && !it.command.is_empty() {
+        let host = if it.kind.replaces_content() {
+            "the Primary"
+        } else {
+            &it.node
+        };
+        lines.push(format!(
+            "to finish it, on {host}: twinadm tasks --resume {}",
+            it.id
+        ));
+        if !it.needs_recovery() {
+            lines.push(format!("to forget it: twinadm tasks --abandon {}", it.id));
+        }
+    }
+    lines
+}
