@@ -8,6 +8,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
+use crate::host::files::{Durability, replace_with};
 use crate::host::input_file;
 
 /// How much of a file is read to see how it is encoded.
@@ -33,18 +34,13 @@ pub fn replace_text(path: &Path, text: &str) -> io::Result<()> {
     name.push(format!(".{}.new", std::process::id()));
     let fresh = path.with_file_name(name);
     fs::remove_file(&fresh).ok();
-    let written = write_like(&fresh, text, old).and_then(|()| fs::rename(&fresh, &path));
-    written.inspect_err(|_| drop(fs::remove_file(&fresh)))?;
-    sync_directory_of(&path)
+    replace_with(&path, &fresh, Durability::Durable, |it| {
+        write_like(it, text, old)
+    })
+    .map(drop)
 }
 
-/// Makes it durable that `path` was created, replaced or deleted.
-pub(crate) fn sync_directory_of(path: &Path) -> io::Result<()> {
-    let directory = path.parent().filter(|it| !it.as_os_str().is_empty());
-    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
-}
-
-fn write_like(path: &Path, text: &str, old: Option<File>) -> io::Result<()> {
+fn write_like(path: &Path, text: &str, old: Option<File>) -> io::Result<File> {
     let mode = if old.is_some() { 0o600 } else { 0o666 };
     let mut options = File::options();
     let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
@@ -58,7 +54,7 @@ fn write_like(path: &Path, text: &str, old: Option<File>) -> io::Result<()> {
         old.take(SAMPLE_LEN).read_to_end(&mut sample)?;
     }
     file.write_all(&encode_like(&sample, text))?;
-    file.sync_all()
+    Ok(file)
 }
 
 /// `text` in the encoding of a file that begins with `sample`. Latin-1 becomes UTF-8, which values have to be in.

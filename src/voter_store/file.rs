@@ -16,6 +16,7 @@ use super::layout::{self, ENTRY_LEN, SECTOR_LEN};
 use super::record::{BadField, NodeRecord};
 use crate::controller::{CodecError, VoterRecord};
 use crate::host::bad_sectors::read_by;
+use crate::host::files::replace_private;
 use crate::host::input_file;
 use crate::identity::files::DAEMONS_LOCK;
 
@@ -23,7 +24,6 @@ use crate::identity::files::DAEMONS_LOCK;
 pub const RESOURCES_MAX: usize = 4096;
 
 const STORE_FILE: &str = "voter-store";
-const STORE_FILE_NEW: &str = "voter-store.new";
 const LOCK_FILE: &str = DAEMONS_LOCK;
 
 /// Why a state directory cannot be used.
@@ -486,7 +486,7 @@ impl VoterStore {
         let path = dir.join(STORE_FILE);
         let created = !path.try_exists().map_err(system(&path))?;
         if created {
-            create(dir, &fresh_bytes(identity)).map_err(system(&path))?;
+            replace_private(&path, fresh_bytes(identity)).map_err(system(&path))?;
         }
         let file = OpenOptions::new()
             .read(true)
@@ -650,20 +650,6 @@ fn lock_dir(dir: &Path) -> Result<Flock<File>, OpenStoreError> {
             error: other.into(),
         },
     })
-}
-
-/// Creates the file so that it appears whole or not at all.
-fn create(dir: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = dir.join(STORE_FILE_NEW);
-    let file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&new)?;
-    file.write_all_at(bytes, 0)?;
-    file.sync_all()?;
-    fs::rename(&new, dir.join(STORE_FILE))
 }
 
 /// Makes the names of the file and of its directory durable, since both may be new.

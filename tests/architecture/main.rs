@@ -107,6 +107,7 @@ const ARROWS: &[Arrow] = &[
     arrow("src/seam.rs", "replicator", &["engine", "types"]),
     arrow("src/identity/", "crate", &["identity", "host"]),
     arrow("src/identity/", "replicator", &["types", "protocol"]),
+    arrow("src/host/", "crate", &["host", "config", "guests"]),
     arrow("src/config/", "crate", &["config", "host"]),
     arrow("src/config/", "replicator", &["types", "admin", "meta"]),
     arrow("tools/src/", "replicator", &["types", "meta", "admin"]),
@@ -555,6 +556,8 @@ fn time_comes_from_the_one_clock_that_nobody_slews() {
         .filter(|source| source.path != CLOCKS && daemon.iter().any(|dir| source.is_under(dir)))
     {
         for (number, line) in source.production_lines() {
+            // Like the timeout of poll(2), a timer tells nobody the time.
+            let line = &line.replace("timerfd::ClockId", "");
             for name in clocks.iter().filter(|name| has_word(line, name)) {
                 found.push(format!("{}:{number}: `{name}`", source.path));
             }

@@ -11,7 +11,6 @@
 //! | [`render`] | values to text |
 //! | [`drbd`] | DRBD's formats |
 
-mod capture;
 pub mod cli;
 pub mod client;
 mod commands;

@@ -3,27 +3,18 @@
 //! Invariant: whatever the hook does, the caller gets an answer within its patience, and holds only a few lines of what
 //! the hook prints.
 
-use std::io::{self, PipeReader, Read, Write};
-use std::os::fd::AsFd;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use nix::poll::{PollFd, PollFlags};
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
 use replicator::admin::{ResourceStatus, Status};
-use replicator::io::clock;
-use replicator::io::pidfd::PidFd;
-use replicator::types::Instant;
 use serde::Serialize;
 
-use super::run::{STDIN_LEN_MAX, cannot_run, is_there, reap_later};
+use super::run::{STDIN_LEN_MAX, cannot_run, is_there};
 use super::{DIRECTORY, SCHEMA, defect};
-use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess;
 use crate::daemon::state::settings::Settings;
+use crate::host::program::{Program, ProgramError};
 
 /// How much of the end of a hook's output is kept, in bytes: enough for its last line.
 const OUTPUT_LEN_MAX: usize = 4096;
@@ -64,7 +55,7 @@ struct Asked<'a> {
     peer: &'a str,
     resource: Option<&'a str>,
     reason: &'static str,
-    /// The resource as in `status --json`; null if there is none, or if the line would not fit into a pipe.
+    /// The resource as in `status --json`; null if there is none, or if the line would be too long.
     status: Option<&'a ResourceStatus>,
 }
 
@@ -96,7 +87,7 @@ pub(crate) fn ask_hook(
 }
 
 /// A failure is the answer of the hook at `path` only if its file can be run.
-fn judged(path: &Path, said: io::Result<Said>) -> Said {
+fn judged(path: &Path, said: Result<Said, ProgramError>) -> Said {
     match said {
         Ok(Said::No(words)) => match defect::find(path) {
             Some(defect) => Said::Nothing(cannot_run(defect)),
@@ -136,67 +127,19 @@ fn line_for(subject: Subject<'_>, peer: &str, status: &Status) -> Vec<u8> {
     }
 }
 
-fn ask(mut hook: Command, stdin: &[u8], patience: Duration) -> io::Result<Said> {
-    let deadline = clock::now().plus(patience);
-    let (output, writer) = io::pipe()?;
-    hook.stdout(writer.try_clone()?).stderr(writer);
-    // One signal ends it and all that it started.
-    let mut child = hook.stdin(Stdio::piped()).process_group(0).spawn()?;
-    drop(hook);
-    if let Some(mut pipe) = child.stdin.take() {
-        // A hook need not read it.
-        pipe.write_all(stdin).ok();
-    }
-    let pid = i32::try_from(child.id()).unwrap_or(i32::MAX);
-    let printed = PidFd::open(pid).map(|process| listen(&process, output, deadline));
-    if !matches!(printed, Ok(Some(_))) {
-        // Nobody has waited for the process yet, so its id cannot belong to another one.
-        killpg(Pid::from_raw(pid), Signal::SIGKILL).ok();
-    }
-    let Ok(Some(printed)) = printed else {
-        reap_later(child);
-        printed?;
-        return Ok(Said::Nothing(format!(
+fn ask(hook: Command, stdin: &[u8], timeout: Duration) -> Result<Said, ProgramError> {
+    let hook = Program::from(hook).input(stdin).process_group();
+    match hook.merge_stderr().keep_tail(OUTPUT_LEN_MAX).run(timeout) {
+        Ok(output) if output.status.success() => Ok(Said::Yes),
+        Ok(output) => Ok(Said::No(
+            last_line(&output.stdout).unwrap_or_else(|| output.message()),
+        )),
+        Err(ProgramError::TimedOut { .. }) => Ok(Said::Nothing(format!(
             "it was killed after {} s",
-            patience.as_secs()
-        )));
-    };
-    let status = child.wait()?;
-    Ok(match status.success() {
-        true => Said::Yes,
-        false => Said::No(last_line(&printed).unwrap_or_else(|| format!("it ended with {status}"))),
-    })
-}
-
-/// The end of what the process has printed when it ends; `None` if it still runs at `deadline`. A child that it leaves
-/// in the background may keep the pipe open.
-fn listen(process: &PidFd, output: PipeReader, deadline: Instant) -> Option<Vec<u8>> {
-    let (mut output, mut printed) = (Some(output), Vec::new());
-    let mut chunk = [0; OUTPUT_LEN_MAX];
-    while clock::now() < deadline {
-        // Asked first: what it printed before its end is in the pipe then.
-        let has_ended = process.has_ended();
-        let pipe = output.iter().map(AsFd::as_fd);
-        let fds = [process.as_fd()].into_iter().chain(pipe);
-        let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
-        poll_until(&mut fds, Some(deadline));
-        let has_more = fds.get(1).is_some_and(|it| it.any() == Some(true));
-        drop(fds);
-        match output
-            .as_mut()
-            .filter(|_| has_more)
-            .map(|it| it.read(&mut chunk))
-        {
-            None if has_ended => break,
-            None => {}
-            Some(Ok(0) | Err(_)) => output = None,
-            Some(Ok(len)) => {
-                printed.extend_from_slice(&chunk[..len]);
-                printed.drain(..printed.len().saturating_sub(OUTPUT_LEN_MAX));
-            }
-        }
+            timeout.as_secs()
+        ))),
+        Err(error) => Err(error),
     }
-    process.has_ended().then_some(printed)
 }
 
 /// The last line that is not empty, without anything that a terminal would obey.
@@ -211,6 +154,8 @@ fn last_line(printed: &[u8]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use replicator::io::clock;
+
     use super::*;
 
     const LONG: Duration = Duration::from_secs(60);

@@ -2,24 +2,20 @@
 
 use std::fmt::Display;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
 use thiserror::Error;
 
-use crate::daemon::os::subprocess::ends_within;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::host::program::{Program, ProgramError};
 
 /// Bits of a mode that let others than the owner write.
 const WRITABLE_BY_OTHERS: u32 = 0o022;
 
-/// Least capacity of a pipe. With no more input than this, a hook that reads nothing cannot block the caller.
+/// Longest line that a hook gets on its standard input.
 pub(crate) const STDIN_LEN_MAX: usize = 32 * 1024;
 
 /// Why a hook's file must not be run.
@@ -43,14 +39,12 @@ pub(crate) enum Refusal {
 #[derive(Debug, Error)]
 pub(crate) enum Failure {
     #[error("{}", cannot_run(.0))]
-    NotStarted(io::Error),
+    NotStarted(ProgramError),
     #[error(
         "it was killed after {} s: a hook with more to do must start a background process, and end",
         .0.as_secs()
     )]
     TimedOut(Duration),
-    #[error(transparent)]
-    Wait(io::Error),
     #[error("it ended with {0}")]
     Ended(ExitStatus),
 }
@@ -90,40 +84,22 @@ pub(crate) fn run(
     patience: Duration,
 ) -> Result<(), Failure> {
     debug_assert!(stdin.len() <= STDIN_LEN_MAX);
-    let mut child = hook
-        .envs(variables.iter().copied())
-        .stdin(Stdio::piped())
+    hook.envs(variables.iter().copied());
+    let hook = Program::from(hook).input(stdin).process_group();
+    match hook
         .stdout(Stdio::null())
-        // One signal ends it and all that it started.
-        .process_group(0)
-        .spawn()
-        .map_err(Failure::NotStarted)?;
-    if let Some(mut pipe) = child.stdin.take() {
-        // A hook need not read it.
-        pipe.write_all(stdin).ok();
-    }
-    let ended = ends_within(&child, patience);
-    if !ended {
-        // Nobody has waited for the process yet, so its id cannot belong to another one.
-        let pid = i32::try_from(child.id()).unwrap_or_default();
-        killpg(Pid::from_raw(pid), Signal::SIGKILL).ok();
-        reap_later(child);
-        return Err(Failure::TimedOut(patience));
-    }
-    match child.wait().map_err(Failure::Wait)? {
-        status if status.success() => Ok(()),
-        status => Err(Failure::Ended(status)),
+        .stderr(Stdio::inherit())
+        .run(patience)
+    {
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => Err(Failure::Ended(output.status)),
+        Err(ProgramError::TimedOut { timeout, .. }) => Err(Failure::TimedOut(timeout)),
+        Err(error) => Err(Failure::NotStarted(error)),
     }
 }
 
 pub(crate) fn cannot_run(cause: impl Display) -> String {
     format!("it cannot be run: {cause}")
-}
-
-/// Waits for a killed hook in a thread of its own: one that waits for a hung disk outlives even SIGKILL.
-pub(crate) fn reap_later(mut child: Child) {
-    // Without a thread it stays a zombie, which does no harm.
-    spawn_named("hooks-end", STACK_LEN, move || drop(child.wait())).ok();
 }
 
 #[cfg(test)]

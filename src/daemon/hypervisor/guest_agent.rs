@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use super::virsh::{ANSWER_PATIENCE, Hypervisor, Virsh};
+use super::virsh::{Hypervisor, Virsh};
 use crate::guests::{DomainState, Fault};
-
-const CHANNEL: &str = "org.qemu.guest_agent.0";
+use crate::host::libvirt::Libvirt;
 
 /// Why a freeze did not succeed.
 pub(crate) enum FreezeError {
@@ -27,23 +26,23 @@ impl GuestAgent {
 
     /// Whether the guest runs, and an agent in it has opened its channel.
     pub(crate) fn is_connected(&self) -> Result<bool, Fault> {
-        Ok(self.0.state()? == DomainState::Running && has_agent(&self.0.definition(true)?))
+        Ok(self.0.state()? == DomainState::Running && self.libvirt().has_agent(&self.0.domain)?)
     }
 
     pub(crate) fn freeze(&self, timeout: Duration) -> Result<(), FreezeError> {
-        match self.0.run(&["domfsfreeze", &self.0.domain], timeout) {
-            Ok(_) => Ok(()),
-            Err(Fault::Said(said)) if said.contains("has been disabled") => {
-                Err(FreezeError::Refused(Fault::Said(said)))
-            }
-            Err(fault) => Err(FreezeError::Failed(fault)),
-        }
+        let frozen = self.libvirt().freeze(&self.0.domain, timeout);
+        frozen.map_err(|error| match error.is_refused_by_agent() {
+            true => FreezeError::Refused(error.into()),
+            false => FreezeError::Failed(error.into()),
+        })
     }
 
-    /// libvirt passes this on only when an earlier freeze has been answered.
     pub(crate) fn thaw(&self) -> Result<(), Fault> {
-        let words = ["domfsthaw", &self.0.domain];
-        self.0.run(&words, ANSWER_PATIENCE).map(drop)
+        Ok(self.libvirt().thaw(&self.0.domain)?)
+    }
+
+    fn libvirt(&self) -> Libvirt {
+        Libvirt::new(&self.0.uri)
     }
 
     pub(crate) fn is_guest_off(&self) -> bool {
@@ -52,14 +51,4 @@ impl GuestAgent {
             Ok(DomainState::Off(_)) | Err(Fault::NoDomain)
         )
     }
-}
-
-fn has_agent(definition: &str) -> bool {
-    roxmltree::Document::parse(definition).is_ok_and(|document| {
-        document.descendants().any(|it| {
-            it.has_tag_name("target")
-                && it.attribute("name") == Some(CHANNEL)
-                && it.attribute("state") == Some("connected")
-        })
-    })
 }

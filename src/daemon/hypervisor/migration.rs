@@ -10,9 +10,12 @@ use replicator::admin::text::{duration, resync_line, size};
 use replicator::io::clock;
 use replicator::types::Instant;
 
-use super::virsh::{ANSWER_PATIENCE, Call, Virsh};
+use super::virsh::{ANSWER_PATIENCE, Virsh};
+use crate::daemon::os::subprocess::tied_command;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::guests::Fault;
+use crate::host::libvirt::{Libvirt, LibvirtError, reply};
+use crate::host::program::{Program, Running};
 
 /// Options of every migration. With the last two, QEMU slows a guest down that changes its memory faster than the link
 /// takes it, and gives up if the guest stops for a disk error.
@@ -40,7 +43,7 @@ const ABORT_PATIENCE: Duration = Duration::from_secs(5);
 /// A migration that was begun.
 pub(crate) struct LiveMigration {
     virsh: Virsh,
-    call: Call,
+    call: Running,
     news: Receiver<Progress>,
     watch: Watch,
     /// Ends the thread that asks libvirt when it is dropped.
@@ -76,8 +79,10 @@ impl LiveMigration {
         let (_asking, news) = keep_asking(virsh.clone())?;
         let words = ["migrate"].into_iter().chain(OPTIONS).chain([domain]);
         let words: Vec<&str> = words.chain(target.iter().map(String::as_str)).collect();
+        // It may take hours, and must not outlive this thread.
+        let migrate = Program::from(Libvirt::new(uri).command(tied_command, &words));
         Ok(Self {
-            call: virsh.begin_tied(&words)?,
+            call: migrate.spawn().map_err(LibvirtError::NotRun)?,
             virsh,
             news,
             watch: Watch::new(clock::now()),
@@ -86,7 +91,7 @@ impl LiveMigration {
     }
 
     /// Waits until virsh has ended, at most `patience`. Returns whether it has.
-    pub(crate) fn ends_within(&self, patience: Duration) -> bool {
+    pub(crate) fn ends_within(&mut self, patience: Duration) -> bool {
         self.call.ends_within(patience)
     }
 
@@ -116,7 +121,8 @@ impl LiveMigration {
 
     /// How it has ended. Success means that the target has all of the guest, and that the guest has ended here.
     pub(crate) fn end(self) -> Result<(), Fault> {
-        self.call.end(Duration::ZERO).map(drop)
+        reply("migrate", self.call.finish(Duration::ZERO))?;
+        Ok(())
     }
 
     /// Like [`Self::end`], but gives the migration up first. It may still have succeeded in the last moment.
@@ -124,7 +130,8 @@ impl LiveMigration {
         // If libvirt has not begun it yet, it ends with virsh.
         let words = ["domjobabort", &self.virsh.domain];
         self.virsh.run(&words, ANSWER_PATIENCE).ok();
-        self.call.end(ABORT_PATIENCE).map(drop)
+        reply("migrate", self.call.finish(ABORT_PATIENCE))?;
+        Ok(())
     }
 }
 

@@ -1,11 +1,9 @@
-//! Drives libvirt through `virsh`: the tool that administrators use, without a library to link, and a process that can
-//! be given up when libvirt hangs.
+//! A libvirt domain as a [`Hypervisor`].
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
-use std::process::{Child, Command, Stdio};
+use std::io;
+use std::process::{Child, Stdio};
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -13,9 +11,10 @@ use replicator::types::Instant;
 
 use super::overview::{Answer, Answers, Overview};
 use super::service::Failure;
-use crate::daemon::os::subprocess::{ends_within, tied_command};
+use crate::daemon::os::subprocess::tied_command;
 use crate::guests::definition::names_export;
 use crate::guests::{DomainState, Ended, Fault, PauseReason};
+use crate::host::libvirt::{Libvirt, REPLY_TIMEOUT};
 
 /// What a guest's driver needs from a hypervisor. Each call may take long, and finally ends with a [`Fault`].
 pub(super) trait Hypervisor: Send {
@@ -44,8 +43,7 @@ pub(super) trait Hypervisor: Send {
     fn destroy(&self) -> Result<(), Fault>;
 }
 
-/// Time for an answer: libvirt answers questions at once, or something is wrong with it.
-pub(super) const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_PATIENCE: Duration = REPLY_TIMEOUT;
 
 /// Time to create a guest: memory, disks and networks take a while on a busy host.
 const CREATE_PATIENCE: Duration = Duration::from_secs(60);
@@ -55,12 +53,6 @@ const DESTROY_PATIENCE: Duration = Duration::from_secs(20);
 
 /// How long `virsh event` waits at most, in seconds, in case events no longer reach it.
 const EVENT_PATIENCE: &str = "3600";
-
-/// Most bytes that are read from virsh: enough for the definitions of a thousand guests.
-const OUTPUT_LEN_MAX: u64 = 16 << 20;
-
-/// Separates what is said about several guests. XML cannot contain it.
-const NEXT_GUEST: char = '\u{1e}';
 
 /// What libvirt reports when QEMU has stopped a guest, and has said why too late or never.
 const STOPPED_BY_QEMU: &str = "paused (unknown)";
@@ -196,7 +188,9 @@ impl Virsh {
     /// Starts a process that ends as soon as any guest is started, stopped, paused or resumed, and when libvirt ends.
     pub(super) fn wait_for_event(&self) -> io::Result<Child> {
         let words = ["event", "--event", "lifecycle", "--timeout", EVENT_PATIENCE];
-        self.complete(tied_command("virsh"), &words)
+        Libvirt::new(&self.uri)
+            .command(tied_command, &words)
+            .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
@@ -205,9 +199,15 @@ impl Virsh {
     /// Asks about several guests at once. Those that libvirt does not know are left out, and so are those whose state
     /// will not last.
     pub(super) fn ask_about(&self, domains: &[String]) -> Answers {
-        let (at, question) = (clock::now(), question(domains));
-        let said = self.run_once(&[question.as_str()], ANSWER_PATIENCE);
-        answers_in(&said.unwrap_or_default(), domains, at)
+        let at = clock::now();
+        let commands = domains.iter().flat_map(|it| {
+            [
+                vec!["domstate", "--reason", "--", it],
+                vec!["dumpxml", "--", it],
+            ]
+        });
+        let replies = Libvirt::new(&self.uri).batch(&Vec::from_iter(commands));
+        answers_in(&replies.unwrap_or_default(), domains, at)
     }
 
     /// The definitions for the next start of those `domains` that libvirt knows.
@@ -216,123 +216,18 @@ impl Virsh {
         domains: &[String],
         patience: Duration,
     ) -> Result<BTreeMap<String, String>, Fault> {
-        let question = for_each(domains, |name| {
-            format!("dumpxml --inactive --domain {name}")
-        });
-        let said = self.run_once(&[question.as_str()], patience)?;
-        let definitions = said
-            .split(NEXT_GUEST)
-            .skip(1)
-            .map(|it| it.trim().to_owned());
+        let commands = domains
+            .iter()
+            .map(|it| vec!["dumpxml", "--inactive", "--", it]);
+        let libvirt = Libvirt::new(&self.uri).with_timeout(patience);
+        let definitions = libvirt.batch(&Vec::from_iter(commands))?;
         let all = domains.iter().cloned().zip(definitions);
         Ok(all.filter(|(_, it)| !it.is_empty()).collect())
     }
 
-    fn command(&self, words: &[&str]) -> Command {
-        self.complete(Command::new("virsh"), words)
+    pub(super) fn run(&self, words: &[&str], timeout: Duration) -> Result<String, Fault> {
+        Ok(Libvirt::new(&self.uri).with_timeout(timeout).run(words)?)
     }
-
-    /// Adds the arguments to a command that starts virsh.
-    fn complete(&self, mut virsh: Command, words: &[&str]) -> Command {
-        virsh
-            .args(["--quiet", "--connect", &self.uri])
-            .args(words)
-            .env("LC_ALL", "C")
-            .stdin(Stdio::null());
-        virsh
-    }
-
-    /// Runs virsh. It reports a missing domain also when libvirt ended while it was asked, so then it is asked a
-    /// second time.
-    pub(super) fn run(&self, words: &[&str], patience: Duration) -> Result<String, Fault> {
-        match self.run_once(words, patience) {
-            Err(Fault::NoDomain) => self.run_once(words, patience),
-            said => said,
-        }
-    }
-
-    fn run_once(&self, words: &[&str], patience: Duration) -> Result<String, Fault> {
-        Call::begin(self.command(words))?.end(patience)
-    }
-
-    /// Starts a virsh that may take hours. It is killed if this thread or the daemon ends first.
-    pub(super) fn begin_tied(&self, words: &[&str]) -> Result<Call, Fault> {
-        Call::begin(self.complete(tied_command("virsh"), words))
-    }
-}
-
-/// A virsh that was started.
-pub(super) struct Call {
-    child: Child,
-    /// Readers of its output and its errors: a definition may be longer than a pipe holds.
-    said: [io::Result<JoinHandle<Vec<u8>>>; 2],
-}
-
-impl Call {
-    fn begin(mut virsh: Command) -> Result<Self, Fault> {
-        let mut child = virsh
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .map_err(|error| Fault::Said(format!("virsh cannot be run: {error}")))?;
-        let said = [read(child.stdout.take()), read(child.stderr.take())];
-        Ok(Self { child, said })
-    }
-
-    pub(super) fn ends_within(&self, patience: Duration) -> bool {
-        ends_within(&self.child, patience)
-    }
-
-    /// Waits for its end, at most `patience`, and returns what it has printed.
-    pub(super) fn end(mut self, patience: Duration) -> Result<String, Fault> {
-        if !self.ends_within(patience) {
-            // virsh is given up; libvirt may still do what it was asked for. Its pipes are not read to their end: an
-            // ssh that it has started may keep them open.
-            self.child.kill().ok();
-            self.child.wait().ok();
-            return Err(Fault::TimedOut);
-        }
-        let status = self.child.wait();
-        let [stdout, stderr] = self
-            .said
-            .map(|it| it.map_or_else(|_| String::new(), text_of));
-        match status {
-            Ok(status) if status.success() => Ok(stdout),
-            _ => Err(fault_of(&stderr)),
-        }
-    }
-}
-
-/// Reads everything from a pipe, on a thread.
-fn read(pipe: Option<impl Read + Send + 'static>) -> io::Result<JoinHandle<Vec<u8>>> {
-    let reader = thread::Builder::new().stack_size(64 * 1024);
-    reader.spawn(|| {
-        let mut text = Vec::new();
-        if let Some(pipe) = pipe {
-            pipe.take(OUTPUT_LEN_MAX).read_to_end(&mut text).ok();
-        }
-        text
-    })
-}
-
-fn text_of(reader: JoinHandle<Vec<u8>>) -> String {
-    String::from_utf8_lossy(&reader.join().unwrap_or_default()).into_owned()
-}
-
-/// The fault that virsh reports: the last line that is not empty names the cause.
-fn fault_of(stderr: &str) -> Fault {
-    let lines = stderr.lines().map(|line| {
-        let line = line.trim();
-        line.strip_prefix("error: ").unwrap_or(line)
-    });
-    let said: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
-    if said
-        .iter()
-        .any(|line| line.contains("failed to get domain"))
-    {
-        return Fault::NoDomain;
-    }
-    Fault::Said(said.last().map_or("virsh failed", |line| line).to_owned())
 }
 
 /// `domblkerror`: a line like `vda: no space` for each disk that has one.
@@ -341,34 +236,16 @@ fn disk_error_in(said: &str) -> Option<String> {
     (!errors.is_empty()).then(|| errors.join(", "))
 }
 
-/// The commands that ask about several guests, as one argument of virsh.
-fn question(domains: &[String]) -> String {
-    for_each(domains, |name| {
-        format!("domstate {name} --reason; dumpxml {name}")
-    })
-}
-
-/// One argument of virsh with the `commands` for each domain's quoted name. [`NEXT_GUEST`] precedes each answer.
-fn for_each(domains: &[String], commands: impl Fn(&str) -> String) -> String {
-    let about = domains.iter().map(|domain| {
-        let name = domain.replace('\'', r"'\''");
-        format!("echo '{NEXT_GUEST}'; {}; ", commands(&format!("'{name}'")))
-    });
-    // virsh fails if its last command does.
-    about.chain(["echo".to_owned()]).collect()
-}
-
-/// Parses the answers to [`question`], which was asked `at` this time.
-fn answers_in(said: &str, domains: &[String], at: Instant) -> Answers {
-    let each = said.split(NEXT_GUEST).skip(1).zip(domains);
-    let answers = each.filter_map(|(said, domain)| {
-        let (state, definition) = said.trim().split_once('\n')?;
-        let state = state_of(state).ok()?;
+/// Parses the state and the definition of each domain, which were requested `at` this time.
+fn answers_in(replies: &[String], domains: &[String], at: Instant) -> Answers {
+    let each = replies.as_chunks::<2>().0.iter().zip(domains);
+    let answers = each.filter_map(|([state, definition], domain)| {
+        let state = state_of(state).ok().filter(|_| !definition.is_empty())?;
         let lasts = matches!(
             state,
             DomainState::Running | DomainState::Off(_) | DomainState::Paused(PauseReason::Other)
         );
-        let definition = definition.trim_start().into();
+        let definition = definition.as_str().into();
         let answer = Answer {
             at,
             state,
@@ -490,15 +367,15 @@ mod tests {
     #[test]
     fn one_process_asks_about_all_guests() {
         let domains = ["web", "it's", "gone", "db", "mail"].map(str::to_owned);
-        let asked = question(&domains[1..2]);
-        let name = r"'it'\''s'";
-        let about = format!("echo '\u{1e}'; domstate {name} --reason; dumpxml {name}; echo");
-        assert_eq!(asked, about);
-        let said = "\u{1e}running (booted)\n\n<domain id='1'>\n</domain>\n\n\
-                    \u{1e}shut off (destroyed)\n\n<domain>\n</domain>\n\n\
-                    \u{1e}\u{1e}paused (unknown)\n\n<domain id='2'>\n</domain>\n\n\
-                    \u{1e}paused (user)\n\n<domain id='3'>\n</domain>\n\n";
-        let answers = answers_in(said, &domains, Instant(1));
+        let replies = [
+            ["running (booted)", "<domain id='1'>\n</domain>"],
+            ["shut off (destroyed)", "<domain/>"],
+            ["", ""],
+            ["paused (unknown)", "<domain id='2'/>"],
+            ["paused (user)", "<domain id='3'/>"],
+        ];
+        let replies = replies.map(|it| it.map(str::to_owned));
+        let answers = answers_in(replies.as_flattened(), &domains, Instant(1));
         let found = answers.iter().map(|(name, it)| (&name[..], it.state));
         let expected = [
             ("it's", DomainState::Off(Ended::ByOthers)),
@@ -507,7 +384,7 @@ mod tests {
         ];
         assert_eq!(found.collect::<Vec<_>>(), expected);
         assert_eq!(&*answers["web"].definition, "<domain id='1'>\n</domain>");
-        assert!(answers_in("", &domains, Instant(1)).is_empty());
+        assert!(answers_in(&[], &domains, Instant(1)).is_empty());
     }
 
     #[test]
@@ -518,14 +395,5 @@ mod tests {
             said.as_deref(),
             Some("vda: no space, vdb: unspecified error")
         );
-    }
-
-    #[test]
-    fn what_virsh_complains_of_is_told_on() {
-        let missing = "error: failed to get domain 'nope'\n\n";
-        assert_eq!(fault_of(missing), Fault::NoDomain);
-        let failed = "error: Failed to start domain 'web'\nerror: internal error: no disk\n\n";
-        let said = Fault::Said("internal error: no disk".to_owned());
-        assert_eq!(fault_of(failed), said);
     }
 }

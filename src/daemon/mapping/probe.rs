@@ -5,15 +5,15 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, ExitStatus, Stdio};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use nix::fcntl::OFlag;
 
 use crate::daemon::os::nbd_device::Device;
 use crate::daemon::os::subprocess;
-use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::host::disk_users;
+use crate::host::program::{Output, Program, ProgramError};
 
 /// First argument of a daemon process that only opens the next one exclusively, and syncs the further ones.
 pub(crate) const PROBE: &str = "--probe-device";
@@ -47,16 +47,14 @@ pub(super) fn user(device: &Device) -> io::Result<Option<String>> {
         return Ok(Some(format!("{user} has {} open", node.display())));
     }
     // The last close of a device writes its dirty pages, and meanwhile no process shows it as open.
-    let user = match open_exclusively(device, &nodes).map(|it| it.code()) {
+    let user = match open_exclusively(device, &nodes).map(|it| it.status.code()) {
         Ok(Some(0)) => return Ok(None),
         Ok(Some(code)) if code == i32::from(BUSY) => {
             "LVM, RAID, swap or a mount in another namespace holds it"
         }
         Ok(_) => return Err(io::Error::other("the device cannot be flushed")),
-        Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-            "it is still being written and flushed"
-        }
-        Err(error) => return Err(error),
+        Err(ProgramError::TimedOut { .. }) => "it is still being written and flushed",
+        Err(error) => return Err(io::Error::other(error)),
     };
     Ok(Some(user.to_owned()))
 }
@@ -66,28 +64,21 @@ pub(super) fn user(device: &Device) -> io::Result<Option<String>> {
 pub(super) fn settle(device: &Device) {
     open_exclusively(device, &[]).ok();
     if Path::new("/run/udev/control").exists() {
-        run(subprocess::command("udevadm").arg("settle")).ok();
+        try_run("udevadm", "settle");
     }
 }
 
 /// Older kernels do not load the driver on demand. Whether this has worked shows when it is used.
 pub(super) fn load_driver() {
-    run(subprocess::command("modprobe").arg("nbd")).ok();
+    try_run("modprobe", "nbd");
 }
 
-fn open_exclusively(device: &Device, to_sync: &[PathBuf]) -> io::Result<ExitStatus> {
-    let mut probe = Command::new("/proc/self/exe");
-    run(probe.arg(PROBE).arg(device.node()).args(to_sync))
+fn open_exclusively(device: &Device, to_sync: &[PathBuf]) -> Result<Output, ProgramError> {
+    let probe = Program::new("/proc/self/exe").arg(PROBE);
+    probe.arg(device.node()).args(to_sync).run(CHILD_TIMEOUT)
 }
 
-fn run(command: &mut Command) -> io::Result<ExitStatus> {
-    command.stdin(Stdio::null()).stdout(Stdio::null());
-    let mut child = command.stderr(Stdio::null()).spawn()?;
-    if subprocess::ends_within(&child, CHILD_TIMEOUT) {
-        return child.wait();
-    }
-    child.kill()?;
-    // It may end only when the device answers.
-    spawn_named("probe", WAITER_STACK_LEN, move || child.wait())?;
-    Err(io::ErrorKind::TimedOut.into())
+fn try_run(program: &str, argument: &str) {
+    let program = Program::from(subprocess::command(program));
+    program.arg(argument).run(CHILD_TIMEOUT).ok();
 }

@@ -2,9 +2,11 @@
 //!
 //! Invariant: after a crash at any moment a file has its old text or its new one.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
+
+use crate::host::files;
+pub(crate) use crate::host::files::replace_volatile;
 
 /// Longest file in bytes: a few short lines for each resource that a voter can know.
 const LEN_MAX: u64 = 4 << 20;
@@ -24,29 +26,13 @@ pub(crate) fn read(path: &Path) -> io::Result<String> {
 /// # Errors
 /// If the new text may not be durable; the old one may still be there.
 pub(crate) fn replace(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let fresh = dir.join(format!("{name}.new"));
-    let mut file = File::create(&fresh)?;
-    file.write_all(text.as_bytes())?;
-    // Without this the new name could lead to an empty file after a power cut.
-    file.sync_all()?;
-    fs::rename(&fresh, dir.join(name))?;
-    File::open(dir)?.sync_all()
-}
-
-/// Replaces the text of a file in the run directory, which is in memory: at any moment the file has its old text or its
-/// new one, also for a reader and after SIGKILL, but not after a power cut.
-///
-/// # Errors
-/// If the new text cannot be written; the old one is still there.
-pub(crate) fn replace_volatile(path: &Path, text: &str) -> io::Result<()> {
-    let mut fresh = path.as_os_str().to_owned();
-    fresh.push(".new");
-    fs::write(&fresh, text)?;
-    fs::rename(&fresh, path)
+    files::replace(&dir.join(name), text)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use test_common::TestDir;
 

@@ -33,6 +33,12 @@ pub enum Failure {
     ReaderGone,
 }
 
+impl From<twinblk::host::libvirt::LibvirtError> for Failure {
+    fn from(error: twinblk::host::libvirt::LibvirtError) -> Self {
+        ErrorReport::from(error).into()
+    }
+}
+
 impl From<ErrorReport> for Failure {
     fn from(report: ErrorReport) -> Self {
         Self::Report(Box::new(report))

@@ -16,7 +16,8 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed};
 use crate::daemon::state::settings::Settings;
-use crate::host::output_file::{replace_text, sync_directory_of};
+use crate::host::files::sync_parent;
+use crate::host::output_file::replace_text;
 
 /// Describes this node's files to the node that asks.
 pub(crate) fn list_files(settings: &Settings, asker: Asker) -> Outcome {
@@ -162,14 +163,14 @@ fn write(settings: &Settings, change: &FileChange, is_forced: bool) -> io::Resul
     let path = settings.config_dir().join(&change.name);
     if let Some(directory) = path.parent().filter(|it| !it.exists()) {
         fs::create_dir(directory)?;
-        sync_directory_of(directory)?;
+        sync_parent(directory)?;
     }
     if is_forced && change.from.is_some() {
         fs::copy(&path, path.with_extension("toml.replaced~"))?;
     }
     match &change.to {
         Some(text) => replace_text(&path, text),
-        None => fs::remove_file(&path).and_then(|()| sync_directory_of(&path)),
+        None => fs::remove_file(&path).and_then(|()| sync_parent(&path)),
     }
 }
 

@@ -5,10 +5,9 @@
 //! current files, and these give no running resource another disk. From then on writes cannot be suspended here,
 //! since the next run would let them go on.
 
-use std::io::{self, Read};
+use std::io;
 use std::mem::ManuallyDrop;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
@@ -32,7 +31,6 @@ use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::role::majority::votes_seen;
 use crate::daemon::commands::volume::add::size_in_force;
 use crate::daemon::net::request::Answers;
-use crate::daemon::os::subprocess::ends_within;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::preflight::prepare::held_ports;
 use crate::daemon::preflight::restart_changes::{Harm, Runs, harms};
@@ -43,6 +41,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::state::shutdown::Shutdown;
 use crate::guests::Stop;
+use crate::host::program::{Program, ProgramError};
 
 /// First argument of a program that should only report whether it would start.
 pub(crate) const REHEARSAL: &str = "--rehearse";
@@ -63,7 +62,7 @@ const STORE_PATIENCE: Duration = Duration::from_secs(4);
 const STORE_HANGS: &str = "the disk of the state directory does not answer";
 
 /// How much of the rehearsal's output is read, in bytes.
-const REHEARSAL_WORDS_MAX: u64 = 4096;
+const REHEARSAL_WORDS_MAX: usize = 4096;
 
 /// Answers the client, then has the main thread restart the program: this thread ends with it, and the answer
 /// would be lost.
@@ -362,46 +361,29 @@ fn rehearse(program: &Path, held: &[u16]) -> Result<(), String> {
         );
     }
     let shown = program.display();
-    let failed = |error: io::Error| format!("{shown}: {error}");
     let held: Vec<String> = held.iter().map(u16::to_string).collect();
-    let mut child = Command::new(program)
+    let output = Program::new(program)
         .arg(REHEARSAL)
         .env(HELD_PORTS, held.join(","))
         .args(std::env::args_os().skip(1))
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(failed)?;
-    let ended = ends_within(&child, REHEARSAL_PATIENCE);
-    if !ended {
-        child.kill().map_err(failed)?;
-    }
-    let status = child.wait().map_err(failed)?;
-    if !ended {
-        return Err(format!("{shown} does not say whether it would start"));
-    }
-    if status.success() && said(child.stdout.take()) == WOULD_START {
+        .output_limit(REHEARSAL_WORDS_MAX)
+        .run(REHEARSAL_PATIENCE);
+    let mut output = output.map_err(|error| match error {
+        ProgramError::TimedOut { .. } => format!("{shown} does not say whether it would start"),
+        ProgramError::NotInstalled => format!("{shown}: No such file or directory"),
+        error => format!("{shown}: {error}"),
+    })?;
+    let status = output.status;
+    if status.success() && output.stdout == WOULD_START.as_bytes() {
         return Ok(());
     }
-    let words = said(child.stderr.take());
+    output.stderr.truncate(REHEARSAL_WORDS_MAX);
+    let words = String::from_utf8_lossy(&output.stderr);
     let words = words.trim();
     Err(match words.is_empty() {
         true => format!("{shown} would not start ({status})"),
         false => format!("{shown} would not start:\n{words}"),
     })
-}
-
-/// Output of the rehearsal. What cannot be read is left out.
-fn said(stream: Option<impl Read>) -> String {
-    let mut words = String::new();
-    if let Some(stream) = stream {
-        stream
-            .take(REHEARSAL_WORDS_MAX)
-            .read_to_string(&mut words)
-            .ok();
-    }
-    words
 }
 
 #[cfg(test)]

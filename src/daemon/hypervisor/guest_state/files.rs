@@ -1,14 +1,15 @@
 //! Reads and replaces files with secrets, in directories that QEMU or swtpm may write to.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::Path;
 
 use nix::fcntl::OFlag;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::StateError;
+use crate::host::files::{self, Durability};
 
 /// Names the path in an error.
 pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> StateError {
@@ -49,44 +50,35 @@ pub(super) fn create_dir(path: &Path, mode: u32, mode_above: u32) -> Result<(), 
     let Some(above) = path.parent().filter(|_| !path.is_dir()) else {
         return Ok(());
     };
-    create_dir(above, mode_above, mode_above)?;
-    let created = DirBuilder::new().recursive(true).mode(mode).create(path);
-    created.map_err(at(path))?;
-    sync_parent(path)
+    files::create_dir_all(above, mode_above).map_err(at(above))?;
+    files::create_dir_all(path, mode).map_err(at(path))
 }
 
 /// Replaces a file atomically and durably. Only its owner can read it: the previous one, or that of the directory.
 pub(super) fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
-    let mut fresh = path.as_os_str().to_owned();
-    fresh.push(".twinblk-new");
-    let fresh = PathBuf::from(fresh);
-    let write = || {
+    let write = |fresh: &Path| {
         let directory = path.parent().unwrap_or(path);
         let owner = fs::symlink_metadata(path).or_else(|_| fs::metadata(directory))?;
-        unless_missing(fs::remove_file(&fresh))?;
-        let mut file = options().write(true).create_new(true).open(&fresh)?;
+        unless_missing(fs::remove_file(fresh))?;
+        let mut file = options().write(true).create_new(true).open(fresh)?;
         // libvirt sets the owner, too, when it starts the guest.
         fchown(&file, Some(owner.uid()), Some(owner.gid())).ok();
         file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&fresh, path)
+        Ok(file)
     };
-    write().map_err(at(path))?;
-    sync_parent(path)
+    let fresh = files::with_suffix(path, ".twinblk-new");
+    files::replace_with(path, &fresh, Durability::Durable, write)
+        .map(drop)
+        .map_err(at(path))
 }
 
 /// Removes a file durably, if it exists.
 pub(super) fn remove(path: &Path) -> Result<(), StateError> {
-    match unless_missing(fs::remove_file(path)).map_err(at(path))? {
-        Some(()) => sync_parent(path),
-        None => Ok(()),
-    }
+    files::remove(path).map_err(at(path))
 }
 
 pub(super) fn sync_parent(path: &Path) -> Result<(), StateError> {
-    let directory = path.parent().unwrap_or(path);
-    let synced = File::open(directory).and_then(|it| it.sync_all());
-    synced.map_err(at(directory))
+    files::sync_parent(path).map_err(at(path))
 }
 
 /// Takes the lock that swtpm holds while it uses the state `file`, if swtpm has ever run here.

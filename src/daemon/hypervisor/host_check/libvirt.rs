@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use replicator::types::Platform;
 
-use crate::daemon::hypervisor::virsh::Virsh;
 use crate::daemon::state::settings::Settings;
 use crate::guests::Fault;
 use crate::guests::definition::needs::{Need, network_needs};
 use crate::guests::definition::{pool_path, security_label};
+use crate::host::libvirt::Libvirt;
 use crate::policy::readiness::guest::{Fact, Lack, Supply};
 
 /// Time for an answer. libvirt may first have to ask a new QEMU what it can do.
@@ -20,15 +20,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time to connect to the libvirt of another host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Separates the answers of one `virsh`. XML cannot contain it.
-const SEPARATOR: char = '\u{1e}';
-
-/// Most commands for one `virsh`, which gets them in one argument of at most 128 KiB.
-const COMMANDS_MAX: usize = 200;
-
 /// The libvirt of this host.
 pub(crate) struct HostLibvirt {
-    virsh: Virsh,
+    libvirt: Libvirt,
     /// For the files that `virsh` reads.
     run_dir: PathBuf,
 }
@@ -37,7 +31,7 @@ impl HostLibvirt {
     pub(crate) fn of(settings: &Settings) -> Self {
         let own = settings.config().node(settings.node());
         Self {
-            virsh: Virsh::of_host(own.map_or("", |it| &it.libvirt)),
+            libvirt: Libvirt::of(own).with_timeout(REPLY_TIMEOUT),
             run_dir: settings.run_dir().to_owned(),
         }
     }
@@ -77,28 +71,8 @@ impl HostLibvirt {
 
     /// Runs many commands in few processes. The answer to one that fails is empty.
     fn ask_pairs(&self, questions: &[[Vec<&str>; 2]]) -> Result<Vec<[String; 2]>, Fault> {
-        let mut answers = Vec::new();
-        for commands in questions.as_flattened().chunks(COMMANDS_MAX) {
-            let mut script = String::new();
-            for words in commands {
-                script.extend(
-                    words
-                        .iter()
-                        .map(|it| format!("'{}' ", it.replace('\'', r"'\''"))),
-                );
-                script += &format!("; echo '{SEPARATOR}'; ");
-            }
-            // virsh fails if its last command does, and this one fails only without a connection.
-            let said = self.ask(&[&(script + "hostname")])?;
-            let mut parts = said.split(SEPARATOR).map(|it| it.trim().to_owned());
-            let pairs = core::iter::from_fn(|| Some([parts.next()?, parts.next()?]));
-            answers.extend(pairs);
-        }
-        expect(
-            answers.len() == questions.len(),
-            "the answer of virsh is incomplete",
-        )?;
-        Ok(answers)
+        let replies = self.libvirt.batch(questions.as_flattened())?;
+        Ok(replies.as_chunks().0.to_vec())
     }
 
     /// Whether libvirt would accept a need that only it can judge; `None` for other needs.
@@ -167,13 +141,16 @@ impl HostLibvirt {
     }
 
     pub(crate) fn ask(&self, words: &[&str]) -> Result<String, Fault> {
-        self.virsh.run(words, REPLY_TIMEOUT)
+        Ok(self.libvirt.run(words)?)
     }
 }
 
 /// Whether this daemon can connect to the libvirt at `uri`, as it does for a live migration.
 pub(crate) fn is_reachable(uri: &str) -> bool {
-    Virsh::of_host(uri).run(&["uri"], CONNECT_TIMEOUT).is_ok()
+    Libvirt::new(uri)
+        .with_timeout(CONNECT_TIMEOUT)
+        .run(&["uri"])
+        .is_ok()
 }
 
 fn expect(holds: bool, otherwise: &str) -> Result<(), Fault> {

@@ -13,11 +13,12 @@ use replicator::types::VolumeId;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 use super::error::ServiceError;
-use super::program::{NO_TIMEOUT, is_installed, run};
+use super::program::{self, run};
 use super::record::Record;
 use crate::config::Mount;
 use crate::daemon::os::nbd_device;
 use crate::daemon::os::polling::poll_until;
+use crate::host::program::{NO_TIMEOUT, is_installed};
 use crate::policy::readiness::service::{Finding, Lack, MountFacts, MountFault};
 
 /// Time for what does no I/O on a volume.
@@ -105,7 +106,7 @@ pub(super) fn lacks(mounts: &[Mount]) -> Vec<Lack> {
         return lacks;
     }
     let has_module = |name: &str| match run("modprobe", &["--dry-run"], &[name], TIMEOUT) {
-        Ok(output) => output.code == Some(0),
+        Ok(output) => output.status.code() == Some(0),
         Err(error) => matches!(error, ServiceError::TimedOut { .. }),
     };
     if !Path::new("/sys/module/nbd").exists() && !has_module("nbd") {
@@ -148,9 +149,13 @@ pub(super) fn check_and_mount(mount: &Mount, device: &Path) -> Result<(), Servic
     let (volume, wanted) = (mount.volume, mount.fs_type.clone());
     let probe = ["--probe", "--match-tag=TYPE", "--output=value"];
     let probed = run("blkid", &probe, &[device], NO_TIMEOUT)?;
-    let found = match probed.code {
+    let found = match probed.status.code() {
         Some(NOTHING_FOUND) => String::new(),
-        _ => probed.success()?.trim().to_owned(),
+        _ => probed
+            .success()
+            .map_err(|it| program::failure("blkid", it))?
+            .trim()
+            .to_owned(),
     };
     if found.is_empty() {
         return Err(ServiceError::NoFilesystem { volume });
@@ -163,7 +168,7 @@ pub(super) fn check_and_mount(mount: &Mount, device: &Path) -> Result<(), Servic
     }
     // Not through fsck(8), whose child would outlive a keeper that is killed. 1 and 2: errors were corrected.
     let checked = run(&format!("fsck.{wanted}"), &["-a"], &[device], NO_TIMEOUT)?;
-    if !matches!(checked.code, Some(0..=3)) {
+    if !matches!(checked.status.code(), Some(0..=3)) {
         let said = checked.message();
         return Err(ServiceError::CheckFailed { volume, said });
     }
@@ -173,7 +178,7 @@ pub(super) fn check_and_mount(mount: &Mount, device: &Path) -> Result<(), Servic
     seal(&path).ok();
     let options = mount.options.as_deref().unwrap_or("defaults");
     let options = ["--types", &wanted, "--options", options, "--"];
-    run("mount", &options, &[device, &path], NO_TIMEOUT)?.success()?;
+    program::check("mount", &options, &[device, &path], NO_TIMEOUT)?;
     Ok(())
 }
 
@@ -204,8 +209,8 @@ pub(super) fn unmount(mount: &Mount, device: &Path) -> Result<(), ServiceError> 
     let mut tries = 0;
     while is_mounted(device)? {
         // Also since `umount` writes nothing while another mount namespace has the filesystem.
-        let synced = run("sync", &["--file-system"], &[&mount.path], NO_TIMEOUT)?.success();
-        let unmounted = run("umount", &["--all-targets"], &[device], NO_TIMEOUT)?.success();
+        let synced = program::check("sync", &["--file-system"], &[&mount.path], NO_TIMEOUT);
+        let unmounted = program::check("umount", &["--all-targets"], &[device], NO_TIMEOUT);
         tries += 1;
         match unmounted {
             Err(_) if tries < UNMOUNT_TRIES => {

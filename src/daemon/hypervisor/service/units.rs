@@ -10,11 +10,12 @@ use nix::unistd::User;
 use replicator::io::clock;
 
 use super::error::ServiceError;
-use super::program::{self, NO_TIMEOUT};
+use super::program;
 use super::record::StartedUnit;
 use crate::daemon::hypervisor::cgroup;
 use crate::daemon::hypervisor::qemu::SYSTEMD;
 use crate::daemon::os::polling::poll_until;
+use crate::host::program::NO_TIMEOUT;
 use crate::policy::readiness::service::{Load, UnitFacts};
 
 /// Time for an answer of systemd, which gives none while it reloads.
@@ -141,7 +142,7 @@ fn systemctl(
     timeout: Duration,
 ) -> Result<String, ServiceError> {
     let options = [&["--no-ask-password"], words, &["--"]].concat();
-    program::run("systemctl", &options, units, timeout)?.success()
+    program::check("systemctl", &options, units, timeout)
 }
 
 /// The states of `units`, in their order.

@@ -5,6 +5,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use crate::host::files::{Durability, replace_with};
+
 /// The file's name.
 const NAME: &str = "warden.state";
 
@@ -70,10 +72,10 @@ impl State {
     /// Replaces the file: readers see either the old state or this one.
     pub(super) fn write(&self, dir: &Path) -> io::Result<File> {
         let new = dir.join(format!("{NAME}.new"));
-        let file = File::create(&new)?;
-        self.write_again(&file)?;
-        fs::rename(new, dir.join(NAME))?;
-        Ok(file)
+        replace_with(&dir.join(NAME), &new, Durability::Volatile, |new| {
+            let file = File::create(new)?;
+            self.write_again(&file).map(|()| file)
+        })
     }
 
     /// Overwrites the previous state in place. That takes no memory, for which a host without any would make the

@@ -5,6 +5,7 @@ use replicator::admin::{
     BackupEvent, ErrorId, ErrorReport, Status, exit, rfc3339_seconds, unix_seconds,
 };
 use serde_json::json;
+use twinblk::host::lvm::thin::ThinVolume;
 
 use super::chain::{Chain, DEPTH_MAX, open_digests};
 use super::copy::{self, Target};
@@ -15,7 +16,7 @@ use super::host::{self, Duty};
 use super::meter::Meter;
 use super::qcow2::{self, CLUSTER};
 use super::source::{Snapshots, Volume};
-use super::thin::{Delta, ThinVolume};
+use super::thin::Delta;
 use super::{digests, guest, retention, schedule};
 use crate::cli;
 use crate::client::orders::{self, put_plan};
@@ -362,7 +363,7 @@ impl Backup<'_> {
             .as_deref()
             .filter(|_| has_backing)
             .and_then(ThinVolume::of);
-        let delta = thin.delta(base.as_ref(), &self.context.run_dir);
+        let delta = Delta::of(&thin, base.as_ref());
         let tell = |it: &ErrorReport| {
             self.context.tell(&format!(
                 "reading all of volume {}: {}: {}",

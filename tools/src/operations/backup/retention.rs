@@ -7,13 +7,13 @@
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport, exit};
+use twinblk::host::program::{NO_TIMEOUT, Program};
 
 use super::chain::Chain;
 use super::directory::{Directory, Part, VolumeRecord};
 use super::error::{Result, damaged};
 use super::qcow2::Image;
 use super::{files, inspect};
-use crate::capture::in_c_locale;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 
@@ -112,9 +112,11 @@ fn merge(
 }
 
 fn qemu_img(dir: &Directory, words: &[&str], image: &Path) -> Result<()> {
-    let mut command = in_c_locale("qemu-img");
-    command.args(words).args(["-q", "-f", "qcow2"]).arg(image);
-    let why = match command.stdin(dir.lock_for_child()?).output() {
+    let program = Program::new("qemu-img")
+        .args(words)
+        .args(["-q", "-f", "qcow2"])
+        .arg(image);
+    let why = match program.stdin(dir.lock_for_child()?).run(NO_TIMEOUT) {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => format!(
             "{}; {}",

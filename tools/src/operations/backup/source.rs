@@ -8,12 +8,12 @@ use replicator::admin::{
 };
 use replicator::types::{DiskState, Role};
 use testkit::nbd::Nbd;
+use twinblk::host::lvm::thin::ThinVolume;
 
 use super::digests::checksum;
 use super::directory::Directory;
 use super::error::{Result, refused};
 use super::request;
-use super::thin::ThinVolume;
 use crate::cli;
 use crate::client::orders;
 use crate::context::Context;

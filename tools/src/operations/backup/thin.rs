@@ -4,48 +4,13 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Seek};
 use std::path::Path;
 
-use nix::fcntl::{Flock, FlockArg};
-use serde_json::Value;
+use twinblk::host::lvm::LvmError;
+use twinblk::host::lvm::thin::ThinVolume;
 
-use super::error::{Result, reading, writing};
+use super::error::{Result, reading};
 use super::extents::{Extent, Extents};
 use super::files;
 use super::qcow2::CLUSTER;
-use crate::capture::in_c_locale;
-use crate::operations::provision::lvm::{self, failed};
-
-/// Runs `thin_delta` on a metadata snapshot. A pool has only one, which even outlasts a reboot. So a process of its own
-/// releases it, whatever happens to this one; and if both die, a tag on the pool tells the next backup whose it is.
-/// `thin_delta` keeps all mappings in memory, so it has a limit.
-const DELTA: &str = r#"
-trap '' HUP INT PIPE TERM
-pool=$1 major=$2 minor=$3 tag=twinblk.metadata-snapshot status=1
-shift 3
-message() { dmsetup message -j "$major" -m "$minor" 0 "$1"; }
-case $(lvs --noheadings -o lv_tags -- "$pool") in
-*"$tag"*) message release_metadata_snap 2> /dev/null ;;
-*) lvchange --addtag "$tag" -- "$pool" > /dev/null || exit ;;
-esac
-if message reserve_metadata_snap; then
-  (ulimit -d 262144; exec thin_delta --metadata-snap "$@")
-  status=$?
-  message release_metadata_snap || exit
-else
-  echo "another program may hold the metadata snapshot of $pool" >&2
-fi
-lvchange --deltag "$tag" -- "$pool" > /dev/null
-exit $status
-"#;
-
-/// A thin snapshot that is active.
-pub(super) struct ThinVolume {
-    id: String,
-    is_read_only: bool,
-    /// `VG/LV`.
-    pool: String,
-    /// Major and minor number of the pool's device.
-    pool_device: [String; 2],
-}
 
 /// The report of `thin_delta`, in a file: the metadata snapshot is not held while the data are copied.
 pub(super) struct Delta {
@@ -53,86 +18,17 @@ pub(super) struct Delta {
     has_base: bool,
 }
 
-impl ThinVolume {
-    /// `None` for anything else, and for a volume with an external origin, whose unmapped chunks are not zero.
-    pub(super) fn of(path: &Path) -> Option<Self> {
-        let volume = lvm::Volume::of(path)?;
-        let name = format!("{}/{}", volume.group, volume.name);
-        let report = lvm::report("lvs", &["-o", "lv_attr,lv_dm_path,pool_lv", "--", &name]).ok()?;
-        let report: Value = serde_json::from_str(&report).ok()?;
-        let column = |name: &str| report["report"][0]["lv"][0][name].as_str();
-        let device = column("lv_dm_path")?.rsplit('/').next()?;
-        let table = lvm::run("dmsetup", &["table", device]).ok()?;
-        let ["0", _, "thin", pool, id] = table.split_whitespace().collect::<Vec<_>>()[..] else {
-            return None;
-        };
-        Some(Self {
-            id: id.to_owned(),
-            is_read_only: column("lv_attr")?.get(1..2) == Some("r"),
-            pool: format!("{}/{}", volume.group, column("pool_lv")?),
-            pool_device: <[_; 2]>::from(pool.split_once(':')?).map(str::to_owned),
-        })
-    }
-
-    /// `base` must be the snapshot that the previous backup has read.
-    pub(super) fn delta(&self, base: Option<&Self>, run_dir: &Path) -> Result<Delta> {
-        let version = lvm::run("thin_delta", &["--version"]);
-        let version =
-            version.map_err(|_| failed("thin_delta", "install thin-provisioning-tools"))?;
-        if !is_reliable(&version) {
-            return Err(failed(
-                "thin_delta",
-                "versions 1.0.0 to 1.0.5 overlook changes",
-            ));
-        }
-        let [major, minor] = &self.pool_device;
-        let table = lvm::run("dmsetup", &["table", "-j", major, "-m", minor])?;
-        let metadata = table.split_whitespace().nth(3).unwrap_or_default();
-        let metadata = format!(
-            "/dev/dm-{}",
-            metadata.rsplit(':').next().unwrap_or_default()
-        );
-        // A volume compared with itself shows what is mapped.
-        let base = base.filter(|it| it.is_read_only && it.pool == self.pool);
-        let left = &base.unwrap_or(self).id;
-
-        let path = run_dir.join(format!("thin-pool-{major}-{minor}.lock"));
-        let lock = files::options().write(true).create(true).open(&path);
-        let lock = Flock::lock(lock.map_err(writing(&path))?, FlockArg::LockExclusive);
-        let lock = lock.map_err(|(_, errno)| writing(&path)(errno.into()))?;
-        let report = files::unnamed(Path::new("/var/tmp"))?;
-        let mut shell = in_c_locale("sh");
-        shell.args(["-c", DELTA, "sh", &self.pool, major, minor]);
-        shell.args(["--snap1", left, "--snap2", &self.id, &metadata]);
-        shell.env("LVM_SUPPRESS_FD_WARNINGS", "1");
-        // As its standard input, the lock lasts as long as the shell.
-        let output = (lock.try_clone())
-            .and_then(|lock| shell.stdin(lock).stdout(report.try_clone()?).output())
-            .map_err(|error| failed("thin_delta", &error.to_string()))?;
-        if !output.status.success() {
-            return Err(failed(
-                "thin_delta",
-                String::from_utf8_lossy(&output.stderr).trim(),
-            ));
-        }
-        let has_base = base.is_some();
-        Ok(Delta { report, has_base })
-    }
-}
-
-/// The others join adjacent chunks without looking at where their data are, and so report changed ones as the same.
-fn is_reliable(version: &str) -> bool {
-    let version = version.trim_start_matches(|it: char| !it.is_ascii_digit());
-    let mut numbers = version
-        .split(|it: char| !it.is_ascii_digit())
-        .map(str::parse::<u32>);
-    !matches!(
-        [(); 3].map(|()| numbers.next()?.ok()),
-        [Some(1), Some(0), Some(0..=5)] | [None, ..]
-    )
-}
-
 impl Delta {
+    /// `base` must be the snapshot that the previous backup has read.
+    pub(super) fn of(volume: &ThinVolume, base: Option<&ThinVolume>) -> Result<Self> {
+        let base = base.filter(|it| it.is_base_for(volume));
+        let report = files::unnamed(Path::new("/var/tmp"))?;
+        // A volume compared with itself shows what is mapped.
+        volume.write_delta(base.unwrap_or(volume), &report)?;
+        let has_base = base.is_some();
+        Ok(Self { report, has_base })
+    }
+
     /// The extents up to byte `size`.
     pub(super) fn extents(&self, size: u64) -> Result<Extents<'_>> {
         let path = Path::new("the report of thin_delta");
@@ -150,7 +46,12 @@ impl Delta {
                 Some(Err(error)) => return Some(Err(reading(path)(error))),
                 None => parser.is_complete.then_some(None),
             };
-            let unexpected = || failed("thin_delta", "its report is not as expected");
+            let unexpected = || {
+                LvmError::BadReport {
+                    program: "thin_delta",
+                }
+                .into()
+            };
             parsed.ok_or_else(unexpected).transpose()
         })))
     }
@@ -243,17 +144,5 @@ mod tests {
         ] {
             assert!(extents(text, true).is_err(), "{text}");
         }
-    }
-
-    #[test]
-    fn versions_that_overlook_changes_are_not_used() {
-        let versions = [
-            "0.9.0\n",
-            "thin_delta 1.0.5",
-            "1.0.12",
-            "thin_delta 1.1.0",
-            "",
-        ];
-        assert_eq!(versions.map(is_reliable), [true, false, true, true, false]);
     }
 }

@@ -8,8 +8,8 @@ use replicator::admin::{ErrorId, ErrorReport};
 use twinblk::config::{Config, NodeConfig};
 use twinblk::guests::definition::{Source, sources};
 use twinblk::host::disk_users::{is_partition_of, is_same};
+use twinblk::host::libvirt::Libvirt;
 
-use super::libvirt::Libvirt;
 use super::overlay::lies_on;
 use crate::client::local;
 

@@ -1,20 +1,22 @@
 //! A guest's disk as libvirt has it.
 
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport};
+use replicator::admin::{ErrorId, ErrorReport, exit};
 use twinblk::config::{Config, is_no_domain_name};
 use twinblk::guests::definition::{
     Backing, Behind, Disk, Source, behind, check_xml, disk_of, disk_with, without_encryption,
 };
+use twinblk::host::libvirt::Libvirt;
 
-use super::libvirt::Libvirt;
 use super::with_storage;
 use crate::cli::GuestDisk;
 use crate::client::local;
 use crate::client::orders::unexpected;
 use crate::context::Context;
+use crate::context::interrupt::{left_to_child, spawn_interruptible};
 
 /// Arguments for a definition with its passwords, since it is written back.
 const DEFINITION: [&str; 3] = ["dumpxml", "--inactive", "--security-info"];
@@ -197,7 +199,7 @@ impl<'a> Found<'a> {
         let GuestDisk { domain, target } = self.disk;
         let disk = disk_with(&self.definition, target).ok_or_else(unexpected)?;
         let disk = self.with_copy(disk, backing)?;
-        let copied = self.libvirt.copy_and_pivot(domain, target, &disk);
+        let copied = copy_and_pivot(&self.libvirt, domain, target, &disk);
         copied.or_else(|report| {
             // Ctrl-C in the last moment, for example, ends `virsh` but not the change that it has requested.
             let now = self.libvirt.ask(&["dumpxml"], &[domain]).ok();
@@ -213,7 +215,7 @@ impl<'a> Found<'a> {
     /// disk.
     pub(crate) fn define(&self, backing: &Backing) -> Result<(), ErrorReport> {
         let new = with_storage(&self.definition, &self.disk.target, backing);
-        self.libvirt.define(&new.ok_or_else(unexpected)?)
+        Ok(self.libvirt.define(&new.ok_or_else(unexpected)?)?)
     }
 
     /// Like [`Self::define`], after [`Self::copy_to`].
@@ -221,7 +223,9 @@ impl<'a> Found<'a> {
         // The copy may have taken hours. libvirt has put the new disk into the definition itself, but not how to open
         // it.
         let definition = self.libvirt.ask(&DEFINITION, &[&self.disk.domain])?;
-        self.libvirt.define(&self.with_copy(&definition, backing)?)
+        Ok(self
+            .libvirt
+            .define(&self.with_copy(&definition, backing)?)?)
     }
 
     /// A copy has what the guest sees, so it is not encrypted.
@@ -258,4 +262,24 @@ impl DomainWords {
 
 pub(crate) fn unfit(what: &str, why: &str) -> ErrorReport {
     ErrorReport::new(ErrorId::GuestDiskUnfit, what, why)
+}
+
+/// Shows the progress of the copy on a terminal, and lets Ctrl-C cancel it.
+fn copy_and_pivot(
+    libvirt: &Libvirt,
+    domain: &str,
+    target: &str,
+    disk: &str,
+) -> Result<(), ErrorReport> {
+    let progress = io::stderr().is_terminal().then(|| io::stderr().into());
+    match left_to_child(|| {
+        libvirt.copy_and_pivot(domain, target, disk, progress, spawn_interruptible)
+    }) {
+        (Err(error), true) => Err(ErrorReport {
+            why: "it was interrupted".to_owned(),
+            exit: exit::INTERRUPTED,
+            ..error.into()
+        }),
+        (copied, _) => Ok(copied?),
+    }
 }

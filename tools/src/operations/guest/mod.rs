@@ -3,7 +3,6 @@
 pub(crate) mod defined;
 pub(crate) mod disk;
 pub(crate) mod format;
-pub(crate) mod libvirt;
 pub(crate) mod overlay;
 mod saved;
 pub(crate) mod vhost_user;
@@ -15,10 +14,10 @@ use replicator::types::NodeId;
 use twinblk::config::Config;
 use twinblk::guests::definition::{Backing, VHOST_USER, escaped, with_backing, with_snapshots};
 use twinblk::host::disk_users::is_device;
+use twinblk::host::libvirt::Libvirt;
 
 pub(crate) use self::defined::{check_no_snapshot, defined_with};
 pub(crate) use self::format::image_format;
-pub(crate) use self::libvirt::Libvirt;
 pub(crate) use self::saved::check_not_saved;
 use crate::client::local;
 use crate::context::Context;

@@ -6,9 +6,9 @@ use std::path::Path;
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk::config::Config;
+use twinblk::host::libvirt::Libvirt;
 
 use super::defined::uses;
-use super::libvirt::Libvirt;
 use crate::client::local;
 
 /// Refuses a disk that a saved guest of this host would be restored with.

@@ -169,7 +169,7 @@ fn attach(
     let disk = disk_with(&now.definition, target).ok_or_else(unexpected)?;
     let plugged = libvirt.attach("--live", uuid, target, disk);
     plugged.map_err(|it| {
-        it.next(format!(
+        ErrorReport::from(it).next(format!(
             "the guest gets {target} when it is shut down and started"
         ))
     })

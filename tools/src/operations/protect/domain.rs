@@ -4,10 +4,10 @@ use std::fs;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk::guests::definition::{Inventory, Source, WritableDisk};
+use twinblk::host::libvirt::Libvirt;
 
 use super::image::Image;
 use super::refusal::Refusal;
-use crate::operations::guest::libvirt::Libvirt;
 
 /// What the guest's QEMU does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,16 +1,16 @@
 //! Measures and copies an image with `qemu-img`.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use serde_json::{Value, json};
 use twinblk::guests::definition::{Source, disk_of};
+use twinblk::host::program::{NO_TIMEOUT, Program, ProgramError};
 
 use super::domain::Domain;
-use crate::capture::{capture, in_c_locale};
 use crate::context::interrupt::spawn_interruptible;
 
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,15 +47,16 @@ impl Image {
     }
 
     fn number(&self, verb: &[&str], key: &str) -> Result<u64, ErrorReport> {
-        let mut command = in_c_locale("qemu-img");
-        command.args(verb).args([
+        let program = Program::new("qemu-img").args(verb).args([
             "--force-share",
             "--output=json",
             "-f",
             &self.format,
             &self.path,
         ]);
-        let said = capture(command, MEASURE_TIMEOUT).map_err(|it| self.not_run(&it))?;
+        let said = program
+            .run(MEASURE_TIMEOUT)
+            .map_err(|it| self.not_run(&it))?;
         let report: Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
         report[key]
             .as_u64()
@@ -73,9 +74,8 @@ impl Image {
     ) -> Result<(), ErrorReport> {
         let server = json!({ "type": "unix", "path": socket });
         let volume = json!({ "file": { "driver": "nbd", "export": export, "server": server } });
-        let mut command = in_c_locale("qemu-img");
         // With a write-back cache, a failure of the last flush would not show in the exit code.
-        command.args([
+        let program = Program::new("qemu-img").args([
             "convert",
             "-p",
             "-n",
@@ -85,24 +85,25 @@ impl Image {
             "-O",
             "raw",
         ]);
-        command.args(["-f", &self.format, &self.path, &format!("json:{volume}")]);
-        command.stdin(lock.map_or_else(Stdio::null, Stdio::from));
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = spawn_interruptible(&mut command).map_err(|it| self.not_run(&it))?;
-        if let Some(stdout) = child.stdout.take() {
-            let lines = BufReader::new(stdout).split(b'\r').map_while(Result::ok);
-            lines
-                .filter_map(|it| percent_in(&it))
-                .for_each(&mut progress);
-        }
-        let output = child.wait_with_output().map_err(|it| self.not_run(&it))?;
+        let mut running = program
+            .args(["-f", &self.format, &self.path, &format!("json:{volume}")])
+            .stdin(lock.map_or_else(Stdio::null, Stdio::from))
+            .spawn_with(spawn_interruptible)
+            .map_err(|it| self.not_run(&it))?;
+        let lines = BufReader::new(&mut running)
+            .split(b'\r')
+            .map_while(Result::ok);
+        lines
+            .filter_map(|it| percent_in(&it))
+            .for_each(&mut progress);
+        let output = running.finish(NO_TIMEOUT).map_err(|it| self.not_run(&it))?;
         match output.status.success() {
             true => Ok(()),
             false => Err(self.failed(&String::from_utf8_lossy(&output.stderr))),
         }
     }
 
-    fn not_run(&self, error: &io::Error) -> ErrorReport {
+    fn not_run(&self, error: &ProgramError) -> ErrorReport {
         self.failed(&error.to_string())
             .next("install qemu-img (qemu-utils), or shut the guest down first")
     }

@@ -11,6 +11,8 @@ use twinblk::config::sparse_marker;
 use twinblk::guests::definition::{
     Backing, Source, disk_with, with_volume_path, without_encryption,
 };
+use twinblk::host::files::create_dir_all;
+use twinblk::host::libvirt::Libvirt;
 
 use super::domain::{Domain, RunState};
 use super::handoff::Handoff;
@@ -21,11 +23,9 @@ use crate::client::orders::unexpected;
 use crate::context::Context;
 use crate::context::clock::{POLL, pause};
 use crate::context::progress::CopyProgress;
-use crate::operations::guest::libvirt::Libvirt;
 use crate::operations::guest::{
     backing_of_export, backing_of_path, driver, reconnects, with_storage,
 };
-use crate::operations::provision::create_directory;
 use crate::operations::replica::create_md::{failed, is_device};
 
 /// With synchronous writes a mirror becomes ready however fast the guest writes, and has no backlog at the pivot.
@@ -92,11 +92,11 @@ impl Mover<'_> {
             Action::ResolveVolume { target, path } => {
                 let is_device = is_device(Path::new(path));
                 let new = with_volume_path(&domain.definition, target, path, is_device);
-                self.libvirt.define(&new.ok_or_else(unexpected)?)
+                Ok(self.libvirt.define(&new.ok_or_else(unexpected)?)?)
             }
             Action::Persist(target) => {
                 let disk = disk_with(&domain.live_definition, target).ok_or_else(unexpected)?;
-                self.libvirt.attach("--config", self.uuid, target, disk)
+                Ok(self.libvirt.attach("--config", self.uuid, target, disk)?)
             }
             Action::CopyImage(transfer, image) => self.copy_image(domain, transfer, image),
             Action::StartPaused => {
@@ -105,8 +105,9 @@ impl Mover<'_> {
                     domain.name()
                 ));
                 self.note(Some(Hold::Started))?;
-                self.libvirt
-                    .change(&["start", "--paused"], &[self.uuid], "")
+                Ok(self
+                    .libvirt
+                    .change(&["start", "--paused"], &[self.uuid], "")?)
             }
             Action::StartMirror(transfer) => self.start_mirror(domain, transfer),
             Action::Wait(targets) => self.wait(targets),
@@ -141,8 +142,9 @@ impl Mover<'_> {
         self.note_in_use(targets)?;
         let before_resume = self.handoff.map(Handoff::command).unwrap_or_default();
         let lock = self.file.lock_handle();
-        self.libvirt
-            .pivot(self.uuid, targets, pauses, lock, &before_resume)
+        Ok(self
+            .libvirt
+            .pivot(self.uuid, targets, pauses, lock, &before_resume)?)
     }
 
     fn define<'t>(
@@ -157,7 +159,7 @@ impl Mover<'_> {
             let new = new.and_then(|it| without_encryption(&it, target));
             definition = new.unwrap_or(definition);
         }
-        self.libvirt.define(&definition)
+        Ok(self.libvirt.define(&definition)?)
     }
 
     fn copy_image(
@@ -222,7 +224,7 @@ impl Mover<'_> {
         let len = domain.capacity(self.libvirt, target)?;
         if let Source::Path(path) = to {
             let path = Path::new(path);
-            create_directory(path.parent().unwrap_or(path))
+            create_dir_all(path.parent().unwrap_or(path), 0o777)
                 .map_err(|error| failed(path, &error))?;
             let mut options = OpenOptions::new();
             let file = options.write(true).create(true).mode(0o600).open(path);
@@ -265,7 +267,7 @@ impl Mover<'_> {
         for marker in &markers {
             fs::remove_file(marker).ok();
         }
-        started
+        Ok(started?)
     }
 
     /// Returns when all mirrors have caught up, or one is gone.

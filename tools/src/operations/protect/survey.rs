@@ -11,6 +11,9 @@ use replicator::admin::{
 use replicator::types::{HostRequirement, NodeId, Role};
 use twinblk::config::{Config, MigrationConfig, is_no_domain_name};
 use twinblk::guests::definition::{Source, WritableDisk};
+use twinblk::host::files::free_bytes;
+use twinblk::host::libvirt::Libvirt;
+use twinblk::host::lvm::{self, Volume};
 
 use super::domain::Domain;
 use super::image::Image;
@@ -25,10 +28,8 @@ use crate::commands::bench::export::Export;
 use crate::context::{Context, Failure};
 use crate::operations::guest::defined::{defined_with, defined_with_export};
 use crate::operations::guest::disk::unfit;
-use crate::operations::guest::libvirt::Libvirt;
 use crate::operations::guest::socket_of;
-use crate::operations::provision::lvm::{self, Volume};
-use crate::operations::provision::{free_bytes, next_volume};
+use crate::operations::provision::next_volume;
 use crate::operations::replica::create_md::failed;
 
 /// How long a daemon may work on a request that makes it run `virsh` several times.

@@ -9,6 +9,7 @@ use replicator::admin::{
     DiskOrigin, ErrorId, ErrorReport, NodePath, PartOrder, PartStep, ResourceStatus, Verb, exit,
 };
 use twinblk::config::Config;
+use twinblk::host::lvm;
 
 use super::part::has_history;
 use super::{answering, at, check_apart, is_soon, known, make, order_part};
@@ -17,7 +18,6 @@ use crate::client::local;
 use crate::client::orders::{give_one, put_plan};
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
-use crate::operations::replica::beside::logical_volume;
 use crate::operations::replica::create_md::is_device;
 
 /// The node that has the data, and the one that gets a copy.
@@ -272,7 +272,7 @@ fn disks(
 /// Where the other node's disk is made if `--peer-disk` is not given.
 fn beside(source: &Path, resource: &str) -> Result<PathBuf, ErrorReport> {
     // Not named after the source: a guest's old definition on that node would find a disk.
-    if let Some((group, _)) = logical_volume(&source.display().to_string()) {
+    if let Some((group, _)) = lvm::split_path(&source.display().to_string()) {
         return Ok(Path::new("/dev").join(group).join(resource));
     }
     if !is_device(source) {

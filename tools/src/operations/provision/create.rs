@@ -9,10 +9,11 @@ use replicator::admin::{
 };
 use replicator::types::{BLOCK_LEN, NodeId};
 use twinblk::config::{Config, size_text};
+use twinblk::host::lvm;
 
 use super::part::{has_history, meta_len};
 use super::pool::{self, Place};
-use super::{answering, at, is_soon, known, lvm, make, order_disks, order_part};
+use super::{answering, at, is_soon, known, make, order_disks, order_part};
 use crate::cli;
 use crate::cli::Pool;
 use crate::client::local;

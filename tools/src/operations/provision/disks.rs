@@ -16,9 +16,9 @@ use replicator::admin::{
 use replicator::meta::MetaOptions;
 use replicator::types::NodeId;
 use twinblk::config::{Config, MetaPlace, ResourceConfig, size_text};
+use twinblk::host::files::create_dir_all;
+use twinblk::host::lvm::Volume;
 
-use super::filesystem::create_directory;
-use super::lvm::Volume;
 use super::part::answer_order;
 use super::snapshot_support;
 use super::space::{Space, check_room};
@@ -253,7 +253,7 @@ impl Change {
             Self::Create(target) if target.is_file() => {
                 let marker = marker(&target.path);
                 let directory = marker.parent().unwrap_or(&marker);
-                let marked = create_directory(directory)
+                let marked = create_dir_all(directory, 0o777)
                     .and_then(|()| File::create(&marker))
                     .and_then(|_| File::open(directory)?.sync_all());
                 marked.map_err(|error| failed(&marker, &error))?;
@@ -261,7 +261,7 @@ impl Change {
             }
             Self::Create(target) => target.make(),
             Self::Extend { path, to, .. } => match Volume::of(path) {
-                Some(volume) => volume.extend(*to),
+                Some(volume) => Ok(volume.extend(*to)?),
                 None => lengthen(path, *to).map_err(|error| failed(path, &error)),
             },
             Self::Reserve(..) => Ok(()),
@@ -278,7 +278,7 @@ fn lengthen(path: &Path, len: u64) -> io::Result<()> {
 }
 
 fn thin_pool_of(disk: &Path) -> Result<Option<String>, ErrorReport> {
-    Volume::of(disk).map_or(Ok(None), |volume| volume.thin_pool())
+    Volume::of(disk).map_or(Ok(None), |volume| Ok(volume.thin_pool()?))
 }
 
 /// An empty file that says that the one at `path` was made here and is not in use yet, like the tag of a logical volume.

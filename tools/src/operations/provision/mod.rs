@@ -14,8 +14,6 @@ mod create;
 pub(crate) mod cut;
 mod disks;
 mod file;
-mod filesystem;
-pub(crate) mod lvm;
 pub(crate) mod mirrored;
 mod new_resource;
 mod new_volumes;
@@ -47,7 +45,6 @@ pub(crate) use add_volume::{add_volume, check_addition};
 pub(crate) use adopt::adopt;
 pub(crate) use create::create;
 pub(crate) use disks::run_disks_part;
-pub(crate) use filesystem::{create_directory, free_bytes, try_reflink};
 pub(crate) use mirrored::put_done;
 pub(crate) use new_resource::{
     NewResource, check_resource, check_thin_resource, ensure_resource, ensure_thin_resource,

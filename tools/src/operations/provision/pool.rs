@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use replicator::admin::{Allocation, ErrorId, ErrorReport, NodePath};
 use replicator::types::NodeId;
 use twinblk::config::{Config, ResourceConfig};
+use twinblk::host::lvm::Volume;
 
 use super::check_apart;
-use super::lvm::Volume;
 use crate::cli::Pool;
 use crate::client::local;
 use crate::operations::replica::create_md::is_device;

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use replicator::admin::text::quoted;
+use twinblk::host::files::{free_bytes, try_reflink};
+use twinblk::host::lvm;
 
-use super::filesystem::{free_bytes, try_reflink};
-use super::lvm;
 use super::space::Space;
 
 /// The warning for new disks of `bytes` in `space` on this `node`; `None` if they can have snapshots.
@@ -51,7 +51,7 @@ fn better_place(bytes: u64) -> Option<String> {
             .into_iter()
             .find(|it| has_snapshot_room(it, bytes))
     };
-    thin.map(|it| it.full_name())
+    thin.map(|it| it.to_string())
         .or_else(directory)
         .or_else(group)
 }

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::size;
 use replicator::admin::{ErrorId, ErrorReport};
+use twinblk::host::files::free_bytes;
+use twinblk::host::lvm::{self, Volume};
 
-use super::filesystem::free_bytes;
-use super::lvm::{self, Volume};
 use crate::operations::replica::create_md::failed;
 
 /// What a disk takes its space from.
@@ -41,10 +41,10 @@ pub(super) fn check_room(needs: impl Iterator<Item = (Space, u64)>) -> Result<()
     }
     spaces.into_iter().try_for_each(|(space, sizes)| {
         let (name, free, remedy) = match space {
-            Space::Group(group) => return lvm::check_room(&group, &sizes),
+            Space::Group(group) => return Ok(lvm::check_room(&group, &sizes)?),
             Space::ThinPool { group, name } => {
                 let text = format!("{group}/{name}");
-                let free = Volume { group, name }.free_in_thin_pool()?;
+                let free = Volume::new(group, name).free_in_thin_pool()?;
                 (text, free, "extend the pool (lvextend)")
             }
             Space::Directory(path) => {

@@ -11,9 +11,9 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ByteLen;
 use twinblk::config::size_text;
+use twinblk::host::files::{create_dir_all, is_too_large, nearest_existing};
+use twinblk::host::lvm::{self, Volume};
 
-use super::filesystem::{create_directory, is_too_large, nearest_existing};
-use super::lvm::{self, Volume};
 use super::space::Space;
 use crate::operations::replica::create_md::{first_byte, is_device};
 
@@ -95,7 +95,7 @@ impl Target {
     /// user named it or an interrupted command has made it.
     pub(super) fn look(&self, is_named: bool) -> Result<TargetState, ErrorReport> {
         let found = match &self.volume {
-            Some(volume) => volume.look(self.size)?,
+            Some(volume) => volume.lookup(self.size)?,
             None => lvm::Found::Other,
         };
         match fs::metadata(&self.path) {
@@ -207,7 +207,7 @@ impl Target {
     /// The command that makes it, for people.
     pub(super) fn command(&self) -> Option<String> {
         match &self.volume {
-            Some(volume) => Some(volume.command(self.size, self.thin_pool.as_deref())),
+            Some(volume) => Some(volume.create_command(self.size, self.thin_pool.as_deref())),
             // `create-md` makes files for metadata.
             None if self.is_meta => None,
             None => {
@@ -228,7 +228,7 @@ impl Target {
                 volume.create(self.size, self.thin_pool.as_deref())?;
                 self.zero_ends()
             }
-            None if self.is_meta => create_directory(self.directory()),
+            None if self.is_meta => create_dir_all(self.directory(), 0o777),
             None => self.make_file(),
         }
         .map_err(|error| crate::operations::replica::create_md::failed(&self.path, &error))
@@ -236,7 +236,7 @@ impl Target {
 
     /// Makes it durably: once the files name a disk, the replica is not attached without it.
     fn make_file(&self) -> std::io::Result<()> {
-        create_directory(self.directory())?;
+        create_dir_all(self.directory(), 0o777)?;
         if self.is_empty_file() {
             fs::remove_file(&self.path)?;
         }
@@ -283,9 +283,9 @@ impl Target {
     /// Removes the mark of a new volume, since the resource is served.
     pub(super) fn finish(&self) -> Result<(), ErrorReport> {
         match &self.volume {
-            Some(volume) => match volume.look(self.size)? {
-                lvm::Found::New | lvm::Found::NewOfOtherSize => volume.finish(),
-                lvm::Found::Nothing | lvm::Found::Other => Ok(()),
+            Some(volume) => match volume.lookup(self.size)? {
+                lvm::Found::New | lvm::Found::NewOfOtherSize => Ok(volume.commit()?),
+                _ => Ok(()),
             },
             None => Ok(()),
         }

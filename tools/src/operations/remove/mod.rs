@@ -17,6 +17,7 @@ use replicator::admin::{
 use replicator::types::{NodeId, Role};
 use twinblk::config::ResourceConfig;
 use twinblk::host::disk_owner::{replica_ids_in, superblock_in};
+use twinblk::host::lvm;
 
 use crate::cli;
 use crate::client::local::{self, no_such_resource};
@@ -24,7 +25,7 @@ use crate::client::orders::{give_one, put_plan};
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::adjust::apply_files;
 use crate::operations::provision::cut::take_out;
-use crate::operations::provision::{answering, ask_part, at, known, lvm};
+use crate::operations::provision::{answering, ask_part, at, known};
 use crate::operations::replica::create_md::is_device;
 use crate::operations::replica::metadata::erase_replica;
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen};
+use twinblk::host::lvm;
 
 use crate::operations::replica::create_md::is_device;
 
@@ -56,28 +57,10 @@ pub(crate) fn metadata_len(size: Option<u64>, options: MetaOptions) -> u64 {
 
 /// The command that creates the logical volume at `path`, if the path names one.
 pub(crate) fn lvcreate(path: &str, len: Option<u64>) -> Option<String> {
-    let (group, volume) = logical_volume(path)?;
+    let (group, volume) = lvm::split_path(path)?;
     // LVM rounds up to its extents.
     let len = len.map_or("SIZE".to_owned(), |len| format!("{}k", len.div_ceil(1024)));
     Some(format!("lvcreate -n {volume} -L {len} {group}"))
-}
-
-/// Volume group and name of the logical volume at `path`, which is `/dev/VG/LV` or `/dev/mapper/VG-LV`.
-pub(crate) fn logical_volume(path: &str) -> Option<(String, String)> {
-    const NO_GROUPS: [&str; 8] = [
-        "disk", "md", "zvol", "block", "loop", "mapper", "drbd", "shm",
-    ];
-    let below = path.strip_prefix("/dev/")?;
-    let (group, volume) = below.split_once('/')?;
-    if group == "mapper" {
-        // A single dash separates group and name; dashes within them are doubled.
-        let halves = volume.replace("--", "\0");
-        let (group, volume) = halves.split_once('-')?;
-        let own = |text: &str| text.replace('\0', "-");
-        return Some((own(group), own(volume)));
-    }
-    let is_volume = !NO_GROUPS.contains(&group) && !volume.contains('/');
-    is_volume.then(|| (group.to_owned(), volume.to_owned()))
 }
 
 #[cfg(test)]

@@ -5,16 +5,14 @@
 //! an operator whose source is gone: undo-resync → down → LVM → metadata → up
 //! ```
 
-mod seen;
 mod undo;
-mod volumes;
 
 use std::path::PathBuf;
 
 use replicator::admin::{ErrorReport, Response, exit};
 use twinblk::config::Config;
+use twinblk::host::snapshot::{SnapshotError, resync};
 
-use self::seen::Kept;
 use crate::cli::{self, KeepStep};
 use crate::client::local;
 use crate::context::{Context, Failure};
@@ -27,38 +25,26 @@ pub(crate) use undo::undo_resync;
 /// # Errors
 /// If nobody reads the answer.
 pub(crate) fn keep_replica(context: &Context, arguments: &cli::KeepReplica) -> Result<u8, Failure> {
-    let answer = match keep(arguments) {
+    context.put_json(&answer(arguments), true)?;
+    Ok(exit::OK)
+}
+
+pub(crate) fn answer(arguments: &cli::KeepReplica) -> Response {
+    match keep(arguments) {
         Ok(word) => Response::Done {
             changed: true,
             message: word.to_owned(),
         },
-        Err(report) => Response::Error(report),
-    };
-    context.put_json(&answer, true)?;
-    Ok(exit::OK)
+        Err(error) => Response::Error(error.into()),
+    }
 }
 
-fn keep(arguments: &cli::KeepReplica) -> Result<&'static str, ErrorReport> {
-    let volumes = volumes::of(&arguments.disks)?;
+fn keep(arguments: &cli::KeepReplica) -> Result<&'static str, SnapshotError> {
+    let volumes = resync::volumes_of(&arguments.disks)?;
     match arguments.step {
-        KeepStep::Take => volumes::take(&volumes, arguments.bytes).map(|()| "taken"),
-        KeepStep::Drop => volumes::drop_all(&volumes).map(|()| "dropped"),
-        // Whether the replica can go back to all snapshots together.
-        KeepStep::Look => {
-            let mut is_crowded = false;
-            for volume in &volumes {
-                let seen = volumes::look(volume)?;
-                is_crowded |= seen.pool.is_some_and(|it| it.is_full);
-                match seen.kept {
-                    Kept::Whole | Kept::Merging => {}
-                    // An order to go back is not finished: the other volumes may still have to.
-                    Kept::Nothing if seen.goes_back => {}
-                    Kept::Overflowed => return Ok("overflowed"),
-                    Kept::Nothing | Kept::Foreign => return Ok("gone"),
-                }
-            }
-            Ok(if is_crowded { "crowded" } else { "there" })
-        }
+        KeepStep::Take => resync::take(&volumes, arguments.bytes).map(|()| "taken"),
+        KeepStep::Drop => resync::remove_all(&volumes).map(|()| "dropped"),
+        KeepStep::Look => resync::health(&volumes).map(resync::Health::word),
     }
 }
 

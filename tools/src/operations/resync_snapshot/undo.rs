@@ -11,16 +11,16 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Verb, exit};
 use replicator::types::{ConnectionState, DiskState, Role};
 use twinblk::config::Config;
+use twinblk::host::lvm::Volume;
+use twinblk::host::snapshot::resync::{SUFFIX, merge, volumes_of};
 
-use super::seen::SUFFIX;
-use super::{disks, volumes};
+use super::disks;
 use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::local;
 use crate::client::orders::{give, put_plan, snapshot};
 use crate::context::clock;
 use crate::context::{Context, Failure};
-use crate::operations::provision::lvm::Volume;
 use crate::operations::replica::create_md::check_no_writer;
 use crate::operations::replica::metadata::{Undo, goes_back};
 
@@ -45,12 +45,12 @@ pub(crate) fn undo_resync(context: &Context, arguments: &cli::UndoResync) -> Res
     let known = known.ok_or_else(|| local::no_such_resource(name))?;
     let since = way_back(known, &here)?;
     check_disks(known, &disks)?;
-    let volumes = volumes::of(&disks)?;
+    let volumes = volumes_of(&disks).map_err(ErrorReport::from)?;
     let began = goes_back(&config, name, &here)?;
-    let seen = volumes.iter().map(volumes::look);
-    let seen = seen.collect::<Result<Vec<_>, _>>()?;
-    if !seen.iter().all(|it| it.may_go_back(began)) {
-        return Err(no_way_back(name, "LVM has no complete snapshot of it any more").into());
+    for volume in &volumes {
+        if !merge::is_possible(volume, began).map_err(ErrorReport::from)? {
+            return Err(no_way_back(name, "LVM has no complete snapshot of it any more").into());
+        }
     }
     let word = format!("{name}@{since}");
     let steps = [
@@ -80,7 +80,15 @@ pub(crate) fn undo_resync(context: &Context, arguments: &cli::UndoResync) -> Res
         .iter()
         .try_for_each(|disk| check_no_writer(disk, None));
     went.and_then(|()| go_back(context, &config, name, &here, &volumes))
-        .map_err(|report| left_down(report, name, volumes.iter().any(volumes::may_be_merging)))?;
+        .map_err(|report| {
+            left_down(
+                report,
+                name,
+                volumes
+                    .iter()
+                    .any(|it| !matches!(merge::remaining(it), Ok(None))),
+            )
+        })?;
     let code = give(&there, &selectors, |resource, _| Verb::Up { resource })?;
     if code == exit::OK {
         context.tell_result(&format!(
@@ -102,19 +110,20 @@ fn go_back(
     let began = undo.look()?;
     let went = volumes
         .iter()
-        .try_for_each(|volume| volumes::close(volume, began))
+        .try_for_each(|volume| merge::prepare(volume, began))
+        .map_err(ErrorReport::from)
         .and_then(|()| undo.begin())
         // All merges begin before the first one is waited for: no volume stays deactivated, and no merge is
         // postponed.
-        .and_then(|()| volumes.iter().try_for_each(volumes::go_back))
+        .and_then(|()| Ok(volumes.iter().try_for_each(merge::begin)?))
         .and_then(|()| wait_for_merges(context, name, volumes))
         .and_then(|()| undo.end());
     if went.is_err() {
         // The replica cannot come up without its volumes. Only the first error is reported.
-        volumes.iter().for_each(|it| drop(volumes::open(it)));
+        volumes.iter().for_each(|it| drop(it.activate()));
     }
     went?;
-    volumes.iter().try_for_each(volumes::forget_way_back)
+    Ok(volumes.iter().try_for_each(merge::end)?)
 }
 
 /// Waits until LVM has copied everything back, however long that takes. All merges have begun, so the replica could
@@ -122,8 +131,12 @@ fn go_back(
 fn wait_for_merges(context: &Context, name: &str, volumes: &[Volume]) -> Result<(), ErrorReport> {
     let mut is_told = false;
     loop {
-        let back = volumes.iter().map(volumes::is_back);
-        if back.collect::<Result<Vec<_>, _>>()?.iter().all(|it| *it) {
+        let back = volumes.iter().map(merge::remaining);
+        if back
+            .collect::<Result<Vec<_>, _>>()?
+            .iter()
+            .all(Option::is_none)
+        {
             return Ok(());
         }
         if !is_told {

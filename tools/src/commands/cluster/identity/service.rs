@@ -1,9 +1,9 @@
 //! Enables and starts the daemon of a node that has just got its first keys.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use replicator::admin::{ErrorId, ErrorReport};
+use twinblk::host::program::{NO_TIMEOUT, Program};
 
 use super::Place;
 use crate::cli::RUN_DIR;
@@ -25,9 +25,9 @@ pub(super) fn unit(context: &Context, place: &Place, state_dir: &Path) -> Option
 
 /// Returns when the daemon is ready.
 pub(super) fn start(context: &Context, unit: &str) -> Result<(), ErrorReport> {
-    let mut command = Command::new("systemctl");
-    command.args(["enable", "--now", unit]).stdin(Stdio::null());
-    let why = match command.output() {
+    // systemd applies the timeout of the unit.
+    let systemctl = Program::new("systemctl").args(["enable", "--now", unit]);
+    let why = match systemctl.run(NO_TIMEOUT) {
         Ok(output) if output.status.success() => {
             context.tell(&format!("{unit} is enabled and runs"));
             return Ok(());

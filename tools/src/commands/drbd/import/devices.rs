@@ -7,11 +7,11 @@ use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::Path;
 
 use replicator::types::ByteLen;
+use twinblk::host::lvm;
 
 use super::translate::{Size, Sizes};
 use crate::drbd::metadata::{DataState, SUPERBLOCK_LEN, Superblock, decode, internal_superblock};
 use crate::drbd::model::{Drbd, MetaDisk, Volume};
-use crate::operations::replica::beside::logical_volume;
 
 /// The sizes that the disks of `node` show. On another machine the same paths are other disks.
 pub(super) fn sizes(drbd: &Drbd, node: &str) -> Sizes {
@@ -35,7 +35,7 @@ pub(super) fn mapped_volumes(drbd: &Drbd) -> BTreeSet<String> {
     let number = |path: &str| fs::metadata(path).ok().map(|found| found.rdev());
     let is_volume = |disk: &&String| {
         let link =
-            logical_volume(disk).and_then(|(group, name)| number(&format!("/dev/{group}/{name}")));
+            lvm::split_path(disk).and_then(|(group, name)| number(&format!("/dev/{group}/{name}")));
         disk.starts_with("/dev/mapper/") && link.is_some() && link == number(disk)
     };
     let hosts = drbd.resources.iter().flat_map(|resource| &resource.hosts);

@@ -5,13 +5,14 @@ use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::types::ReplicationProtocol;
 use twinblk::config::canonical::{Value, key_text, toml_text};
 use twinblk::config::{duration_text, name_fault, size_text};
+use twinblk::host::lvm;
 
 use super::notes::Verdict;
 use super::pair::{Pair, data_hosts, is_on};
 use super::translate::{Facts, Obstacle, Size, Sizes};
 use super::wishes::{Options, Wishes};
 use crate::drbd::model::{Host, MetaDisk, Resource};
-use crate::operations::replica::beside::{MetadataPlace, logical_volume, place};
+use crate::operations::replica::beside::{MetadataPlace, place};
 
 /// What LINSTOR writes for the disk of every host but the one that has the file.
 const PLACEHOLDER: &str = "/dev/drbd/this/is/not/used";
@@ -280,7 +281,7 @@ impl<'d> Draft<'d> {
         let is_plain = disk
             .bytes()
             .all(|it| it.is_ascii_alphanumeric() || b"/+_.-".contains(&it));
-        let is_doubtful = logical_volume(disk).is_some_and(|(group, _)| {
+        let is_doubtful = lvm::split_path(disk).is_some_and(|(group, _)| {
             let is_mapped =
                 disk.starts_with("/dev/mapper/") && !facts.mapped_volumes.contains(disk);
             is_mapped || !is_plain || DRIVERS.contains(&group.as_str())

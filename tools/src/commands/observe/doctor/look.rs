@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{Group, User};
 use replicator::admin::Status;
 use twinblk::guests::definition::{Source, VHOST_USER, sources};
+use twinblk::host::libvirt::{Libvirt, LibvirtError};
 
 use super::judge::{Barred, Guest};
 use crate::client::local::node_name;
 use crate::context::Context;
-use crate::operations::guest::Libvirt;
 
 /// Users as which libvirt runs QEMU: on Debian, and on other distributions.
 const QEMU_USERS: [&str; 2] = ["libvirt-qemu", "qemu"];
@@ -58,9 +58,10 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Vec<Guest>> {
 /// What libvirt says about a domain. The inner `None`: it has no such domain; the outer one: it does not answer in
 /// time.
 fn answer(libvirt: &Libvirt, verb: &str, domain: &str) -> Option<Option<String>> {
-    let said = libvirt.said(&[verb], &[domain]).ok()?;
-    let text = String::from_utf8_lossy(&said.stdout).into_owned();
-    said.code.map(|code| (code == 0).then_some(text))
+    match libvirt.ask(&[verb], &[domain]) {
+        Err(LibvirtError::NotRun(_) | LibvirtError::TimedOut { .. }) => None,
+        reply => Some(reply.ok()),
+    }
 }
 
 /// Whether libvirt starts it when the host boots.

@@ -13,12 +13,12 @@ use twinblk::guests::definition::security_label;
 use twinblk::host::disk_users::{
     Holders, is_partition_of, is_same, lvm_filter_step, may_be_scanned_by_lvm,
 };
+use twinblk::host::libvirt::Libvirt;
+use twinblk::host::lvm;
 
 use super::judge::{Check, Facts};
 use crate::client::local::{data_node, node_name};
 use crate::context::Context;
-use crate::operations::guest::Libvirt;
-use crate::operations::provision::lvm;
 
 /// The checks of hooks, LVM and libvirt on all nodes, and of the security module on this host.
 pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
@@ -99,8 +99,7 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
         return None;
     }
     let libvirt = Libvirt::for_checks(config.node(node)?);
-    let capabilities = libvirt.said(&["capabilities"], &[]).ok()?.stdout;
-    let capabilities = String::from_utf8_lossy(&capabilities);
+    let capabilities = libvirt.ask(&["capabilities"], &[]).ok()?;
     let sockets = config
         .resources
         .iter()

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb, exit, rfc3339_seconds};
 use serde_json::json;
+use twinblk::host::program::{Program, ProgramError};
 
 use self::scrub::scrub;
-use crate::capture::capture;
 use crate::cli;
 use crate::client::ask;
 use crate::client::local::node_name;
@@ -198,17 +198,14 @@ fn answer(context: &Context, file: String, arguments: &[String]) -> Piece {
 
 /// The output of a program, followed by what went wrong.
 fn piece_of(command: Command, name: String, line: &str) -> Piece {
-    let mut bytes = match capture(command, PATIENCE) {
-        Ok(said) => {
-            let mut bytes = said.stdout;
-            bytes.extend(said.stderr);
-            if said.code.is_none() {
-                bytes.extend(
-                    format!("\n({line} did not end within {} s)\n", PATIENCE.as_secs())
-                        .into_bytes(),
-                );
-            }
-            bytes
+    let mut bytes = match Program::from(command)
+        .keep_tail(PIECE_LEN_MAX)
+        .run(PATIENCE)
+    {
+        Ok(output) => [output.stdout, output.stderr].concat(),
+        Err(ProgramError::TimedOut { timeout, output }) => {
+            let note = format!("\n({line} did not end within {} s)\n", timeout.as_secs());
+            [output.stdout, output.stderr, note.into_bytes()].concat()
         }
         Err(error) => format!("({line}: {error})\n").into_bytes(),
     };

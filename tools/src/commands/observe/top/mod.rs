@@ -18,12 +18,12 @@ mod screen;
 mod table;
 
 use std::io::IsTerminal;
-use std::process::{Command, Stdio};
 use std::sync::mpsc::{Sender, channel};
 use std::thread;
 
 use nix::sys::signal::{SigSet, Signal};
 use replicator::admin::{ErrorId, ErrorReport, Verb, exit};
+use twinblk::host::program::{NO_TIMEOUT, Program};
 
 use self::draw::Look;
 use self::feed::News;
@@ -205,13 +205,8 @@ fn start(
 fn run_order(arguments: Vec<String>, sender: &Sender<Happened>) -> Result<(), Failure> {
     let told = sender.clone();
     start("order", sender, move || {
-        let program = std::env::current_exe();
-        let output = program.and_then(|program| {
-            Command::new(program)
-                .args(&arguments)
-                .stdin(Stdio::null())
-                .output()
-        });
+        let program = std::env::current_exe().map_err(Into::into);
+        let output = program.and_then(|it| Program::new(it).args(&arguments).run(NO_TIMEOUT));
         let said = match output {
             Ok(output) => [output.stdout, output.stderr].concat(),
             Err(error) => error.to_string().into_bytes(),

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt};
 use replicator::admin::text::quoted;
+use twinblk::host::program::Program;
 
 use super::Denial;
-use crate::capture::{capture, in_c_locale};
 
 const SELINUXFS: &str = "/sys/fs/selinux";
 
@@ -34,9 +34,8 @@ struct Contexts<'a> {
 
 /// Why a process with the context `qemu` may not connect to `socket`; `None` if it may, or if that is not known.
 pub(super) fn denial(qemu: &str, socket: &Path, run_dir: &Path) -> Option<Denial> {
-    let mut stat = in_c_locale("stat");
-    stat.args(["--format=%C", "--"]).arg(socket);
-    let socket_file = String::from_utf8(capture(stat, STAT_TIMEOUT).ok()?.stdout).ok()?;
+    let stat = Program::new("stat").args(["--format=%C", "--"]).arg(socket);
+    let socket_file = stat.run(STAT_TIMEOUT).ok()?.success().ok()?;
     let control = UnixStream::connect(run_dir.join("control.sock")).ok()?;
     let pid = getsockopt(&control, sockopt::PeerCredentials).ok()?.pid();
     let daemon = fs::read_to_string(format!("/proc/{pid}/attr/current")).ok()?;

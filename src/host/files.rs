@@ -1,0 +1,186 @@
+//! Atomic and durable changes of files and directories, and probes of their filesystem.
+//!
+//! Invariant: after a crash at any moment, a replaced file has its old content or its new one.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::OFlag;
+use nix::sys::statvfs::statvfs;
+use rustix::fs::ioctl_ficlone;
+
+/// What a replacement survives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Durability {
+    /// A power cut.
+    Durable,
+    /// The end of this process; for the run directory, which is in memory.
+    Volatile,
+}
+
+/// Durably replaces or creates a file, through `PATH.new`. The caller keeps other writers away.
+pub fn replace(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+    replace_content(path, content.as_ref(), 0o666, Durability::Durable)
+}
+
+/// Like [`replace`], for a file that only its owner may read.
+pub fn replace_private(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
+    replace_content(path, content.as_ref(), 0o600, Durability::Durable)
+}
+
+/// Like [`replace`], but syncs nothing.
+pub fn replace_volatile(path: &Path, content: &str) -> io::Result<()> {
+    replace_content(path, content.as_ref(), 0o666, Durability::Volatile)
+}
+
+fn replace_content(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    durability: Durability,
+) -> io::Result<()> {
+    let write = |temporary: &Path| {
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(mode);
+        let mut file = options
+            .custom_flags(OFlag::O_NOFOLLOW.bits())
+            .open(temporary)?;
+        file.write_all(content).map(|()| file)
+    };
+    replace_with(path, &with_suffix(path, ".new"), durability, write).map(drop)
+}
+
+/// Has `write` create the file `temporary`, which is beside `path`, and renames it to `path`. Returns the open file.
+///
+/// # Errors
+/// If the new content may not be durable; the old one may still be there. `temporary` is removed.
+pub fn replace_with(
+    path: &Path,
+    temporary: &Path,
+    durability: Durability,
+    write: impl FnOnce(&Path) -> io::Result<File>,
+) -> io::Result<File> {
+    let replaced = write(temporary).and_then(|file| {
+        match durability {
+            // Without the first sync, the name could lead to an empty file after a power cut.
+            Durability::Durable => file.sync_all().and_then(|()| rename(temporary, path))?,
+            Durability::Volatile => fs::rename(temporary, path)?,
+        }
+        Ok(file)
+    });
+    replaced.inspect_err(|_| drop(fs::remove_file(temporary)))
+}
+
+/// `path` with `suffix` appended to its name.
+#[must_use]
+pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Renames a file or directory durably.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    sync_parent(to)?;
+    if from.parent() != to.parent() {
+        sync_parent(from)?;
+    }
+    Ok(())
+}
+
+/// Removes a file durably, if it exists.
+pub fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_parent(path)),
+    }
+}
+
+/// Makes it durable that `path` was created, replaced or removed.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(parent(path).unwrap_or(Path::new(".")))?.sync_all()
+}
+
+fn parent(path: &Path) -> Option<&Path> {
+    path.parent().filter(|it| !it.as_os_str().is_empty())
+}
+
+/// Durably creates a directory and the missing ones above it, each with `mode` less the umask.
+pub fn create_dir_all(path: &Path, mode: u32) -> io::Result<()> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    if let Some(above) = parent(path).filter(|it| !it.exists()) {
+        create_dir_all(above, mode)?;
+    }
+    // `recursive` accepts a directory that another process has just created.
+    DirBuilder::new().recursive(true).mode(mode).create(path)?;
+    sync_parent(path)
+}
+
+/// The path itself, or the nearest one above it that exists.
+#[must_use]
+pub fn nearest_existing(path: &Path) -> &Path {
+    let mut paths = path.ancestors();
+    paths
+        .find(|it| it.symlink_metadata().is_ok())
+        .unwrap_or(path)
+}
+
+/// Free space on the filesystem of `directory`, which need not exist yet.
+pub fn free_bytes(directory: &Path) -> io::Result<u64> {
+    let stats = statvfs(nearest_existing(directory))?;
+    Ok(stats
+        .blocks_available()
+        .saturating_mul(stats.fragment_size()))
+}
+
+/// Whether no file in `directory` can have `len` bytes, however sparse it is.
+#[must_use]
+pub fn is_too_large(directory: &Path, len: u64) -> bool {
+    let tried = unnamed(directory).and_then(|it| it.set_len(len));
+    tried.is_err_and(|it| it.kind() == io::ErrorKind::FileTooLarge)
+}
+
+/// Probes whether the filesystem of `directory` makes reflinks.
+pub fn try_reflink(directory: &Path) -> io::Result<()> {
+    Ok(ioctl_ficlone(unnamed(directory)?, unnamed(directory)?)?)
+}
+
+/// A file on the filesystem of `directory` that disappears when it is closed.
+pub fn unnamed(directory: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).mode(0o600);
+    options.custom_flags(OFlag::O_TMPFILE.bits());
+    options.open(nearest_existing(directory))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use test_common::TestDir;
+
+    use super::*;
+
+    #[test]
+    fn a_failed_replacement_leaves_only_the_old_file() {
+        let top = TestDir::new("files");
+        let (dir, path) = (top.join("a/b"), top.join("a/b/record"));
+        create_dir_all(&dir, 0o700).unwrap();
+        replace_private(&path, "old").unwrap();
+        for private in [&top.join("a"), &dir, &path] {
+            assert_eq!(fs::metadata(private).unwrap().mode() & 0o077, 0);
+        }
+        let fill_up = |it: &Path| fs::write(it, "ne").and(Err(io::ErrorKind::StorageFull.into()));
+        assert!(replace_with(&path, &dir.join("next"), Durability::Durable, fill_up).is_err());
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+        let below_file = create_dir_all(&path.join("c"), 0o700).unwrap_err();
+        assert_eq!(below_file.kind(), io::ErrorKind::NotADirectory);
+    }
+}

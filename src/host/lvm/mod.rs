@@ -1,0 +1,87 @@
+//! The LVM client. It runs the programs that an administrator uses, as found on PATH.
+//!
+//! Invariant: only a query is killed at a timeout. A change that is killed can leave a device suspended, so the daemon
+//! makes changes in a separate process, and merely stops waiting for that.
+
+mod error;
+pub(crate) mod report;
+pub mod thin;
+mod thin_dump;
+mod volume;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub use self::error::{LvmError, PoolDefect};
+use self::report::query;
+pub(crate) use self::volume::SnapshotSpace;
+pub use self::volume::{Found, Volume, is_name, split_path};
+use crate::host::program::{NO_TIMEOUT, Output, Program};
+
+/// A query waits for the lock of its volume group, which a change may hold for a while.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The volume groups of this machine.
+pub fn groups() -> Result<Vec<String>, LvmError> {
+    let rows = query("vgs", "vg_name", &[])?;
+    Ok(rows.into_iter().map(|it| it.vg_name).collect())
+}
+
+/// The thin pools of this machine; none if LVM does not answer.
+#[must_use]
+pub fn thin_pools() -> Vec<Volume> {
+    let rows = query("lvs", "vg_name,lv_name", &["-S", "segtype=thin-pool"]);
+    let rows = rows.into_iter().flatten();
+    rows.map(|it| Volume::new(it.vg_name, it.lv_name)).collect()
+}
+
+/// The physical volumes that belong to a group, each with the name of that.
+pub fn physical_volumes() -> Result<Vec<(PathBuf, String)>, LvmError> {
+    let rows = query("pvs", "pv_name,vg_name", &[])?.into_iter();
+    let used = rows.filter(|it| !it.vg_name.is_empty());
+    Ok(used.map(|it| (it.pv_name, it.vg_name)).collect())
+}
+
+/// Whether LVM's configuration hides the device. LVM has no report for that, only these messages.
+#[must_use]
+pub fn is_filtered(device: &Path) -> bool {
+    const HIDDEN: [&str; 2] = ["rejected by filter config", "not in devices file"];
+    // Without a column of the group, pvs does not say why it skips a device.
+    let rows = query("pvs", "pv_name,vg_name", &["--", &device.to_string_lossy()]);
+    rows.is_err_and(|error| HIDDEN.iter().any(|it| error.mentions(it)))
+}
+
+/// Refuses if the group has no room for new volumes of these sizes.
+pub fn check_room(group: &str, sizes: &[u64]) -> Result<(), LvmError> {
+    let row = query("vgs", "vg_free,vg_extent_size", &["--", group])?.pop();
+    let row = row.ok_or(LvmError::BadReport { program: "vgs" })?;
+    let needed = sizes.iter().map(|size| row.whole_extents(*size));
+    let (needed, free) = (needed.fold(0, u64::saturating_add), row.vg_free);
+    if needed <= free {
+        return Ok(());
+    }
+    let group = group.to_owned();
+    Err(LvmError::NoRoom {
+        group,
+        free,
+        needed,
+    })
+}
+
+fn change(program: &'static str, arguments: &[&str]) -> Result<(), LvmError> {
+    run(program, arguments, NO_TIMEOUT).map(drop)
+}
+
+fn run(program: &'static str, arguments: &[&str], timeout: Duration) -> Result<String, LvmError> {
+    let output = with_environment(Program::new(program))
+        .args(arguments)
+        .run(timeout);
+    output
+        .and_then(Output::success)
+        .map_err(|it| LvmError::of(program, it))
+}
+
+/// Without the variable, LVM first warns about files that its caller has open.
+fn with_environment(program: Program) -> Program {
+    program.c_locale().env("LVM_SUPPRESS_FD_WARNINGS", "1")
+}

@@ -1,0 +1,251 @@
+//! Reads the mappings of thin volumes from the metadata snapshot of their pool.
+//!
+//! A pool has only one such snapshot, which even outlasts a reboot. Invariant: it is reserved only under a lock on the
+//! pool's device, and released only if it was reserved here.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nix::sys::stat::{major, makedev, minor};
+use rustix::fs::{FlockOperation, flock};
+
+use super::{LvmError, QUERY_TIMEOUT, Volume, run, thin_dump, with_environment};
+use crate::host::program::{NO_TIMEOUT, Output, Program, ProgramError};
+
+/// Runs a command while the snapshot is reserved. This shell releases it whatever happens to its caller; if both die, a
+/// tag on the pool tells the next one whose it is. A pool outside LVM has no name, and gets no tag.
+const WITH_SNAPSHOT: &str = r#"
+trap '' HUP INT PIPE TERM
+pool=$1 major=$2 minor=$3 memory=$4 tag=twinblk.metadata-snapshot status=1
+shift 4
+message() { dmsetup message -j "$major" -m "$minor" 0 "$1"; }
+on_pool() { [ -z "$pool" ] || "$@" -- "$pool" < /dev/null; }
+case $(on_pool lvs --noheadings -o lv_tags) in
+*"$tag"*) message release_metadata_snap 2> /dev/null ;;
+*) on_pool lvchange --addtag "$tag" > /dev/null || exit ;;
+esac
+if message reserve_metadata_snap; then
+  ([ -z "$memory" ] || ulimit -d "$memory"; exec "$@")
+  status=$?
+  message release_metadata_snap || exit
+else
+  echo "another program may hold the metadata snapshot of ${pool:-the pool}" >&2
+fi
+on_pool lvchange --deltag "$tag" > /dev/null
+exit $status
+"#;
+
+/// `thin_delta` keeps all mappings in memory.
+const DELTA_MEMORY_KIB_MAX: u32 = 256 << 10;
+
+/// An active thin pool, by the numbers of its devices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ThinPool {
+    pub(crate) device: u64,
+    pub(crate) metadata: u64,
+    pub(crate) chunk_len: u64,
+}
+
+/// An active thin volume.
+#[derive(Clone, Copy, Debug)]
+pub struct ThinVolume {
+    pool: ThinPool,
+    id: u64,
+    is_read_only: bool,
+}
+
+impl ThinPool {
+    /// Passes the mapped ranges among the first `len` bytes of volume `id` to `mapped`, in any order. After an error they
+    /// are incomplete. `shell` starts `sh`.
+    pub(crate) fn mappings(
+        self,
+        shell: Command,
+        id: u64,
+        len: u64,
+        mut mapped: impl FnMut(Range<u64>),
+    ) -> Result<(), LvmError> {
+        let byte = |chunk: u64| chunk.saturating_mul(self.chunk_len).min(len);
+        let dump = || -> Result<_, ProgramError> {
+            let tool = ["thin_dump", "--dev-id", &id.to_string()];
+            let mut running = self.with_snapshot(shell, &tool, None)?.spawn()?;
+            let parsed = thin_dump::parse(BufReader::new(&mut running), id, |it| {
+                mapped(byte(it.start)..byte(it.end))
+            });
+            running.finish(NO_TIMEOUT)?.success().map(|_| parsed)
+        };
+        dump()
+            .map_err(failure_of("thin_dump"))?
+            .map_err(failure_of("thin_dump"))
+    }
+
+    /// Waits for the lock. The program must not be killed, since it releases the snapshot.
+    fn with_snapshot(
+        self,
+        shell: Command,
+        tool: &[&str],
+        memory_kib: Option<u32>,
+    ) -> io::Result<Program> {
+        let lock = File::open(device_node(self.device)?)?;
+        flock(&lock, FlockOperation::LockExclusive)?;
+        Ok(with_environment(shell.into())
+            .args(["-c", WITH_SNAPSHOT, "sh"])
+            .arg(self.volume().map(|it| it.to_string()).unwrap_or_default())
+            .args([major(self.device), minor(self.device)].map(|it| it.to_string()))
+            .arg(memory_kib.map(|it| it.to_string()).unwrap_or_default())
+            // An option follows `--metadata-snap`, since some versions take a value for it.
+            .args([tool[0], "--metadata-snap"])
+            .args(&tool[1..])
+            .arg(device_node(self.metadata)?)
+            .stdin(lock)
+            .process_group())
+    }
+
+    /// The pool as LVM knows it.
+    fn volume(self) -> Option<Volume> {
+        let read = |name| fs::read_to_string(sysfs(self.device).join(name)).ok();
+        pool_volume(read("dm/uuid")?.trim(), read("dm/name")?.trim())
+    }
+}
+
+impl ThinVolume {
+    /// `None` for anything else, and for a volume with an external origin, whose unmapped chunks are not zero.
+    #[must_use]
+    pub fn of(path: &Path) -> Option<Self> {
+        let row = Volume::of(path)?.row("lv_attr,lv_dm_path").ok()?;
+        let dmsetup = |words: &[&str]| run("dmsetup", words, QUERY_TIMEOUT).ok();
+        let table = dmsetup(&["table", row.lv_dm_path.rsplit('/').next()?])?;
+        let ["0", _, "thin", pool, id] = table.split_whitespace().collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let (major, minor) = pool.split_once(':')?;
+        let pool_table = dmsetup(&["table", "-j", major, "-m", minor])?;
+        let [_, _, "thin-pool", metadata, _, sectors, ..] =
+            pool_table.split_whitespace().collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        Some(Self {
+            pool: ThinPool {
+                device: device_number(pool)?,
+                metadata: device_number(metadata)?,
+                chunk_len: sectors.parse::<u64>().ok()?.checked_mul(512)?,
+            },
+            id: id.parse().ok()?,
+            is_read_only: row.is_read_only(),
+        })
+    }
+
+    /// The mapped ranges among its first `len` bytes, in order. Everything else reads as zeroes.
+    pub fn data_ranges(&self, len: u64) -> Result<Vec<Range<u64>>, LvmError> {
+        let mut ranges: Vec<Range<u64>> = Vec::new();
+        self.pool
+            .mappings(Command::new("sh"), self.id, len, |range| {
+                match ranges.last_mut() {
+                    _ if range.is_empty() => {}
+                    Some(last) if last.end == range.start => last.end = range.end,
+                    _ => ranges.push(range),
+                }
+            })?;
+        ranges.sort_unstable_by_key(|it| it.start);
+        Ok(ranges)
+    }
+
+    /// Whether chunks that `newer` shares with this snapshot still hold what they held when it was taken.
+    #[must_use]
+    pub fn is_base_for(&self, newer: &Self) -> bool {
+        self.is_read_only && self.pool == newer.pool
+    }
+
+    /// Writes the output of `thin_delta` from `base`, which is in the same pool, to this volume into `report`.
+    pub fn write_delta(&self, base: &Self, report: &File) -> Result<(), LvmError> {
+        let version = run("thin_delta", &["--version"], QUERY_TIMEOUT);
+        if !is_reliable(&version.map_err(|_| LvmError::NoThinDelta)?) {
+            return Err(LvmError::UnreliableThinDelta);
+        }
+        let [left, right] = [base.id, self.id].map(|it| it.to_string());
+        let tool = ["thin_delta", "--snap1", &left, "--snap2", &right];
+        let compare = || {
+            let program =
+                self.pool
+                    .with_snapshot(Command::new("sh"), &tool, Some(DELTA_MEMORY_KIB_MAX))?;
+            program.stdout(report.try_clone()?).run(NO_TIMEOUT)
+        };
+        compare()
+            .and_then(Output::success)
+            .map(drop)
+            .map_err(failure_of("thin_delta"))
+    }
+}
+
+fn failure_of<E: ToString>(program: &'static str) -> impl Fn(E) -> LvmError {
+    move |error| LvmError::Failed {
+        program,
+        message: error.to_string(),
+    }
+}
+
+/// LVM appends the name of a layer to both the UUID and the name of the pool's device.
+fn pool_volume(uuid: &str, name: &str) -> Option<Volume> {
+    let name = match uuid.strip_prefix("LVM-")?.ends_with("-tpool") {
+        true => name.strip_suffix("-tpool")?,
+        false => name,
+    };
+    Volume::of(&Path::new("/dev/mapper").join(name))
+}
+
+fn device_number(text: &str) -> Option<u64> {
+    let (major, minor) = text.split_once(':')?;
+    Some(makedev(major.parse().ok()?, minor.parse().ok()?))
+}
+
+fn sysfs(device: u64) -> PathBuf {
+    format!("/sys/dev/block/{}:{}", major(device), minor(device)).into()
+}
+
+fn device_node(device: u64) -> io::Result<PathBuf> {
+    let target = fs::read_link(sysfs(device))?;
+    Ok(Path::new("/dev").join(target.file_name().unwrap_or_default()))
+}
+
+/// The others join adjacent chunks without looking at where their data are, and so report changed ones as the same.
+fn is_reliable(version: &str) -> bool {
+    let version = version.trim_start_matches(|it: char| !it.is_ascii_digit());
+    let mut numbers = version
+        .split(|it: char| !it.is_ascii_digit())
+        .map(str::parse::<u32>);
+    !matches!(
+        [(); 3].map(|()| numbers.next()?.ok()),
+        [Some(1), Some(0), Some(0..=5)] | [None, ..]
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pool_is_named_after_its_device() {
+        let name = |uuid, name| pool_volume(uuid, name).map(|it| it.to_string());
+        assert_eq!(
+            name("LVM-x-tpool", "vg--a-my--pool-tpool").unwrap(),
+            "vg-a/my-pool"
+        );
+        assert_eq!(name("LVM-x", "vg-tpool").unwrap(), "vg/tpool");
+        assert_eq!(name("", "docker-pool"), None);
+    }
+
+    #[test]
+    fn versions_that_overlook_changes_are_not_used() {
+        let versions = [
+            "0.9.0\n",
+            "thin_delta 1.0.5",
+            "1.0.12",
+            "thin_delta 1.1.0",
+            "",
+        ];
+        assert_eq!(versions.map(is_reliable), [true, false, true, true, false]);
+    }
+}

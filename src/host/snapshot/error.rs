@@ -1,0 +1,111 @@
+//! Why a snapshot failed, and what the administrator can do.
+
+use std::io;
+use std::path::PathBuf;
+
+use replicator::admin::text::size;
+use replicator::admin::{ErrorId, ErrorReport};
+
+use crate::config::size_text;
+use crate::host::lvm::{LvmError, Volume};
+
+/// Why a snapshot cannot be taken, removed or merged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages explain the variants")]
+pub enum SnapshotError {
+    #[error(transparent)]
+    Lvm(#[from] LvmError),
+    #[error("{error}")]
+    File { path: String, error: io::Error },
+    #[error("{obstacle}")]
+    Refused { disk: String, obstacle: Obstacle },
+    #[error("its path is not that of a logical volume, /dev/VG/LV")]
+    NotLogical(PathBuf),
+    #[error("only {} are free in its thin pool, and a full pool stops all its volumes", size_text(*free))]
+    PoolTooSmall { origin: Volume, free: u64 },
+    #[error("only {} are free in {}, but {} will be overwritten", size_text(*free), origin.group, size_text(*needed))]
+    GroupTooSmall {
+        origin: Volume,
+        free: u64,
+        needed: u64,
+    },
+    #[error(
+        "LVM is merging it back; if that waits for the next activation, the volume will then have old data"
+    )]
+    Merging(Volume),
+    #[error("{0} exists, but twinblk did not create it from this volume")]
+    Foreign(Volume),
+    #[error("{1}")]
+    InUse(Volume, LvmError),
+    #[error("LVM began to merge its snapshot, but failed: the kernel's log says why")]
+    MergeFailed(Volume),
+    #[error("LVM has no complete snapshot of it any more")]
+    Lost(Volume),
+}
+
+/// Why a disk cannot have a named snapshot.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages explain the variants")]
+pub enum Obstacle {
+    #[error("it is neither a file nor a logical volume like /dev/VG/LV")]
+    PlainDevice,
+    #[error("its filesystem makes no reflinks: {0}")]
+    NoReflinks(io::Error),
+    #[error("less than {} are free in {directory}", size(*needed))]
+    FilesystemFull { directory: String, needed: u64 },
+    #[error("{pool} is {percent} % full, and a full pool stops all its volumes")]
+    PoolFull { pool: String, percent: u8 },
+    #[error("{0} exists already")]
+    Exists(String),
+}
+
+impl From<SnapshotError> for ErrorReport {
+    fn from(error: SnapshotError) -> Self {
+        let why = error.to_string();
+        let report = |id: ErrorId, what: String| Self::new(id, what, why.clone());
+        let of_lvm = |what| report(ErrorId::VolumeManager, what);
+        match error {
+            SnapshotError::Lvm(error) => error.into(),
+            SnapshotError::File { path, .. } => report(
+                ErrorId::SnapshotFailed,
+                format!("{path} cannot be used for a snapshot"),
+            ),
+            SnapshotError::Refused { disk, obstacle } => {
+                let refused = |id| report(id, format!("{disk} cannot have a snapshot"));
+                match obstacle {
+                    Obstacle::PlainDevice | Obstacle::NoReflinks(_) => {
+                        refused(ErrorId::SnapshotUnsupported)
+                    }
+                    Obstacle::FilesystemFull { .. } => {
+                        refused(ErrorId::NoRoom).next("free some space there")
+                    }
+                    Obstacle::PoolFull { .. } => refused(ErrorId::NoRoom)
+                        .next("extend the pool (lvextend), or remove older snapshots"),
+                    Obstacle::Exists(_) => refused(ErrorId::SnapshotExists),
+                }
+            }
+            SnapshotError::NotLogical(disk) => of_lvm(format!("no snapshot of {}", disk.display()))
+                .next("write resync-snapshot = \"none\", or use a logical volume as its disk"),
+            SnapshotError::PoolTooSmall { origin, .. } => {
+                of_lvm(format!("no snapshot of {origin}")).next("extend the pool (lvextend)")
+            }
+            SnapshotError::GroupTooSmall { origin, .. } => {
+                of_lvm(format!("no snapshot of {origin}")).next("extend the group (vgextend)")
+            }
+            SnapshotError::Merging(origin) => of_lvm(format!("the snapshot of {origin} failed")),
+            SnapshotError::Foreign(_) => {
+                of_lvm("the snapshot failed".to_owned()).next("rename it, or remove it by hand")
+            }
+            SnapshotError::InUse(origin, error) => {
+                Self::from(error).next(format!("close whatever has {origin} or its snapshot open"))
+            }
+            SnapshotError::MergeFailed(origin) => of_lvm(format!("{origin} is not restored"))
+                .next("if the disk fails, replace it: /usr/share/doc/twinblk/recovery.md"),
+            SnapshotError::Lost(origin) => {
+                report(ErrorId::NoWayBack, format!("{origin} is not restored"))
+            }
+        }
+    }
+}

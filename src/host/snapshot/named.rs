@@ -1,0 +1,231 @@
+//! The read-only snapshots that an operator or a backup asks for.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use nix::fcntl::{Flock, FlockArg};
+use replicator::admin::{
+    SnapshotInfo, SnapshotKind, SnapshotState, SnapshotVolume, StorageOrder, StorageStep,
+};
+
+use super::{Obstacle, SnapshotError, reflink};
+use crate::host::files;
+use crate::host::lvm::report::{Listing, Row, Usage};
+use crate::host::lvm::{self, LvmError, SnapshotSpace, Volume};
+
+/// From this usage on, a thick snapshot or a thin pool counts as filling up.
+const FILLING_PERCENT: u8 = 80;
+
+/// From this usage on, a thin pool gets no further snapshot.
+pub const FULL_PERCENT: u8 = 95;
+
+/// Smallest default size of a thick snapshot.
+const THICK_SIZE_MIN: u64 = 64 << 20;
+
+/// Carries out one step for every volume of the snapshots, and returns them with what it has learned.
+pub fn execute(mut request: StorageOrder) -> Result<Vec<SnapshotInfo>, SnapshotError> {
+    let lock = || {
+        Flock::lock(File::open(&request.lock)?, FlockArg::LockExclusive).map_err(|it| it.1.into())
+    };
+    let changes = matches!(request.step, StorageStep::Take | StorageStep::Remove);
+    let _lock = changes.then(lock).transpose().map_err(at(&request.lock))?;
+    let mut groups = Groups::default();
+    for info in &mut request.snapshots {
+        let tag = format!("twinblk.snapshot.{}", info.id);
+        for volume in &mut info.volumes {
+            match request.step {
+                StorageStep::Plan => plan(volume, &format!(".snap.{}", info.name), &mut groups)?,
+                StorageStep::Stage => stage(volume)?,
+                StorageStep::Take => take(volume, &tag, request.room)?,
+                StorageStep::Inspect => {
+                    info.state = info.state.max(inspect(volume, &tag, &mut groups)?)
+                }
+                StorageStep::Remove => remove(volume, &tag, &mut groups)?,
+            }
+        }
+        if request.step == StorageStep::Plan {
+            check_room(&info.volumes, request.room)?;
+        }
+    }
+    Ok(request.snapshots)
+}
+
+/// Lists each volume group once.
+#[derive(Default)]
+struct Groups(BTreeMap<String, Listing>);
+
+impl Groups {
+    fn listing(&mut self, group: &str) -> Result<&Listing, LvmError> {
+        if !self.0.contains_key(group) {
+            let listing = match Listing::of(group) {
+                // Its disk has failed, or was replaced.
+                Err(_) if !lvm::groups()?.iter().any(|it| it == group) => Listing::default(),
+                listing => listing?,
+            };
+            self.0.insert(group.to_owned(), listing);
+        }
+        Ok(&self.0[group])
+    }
+}
+
+/// The row of a snapshot that was created here. One that an administrator merges by hand is gone.
+fn own_row<'a>(listing: &'a Listing, snapshot: &Volume, tag: &str) -> Option<&'a Row> {
+    listing
+        .find(&snapshot.name)
+        .filter(|it| it.has_tag(tag) && !it.lv_merging)
+}
+
+/// How full the thin pool of `row` is, or else the volume itself.
+fn used_percent(listing: &Listing, row: &Row) -> Option<u8> {
+    let space = row.thin_pool().map_or(Some(row), |it| listing.find(it));
+    space?.usage().map(Usage::percent)
+}
+
+/// The logical volume of a snapshot; `None` for a reflink.
+fn logical(volume: &SnapshotVolume) -> Option<Volume> {
+    Volume::of(Path::new(&volume.path)).filter(|_| volume.kind != SnapshotKind::Reflink)
+}
+
+/// Chooses kind, pool and path of the snapshot.
+fn plan(
+    volume: &mut SnapshotVolume,
+    suffix: &str,
+    groups: &mut Groups,
+) -> Result<(), SnapshotError> {
+    let disk = fs::canonicalize(&volume.disk).map_err(at(&volume.disk))?;
+    let planned = match Volume::of(Path::new(&volume.disk)) {
+        _ if disk.is_file() => plan_reflink(volume, &disk, suffix),
+        Some(origin) => plan_logical(volume, &origin, suffix, groups.listing(&origin.group)?),
+        None => Err(Obstacle::PlainDevice),
+    };
+    let disk = volume.disk.clone();
+    planned.map_err(|obstacle| SnapshotError::Refused { disk, obstacle })
+}
+
+fn plan_reflink(volume: &mut SnapshotVolume, disk: &Path, suffix: &str) -> Result<(), Obstacle> {
+    let directory = disk.parent().unwrap_or(disk);
+    files::try_reflink(directory).map_err(Obstacle::NoReflinks)?;
+    (volume.kind, volume.pool) = (SnapshotKind::Reflink, directory.display().to_string());
+    volume.path = format!("{}{suffix}", disk.display());
+    check_free_space(volume)?;
+    match fs::symlink_metadata(&volume.path) {
+        Ok(_) => Err(Obstacle::Exists(volume.path.clone())),
+        Err(_) => Ok(()),
+    }
+}
+
+fn plan_logical(
+    volume: &mut SnapshotVolume,
+    origin: &Volume,
+    suffix: &str,
+    listing: &Listing,
+) -> Result<(), Obstacle> {
+    let row = listing.find(&origin.name).ok_or(Obstacle::PlainDevice)?;
+    let snapshot = origin.with_suffix(suffix);
+    volume.path = format!("/dev/{snapshot}");
+    (volume.kind, volume.pool) = match row.thin_pool() {
+        Some(pool) => (SnapshotKind::Thin, format!("{}/{pool}", origin.group)),
+        None => (SnapshotKind::Thick, origin.group.clone()),
+    };
+    if volume.kind == SnapshotKind::Thin
+        && let Some(percent @ FULL_PERCENT..) = used_percent(listing, row)
+    {
+        let pool = volume.pool.clone();
+        return Err(Obstacle::PoolFull { pool, percent });
+    }
+    match listing.find(&snapshot.name) {
+        Some(_) => Err(Obstacle::Exists(volume.path.clone())),
+        None => Ok(()),
+    }
+}
+
+/// The filesystem of a reflink needs room for a tenth of the volume to be overwritten.
+fn check_free_space(volume: &SnapshotVolume) -> Result<(), Obstacle> {
+    let (directory, needed) = (volume.pool.clone(), volume.size_bytes / 10);
+    match files::free_bytes(directory.as_ref()) {
+        Ok(free) if free < needed => Err(Obstacle::FilesystemFull { directory, needed }),
+        _ => Ok(()),
+    }
+}
+
+/// LVM reduces a snapshot that is larger than its origin can fill.
+fn thick_size(volume: &SnapshotVolume, requested: Option<u64>) -> u64 {
+    let size = requested.unwrap_or((volume.size_bytes / 5).max(THICK_SIZE_MIN));
+    size.clamp(1, u64::MAX / 2).next_multiple_of(1 << 20)
+}
+
+fn check_room(volumes: &[SnapshotVolume], size: Option<u64>) -> Result<(), LvmError> {
+    let mut needs: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    for volume in volumes.iter().filter(|it| it.kind == SnapshotKind::Thick) {
+        needs
+            .entry(&volume.pool)
+            .or_default()
+            .push(thick_size(volume, size));
+    }
+    (needs.iter()).try_for_each(|(group, sizes)| lvm::check_room(group, sizes))
+}
+
+fn stage(volume: &SnapshotVolume) -> Result<(), SnapshotError> {
+    if volume.kind != SnapshotKind::Reflink {
+        return Ok(());
+    }
+    reflink::stage(volume.disk.as_ref(), volume.path.as_ref()).map_err(at(&volume.path))
+}
+
+fn take(volume: &SnapshotVolume, tag: &str, size: Option<u64>) -> Result<(), SnapshotError> {
+    let Some((snapshot, origin)) = logical(volume).zip(Volume::of(volume.disk.as_ref())) else {
+        return reflink::take(volume.disk.as_ref(), volume.path.as_ref()).map_err(at(&volume.path));
+    };
+    let space = match volume.kind {
+        SnapshotKind::Thin => SnapshotSpace::ThinPool,
+        _ => SnapshotSpace::Thick {
+            bytes: thick_size(volume, size),
+            chunk_kib: None,
+        },
+    };
+    Ok(origin.snapshot(&snapshot.name, tag, space, true)?)
+}
+
+fn inspect(
+    volume: &mut SnapshotVolume,
+    tag: &str,
+    groups: &mut Groups,
+) -> Result<SnapshotState, LvmError> {
+    let (is_valid, is_filling) = match logical(volume) {
+        None => (
+            fs::metadata(&volume.path).is_ok_and(|it| it.len() >= volume.size_bytes),
+            check_free_space(volume).is_err(),
+        ),
+        Some(snapshot) => {
+            let listing = groups.listing(&snapshot.group)?;
+            let row = own_row(listing, &snapshot, tag);
+            volume.used_percent = row.and_then(|it| used_percent(listing, it));
+            (
+                row.is_some_and(Row::is_active),
+                volume.used_percent >= Some(FILLING_PERCENT),
+            )
+        }
+    };
+    Ok(match (is_valid, is_filling) {
+        (false, _) => SnapshotState::Invalid,
+        (true, true) => SnapshotState::Filling,
+        (true, false) => SnapshotState::Ready,
+    })
+}
+
+fn remove(volume: &SnapshotVolume, tag: &str, groups: &mut Groups) -> Result<(), SnapshotError> {
+    let Some(snapshot) = logical(volume) else {
+        return files::remove(volume.path.as_ref()).map_err(at(&volume.path));
+    };
+    if own_row(groups.listing(&snapshot.group)?, &snapshot, tag).is_some() {
+        snapshot.remove()?;
+    }
+    Ok(())
+}
+
+fn at(path: &str) -> impl FnOnce(io::Error) -> SnapshotError + use<> {
+    let path = path.to_owned();
+    move |error| SnapshotError::File { path, error }
+}
