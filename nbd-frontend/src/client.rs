@@ -16,7 +16,7 @@ mod replies;
 
 use crate::proto::constants::{self, command, command_flag as flag};
 use crate::proto::error::NbdError;
-use crate::proto::reply::ReplyStyle;
+use crate::proto::reply::{ReplyStyle, StatusExtent};
 use crate::proto::request::{HeaderFormat, RequestHeader};
 use handshake::Handshake;
 use replies::{Expected, Replies};
@@ -84,6 +84,12 @@ pub struct ClientReply {
     pub result: Result<Vec<u8>, NbdError>,
 }
 
+/// The cookie of a block status request, and the extents from its offset on: at least one, and none beyond its end.
+pub type StatusReply = (u64, Result<Vec<StatusExtent>, NbdError>);
+
+/// Longest range of a block status without extended headers: a multiple of every block size.
+const COMPACT_STATUS_LEN_MAX: u64 = 1 << 31;
+
 /// Why the client cannot go on. `NotAttached` and `TooLong` concern one request; the others end the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -121,6 +127,8 @@ pub struct Client {
     input: Vec<u8>,
     output: Vec<u8>,
     next_cookie: u64,
+    /// The server's id of `base:allocation`.
+    allocation: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -140,7 +148,23 @@ impl Client {
             input: Vec::new(),
             output: Vec::new(),
             next_cookie: 1,
+            allocation: None,
         }
+    }
+
+    /// Also asks for the context `base:allocation`. Call it before the handshake.
+    #[must_use]
+    pub fn with_allocation(mut self) -> Self {
+        if let State::Handshake(handshake) = &mut self.state {
+            handshake.wants_allocation = true;
+        }
+        self
+    }
+
+    /// Whether the server has selected `base:allocation`.
+    #[must_use]
+    pub const fn has_allocation(&self) -> bool {
+        self.allocation.is_some()
     }
 
     /// Takes all `bytes` that the server sent.
@@ -200,7 +224,41 @@ impl Client {
         Ok(header.cookie)
     }
 
-    /// The next complete answer.
+    /// Asks for the allocation of up to `len` bytes, and returns the cookie. [`Self::next_block_status`] has the answer.
+    ///
+    /// # Errors
+    /// If the client is not attached to an export with `base:allocation`.
+    pub fn submit_block_status(&mut self, offset: u64, len: u64) -> Result<u64, ClientError> {
+        let (State::Attached(info, replies), Some(context)) = (&mut self.state, self.allocation)
+        else {
+            return Err(ClientError::NotAttached);
+        };
+        let len = match info.style.request_format() {
+            HeaderFormat::Compact => len.min(COMPACT_STATUS_LEN_MAX),
+            HeaderFormat::Extended => len,
+        };
+        let header = RequestHeader {
+            flags: 0,
+            command: command::BLOCK_STATUS,
+            cookie: self.next_cookie,
+            offset,
+            length: len,
+        };
+        self.next_cookie += 1;
+        put_header(header, info.style, &mut self.output)?;
+        replies.expect(header.cookie, offset, Expected::Extents { context, len });
+        Ok(header.cookie)
+    }
+
+    /// The next complete answer to [`Self::submit_block_status`].
+    pub fn next_block_status(&mut self) -> Option<StatusReply> {
+        match &mut self.state {
+            State::Attached(_, replies) => replies.next_status(),
+            State::Handshake(_) | State::Done => None,
+        }
+    }
+
+    /// The next complete answer to [`Self::submit`].
     pub fn next_reply(&mut self) -> Option<ClientReply> {
         match &mut self.state {
             State::Attached(_, replies) => replies.next(),
@@ -241,6 +299,7 @@ impl Client {
             State::Handshake(handshake) => {
                 let (len, attached) = handshake.step(bytes, &mut self.output)?;
                 if let Some(info) = attached {
+                    self.allocation = handshake.allocation;
                     self.state = State::Attached(info, Replies::new(info.style));
                 }
                 Ok(len)

@@ -1,13 +1,13 @@
-//! The client's handshake: flags, EXTENDED_HEADERS or STRUCTURED_REPLY if wanted, GO.
+//! The client's handshake: flags, EXTENDED_HEADERS or STRUCTURED_REPLY and SET_META_CONTEXT if wanted, GO.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 use super::{ClientError, ExportInfo};
 use crate::proto::constants::{
-    FLAG_FIXED_NEWSTYLE, FLAG_NO_ZEROES, GREETING_LEN, INIT_MAGIC, OPTION_MAGIC,
+    BASE_ALLOCATION, FLAG_FIXED_NEWSTYLE, FLAG_NO_ZEROES, GREETING_LEN, INIT_MAGIC, OPTION_MAGIC,
     OPTION_REPLY_HEADER_LEN, OPTION_REPLY_MAGIC, info, option, option_reply,
 };
-use crate::proto::handshake::{InfoRequest, encode_option};
+use crate::proto::handshake::{InfoRequest, MetaContextRequest, encode_option};
 use crate::proto::reply::ReplyStyle;
 use crate::proto::wire::ByteReader;
 
@@ -22,6 +22,9 @@ pub(super) struct Handshake {
     agreed: ReplyStyle,
     /// Size in bytes and transmission flags, once the server has sent them.
     export: Option<(u64, u16)>,
+    pub(super) wants_allocation: bool,
+    /// The server's id of `base:allocation`, if it has selected that.
+    pub(super) allocation: Option<u32>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -29,6 +32,7 @@ enum Stage {
     Greeting,
     ExtendedHeaders,
     StructuredReply,
+    MetaContext,
     Go,
 }
 
@@ -40,6 +44,8 @@ impl Handshake {
             wanted,
             agreed: ReplyStyle::Simple,
             export: None,
+            wants_allocation: false,
+            allocation: None,
         }
     }
 
@@ -58,7 +64,7 @@ impl Handshake {
                 self.on_greeting(greeting, output)?;
                 Ok((GREETING_LEN, None))
             }
-            Stage::ExtendedHeaders | Stage::StructuredReply | Stage::Go => {
+            Stage::ExtendedHeaders | Stage::StructuredReply | Stage::MetaContext | Stage::Go => {
                 let Some((reply, len)) = parse_reply(bytes)? else {
                     return Ok((0, None));
                 };
@@ -92,6 +98,15 @@ impl Handshake {
         self.stage = Stage::StructuredReply;
     }
 
+    fn select_context(&mut self, output: &mut Vec<u8>) {
+        if !self.wants_allocation {
+            return self.go(output);
+        }
+        let request = MetaContextRequest::encode_one(&self.name, BASE_ALLOCATION);
+        output.extend(encode_option(option::SET_META_CONTEXT, &request));
+        self.stage = Stage::MetaContext;
+    }
+
     fn go(&mut self, output: &mut Vec<u8>) {
         let request = InfoRequest {
             name: &self.name,
@@ -111,7 +126,7 @@ impl Handshake {
         match (self.stage, reply.reply_type) {
             (Stage::ExtendedHeaders, option_reply::ACK) => {
                 self.agreed = ReplyStyle::Extended;
-                self.go(output);
+                self.select_context(output);
                 Ok(None)
             }
             // The reason does not matter: the client goes on without extended headers.
@@ -121,10 +136,25 @@ impl Handshake {
             }
             (Stage::StructuredReply, option_reply::ACK) => {
                 self.agreed = ReplyStyle::Structured;
+                self.select_context(output);
+                Ok(None)
+            }
+            (Stage::MetaContext, option_reply::META_CONTEXT) => {
+                let mut reader = ByteReader::new(reply.payload);
+                self.allocation = reader.u32();
+                match reader.rest() == BASE_ALLOCATION.as_bytes() {
+                    true => Ok(None),
+                    false => Err(ClientError::Protocol("context that was not requested")),
+                }
+            }
+            (Stage::MetaContext, option_reply::ACK) => {
                 self.go(output);
                 Ok(None)
             }
-            (Stage::StructuredReply, error) if error & option_reply::ERROR_BIT != 0 => {
+            (Stage::StructuredReply | Stage::MetaContext, error)
+                if error & option_reply::ERROR_BIT != 0 =>
+            {
+                self.allocation = None;
                 self.go(output);
                 Ok(None)
             }

@@ -4,19 +4,23 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{ClientError, ClientReply};
+use super::{ClientError, ClientReply, StatusReply};
 use crate::proto::constants::chunk;
 use crate::proto::error::NbdError;
-use crate::proto::reply::{ChunkHeader, ReplyHeader, ReplyStyle, SimpleHeader};
+use crate::proto::reply::{ChunkHeader, ReplyHeader, ReplyStyle, SimpleHeader, StatusExtent};
 use crate::proto::wire::ByteReader;
 
-/// Longest payload of a chunk that carries no data, in bytes: an error text or some extents.
+/// Longest payload of a chunk that carries no data, in bytes: an error text.
 const PLAIN_PAYLOAD_LEN_MAX: usize = 8 << 10;
+
+/// The protocol advises at most 2^20 extents.
+const STATUS_PAYLOAD_LEN_MAX: usize = 8 + (16 << 20);
 
 /// What a request's success looks like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Expected {
     Data { offset: u64, len: u32 },
+    Extents { context: u32, len: u64 },
     Done,
 }
 
@@ -25,6 +29,7 @@ pub(super) struct Replies {
     style: ReplyStyle,
     outstanding: BTreeMap<u64, Partial>,
     finished: VecDeque<ClientReply>,
+    statuses: VecDeque<StatusReply>,
 }
 
 /// A reply of which some parts may still be missing.
@@ -37,6 +42,7 @@ struct Partial {
     data: Vec<u8>,
     /// Ranges of `data` that chunks have filled, from start to end.
     covered: BTreeMap<usize, usize>,
+    extents: Vec<StatusExtent>,
     error: Option<NbdError>,
 }
 
@@ -50,6 +56,7 @@ impl Replies {
             style,
             outstanding: BTreeMap::new(),
             finished: VecDeque::new(),
+            statuses: VecDeque::new(),
         }
     }
 
@@ -59,6 +66,7 @@ impl Replies {
             offset,
             data: Vec::new(),
             covered: BTreeMap::new(),
+            extents: Vec::new(),
             error: None,
         };
         self.outstanding.insert(cookie, partial);
@@ -66,6 +74,10 @@ impl Replies {
 
     pub(super) fn next(&mut self) -> Option<ClientReply> {
         self.finished.pop_front()
+    }
+
+    pub(super) fn next_status(&mut self) -> Option<StatusReply> {
+        self.statuses.pop_front()
     }
 
     pub(super) fn outstanding_count(&self) -> usize {
@@ -105,6 +117,9 @@ impl Replies {
                 return broken("simple reply to a read");
             }
             Expected::Data { len, .. } if error.is_none() => to_usize(len),
+            Expected::Extents { .. } if error.is_none() => {
+                return broken("block status without extents");
+            }
             _ => 0,
         };
         let Some(data) = bytes.get(head_len..head_len + data_len) else {
@@ -153,8 +168,14 @@ impl Replies {
     }
 
     fn finish(&mut self, cookie: u64, result: Result<Vec<u8>, NbdError>) {
-        self.outstanding.remove(&cookie);
-        self.finished.push_back(ClientReply { cookie, result });
+        match self.outstanding.remove(&cookie) {
+            Some(Partial {
+                expected: Expected::Extents { .. },
+                extents,
+                ..
+            }) => self.statuses.push_back((cookie, result.map(|_| extents))),
+            _ => self.finished.push_back(ClientReply { cookie, result }),
+        }
     }
 }
 
@@ -162,6 +183,7 @@ impl Partial {
     fn payload_len_max(&self, kind: u16) -> usize {
         match (kind, self.expected) {
             (chunk::OFFSET_DATA, Expected::Data { len, .. }) => to_usize(len) + 8,
+            (_, Expected::Extents { .. }) => STATUS_PAYLOAD_LEN_MAX,
             _ => PLAIN_PAYLOAD_LEN_MAX,
         }
     }
@@ -183,6 +205,7 @@ impl Partial {
                 (Some(offset), Some(len), true) => self.cover(offset, to_usize(len)).map(|_| ()),
                 _ => broken("malformed hole chunk"),
             },
+            chunk::BLOCK_STATUS | chunk::BLOCK_STATUS_EXT => self.take_extents(kind, reader),
             kind if kind & chunk::ERROR_BIT != 0 => {
                 let Some(error) = reader.u32().and_then(NbdError::from_code) else {
                     return broken("error chunk without error");
@@ -192,6 +215,35 @@ impl Partial {
             }
             _ => broken("unexpected chunk"),
         }
+    }
+
+    fn take_extents(&mut self, kind: u16, mut reader: ByteReader<'_>) -> Result<(), ClientError> {
+        let mut left = match self.expected {
+            Expected::Extents { context, len }
+                if reader.u32() == Some(context) && self.extents.is_empty() =>
+            {
+                len
+            }
+            _ => return broken("unexpected chunk"),
+        };
+        let is_wide = kind == chunk::BLOCK_STATUS_EXT;
+        if is_wide && reader.u32().map(to_usize) != Some(reader.rest().len() / 16) {
+            return broken("wrong number of extents");
+        }
+        while !reader.is_empty() {
+            let extent = match is_wide {
+                true => (reader.u64(), reader.u32().and(reader.u32())),
+                false => (reader.u32().map(u64::from), reader.u32()),
+            };
+            let ((Some(len @ 1..), Some(status)), 1..) = (extent, left) else {
+                return broken("extent that is short, empty or outside the request");
+            };
+            // The last one may reach beyond the request.
+            let len = len.min(left);
+            left -= len;
+            self.extents.push(StatusExtent { len, status });
+        }
+        Ok(())
     }
 
     /// Notes that a chunk has `len` bytes at `offset` of the export; returns where they belong in `data`.
@@ -234,6 +286,9 @@ impl Partial {
             Expected::Data { len, .. } if covered != to_usize(len) => {
                 broken("read answered in part")
             }
+            Expected::Extents { .. } if self.extents.is_empty() => {
+                broken("block status without extents")
+            }
             _ => Ok(Ok(std::mem::take(&mut self.data))),
         }
     }
@@ -241,4 +296,44 @@ impl Partial {
 
 fn to_usize(len: u32) -> usize {
     usize::try_from(len).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The lengths in a reply with these words, to a request for 100 bytes in context 7.
+    fn lengths(kind: u16, words: &[u32]) -> Option<Vec<u64>> {
+        let mut replies = Replies::new(ReplyStyle::Structured);
+        replies.expect(
+            1,
+            0,
+            Expected::Extents {
+                context: 7,
+                len: 100,
+            },
+        );
+        let partial = replies.outstanding.get_mut(&1)?;
+        let payload: Vec<_> = words.iter().flat_map(|it| it.to_be_bytes()).collect();
+        partial.take_chunk(kind, &payload).ok()?;
+        partial.result().ok()?.ok()?;
+        Some(partial.extents.iter().map(|it| it.len).collect())
+    }
+
+    #[test]
+    fn extents_are_cut_to_the_request_and_always_advance() {
+        let (narrow, wide) = (chunk::BLOCK_STATUS, chunk::BLOCK_STATUS_EXT);
+        assert_eq!(lengths(narrow, &[7, 60, 3, 90, 0]), Some(vec![60, 40]));
+        assert_eq!(lengths(wide, &[7, 1, !0, !0, 0, 3]), Some(vec![100]));
+        assert_eq!(lengths(wide, &[7, 2, 0, 1, 0, 3]), None);
+        for words in [
+            &[7][..],
+            &[8, 1, 0],
+            &[7, 0, 0],
+            &[7, 1],
+            &[7, 100, 0, 1, 0],
+        ] {
+            assert_eq!(lengths(narrow, words), None, "{words:?}");
+        }
+    }
 }

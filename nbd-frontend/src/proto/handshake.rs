@@ -209,6 +209,12 @@ impl<'a> MetaContextRequest<'a> {
             queries,
         })
     }
+
+    /// Encodes the data of a request with one query, as a client sends it.
+    pub(crate) fn encode_one(name: &str, query: &str) -> Vec<u8> {
+        let count = 1_u32.to_be_bytes().to_vec();
+        [counted(name.as_bytes()), count, counted(query.as_bytes())].concat()
+    }
 }
 
 /// Encodes an option as a client sends it.

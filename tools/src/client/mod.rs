@@ -2,6 +2,7 @@
 
 pub(crate) mod foreseen;
 pub(crate) mod local;
+pub(crate) mod nbd;
 pub(crate) mod orders;
 pub(crate) mod standing;
 pub(crate) mod unknown_resource;

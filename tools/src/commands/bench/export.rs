@@ -7,22 +7,20 @@ use std::time::{Duration, Instant};
 
 use nbd_frontend::ClientCommand;
 use replicator::types::Histogram;
-use testkit::nbd::Nbd;
 
 use super::load::{Job, Kind, Measured};
+use crate::client::nbd::Nbd;
 use crate::context::clock::now;
 
 /// Size of the region at the beginning of the volume that is read, kept in memory and written again.
 pub(super) const REGION_LEN: u64 = 64 << 20;
-
-const CHUNK_LEN: usize = 1 << 20;
 
 /// How long the server may stay silent: after that it is gone, or holds writes for longer than a measurement
 /// can wait.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The only NBD client of a volume, with a copy of the region at its beginning.
-pub(crate) struct Export {
+pub(super) struct Export {
     nbd: Nbd,
     region: Vec<u8>,
 }
@@ -39,28 +37,12 @@ struct Slot {
 
 impl Export {
     /// Attaches, and reads the region that will be written.
-    pub(crate) fn open(socket: &Path, name: &str) -> io::Result<Self> {
-        let mut nbd = Nbd::attach(socket, name, SILENCE_MAX)?;
-        let (len, mut region) = (nbd.size().min(REGION_LEN), Vec::new());
-        for offset in (0..len).step_by(CHUNK_LEN) {
-            let chunk = (len - offset).min(CHUNK_LEN as u64);
-            region.extend(nbd.read(offset, u32::try_from(chunk).unwrap_or(u32::MAX))?);
-        }
+    pub(super) fn open(socket: &Path, name: &str) -> io::Result<Self> {
+        let mut nbd = Nbd::connect(socket, name, SILENCE_MAX)?;
+        let len = usize::try_from(nbd.size().min(REGION_LEN)).map_err(io::Error::other)?;
+        let mut region = vec![0; len];
+        nbd.read_at(0, &mut region)?;
         Ok(Self { nbd, region })
-    }
-
-    /// Whether the whole volume is zeroes; stops reading at the first chunk that is not.
-    pub(crate) fn is_blank(&mut self) -> io::Result<bool> {
-        let size = self.nbd.size();
-        let mut offset = self.region.len() as u64;
-        let mut blank = self.region.iter().all(|byte| *byte == 0);
-        while blank && offset < size {
-            let len = (size - offset).min(CHUNK_LEN as u64);
-            let len = u32::try_from(len).map_err(io::Error::other)?;
-            blank = self.nbd.read(offset, len)?.iter().all(|byte| *byte == 0);
-            offset += u64::from(len);
-        }
-        Ok(blank)
     }
 
     /// Keeps `job.depth` requests under way for `time`.
@@ -81,7 +63,7 @@ impl Export {
             slots.push(slot);
         }
         while !slots.is_empty() {
-            let (cookie, _) = self.nbd.success()?;
+            let cookie = self.nbd.success()?;
             let Some(at) = slots.iter().position(|slot| slot.cookie == cookie) else {
                 return Err(io::Error::other("an answer without a request"));
             };

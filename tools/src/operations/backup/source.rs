@@ -7,7 +7,6 @@ use replicator::admin::{
     SnapshotHosts, SnapshotInfo, SnapshotKind, Status, Verb,
 };
 use replicator::types::{DiskState, Role};
-use testkit::nbd::Nbd;
 use twinblk::host::lvm::thin::ThinVolume;
 
 use super::digests::checksum;
@@ -15,6 +14,7 @@ use super::directory::Directory;
 use super::error::{Result, refused};
 use super::request;
 use crate::cli;
+use crate::client::nbd::Nbd;
 use crate::client::orders;
 use crate::context::Context;
 use crate::context::clock::unix_millis;
@@ -231,14 +231,12 @@ impl<'a> Snapshots<'a> {
                         .next("give a thick snapshot more room with --snapshot-size")
                 })
             }
-            Hold::Unused { mut client, .. } => {
-                match client.read(0, 4096).and_then(|_| client.leave()) {
-                    Ok(()) => Ok(None),
-                    Err(_) => Err(changed(
-                        "this host has stopped serving it, so it may have changed",
-                    )),
-                }
-            }
+            Hold::Unused { mut client, .. } => match client.read_at(0, &mut [0; 4096]) {
+                Ok(()) => Ok(None),
+                Err(_) => Err(changed(
+                    "this host has stopped serving it, so it may have changed",
+                )),
+            },
         }
     }
 }

@@ -15,8 +15,8 @@ use twinblk::guests::definition::{Source, sources};
 use crate::cli::selector::VolumeName;
 use crate::cli::{CopyTo, GuestDisk};
 use crate::client::local;
+use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
 use crate::client::orders::snapshot;
-use crate::commands::bench::export::Export;
 use crate::context::Context;
 use crate::operations::guest::defined::uses;
 use crate::operations::guest::disk::{DomainWords, Found, unfit};
@@ -209,7 +209,8 @@ pub(crate) fn check_resource(
         return Ok(());
     }
     context.tell(&format!("{export}: checking whether it is empty"));
-    let blank = Export::open(socket, &named.export()).and_then(|mut it| it.is_blank());
+    let blank =
+        Nbd::connect(socket, &named.export(), REPLY_TIMEOUT).and_then(|mut it| it.is_blank());
     match blank.map_err(|error| unfit(&what, &format!("it cannot be read: {error}")))? {
         true => Ok(()),
         false => {

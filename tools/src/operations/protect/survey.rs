@@ -22,9 +22,9 @@ use super::journal::{JournalFile, Task};
 use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
 use crate::cli::{Protect, Release};
 use crate::client::local;
+use crate::client::nbd::{self, Nbd};
 use crate::client::orders::{snapshot, unexpected};
 use crate::client::{CONNECT_PATIENCE, Conversation, ask};
-use crate::commands::bench::export::Export;
 use crate::context::{Context, Failure};
 use crate::operations::guest::defined::{defined_with, defined_with_export};
 use crate::operations::guest::disk::unfit;
@@ -213,7 +213,11 @@ impl<'a> Hosts<'a> {
                 .any(|it| it.target == target && it.mirror.is_none())
         };
         let is_blank = |volume: &u16| {
-            let export = Export::open(facts.socket(name).as_ref(), &format!("{name}/{volume}"));
+            let export = Nbd::connect(
+                facts.socket(name).as_ref(),
+                &format!("{name}/{volume}"),
+                nbd::REPLY_TIMEOUT,
+            );
             export.and_then(|mut it| it.is_blank()).unwrap_or(false)
         };
         let added = journal.iter().flat_map(|it| &it.added);

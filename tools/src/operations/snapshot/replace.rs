@@ -14,15 +14,14 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use nbd_frontend::ClientCommand;
 use replicator::admin::text::size;
 use replicator::admin::{
     ContentOrigin, ErrorId, ErrorReport, GuestStateReport, Response, SnapshotReport, SnapshotStep,
 };
-use testkit::nbd::Nbd;
 
 use super::{ask, begin};
 use crate::client::Conversation;
+use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
 use crate::client::orders::unexpected;
 use crate::context::clock::{Deadline, pause};
 use crate::context::progress::CopyProgress;
@@ -36,9 +35,6 @@ const SECTOR_LEN: usize = 512;
 const BLOCK_LEN: usize = 4096;
 
 const CHUNK_LEN: u32 = 1 << 20;
-
-/// How long the server may hold a request, as it does while the peer is being removed from the view.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How long to wait for the daemon to end a reservation.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -83,9 +79,11 @@ impl Reservation {
             connection: Some(connection),
         };
         let mut first = reservation.open(0)?;
-        let sector = first.read(0, 512).map_err(|it| reservation.failed(it))?;
+        let mut sector = [0; SECTOR_LEN];
+        first
+            .read_at(0, &mut sector)
+            .map_err(|it| reservation.failed(it))?;
         reservation.is_half_written = sector == marker();
-        first.leave().ok();
         Ok(reservation)
     }
 
@@ -96,7 +94,7 @@ impl Reservation {
 
     pub(crate) fn open(&self, volume: u16) -> Result<Nbd, ErrorReport> {
         let export = format!("{}/{volume}", self.resource);
-        let nbd = Nbd::attach(Path::new(&self.report.nbd_socket), &export, REPLY_TIMEOUT);
+        let nbd = Nbd::connect(Path::new(&self.report.nbd_socket), &export, REPLY_TIMEOUT);
         nbd.map_err(|it| self.failed(it))
     }
 
@@ -180,7 +178,10 @@ impl Reservation {
         let mut first = self.open(0)?;
         let mut set_first_sector = |sector: &[u8]| {
             self.ask(SnapshotStep::Sync)?;
-            first.write(0, sector).map_err(|it| self.failed(it))
+            first
+                .write_at(0, sector)
+                .and_then(|()| first.drain())
+                .map_err(|it| self.failed(it))
         };
         set_first_sector(&marker())?;
         self.ask(SnapshotStep::Sync)?;
@@ -195,11 +196,9 @@ impl Reservation {
             let mut nbd = self.open(source.volume)?;
             copy.volume(source, &mut nbd)
                 .map_err(|it| self.failed(it))?;
-            nbd.leave().ok();
         }
         self.restore_guest(guest)?;
         set_first_sector(&copy.first_sector)?;
-        first.leave().ok();
         Ok(copy.written)
     }
 
@@ -270,9 +269,6 @@ impl Copier<'_> {
         let mut buffer = vec![0; CHUNK_LEN as usize];
         for offset in (0..nbd.size()).step_by(CHUNK_LEN as usize) {
             let len = narrow(nbd.size() - offset);
-            // The server reads while this process does.
-            nbd.submit(ClientCommand::Read { offset, len })?;
-            nbd.send()?;
             let new = &mut buffer[..len as usize];
             let given = narrow(source.size.saturating_sub(offset)).min(len) as usize;
             new[given..].fill(0);
@@ -283,31 +279,22 @@ impl Copier<'_> {
                 self.first_sector.swap_with_slice(&mut new[..SECTOR_LEN]);
             }
             // Writing repairs blocks that neither replica can read.
-            let old = nbd
-                .answer()?
-                .result
-                .unwrap_or_else(|_| new.iter().map(|it| !it).collect());
-            let runs = differing(&old, new);
-            for run in &runs {
-                let (offset, data, fua) = (offset + run.start as u64, &new[run.clone()], false);
-                nbd.submit(match data.iter().all(|it| *it == 0) {
-                    true => ClientCommand::WriteZeroes {
-                        offset,
-                        len: narrow(data.len() as u64),
-                        no_hole: false,
-                        fua,
-                    },
-                    false => ClientCommand::Write { offset, data, fua },
-                })?;
-                self.written += data.len() as u64;
+            let mut old = vec![0; new.len()];
+            if nbd.try_read_at(offset, &mut old)?.is_err() {
+                old = new.iter().map(|it| !it).collect();
             }
-            for _ in runs {
-                nbd.success()?;
+            for run in differing(&old, new) {
+                let (offset, data) = (offset + run.start as u64, &new[run]);
+                match data.iter().all(|it| *it == 0) {
+                    true => nbd.zero(offset..offset + data.len() as u64)?,
+                    false => nbd.write_at(offset, data)?,
+                }
+                self.written += data.len() as u64;
             }
             self.compared += u64::from(len);
             self.progress.show(self.compared, self.total);
         }
-        Ok(())
+        nbd.drain()
     }
 }
 
