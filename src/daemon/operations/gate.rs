@@ -44,10 +44,12 @@ fn enter<'a>(
     if !settings.node().is_data() {
         return Ok(None);
     }
-    if matches!(
-        request.verb,
-        Verb::VoterReadmit { .. } | Verb::VoterReplace { .. }
-    ) {
+    if let Verb::VoterReadmit { voter } | Verb::VoterReplace { voter } = &request.verb
+        && settings
+            .config()
+            .node_id(voter)
+            .is_some_and(|it| it.is_data())
+    {
         reconcile::before_readmission(it)?;
     }
     let is_known = |it: &Operation| {

@@ -204,9 +204,6 @@ pub(crate) fn defer_add(
 
 /// A host that has lost its state directory may still be in sync, and lacks only its vote to be promoted.
 pub(super) fn before_readmission(it: Operations<'_>) -> Result<(), ErrorReport> {
-    if !it.board.read(|board| is_peer_seen(it.settings, board)) {
-        return Ok(());
-    }
     exchange(it).ok();
     let records = store::records(it.board);
     let served = list(it.settings, it.board).served;

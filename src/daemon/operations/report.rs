@@ -25,6 +25,17 @@ pub(crate) fn records_of(board: &Board, resource: Option<&str>) -> Vec<Operation
         .collect()
 }
 
+pub(crate) fn with_operations(
+    board: &Board,
+    status: Status,
+    resource: Option<&str>,
+) -> StatusReport {
+    let mut report = StatusReport::from(status);
+    report.operations = records_of(board, resource);
+    report.operations.retain(Operation::is_unfinished);
+    report
+}
+
 /// Answers with `status` and the unfinished operations.
 pub(crate) fn send_status(
     board: &Board,
@@ -32,9 +43,7 @@ pub(crate) fn send_status(
     resource: Option<&str>,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let mut report = StatusReport::from(status);
-    report.operations = records_of(board, resource);
-    report.operations.retain(Operation::is_unfinished);
+    let report = with_operations(board, status, resource);
     let mut line = serde_json::to_vec(&StatusLine::Status(report))?;
     line.push(b'\n');
     answers.send_line(&line)

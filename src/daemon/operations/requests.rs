@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use replicator::admin::{
     ErrorId, ErrorReport, Operation, OperationChange, OperationList, OperationRequest,
-    OperationState, Reply,
+    OperationState, Reply, UndoAction,
 };
-use replicator::types::Role;
+use replicator::types::{ResourceId, Role};
 
 use super::admission::{Mode, admit};
 use super::{Operations, lock, reconcile, store, text};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::policy::operations::exclusion::preemptor;
+use crate::policy::operations::exclusion::{is_freezing, preemptor};
 
 pub(crate) fn answer(
     it: Operations<'_>,
@@ -114,6 +114,22 @@ fn update(it: Operations<'_>, id: &str, changes: &[OperationChange]) -> Result<(
         true => store::commit(settings, board, edit)?,
         false => store::note(settings, board, edit),
     }
+    // After the record: a move that begins later sees it.
+    let freezes =
+        has(|it| matches!(it, Undo(all) if all.iter().any(|it| it.action == UndoAction::Thaw)));
+    if freezes && !is_freezing(own) && is_changing_role(it, &own.resource) {
+        store::note(
+            settings,
+            board,
+            store::applying(id, &[Undo(own.undo.clone())]),
+        );
+        let what = format!("the guest of {} is not frozen", own.resource);
+        return Err(ErrorReport::new(
+            ErrorId::OrderUnderWay,
+            what,
+            "a command is moving, stopping or suspending it",
+        ));
+    }
     if changes_lock {
         lock::enforce_all(settings, board, it.shards);
         match lock::incomplete(board, &own.resource) {
@@ -123,6 +139,16 @@ fn update(it: Operations<'_>, id: &str, changes: &[OperationChange]) -> Result<(
         }
     }
     Ok(())
+}
+
+fn is_changing_role(it: Operations<'_>, name: &str) -> bool {
+    let id = ResourceId::of_name(name);
+    it.board.read(|board| {
+        board
+            .resources
+            .get(&id)
+            .is_some_and(|it| !it.passage.is_free())
+    })
 }
 
 fn check_primary(it: Operations<'_>, name: &str) -> Result<(), ErrorReport> {

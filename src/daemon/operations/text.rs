@@ -5,7 +5,7 @@ use replicator::admin::{
     Code, ErrorId, ErrorReport, Operation, OperationKind, Problem, UndoAction,
 };
 
-use crate::policy::operations::exclusion::lock_of;
+use crate::policy::operations::exclusion::{is_half_done, lock_of};
 
 pub(super) fn name(it: &Operation) -> String {
     format!("{} on {} (task {})", title(it), it.node, it.id)
@@ -109,7 +109,24 @@ pub(super) fn problems(node: &str, records: &[Operation]) -> Vec<Problem> {
     locks
         .map(locked)
         .chain(own.filter_map(not_undone))
+        .chain(records.iter().filter(|it| is_half_done(it)).map(half_done))
         .collect()
+}
+
+fn half_done(it: &Operation) -> Problem {
+    Problem::new(
+        Code::OperationInterrupted,
+        format!("{} was interrupted", name(it)),
+    )
+    .why("it may have made only some of its changes")
+    .steps([
+        format!(
+            "finish it, on {}: twinadm tasks --resume {}",
+            it.node, it.id
+        ),
+        format!("or leave it as it is: twinadm tasks --abandon {}", it.id),
+    ])
+    .about(&it.resource)
 }
 
 fn locked(lock: &Operation) -> Problem {

@@ -10,6 +10,7 @@ use replicator::admin::{
 use replicator::types::Role;
 
 use super::store::{self, Hold};
+use super::{admission, text};
 use crate::daemon::hypervisor::{GuestAgent, GuestMonitor};
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::state_file;
@@ -17,6 +18,7 @@ use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::guests::Fault;
+use crate::policy::operations::exclusion::is_freezing;
 
 const SETTLED: [OperationChange; 2] = [OperationChange::Undo(Vec::new()), OperationChange::Discard];
 
@@ -64,6 +66,20 @@ pub(crate) fn owe<'a>(
             "an earlier freeze or pause has not ended",
         )
     })
+}
+
+/// Waits until no running operation has the guest frozen: after a live migration, nobody would thaw it.
+pub(crate) fn wait_until_thawed(board: &Board, resource: &str) -> Result<(), ErrorReport> {
+    let mut other = None;
+    board.wait(admission::WAIT, |board| {
+        let mut all = board.operations.records.iter();
+        other = all
+            .find(|it| it.resource == resource && it.is_running() && is_freezing(it))
+            .cloned();
+        other.is_none().then_some(())
+    });
+    let new = Operation::new(OperationKind::Move, resource);
+    other.map_or(Ok(()), |other| Err(text::excluded(&new, &other)))
 }
 
 /// Tries once to thaw or resume the guest of a record that no longer runs. It may wait long for the guest.

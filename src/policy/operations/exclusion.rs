@@ -1,6 +1,6 @@
 //! Which operations may run together on a resource.
 
-use replicator::admin::{Operation, OperationKind};
+use replicator::admin::{Operation, OperationKind, UndoAction};
 
 /// What an operation does to its resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +63,23 @@ pub(crate) fn conflicts(one: &Operation, other: &Operation) -> bool {
     !is_same_process
         && (one.concerns(&other.resource) || is_same_guest)
         && excludes(&one.kind, &other.kind)
+}
+
+/// Whether it has frozen its guest's filesystems, or is about to.
+pub(crate) fn is_freezing(it: &Operation) -> bool {
+    it.undo.iter().any(|it| it.action == UndoAction::Thaw)
+}
+
+/// Whether a running operation needs the resource to stay on its Primary.
+pub(crate) fn pins_primary(records: &[Operation], resource: &str) -> bool {
+    obstacle(&Operation::new(OperationKind::Move, resource), records, &[]).is_some()
+}
+
+/// Whether it was interrupted between changes to disks or files that belong together.
+pub(crate) fn is_half_done(it: &Operation) -> bool {
+    it.is_interrupted()
+        && access(&it.kind) <= Access::Replica
+        && (it.step.is_some() || !it.data.is_empty())
 }
 
 /// Why an operation may not begin.

@@ -1,8 +1,8 @@
 //! How one node's list of records changes. The list is in the order in which the node learned of them.
 
-use replicator::admin::{Operation, OperationChange, OperationState};
+use replicator::admin::{Operation, OperationChange, OperationKind, OperationState};
 
-use super::exclusion::conflicts;
+use super::exclusion::{conflicts, is_half_done};
 
 /// How many records a node keeps of its own operations that have left no state behind.
 pub(super) const HISTORY_MAX: usize = 64;
@@ -58,7 +58,19 @@ pub(crate) fn apply(
     records.insert(at, own);
 }
 
+/// Whether repeating `earlier` would destroy what `new` creates.
+fn reverses(new: &Operation, earlier: &Operation) -> bool {
+    use OperationKind::{Create, Protect, Remove, Restore};
+    matches!(
+        (&new.kind, &earlier.kind),
+        (Create | Protect | Restore, Remove)
+    ) && new.resource == earlier.resource
+}
+
 fn take_over(new: &mut Operation, earlier: &mut Operation) {
+    if earlier.is_interrupted() && reverses(new, earlier) {
+        earlier.state = OperationState::Abandoned;
+    }
     if !new.resumes(earlier) {
         return;
     }
@@ -101,7 +113,8 @@ pub(crate) fn forget(records: &mut [Operation], resource: &str) {
 /// Drops the oldest history of `node`. Its peer follows at the next merge.
 pub(crate) fn prune(records: &mut Vec<Operation>, node: &str) {
     let is_history = |it: &Operation| {
-        let has_state = it.needs_recovery() || it.is_interrupted() && !it.data.is_empty();
+        let has_state =
+            it.needs_recovery() || is_half_done(it) || it.is_interrupted() && !it.data.is_empty();
         it.node == node && !it.is_running() && !has_state
     };
     let mut left = records.iter().filter(|it| is_history(it)).count();

@@ -3,3 +3,5 @@
 pub(crate) mod exclusion;
 pub(crate) mod lifecycle;
 pub(crate) mod merge;
+#[cfg(test)]
+mod tests;

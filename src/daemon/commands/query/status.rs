@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use replicator::admin::{Status, WatchdogStatus};
+use replicator::admin::{Status, StatusReport, WatchdogStatus};
 
 use crate::daemon::commands::backup::last_backup;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
 use crate::daemon::commands::role::manual_placement::place_of;
 use crate::daemon::hypervisor::watchdog::Warden;
+use crate::daemon::operations::report::with_operations;
 use crate::daemon::report::current::board_status;
 use crate::daemon::report::metrics::{About, Source};
 use crate::daemon::state::board::Board;
@@ -66,6 +67,10 @@ impl Reporter {
 impl Source for Reporter {
     fn status(&self) -> Status {
         self.status(None)
+    }
+
+    fn report(&self) -> StatusReport {
+        with_operations(&self.board, self.status(None), None)
     }
 
     fn last_backup(&self, resource: &str) -> Option<u64> {

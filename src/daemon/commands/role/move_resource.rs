@@ -36,6 +36,7 @@ use crate::daemon::commands::resource::up_down::held_by;
 use crate::daemon::commands::volume::map::check_not_mapped;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
+use crate::daemon::operations::undo::wait_until_thawed;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::errors::{self, names_of};
@@ -223,6 +224,7 @@ impl Mover {
         check_running(&self.settings, &self.board, resource)?;
         check_not_mapped(&self.settings, &self.board, resource)?;
         let _passing = check_not_suspended(&self.settings, &self.board, resource, false)?;
+        wait_until_thawed(&self.board, &resource.name)?;
         let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
         check_movable(
             &self.settings,

@@ -39,6 +39,7 @@ use crate::daemon::state::replicas::{self, serves};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::guests::Stop;
+use crate::policy::operations::exclusion::pins_primary;
 use failed_start::Trials;
 use network_loss::Loss;
 use relocation::Relocation;
@@ -500,6 +501,11 @@ fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool
             .zip(engine)
             .and_then(|(known, engine)| busy(known, engine, own))
         {
+            busy if busy.is_none_or(Busy::may_be_interrupted)
+                && pins_primary(&board.operations.records, &resource.name) =>
+            {
+                Some(Busy::Order)
+            }
             busy if is_used && busy.is_none_or(Busy::may_be_interrupted) => Some(Busy::Clients),
             busy => busy,
         },

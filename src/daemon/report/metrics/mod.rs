@@ -24,7 +24,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
-use replicator::admin::Status;
+use replicator::admin::{Status, StatusReport};
 use replicator::io::clock;
 
 use crate::daemon::net::accept::{ACCEPT_PAUSE, ConnectionPermit};
@@ -46,6 +46,10 @@ const TAKEN_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) trait Source: Send + Sync + 'static {
     /// The current status.
     fn status(&self) -> Status;
+    /// The same with the operations.
+    fn report(&self) -> StatusReport {
+        self.status().into()
+    }
     /// The program's name and when it started.
     fn about(&self) -> About;
     /// The time of the resource's last good backup, in seconds since 1970-01-01 UTC.
@@ -253,7 +257,7 @@ fn answer(head: &[u8], source: &dyn Source) -> Answer {
                 source.last_backup(it)
             }),
         ),
-        "/status.json" => match serde_json::to_string(&source.status()) {
+        "/status.json" => match serde_json::to_string(&source.report()) {
             Ok(json) => Answer::new("200 OK", "application/json", json + "\n"),
             Err(error) => Answer::new("500 Internal Server Error", PLAIN, error.to_string()),
         },

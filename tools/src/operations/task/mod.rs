@@ -178,7 +178,8 @@ impl Task {
             Failure::ReaderGone => Some("its output was closed".to_owned()),
         });
         let (state, is_recovery) = (self.state(), intent.recovers.is_some());
-        let can_resume = state.has_taken_over && !state.data.is_empty();
+        let is_cut_off = matches!(failure, Some(Failure::Report(it)) if is_outage(it));
+        let can_resume = state.has_taken_over && (is_cut_off || !state.data.is_empty());
         let changes = match error {
             _ if is_recovery && !state.has_taken_over => vec![Discard],
             _ if can_resume && (is_recovery || error.is_some()) => {
@@ -319,6 +320,20 @@ impl Task {
     fn state(&self) -> MutexGuard<'_, State> {
         locked(&self.shared.state)
     }
+}
+
+/// Whether a node has dropped out, so that the verb could neither finish its step nor take it back.
+fn is_outage(report: &ErrorReport) -> bool {
+    use ErrorId::{DaemonGone, DaemonUnreachable, NoQuorum, NodeUnreachable, TimedOut};
+    [
+        DaemonGone,
+        DaemonUnreachable,
+        NodeUnreachable,
+        NoQuorum,
+        TimedOut,
+    ]
+    .iter()
+    .any(|it| it.code() == report.id)
 }
 
 fn note_progress(progress: OperationProgress) {

@@ -1,0 +1,235 @@
+use proptest::prelude::*;
+use proptest::sample::select;
+use replicator::admin::{
+    Operation, OperationChange as Change, OperationKind as Kind, OperationState as State,
+};
+
+use super::exclusion::{conflicts, lock_of, obstacle};
+use super::lifecycle::{HISTORY_MAX, apply, begin, forget, interrupt, prune};
+use super::merge::{Authority, covers, merge};
+
+const NODES: [&str; 2] = ["a", "b"];
+
+/// Each kind, and which of the kinds in this order it excludes.
+const TABLE: [(&str, &str); 19] = [
+    ("create", "xxxxxxxxxxxxxxxxxx."),
+    ("remove", "xxxxxxxxxxxxxxxxxx."),
+    ("resize", "xxxxxxxxxxxxxxxxxx."),
+    ("volume-add", "xxxxxxxxxxxxxxxxxx."),
+    ("volume-del", "xxxxxxxxxxxxxxxxxx."),
+    ("protect", "xxxxxxxxxxxxxxxxxx."),
+    ("release", "xxxxxxxxxxxxxxxxxx."),
+    ("of-a-later-version", "xxxxxxxxxxxxxxxxxx."),
+    ("replace-disk", "xxxxxxxxxxxxxxxxx.."),
+    ("undo-resync", "xxxxxxxxxxxxxxxxx.."),
+    ("rollback", "xxxxxxxxxxxxxxxx.x."),
+    ("restore", "xxxxxxxxxxxxxxxx.x."),
+    ("snapshot", "xxxxxxxxxxxx......."),
+    ("snapshot-remove", "xxxxxxxxxxxx......."),
+    ("clone", "xxxxxxxxxxxx......."),
+    ("backup", "xxxxxxxxxxxx......."),
+    ("apply", "xxxxxxxxxx........."),
+    ("move", "xxxxxxxx..xx......."),
+    ("cleanup", "..................."),
+];
+
+fn operation(id: usize, node: usize, kind: &str, resource: &str) -> Operation {
+    let kind: Kind = serde_json::from_value(kind.into()).unwrap();
+    let mut it = Operation::new(kind, resource);
+    (it.id, it.node) = (id.to_string(), NODES[node].to_owned());
+    it
+}
+
+#[test]
+fn the_table_applies_to_one_resource_and_to_different_processes() {
+    for (kind, row) in TABLE {
+        for ((other, _), cell) in TABLE.iter().zip(row.chars()) {
+            let (mut one, mut two) = (operation(1, 0, kind, "r"), operation(2, 0, other, "r"));
+            assert_eq!(one.kind.word(), kind);
+            assert_eq!(conflicts(&one, &two), cell == 'x', "{kind} {other}");
+            assert!(!conflicts(&one, &operation(2, 0, other, "s")));
+            (one.pid, two.pid) = (Some(7), Some(7));
+            assert!(!conflicts(&one, &two));
+        }
+    }
+}
+
+#[test]
+fn history_is_bounded_and_a_lock_lasts_until_its_resource_is_removed() {
+    let mut records = vec![operation(0, 0, "restore", "r")];
+    apply(&mut records, "0", &Change::Incomplete(vec![1]), 0);
+    for id in 1..3 * HISTORY_MAX {
+        interrupt(&mut records, |_| true);
+        begin(&mut records, operation(id, 0, "resize", "r"));
+        prune(&mut records, "a");
+    }
+    assert_eq!(records.len(), HISTORY_MAX + 2);
+    interrupt(&mut records, |_| true);
+    assert!(obstacle(&operation(999, 0, "volume-del", "r"), &records, &[]).is_some());
+    let stale = records.clone();
+    forget(&mut records, "r");
+    assert!(
+        !merge("a", &records, &stale, |_| Authority::Own)
+            .iter()
+            .any(Operation::is_unfinished)
+    );
+}
+
+#[test]
+fn an_interrupted_removal_cannot_be_resumed_on_the_next_resource_with_its_name() {
+    let mut records = vec![
+        operation(0, 0, "remove", "r"),
+        operation(1, 0, "remove", "s"),
+    ];
+    interrupt(&mut records, |_| true);
+    begin(&mut records, operation(2, 1, "create", "r"));
+    apply(&mut records, "2", &Change::TakeOver, 0);
+    assert!(!records[0].is_unfinished() && records[1].is_interrupted());
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    Start(&'static str),
+    /// The operation that is starting reads the peer's lists, or decides on what it has read.
+    Advance,
+    Write(Vec<u16>),
+    End,
+    Kill,
+    Merge,
+    Failover,
+    /// The Secondary loses its state directory.
+    Replace,
+}
+
+fn events() -> impl Strategy<Value = Vec<(usize, Event)>> {
+    let event = prop_oneof![
+        2 => select(TABLE.map(|it| it.0).to_vec()).prop_map(Event::Start),
+        2 => Just(Event::Start("restore")),
+        8 => Just(Event::Advance),
+        3 => prop::sample::subsequence(vec![0, 1, 2], 0..=2).prop_map(Event::Write),
+        6 => select(vec![Event::End, Event::Kill, Event::Merge, Event::Failover, Event::Replace]),
+    ];
+    prop::collection::vec((0..2_usize, event), 0..120)
+}
+
+#[derive(Default)]
+struct Pair {
+    records: [Vec<Operation>; 2],
+    starting: [Vec<Operation>; 2],
+    read: [Option<Vec<Operation>>; 2],
+    primary: usize,
+    half_written: Vec<u16>,
+}
+
+impl Pair {
+    fn pull(&mut self, node: usize, of_secondary: Authority) {
+        let authority = if node == self.primary {
+            Authority::Own
+        } else {
+            of_secondary
+        };
+        self.records[node] = merge(
+            NODES[node],
+            &self.records[node],
+            &self.records[1 - node],
+            |_| authority,
+        );
+    }
+
+    fn running(&self, node: usize) -> impl Iterator<Item = &Operation> {
+        self.records[node]
+            .iter()
+            .filter(move |it| it.is_running() && it.node == NODES[node])
+    }
+
+    fn handle(&mut self, nr: usize, node: usize, event: Event) {
+        let own = self.running(node).next().map(|it| it.id.clone());
+        match (event, own) {
+            (Event::Start(kind), _) if self.starting[node].is_empty() => {
+                self.starting[node].push(operation(nr, node, kind, "r"))
+            }
+            (Event::Advance, _) if !self.starting[node].is_empty() => self.advance(node),
+            (Event::Write(volumes), Some(id)) if node == self.primary => {
+                for change in [Change::TakeOver, Change::Incomplete(volumes.clone())] {
+                    apply(&mut self.records[node], &id, &change, 0);
+                }
+                self.half_written = volumes;
+            }
+            (Event::End, Some(id)) => apply(
+                &mut self.records[node],
+                &id,
+                &Change::End(State::Done, None),
+                0,
+            ),
+            (Event::Kill, Some(id)) => interrupt(&mut self.records[node], |it| it.id == id),
+            (Event::Merge, _) => {
+                let before = self.records[node].clone();
+                self.pull(node, Authority::Both);
+                assert!(
+                    covers(&self.records[node], &before, "r"),
+                    "a replica that lags stays locked"
+                );
+                assert!(covers(
+                    &self.records[node],
+                    &self.records[self.primary],
+                    "r"
+                ));
+            }
+            (Event::Failover, _) => {
+                self.pull(node, Authority::Peer);
+                self.primary = node;
+            }
+            (Event::Replace, _) if node != self.primary => {
+                (self.records[node], self.starting[node], self.read[node]) = Default::default();
+            }
+            _ => {}
+        }
+    }
+
+    fn advance(&mut self, node: usize) {
+        let Some(theirs) = self.read[node].take() else {
+            self.read[node] = Some(self.starting[1 - node].clone());
+            return self.pull(node, Authority::Both);
+        };
+        let new = self.starting[node].remove(0);
+        if obstacle(&new, &self.records[node], &theirs).is_none() {
+            begin(&mut self.records[node], new);
+        }
+    }
+
+    fn check_invariants(&self) {
+        let running: Vec<_> = self.running(0).chain(self.running(1)).collect();
+        for (nr, one) in running.iter().enumerate() {
+            assert!(
+                !running[..nr].iter().any(|other| conflicts(one, other)),
+                "{running:#?}"
+            );
+        }
+        let lock = lock_of(&self.records[self.primary], "r");
+        assert_eq!(
+            lock.map(|it| it.incomplete.clone()).unwrap_or_default(),
+            self.half_written
+        );
+    }
+}
+
+proptest! {
+    #[test]
+    fn two_nodes_exclude_each_other_lock_what_is_half_written_and_converge(events in events()) {
+        let mut pair = Pair::default();
+        for (nr, (node, event)) in events.into_iter().enumerate() {
+            pair.handle(nr, node, event);
+            pair.check_invariants();
+        }
+        for node in [0, 1, 0, 1] {
+            interrupt(&mut pair.records[node], |it| it.node == NODES[node]);
+            pair.pull(node, Authority::Peer);
+        }
+        pair.records.iter_mut().for_each(|all| all.sort_by_key(|it| it.id.clone()));
+        prop_assert_eq!(&pair.records[0], &pair.records[1]);
+        // Whatever was interrupted, there is a way out.
+        for kind in ["restore", "rollback", "remove", "move", "replace-disk"] {
+            prop_assert_eq!(obstacle(&operation(999, 0, kind, "r"), &pair.records[0], &[]), None);
+        }
+    }
+}

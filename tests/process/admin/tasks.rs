@@ -1,0 +1,227 @@
+//! Operations across both hosts. The test takes the place of a long verb, so that it can stop wherever it likes.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::net::UnixStream;
+use std::thread;
+use std::time::Duration;
+
+use nix::fcntl::{Flock, FlockArg};
+use replicator::admin::{OPERATION_LOCKS, Operation, OperationKind};
+use serde_json::{Value, json};
+use testkit::nbd::Nbd;
+
+use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::programs::{hold_for, wait_until};
+
+/// An operation runs while this lives.
+type Running = Flock<File>;
+
+/// The final answer to a request, which does not wait for other operations.
+fn ask(cluster: &Cluster, node: usize, request: &Value) -> Value {
+    let path = cluster.run_dir(node).join("control.sock");
+    let mut socket = UnixStream::connect(path).unwrap();
+    socket.set_read_timeout(Some(2 * PATIENCE)).unwrap();
+    let call = json!({ "verb": "operation", "request": request, "timeout_ms": 0 });
+    socket.write_all(format!("{call}\n").as_bytes()).unwrap();
+    let lines = serde_json::Deserializer::from_reader(socket).into_iter::<Value>();
+    lines
+        .map(Result::unwrap)
+        .find(|it| it["reply"] != "progress")
+        .unwrap()
+}
+
+fn begin(cluster: &Cluster, node: usize, id: &str, kind: OperationKind) -> Option<Running> {
+    let file = File::create(cluster.run_dir(node).join(OPERATION_LOCKS).join(id)).unwrap();
+    let lock = Flock::lock(file, FlockArg::LockExclusive).unwrap();
+    let mut operation = json!(Operation::new(kind, RES));
+    operation["id"] = json!(id);
+    operation["command"] = json!(["role", RES]);
+    operation["from_the_future"] = json!([{ "ratio": 0.5 }, null, -1]);
+    let answer = ask(
+        cluster,
+        node,
+        &json!({ "begin": { "operation": operation, "dry_run": false } }),
+    );
+    assert!(
+        answer["reply"] == "operations" || answer["id"] == "E0546",
+        "{answer}"
+    );
+    (answer["reply"] == "operations").then_some(lock)
+}
+
+fn update(cluster: &Cluster, node: usize, id: &str, change: &Value) -> Value {
+    ask(
+        cluster,
+        node,
+        &json!({ "update": { "id": id, "changes": [change] } }),
+    )
+}
+
+fn task(cluster: &Cluster, node: usize, id: &str) -> Value {
+    let list: Value =
+        serde_json::from_str(&cluster.adm(node, &["tasks", "-o", "json"]).ok()).unwrap();
+    let mut all = list["operations"].as_array().unwrap().iter();
+    all.find(|it| it["id"] == id).cloned().unwrap_or_default()
+}
+
+#[test]
+fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    for round in 0..8 {
+        let cluster = &cluster;
+        let begun = thread::scope(|scope| {
+            let race = |node| {
+                scope.spawn(move || {
+                    begin(
+                        cluster,
+                        node,
+                        &format!("{round}{node}"),
+                        OperationKind::Resize,
+                    )
+                })
+            };
+            [A, B].map(race).map(|it| it.join().unwrap())
+        });
+        assert!(begun.iter().flatten().count() <= 1, "round {round}");
+    }
+
+    let running = begin(
+        &cluster,
+        B,
+        "beef",
+        OperationKind::Other("defragment".to_owned()),
+    )
+    .unwrap();
+    update(&cluster, B, "beef", &json!({ "step": "sort the blocks" }));
+    cluster.restart(B);
+    cluster.wait_both_up_to_date(A);
+    let progress = json!({ "progress": { "done_bytes": 1 << 20, "total_bytes": 4 << 20 } });
+    update(&cluster, B, "beef", &progress);
+    assert_eq!(
+        task(&cluster, A, "beef")["from_the_future"],
+        json!([{ "ratio": 0.5 }, null, -1])
+    );
+    for node in [A, B] {
+        for mut request in [
+            json!({ "verb": "volume-del", "volume": 0 }),
+            json!({ "verb": "end" }),
+            json!({ "verb": "resize" }),
+            json!({ "verb": "apply" }),
+            json!({ "verb": "move", "to": NAMES[B] }),
+        ] {
+            (request["resource"], request["timeout_ms"]) = (json!(RES), json!(0));
+            assert_contains!(
+                cluster.ask_json(node, &request).unwrap().to_string(),
+                "E0546",
+                "defragment",
+                "kvm-b",
+                "beef"
+            );
+        }
+    }
+    for verb in ["tasks", "status"] {
+        assert_contains!(
+            cluster.adm(A, &[verb]).ok(),
+            "beef",
+            "running",
+            "sort the blocks",
+            "25.0%"
+        );
+    }
+    assert_contains!(
+        cluster.adm(A, &["status", "--json"]).ok(),
+        r#""kind": "defragment""#
+    );
+    assert_contains!(
+        cluster.adm(A, &["events2", "--now"]).ok(),
+        "exists operation name:vm-web task:beef kind:defragment node:kvm-b state:running"
+    );
+    assert_contains!(
+        cluster.adm(A, &["tasks", "--abandon", "beef"]).exits(4),
+        "E0546"
+    );
+
+    // A dead host blocks nothing, and its operation may not continue afterwards.
+    cluster.kill(B);
+    wait_until("it is missed", PATIENCE, || {
+        task(&cluster, A, "beef")["state"] == "interrupted"
+    });
+    drop(begin(&cluster, A, "cafe", OperationKind::Backup).unwrap());
+    cluster.start(B);
+    wait_until("it is learned", PATIENCE, || {
+        task(&cluster, B, "cafe").is_object()
+    });
+    assert_contains!(
+        update(&cluster, B, "beef", &json!({ "step": "next" })).to_string(),
+        "E0546",
+        "cafe"
+    );
+
+    drop(running);
+    cluster.wait_problem(A, "W0324", "defragment");
+    assert_contains!(
+        cluster.adm(B, &["tasks", "--resume", "beef"]).ok(),
+        "Secondary"
+    );
+    cluster.adm(A, &["tasks", "--abandon", "beef"]).ok();
+    for node in [A, B] {
+        cluster.wait_no_problem(node, "W0324");
+        assert_eq!(task(&cluster, node, "beef")["state"], "abandoned");
+    }
+    assert_contains!(
+        cluster.adm(A, &["tasks", "--resume", "nothing"]).exits(4),
+        "E0548"
+    );
+}
+
+#[test]
+fn a_host_that_was_away_rejoins_only_once_it_has_stored_the_incomplete_volumes() {
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    cluster.terminate(B, PATIENCE);
+    // No worker knows this kind, so the lock stays although the volume has no marker.
+    let _running = begin(
+        &cluster,
+        A,
+        "1",
+        OperationKind::Other("scramble".to_owned()),
+    )
+    .unwrap();
+    assert_eq!(
+        update(&cluster, A, "1", &json!({ "incomplete": [0] }))["reply"],
+        "operations"
+    );
+    let assert_locked = |cluster: &Cluster, node| {
+        let refusal = Nbd::attach(&cluster.export_socket(node, RES), RES, PATIENCE)
+            .err()
+            .unwrap();
+        assert_contains!(refusal.to_string(), "rolled back or restored");
+    };
+    assert_locked(&cluster, A);
+
+    cluster.adm(A, &["disconnect", RES]).ok();
+    cluster.start(B);
+    let store = cluster.state_dir(B).join("operations.json");
+    wait_until("it is stored", PATIENCE, || store.exists());
+    fs::remove_file(&store).unwrap();
+    fs::create_dir(&store).unwrap();
+    update(&cluster, A, "1", &json!({ "step": "go on" }));
+    cluster.adm(A, &["connect", RES]).ok();
+    cluster.adm(A, &["wait-connect", RES]).ok();
+    hold_for(Duration::from_millis(1500), || {
+        assert_eq!(cluster.wait_primary(A)["in_sync"], json!([NAMES[A]]));
+    });
+    fs::remove_dir(&store).unwrap();
+    cluster.wait_both_up_to_date(A);
+
+    cluster.fail_over_to(B);
+    assert_locked(&cluster, B);
+    wait_until("it is missed", PATIENCE, || {
+        task(&cluster, B, "1")["state"] == "interrupted"
+    });
+    assert_contains!(
+        cluster.adm(B, &["snapshot", "create", RES, "s"]).exits(4),
+        "E0547",
+        "vm-web/0"
+    );
+}
