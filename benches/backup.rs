@@ -1,4 +1,5 @@
 //! The cost of backups, with real daemons. Run it with `cargo xtask bench-backup [DIR [PROGRAMS]]`; DIR needs 6 GiB.
+//! It mounts an XFS in a file there, so it needs root.
 //!
 //! The full backup and `qemu-img convert` take turns. Both read the same blocks from a cold cache, and both end when
 //! their image is synced.
@@ -9,21 +10,24 @@
 
 use std::fs::{self, File};
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::stat::{major, minor};
 use serde_json::Value;
-use testkit::cluster::{A, ARBITRATOR, B, Cluster, RESOURCE, Setup};
+use testkit::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RESOURCE, Setup};
 use testkit::interrupt::Interrupt;
 use testkit::nbd::Nbd;
 
 const MIB: u64 = 1 << 20;
 const LEN: u64 = 1 << 30;
 const LARGE_LEN: u64 = 10 << 40;
+const CHAIN_LEN: u64 = 200;
 const ROUNDS: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -85,11 +89,171 @@ fn main() -> Result<()> {
     write(&pair, (LEN >> 16).div_ceil(100), 64 << 10, LEN)?;
     let written = backup(&pair)? as f64 * 100.0 / LEN as f64;
     println!("written after 1 % changed in scattered clusters: {written:.2} % (goal: 1.5)");
+    drop(pair);
+
+    let xfs = Xfs::mount(&dir)?;
+    let pruned = prune(&xfs.0, &programs)?;
+    let slowest = sparse(&xfs.0, &programs)?;
     ensure!(
-        memory < 256 && ratio >= 0.8 && written <= 1.5,
+        memory < 256 && ratio >= 0.8 && written <= 1.5 && pruned <= 2.0 && slowest < 60.0,
         "a goal is missed"
     );
     Ok(())
+}
+
+/// A filesystem with reflinks, and a device of its own that counts the writes.
+struct Xfs(PathBuf);
+
+impl Xfs {
+    fn mount(dir: &Path) -> Result<Self> {
+        let xfs = Self(dir.join(format!("xfs-{}", std::process::id())));
+        let image = xfs.0.with_extension("img");
+        fs::create_dir(&xfs.0)?;
+        File::create_new(&image)?.set_len(LARGE_LEN / 2 * 3)?;
+        ensure!(
+            Command::new("mkfs.xfs")
+                .args(["-q", "-l", "size=64m"])
+                .arg(&image)
+                .status()?
+                .success()
+        );
+        ensure!(
+            Command::new("mount")
+                .args(["-o", "loop"])
+                .args([&image, &xfs.0])
+                .status()?
+                .success()
+        );
+        Ok(xfs)
+    }
+}
+
+impl Drop for Xfs {
+    fn drop(&mut self) {
+        Command::new("umount")
+            .arg("--lazy")
+            .arg(&self.0)
+            .status()
+            .ok();
+        fs::remove_file(self.0.with_extension("img")).ok();
+        fs::remove_dir(&self.0).ok();
+    }
+}
+
+/// Returns what a prune of a whole chain writes, relative to its size. No backup overwrites another's data: the worst case.
+fn prune(dir: &Path, programs: &Path) -> Result<f64> {
+    let pair = serving(dir, programs, CHAIN_LEN * MIB)?;
+    let mut nbd = Nbd::attach(&pair.nbd_socket(A), RESOURCE, TIMEOUT)?;
+    let mut size = 0;
+    for night in 0..CHAIN_LEN {
+        nbd.write(night * MIB, &vec![1; 256 << 10])?;
+        size += backup(&pair)?;
+    }
+    let device = dir.metadata()?.dev();
+    let written = || -> Result<u64> {
+        nix::unistd::syncfs(File::open(dir)?)?;
+        let counters = fs::read_to_string(format!(
+            "/sys/dev/block/{}:{}/stat",
+            major(device),
+            minor(device)
+        ))?;
+        Ok(512
+            * counters
+                .split_whitespace()
+                .nth(6)
+                .context("no sectors")?
+                .parse::<u64>()?)
+    };
+    let (before, backups) = (written()?, pair.dir().join("backups"));
+    let seconds = timed(
+        &pair,
+        &["backup", "prune", &backups.to_string_lossy(), "--keep", "1"],
+    )?;
+    let ratio = (written()? - before) as f64 / size as f64;
+    println!(
+        "prune of {CHAIN_LEN} backups of {} MiB to one: {seconds:.1} s, writes {ratio:.2} times their size (goal: 2)",
+        size / MIB
+    );
+    Ok(ratio)
+}
+
+/// Returns the seconds of the slowest of restore, rollback and clone.
+fn sparse(dir: &Path, programs: &Path) -> Result<f64> {
+    let pair = serving(dir, programs, LARGE_LEN)?;
+    write(&pair, 2, MIB, LARGE_LEN)?;
+    backup(&pair)?;
+    let mut pauses = (0..ROUNDS)
+        .map(|it| pause(&pair, &format!("s{it}")))
+        .collect::<Result<Vec<_>>>()?;
+    pauses.sort();
+    println!(
+        "longest write during a snapshot, by reflink instead of LVM: median {:.1?}, at most {:.1?}",
+        pauses[ROUNDS / 2],
+        pauses[ROUNDS - 1]
+    );
+
+    let (backups, agreed) = (
+        pair.dir().join("backups").display().to_string(),
+        format!("--yes-lose={RESOURCE}"),
+    );
+    let pool = |node: usize| {
+        let pool = pair.dir().join(format!("pool{node}"));
+        fs::create_dir(&pool).map(|()| format!("--pool={}:{}", NAMES[node], pool.display()))
+    };
+    let commands: [(_, &[&str]); 3] = [
+        (
+            "restore",
+            &["restore", &backups, "--into", RESOURCE, &agreed],
+        ),
+        (
+            "rollback",
+            &["snapshot", "rollback", RESOURCE, "s0", &agreed],
+        ),
+        (
+            "clone",
+            &[
+                "snapshot",
+                "clone",
+                RESOURCE,
+                "s0",
+                "copy",
+                &pool(A)?,
+                &pool(B)?,
+            ],
+        ),
+    ];
+    let mut slowest = 0.0;
+    for (name, words) in commands {
+        write(&pair, 2, MIB, LARGE_LEN)?;
+        let seconds = timed(&pair, words)?;
+        println!("{name} of 10 TiB that hold 2 MiB: {seconds:.1} s (goal: 60)");
+        slowest = seconds.max(slowest);
+    }
+    Ok(slowest)
+}
+
+/// The longest that a client waits for a write while this snapshot is taken.
+fn pause(pair: &Cluster, name: &str) -> Result<Duration> {
+    let mut nbd = Nbd::attach(&pair.nbd_socket(A), RESOURCE, TIMEOUT)?;
+    let mut command = pair
+        .twinadm(A, &["-q", "snapshot", "create", RESOURCE, name])
+        .stdout(Stdio::null())
+        .spawn()?;
+    let mut longest = Duration::ZERO;
+    while command.try_wait()?.is_none() {
+        let began = Instant::now();
+        nbd.write(0, &[1; 4096])?;
+        longest = longest.max(began.elapsed());
+    }
+    ensure!(command.wait()?.success(), "the snapshot has failed");
+    nbd.leave()?;
+    Ok(longest)
+}
+
+fn timed(pair: &Cluster, words: &[&str]) -> Result<f64> {
+    let began = Instant::now();
+    pair.run(A, words)?;
+    Ok(began.elapsed().as_secs_f64())
 }
 
 fn serving(dir: &Path, programs: &Path, len: u64) -> Result<Cluster> {

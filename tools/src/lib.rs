@@ -24,5 +24,7 @@ pub use cli::selector::Selector;
 pub use commands::demo;
 pub use commands::drbd::import as import_drbd;
 pub use context::{Context, Failure, Output};
+#[doc(hidden)]
+pub use operations::backup::fuzzing as backup_fuzzing;
 pub use render as show;
 pub use render::dry_run as plan;

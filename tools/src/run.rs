@@ -46,7 +46,9 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
     // themselves.
     match cli.command {
         cli::Command::Verb(Verb::Demo(_) | Verb::Top(_)) => {}
-        cli::Command::Verb(Verb::Backup(_)) => exit_on_termination(),
+        cli::Command::Verb(Verb::Backup(_))
+        | cli::Command::BackupCreate(..)
+        | cli::Command::BackupPrune(_) => exit_on_termination(),
         _ => exit_on_interrupt(),
     }
     match run(&context, &cli.command) {
@@ -66,6 +68,10 @@ fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
         cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
         cli::Command::Tasks(it) => tasks::tasks(context, it),
         cli::Command::Worker(it) => worker::worker(context, it),
+        cli::Command::BackupCreate(it, flags) => {
+            crate::operations::backup::create(context, it, flags)
+        }
+        cli::Command::BackupPrune(it) => crate::operations::backup::prune(context, it),
         cli::Command::Backup(cli::BackupCommand::Unschedule(it)) => {
             crate::operations::backup::unschedule(context, &it.resource)
         }

@@ -766,6 +766,8 @@ catalogue! {
     MigrationFailed = "W0319", exit::DEGRADED, ["fix what the message names, then: twinadm move RES NODE"];
     /// A guest has a writable disk that is not replicated, so a failover or a restore loses what is on it.
     DiskNotReplicated = "W0321", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN"];
+    /// A backup has met damage in earlier ones, or could not freeze the guest.
+    BackupDegraded = "W0326", exit::DEGRADED, ["fix what the message names; twinadm backup verify DIR shows which backups are good"];
     /// libvirt could start, save or restore a managed guest in a way that damages its disks.
     LibvirtUnguarded = "W0322", exit::DEGRADED, ["twinadm doctor names the cause and the remedy"];
     /// A command that paused a guest was interrupted, and the daemon has not resumed the guest yet.

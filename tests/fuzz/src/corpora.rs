@@ -14,7 +14,10 @@ use xtask::packed_corpus::inputs;
 type Body = fn(&[u8]);
 
 /// All targets, by the names of their files in `fuzz_targets/` and `corpora/`.
-const TARGETS: [(&str, Body); 22] = [
+const TARGETS: [(&str, Body); 25] = [
+    ("backup_digests", crate::backup::digests),
+    ("backup_image", crate::backup::image),
+    ("backup_manifest", crate::backup::manifest),
     ("bitmap", crate::marks::bitmap),
     ("config", crate::configuration::file),
     ("control_answer", crate::control::answer),

@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod configuration;
 pub mod control;
 pub mod controllers;

@@ -405,3 +405,32 @@ fn a_voter_store_may_hold_anything() {
         crate::voter_store::open(&data);
     }
 }
+
+#[test]
+fn the_files_of_a_backup_may_hold_anything() {
+    let mut random = Lcg(17);
+    let mut mutate = |packed: &[u8], body: fn(&[u8])| {
+        for input in inputs(packed)
+            .into_iter()
+            .filter(|it| !it.is_empty())
+            .cycle()
+            .take(300)
+        {
+            let mut data = input.to_vec();
+            data[random.below(input.len())] = random.byte();
+            body(&data);
+        }
+    };
+    mutate(
+        include_bytes!("../corpora/backup_manifest"),
+        crate::backup::manifest,
+    );
+    mutate(
+        include_bytes!("../corpora/backup_digests"),
+        crate::backup::digests,
+    );
+    mutate(
+        include_bytes!("../corpora/backup_image"),
+        crate::backup::image,
+    );
+}

@@ -1,6 +1,7 @@
 //! `backup` and `restore` on files. QEMU is the judge of the images.
 
 use std::fs;
+use std::io::Read;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -377,14 +378,37 @@ fn with_two_backups() -> Option<Pair> {
 }
 
 #[test]
+fn the_restic_recipe_brings_every_backup_back() {
+    require!(have(&["restic", "flock"]));
+    let Some(pair) = with_two_backups() else {
+        return;
+    };
+    let (_, recipe) = PAGE.split_once("```sh\n").unwrap();
+    let lines = recipe.lines().take_while(|it| *it != "```");
+    let script = Vec::from_iter(lines.map(|it| pair.words(it).join(" "))).join("\n");
+    let place = |name| pair.cluster.dir.join(name);
+    fs::write(place("password"), "made up for this test").unwrap();
+    let settings = [
+        ("RESTIC_REPOSITORY", "repository"),
+        ("RESTIC_PASSWORD_FILE", "password"),
+        ("RESTIC_CACHE_DIR", "cache"),
+    ];
+    run(std::process::Command::new("sh")
+        .args(["-ec", &script])
+        .envs(settings.map(|(key, name)| (key, place(name)))))
+    .ok();
+    fs::remove_dir_all(&pair.dir).unwrap();
+    assert_eq!(pair.assert_whole(&place("mnt/recovered")), [1, 2]);
+}
+
+#[test]
 fn a_backup_that_is_killed_at_any_step_loses_nothing() {
     let Some(pair) = with_two_backups() else {
         return;
     };
     let dir = pair.cluster.dir.join("killed");
     let words = ["backup", RES, "--to", text(&dir), "--keep", "2"];
-    // Only qemu-img calls fdatasync.
-    for call in ["fsync", "/^rename", "/^unlink", "fdatasync"] {
+    for call in ["fsync", "/^rename", "/^unlink", "fallocate"] {
         let survived = (1..40).find(|nth| {
             copy(&pair.dir, &dir);
             if pair.killed_at(call, *nth, &words).code == Some(0) {
@@ -450,17 +474,31 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
     fs::rename(&manifest, &aside).unwrap();
     pair.try_backup(A, &dir, &[]).ok();
     fs::rename(&aside, &manifest).unwrap();
-    assert_contains!(
-        prune(&dir, "2").exits(1),
-        "000003.vol0.qcow2 needs one of them"
-    );
-    assert_eq!(pair.assert_whole(&dir), [1, 2, 3]);
+    let plan = pair
+        .cluster
+        .adm(B, &["backup", "prune", text(&dir), "--keep", "2", "-n"]);
+    assert_eq!((plan.code, &*plan.stdout), (Some(14), "drop backup 1\n"));
+    prune(&dir, "2").ok();
+    assert_eq!(pair.assert_whole(&dir), [2, 3]);
 
-    // A fresh backup ends the alarm only once the old ones are dropped.
+    // No image changes under a QEMU. A fresh backup ends the alarm only once the old ones are dropped.
+    let mut qemu = std::process::Command::new("qemu-io");
+    let qemu = qemu
+        .arg("-r")
+        .arg(image(&dir, 2, 0))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
+    let mut qemu = qemu.spawn().unwrap();
+    qemu.stdout
+        .as_mut()
+        .unwrap()
+        .read_exact(&mut [0])
+        .expect("its prompt");
     let timer = |age, keep| pair.try_backup(A, &dir, &["--scheduled", age, "--keep", keep]);
-    timer("0", "3").exits(1);
+    timer("0", "2").exits(4);
     pair.cluster.wait_problem(A, "W0315", "are not dropped");
-    assert_contains!(timer("12h", "3").exits(1), "are not dropped");
+    assert_contains!(timer("12h", "2").exits(4), "are not dropped", "QEMU has");
+    qemu.wait().unwrap();
     timer("12h", "1").ok();
     pair.cluster.wait_no_problem(A, "W0315");
     assert_eq!(pair.assert_whole(&dir), [4]);
@@ -477,7 +515,25 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
         text(&outside),
         text(&top),
     ];
-    let damages: [(&dyn Fn(), &str, Value); 7] = [
+    let damages: [(&dyn Fn(), &str, Value); 9] = [
+        (
+            &|| {
+                open_for_writing(&top.with_extension("digests"))
+                    .set_len(1 << 40)
+                    .unwrap()
+            },
+            "out of order",
+            json!([1]),
+        ),
+        (
+            &|| {
+                edit(&manifest, |it| {
+                    it.replace("2097152", &(1u64 << 60).to_string())
+                })
+            },
+            "no volume can have",
+            json!([1]),
+        ),
         (&|| fs::remove_file(&base).unwrap(), "is missing", json!([])),
         (
             &|| open_for_writing(&base).set_len(1 << 19).unwrap(),
@@ -523,15 +579,60 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
         assert_contains!(verified.exits(1), "E0585", why);
         assert_contains!(pair.restore(A, &dir, &[]).exits(1), why);
         pair.assert_disks_hold(&pair.content);
-        // A backup does not read the data of earlier ones.
-        if !why.contains("their digest") {
-            assert_contains!(pair.try_backup(A, &dir, &[]).exits(1), why, "--full");
-        }
+        let before = names(&dir);
+        assert_contains!(prune(&dir, "1").exits(1), "are not dropped", why);
+        assert_eq!(names(&dir), before);
         fs::write(dir.join("backup-000001.notes"), "not ours").unwrap();
-        pair.try_backup(A, &dir, &["--full", "--keep", "1"]).ok();
+        assert_contains!(
+            pair.try_backup(A, &dir, &[]).exits(0),
+            "W0326",
+            "complete: full"
+        );
+        prune(&dir, "1").ok();
         assert_eq!(pair.assert_whole(&dir), [3]);
         assert_eq!(names(&dir).len(), 5, "{:?}", names(&dir));
     }
+
+    // These options find damaged data before a backup inherits them.
+    for option in [["--keep", "9"], ["--verify-every", "24h"]] {
+        copy(&pair.dir, &dir);
+        overwrite(&base, 70_000);
+        assert_contains!(
+            pair.try_backup(A, &dir, &option).exits(0),
+            "W0326",
+            "complete: full"
+        );
+    }
+
+    // Version 0.2.0 was killed in a prune, after its commit. Then a backup goes from the middle of the chain.
+    copy(&pair.dir, &dir);
+    fs::rename(
+        dir.join("backup-000001.json"),
+        dir.join("backup-000001.expired"),
+    )
+    .unwrap();
+    program("qemu-img", &["commit", "-d", text(&top)]).ok();
+    assert_eq!(pair.assert_whole(&dir), [2]);
+    for _ in 0..2 {
+        assert_contains!(pair.try_backup(A, &dir, &[]).exits(0), "incremental");
+    }
+    for (number, day) in [(2, "01-31"), (3, "02-01"), (4, "02-02")] {
+        edit(&dir.join(format!("backup-{number:06}.json")), |it| {
+            let mut manifest: Value = serde_json::from_str(&it).unwrap();
+            manifest["time"] = json!(format!("2026-{day}T01:00:00Z"));
+            manifest.to_string()
+        });
+    }
+    pair.cluster
+        .adm(B, &["backup", "prune", text(&dir)])
+        .exits(2);
+    pair.cluster
+        .adm(B, &["backup", "prune", text(&dir), "--keep-monthly", "5"])
+        .ok();
+    assert_eq!(
+        (pair.assert_whole(&dir), names(&dir).len()),
+        (vec![2, 4], 7)
+    );
 
     // A slow backup keeps a second one out, and cleans up when it is stopped.
     let words = [

@@ -4,12 +4,13 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
-use twinblk::config::{Rate, parse_rate, parse_size};
+use clap::{ArgGroup, Args, Subcommand};
+use replicator::admin::text::quoted;
+use replicator::admin::unix_seconds;
+use twinblk::config::{Rate, duration_text, parse_rate, parse_size};
 
 use super::duration;
 use crate::cli::selector::one_resource;
-use crate::operations::backup::restore_point;
 
 /// `backup`.
 #[derive(Clone, Debug, Args)]
@@ -31,12 +32,12 @@ pub enum BackupVerb {
         /// The directory
         dir: PathBuf,
     },
-    /// Drop all but the newest backups in a directory; needs qemu-img, but no daemon
+    /// Drop old backups in a directory, once those that stay are verified; needs no daemon
     Prune {
         /// The directory
         dir: PathBuf,
-        /// How many stay
-        #[arg(long, value_name = "N")]
+        /// Keep the newest N backups
+        #[arg(long, alias = "keep-last", value_name = "N")]
         keep: NonZeroUsize,
     },
     /// Check all backups in a directory against their digests; needs no daemon
@@ -55,8 +56,8 @@ pub struct BackupCreate {
     /// A directory on this host for the backups of this resource alone; its parent must exist
     #[arg(long, value_name = "DIR")]
     pub to: PathBuf,
-    /// Afterwards drop all but the newest N backups; needs qemu-img
-    #[arg(long, value_name = "N")]
+    /// Keep the newest N backups; with any --keep option, the others are dropped afterwards
+    #[arg(long, alias = "keep-last", value_name = "N")]
     pub keep: Option<NonZeroUsize>,
     /// Read no faster than this, such as 100MiB/s
     #[arg(long, value_name = "RATE", value_parser = rate)]
@@ -77,6 +78,79 @@ pub struct BackupCreate {
     /// Leave out the guest's definition, UEFI variables and TPM state
     #[arg(long)]
     pub no_guest_state: bool,
+}
+
+/// The rules that keep backups besides the newest ones.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct KeepPeriods {
+    /// Also keep the last backup of N further days, in UTC
+    #[arg(long, value_name = "N")]
+    pub(crate) keep_daily: Option<NonZeroUsize>,
+    /// Also keep the last backup of N further weeks, from Monday to Sunday
+    #[arg(long, value_name = "N")]
+    pub(crate) keep_weekly: Option<NonZeroUsize>,
+    /// Also keep the last backup of N further months
+    #[arg(long, value_name = "N")]
+    pub(crate) keep_monthly: Option<NonZeroUsize>,
+}
+
+/// Further flags of [`BackupCreate`].
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct BackupFlags {
+    #[command(flatten)]
+    pub(crate) periods: KeepPeriods,
+    /// On disks without snapshots: a local directory in which QEMU saves what the guest overwrites during the backup
+    /// [default: the guest's own in /var/lib/libvirt/qemu]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) scratch_dir: Option<PathBuf>,
+    /// First verify the earlier backups, unless this option has done so within AGE; with a --keep option they always are
+    #[arg(long, value_name = "AGE", value_parser = duration)]
+    pub(crate) verify_every: Option<Duration>,
+}
+
+impl BackupFlags {
+    /// Those that are set, for a shell.
+    pub(crate) fn options(&self) -> impl Iterator<Item = String> {
+        let scratch_dir = self
+            .scratch_dir
+            .as_ref()
+            .and_then(|it| std::path::absolute(it).ok());
+        let options = [
+            self.periods
+                .keep_daily
+                .map(|it| format!("--keep-daily {it}")),
+            self.periods
+                .keep_weekly
+                .map(|it| format!("--keep-weekly {it}")),
+            self.periods
+                .keep_monthly
+                .map(|it| format!("--keep-monthly {it}")),
+            self.verify_every
+                .map(|it| format!("--verify-every {}", duration_text(it))),
+            scratch_dir.map(|it| format!("--scratch-dir {}", quoted(&it.to_string_lossy()))),
+        ];
+        options.into_iter().flatten()
+    }
+}
+
+/// The successor of [`BackupVerb::Prune`].
+#[derive(Clone, Debug, Args)]
+pub(crate) struct BackupPrune {
+    pub(crate) dir: PathBuf,
+    #[arg(long)]
+    pub(crate) keep: Option<NonZeroUsize>,
+    #[command(flatten)]
+    pub(crate) periods: KeepPeriods,
+}
+
+impl BackupPrune {
+    /// Any one rule is enough.
+    pub(super) fn extend(prune: clap::Command) -> clap::Command {
+        let rules =
+            ArgGroup::new("rules").args(["keep", "keep_daily", "keep_weekly", "keep_monthly"]);
+        KeepPeriods::augment_args(prune.mut_arg("keep", |it| it.required(false)))
+            .group(rules.required(true).multiple(true))
+    }
 }
 
 /// `restore`.
@@ -111,4 +185,46 @@ fn rate(text: &str) -> Result<NonZeroU64, String> {
     rate.ok_or_else(|| {
         "write a rate such as 100MiB/s; without the option there is no limit".to_owned()
     })
+}
+
+/// Parses `--at`: a number, or a time in UTC that has at least its date.
+fn restore_point(text: &str) -> Result<String, String> {
+    let rest = "0000-00-00T00:00:00Z"
+        .get(text.len()..)
+        .filter(|_| text.len() >= 10);
+    let is_time = rest.is_some_and(|rest| unix_seconds(&format!("{text}{rest}")).is_some());
+    match is_time || text.parse::<u32>().is_ok() {
+        true => Ok(text.to_owned()),
+        false => Err(
+            "write a backup's number, or a time in UTC such as 2026-03-14 or 2026-03-14T09:30"
+                .to_owned(),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_point_is_a_number_or_a_time_with_its_date() {
+        for text in [
+            "7",
+            "2026-03-14",
+            "2026-03-14T09:30",
+            "2026-03-14T09:30:05Z",
+        ] {
+            assert!(restore_point(text).is_ok(), "{text}");
+        }
+        for text in [
+            "",
+            "yesterday",
+            "2026-03",
+            "2026-02-30",
+            "2026-03-14 09:30",
+            "-1",
+        ] {
+            assert!(restore_point(text).is_err(), "{text}");
+        }
+    }
 }

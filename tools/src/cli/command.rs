@@ -6,6 +6,7 @@
 use clap::builder::Resettable;
 use clap::{ArgMatches, Args, FromArgMatches, Parser, Subcommand};
 
+use super::backup::{BackupCreate, BackupFlags, BackupPrune};
 use super::volumes::VolumeAddFlags;
 use super::{EXIT_CODES, Globals, OneResource, Tasks, Verb, VolumeAdd, Worker};
 
@@ -15,6 +16,8 @@ type Extension = fn(clap::Command) -> clap::Command;
 /// The additions to version 0.2.0, each with the words of the verb that it extends; none for the top level.
 const EXTENSIONS: &[(&[&str], Extension)] = &[
     (&["volume", "add"], VolumeAddFlags::augment_args),
+    (&["backup"], BackupFlags::augment_args),
+    (&["backup", "prune"], BackupPrune::extend),
     (&["backup"], BackupCommand::augment_subcommands),
     (&[], |top| {
         top.subcommand(Tasks::augment_args(clap::Command::new("tasks")))
@@ -38,6 +41,8 @@ pub(crate) enum Command {
     /// A verb that is as in version 0.2.0.
     Verb(Verb),
     VolumeAdd(VolumeAdd, VolumeAddFlags),
+    BackupCreate(BackupCreate, BackupFlags),
+    BackupPrune(BackupPrune),
     Backup(BackupCommand),
     Tasks(Tasks),
     Worker(Worker),
@@ -59,6 +64,8 @@ impl FromArgMatches for Command {
         }
         Ok(match words[..] {
             ["volume", "add"] => Self::VolumeAdd(read(own)?, read(own)?),
+            ["backup"] => Self::BackupCreate(read(own)?, read(own)?),
+            ["backup", "prune"] => Self::BackupPrune(read(own)?),
             ["backup", "unschedule"] => Self::Backup(BackupCommand::Unschedule(read(own)?)),
             ["tasks"] => Self::Tasks(read(own)?),
             ["worker"] => Self::Worker(read(own)?),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::Parser;
 
 pub use self::backup::{Backup, BackupCreate, BackupVerb, Restore};
+pub(crate) use self::backup::{BackupFlags, BackupPrune, KeepPeriods};
 pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
 pub(crate) use self::command::{BackupCommand, Command, CommandLine};
 pub use self::configuring::{Adjust, Apply, Check, Dump, DumpFormat};

@@ -1,20 +1,19 @@
 //! Copies the clusters of one volume that differ from the previous backup. One thread reads and hashes, while the
 //! caller's compares and writes.
 
-use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::{io, thread};
+use std::thread;
 
-use nix::fcntl::OFlag;
 use twinblk::host::system_error;
 
+use super::chain::open_digests;
 use super::digests::{self, Digest, digest};
+use super::directory::{Directory, Part, VolumeRecord};
 use super::error::Result;
 use super::extents::Extents;
 use super::qcow2::{self, CLUSTER, CLUSTER_LEN, index};
+use super::verifier::Advance;
 
 /// Clusters of one read, and how many buffers go round between the threads.
 const BATCH_CLUSTERS: u64 = 32;
@@ -22,25 +21,21 @@ const BUFFERS: usize = 4;
 /// What O_DIRECT needs of memory, offsets and lengths.
 const ALIGNMENT: usize = 4096;
 
-/// Opens a source past the page cache, whose readahead would also read what has not changed.
-pub(super) fn open_source(path: &Path) -> Result<File> {
-    let direct = File::options()
-        .read(true)
-        .custom_flags(OFlag::O_DIRECT.bits())
-        .open(path);
-    direct
-        .or_else(|_| File::open(path))
-        .map_err(unreadable(path))
+/// The content of a volume at the instant of the backup.
+pub(super) trait Content: Sync {
+    /// The clusters to read, of the first `size` bytes.
+    fn extents(&self, size: u64) -> Result<Extents<'_>>;
+    fn read_at(&self, offset: u64, data: &mut [u8]) -> Result<()>;
 }
 
-fn unreadable(path: &Path) -> impl Fn(io::Error) -> replicator::admin::ErrorReport {
-    move |error| system_error::report(format!("cannot read {}", path.display()), &error)
-}
-
+/// A volume that is ready to be copied.
 pub(super) struct Source<'a> {
-    pub(super) file: &'a File,
-    pub(super) path: &'a Path,
+    pub(super) volume: u16,
+    pub(super) generation: u64,
     pub(super) size: u64,
+    pub(super) content: Box<dyn Content + 'a>,
+    /// The backup and its volume that the new image lies on.
+    pub(super) backing: Option<(u32, &'a VolumeRecord)>,
 }
 
 enum Piece {
@@ -58,6 +53,56 @@ fn aligned(buffer: &mut [u8]) -> &mut [u8] {
 }
 
 impl Source<'_> {
+    pub(super) fn bytes_to_read(&self) -> Result<u64> {
+        let mut clusters = 0;
+        for extent in self.content.extents(self.size)? {
+            let extent = extent?;
+            if !extent.is_unchanged {
+                clusters += extent.clusters.end - extent.clusters.start;
+            }
+        }
+        Ok(clusters * CLUSTER)
+    }
+
+    /// Writes and syncs the image and the digest list of backup `number`.
+    pub(super) fn copy(
+        &self,
+        dir: &Directory,
+        number: u32,
+        advance: Advance<'_>,
+    ) -> Result<VolumeRecord> {
+        let (volume, image) = (self.volume, Part::Image(self.volume));
+        let previous = self
+            .backing
+            .map(|(number, record)| open_digests(dir, number, record));
+        let mut target = Target {
+            image: qcow2::Writer::create(&dir.file(number, image), self.size)?,
+            digests: digests::Writer::create(&dir.file(number, Part::Digests(volume)))?,
+            previous: previous.transpose()?.unwrap_or_default(),
+        };
+        let mut read_bytes = 0;
+        target.copy(self, self.content.extents(self.size)?, |bytes| {
+            read_bytes += bytes;
+            advance(bytes)
+        })?;
+        let backing = self.backing.map(|(number, _)| image.file_name(number));
+        target
+            .image
+            .prepare(backing.as_deref())?
+            .check_structure()?;
+        let image_len = target.image.commit()?;
+        let (digests, list_len) = target.digests.finish()?;
+        Ok(VolumeRecord {
+            volume,
+            generation: Some(self.generation),
+            size_bytes: self.size,
+            incremental: backing.is_some(),
+            read_bytes,
+            written_bytes: image_len + list_len,
+            digests,
+        })
+    }
+
     /// Ends early, without an error, once the other thread has.
     fn send(
         &self,
@@ -78,8 +123,7 @@ impl Source<'_> {
                 };
                 let len = index((end - first).min(BATCH_CLUSTERS) * CLUSTER);
                 let data = &mut aligned(&mut buffer)[..len];
-                self.read(first * CLUSTER, data)
-                    .map_err(unreadable(self.path))?;
+                self.read(first * CLUSTER, data)?;
                 let digests = data.chunks(CLUSTER_LEN).map(digest).collect();
                 pieces
                     .send(Piece::Read {
@@ -94,24 +138,24 @@ impl Source<'_> {
     }
 
     /// What lies behind the volume, such as internal metadata, reads as zeroes.
-    fn read(&self, offset: u64, data: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, data: &mut [u8]) -> Result<()> {
         let (inside, beyond) = data.split_at_mut(index(self.size - offset).min(data.len()));
         beyond.fill(0);
-        self.file.read_exact_at(inside, offset)
+        self.content.read_at(offset, inside)
     }
 }
 
 /// The image and the digest list that are being written.
-pub(super) struct Target {
-    pub(super) image: qcow2::Writer,
-    pub(super) digests: digests::Writer,
+struct Target {
+    image: qcow2::Writer,
+    digests: digests::Writer,
     /// The digests of the image's backing file.
-    pub(super) previous: digests::Reader,
+    previous: digests::Reader,
 }
 
 impl Target {
     /// `advance` gets the number of bytes of each read, and may wait or fail.
-    pub(super) fn copy(
+    fn copy(
         &mut self,
         source: &Source<'_>,
         extents: Extents<'_>,
@@ -122,7 +166,12 @@ impl Target {
             let (recycle, free) = sync_channel(BUFFERS);
             for _ in 0..BUFFERS {
                 recycle
-                    .send(vec![0; index(BATCH_CLUSTERS * CLUSTER) + ALIGNMENT])
+                    .send(vec![
+                        0;
+                        index(
+                            BATCH_CLUSTERS.min(source.size.div_ceil(CLUSTER)) * CLUSTER
+                        ) + ALIGNMENT
+                    ])
                     .ok();
             }
             let reader = thread::Builder::new()

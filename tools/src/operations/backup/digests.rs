@@ -2,17 +2,17 @@
 //! in ascending order. It is streamed, so memory does not grow with the volume.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Read, Seek, Write};
+use std::io::{BufRead, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 
-use super::error::{Result, damaged, reading, writing};
+use super::error::{Result, damaged, reading};
 use super::files;
 use super::qcow2::{CLUSTER_LEN, number};
 
 pub(super) type Digest = [u8; blake3::OUT_LEN];
 
 const ENTRY_LEN: usize = 8 + blake3::OUT_LEN;
-const BUFFER_LEN: usize = 256 << 10;
+const BUFFER_LEN: usize = ENTRY_LEN << 12;
 
 /// The digest of a cluster; `None` if it is all zeroes.
 pub(super) fn digest(cluster: &[u8]) -> Option<Digest> {
@@ -25,32 +25,43 @@ pub(super) fn checksum(content: &[u8]) -> String {
 }
 
 pub(super) struct Writer {
-    file: BufWriter<File>,
+    file: File,
     path: PathBuf,
+    buffer: Vec<u8>,
+    /// Of all that is in the file.
     hasher: blake3::Hasher,
 }
 
 impl Writer {
     pub(super) fn create(path: &Path) -> Result<Self> {
         Ok(Self {
-            file: BufWriter::with_capacity(BUFFER_LEN, files::create(path)?),
+            file: files::create(path)?,
             path: path.to_owned(),
+            buffer: Vec::new(),
             hasher: blake3::Hasher::new(),
         })
     }
 
     pub(super) fn push(&mut self, cluster: u64, digest: &Digest) -> Result<()> {
-        for part in [&cluster.to_be_bytes()[..], digest] {
-            self.hasher.update(part);
-            self.file.write_all(part).map_err(writing(&self.path))?;
+        if self.buffer.len() == BUFFER_LEN {
+            self.flush()?;
         }
+        self.buffer.extend_from_slice(&cluster.to_be_bytes());
+        self.buffer.extend_from_slice(digest);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        files::write_at(&self.file, &self.path, self.hasher.count(), &self.buffer)?;
+        self.hasher.update(&self.buffer);
+        self.buffer.clear();
         Ok(())
     }
 
     /// Syncs the list. Returns its checksum and its length.
     pub(super) fn finish(mut self) -> Result<(String, u64)> {
-        let synced = (self.file.flush()).and_then(|()| self.file.get_ref().sync_all());
-        synced.map_err(writing(&self.path))?;
+        self.flush()?;
+        files::sync_file(&self.file, &self.path)?;
         Ok((self.hasher.finalize().to_string(), self.hasher.count()))
     }
 }
@@ -65,14 +76,30 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Reads the whole list once, and refuses it unless it has this checksum.
-    pub(super) fn open(path: &Path, checksum: &str) -> Result<Self> {
+    /// Reads the whole list once, and refuses it unless it has this checksum, and only clusters before `end`.
+    pub(super) fn open(path: &Path, checksum: &str, end: u64) -> Result<Self> {
         let mut file = BufReader::with_capacity(BUFFER_LEN, files::open(path)?);
-        let mut hasher = blake3::Hasher::new();
-        while let buffer @ [_, ..] = file.fill_buf().map_err(reading(path))? {
-            let len = buffer.len();
-            hasher.update(buffer);
-            file.consume(len);
+        let (mut hasher, mut buffer, mut allowed) = (blake3::Hasher::new(), Vec::new(), 0..end);
+        while file
+            .by_ref()
+            .take(BUFFER_LEN as u64)
+            .read_to_end(&mut buffer)
+            .map_err(reading(path))?
+            > 0
+        {
+            for entry in buffer.chunks(ENTRY_LEN) {
+                match (entry.len() == ENTRY_LEN).then(|| number(&entry[..8])) {
+                    Some(cluster) if allowed.contains(&cluster) => allowed.start = cluster + 1,
+                    _ => {
+                        return Err(damaged(
+                            path,
+                            "an entry is truncated, out of order, or outside the volume",
+                        ));
+                    }
+                }
+            }
+            hasher.update(&buffer);
+            buffer.clear();
         }
         if hasher.finalize().to_string() != checksum {
             return Err(damaged(path, "its checksum is not that in the manifest"));

@@ -3,95 +3,40 @@
 //! All files of a backup begin with `backup-NUMBER.`, and the name of its manifest is its state:
 //!
 //! ```text
-//! .partial ── everything is synced ──▶ .json ── --keep ──▶ .expired ── no backup needs its files ──▶ removed
+//! .partial ── everything is synced ──▶ .json ── --keep ──▶ .dropped ── no backup needs its files ──▶ removed
 //!     └──────────────── found by the next backup ─────────────▲
 //! ```
 //!
-//! Invariant: only the files of an expired backup are changed or removed, and only those with names that we give.
+//! Invariant: only the files of a dropped backup are removed, and only those with names that we give.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use replicator::admin::{Consistency, ErrorId, ErrorReport};
-use serde::{Deserialize, Serialize};
+use replicator::admin::{ErrorId, ErrorReport};
 
-use super::digests::checksum;
-use super::error::{Result, damaged, reading, writing};
+use super::error::{Result, damage_of, damaged, reading, writing};
 use super::files;
+pub(super) use super::manifest::{GuestRecord, Manifest, SCHEMA, VolumeRecord};
 
-pub(super) const SCHEMA: &str = "twinblk.backup/1";
 const LOCK: &str = "backup.lock";
-
-/// What a complete backup consists of.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Manifest {
-    pub(super) schema: String,
-    pub(super) number: u32,
-    pub(super) cluster: String,
-    pub(super) resource: String,
-    /// The node whose replica was read.
-    pub(super) node: String,
-    /// The instant that it shows.
-    pub(super) time: String,
-    pub(super) consistency: Consistency,
-    /// Id of the snapshot that was read.
-    pub(super) snapshot: Option<String>,
-    pub(super) volumes: Vec<VolumeRecord>,
-    pub(super) guest: Option<GuestRecord>,
-    /// Describes each writable disk of the guest that the backup lacks.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) omissions: Vec<String>,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct VolumeRecord {
-    pub(super) volume: u16,
-    pub(super) size_bytes: u64,
-    /// It was written with a backing file.
-    pub(super) incremental: bool,
-    pub(super) read_bytes: u64,
-    pub(super) written_bytes: u64,
-    /// Checksum of the digest list.
-    pub(super) digests: String,
-}
-
-/// The checksums of the parts of a guest's state, and the sockets that its definition names.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct GuestRecord {
-    pub(super) domain: String,
-    pub(super) definition: String,
-    pub(super) nvram: Option<String>,
-    pub(super) tpm: Option<String>,
-    pub(super) nbd_socket: String,
-    pub(super) vhost_socket: String,
-}
-
-impl Manifest {
-    pub(super) fn is_blank(&self) -> bool {
-        self.volumes.iter().all(|it| it.digests == checksum(&[]))
-    }
-
-    pub(super) fn sum(&self, bytes: fn(&VolumeRecord) -> u64) -> u64 {
-        self.volumes.iter().map(bytes).fold(0, u64::saturating_add)
-    }
-
-    pub(super) fn volume(&self, volume: u16) -> Option<&VolumeRecord> {
-        self.volumes.iter().find(|it| it.volume == volume)
-    }
-}
+/// An empty file, as old as the last verification by `--verify-every`.
+const VERIFIED: &str = "backup.verified";
 
 /// A file of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
     Partial,
     Manifest,
+    Dropped,
+    /// Dropped by version 0.2.0, which would remove such a backup even from the middle of a chain.
     Expired,
+    /// An empty file: the last verification has failed.
+    Damaged,
     Image(u16),
     Digests(u16),
     Definition,
@@ -104,6 +49,8 @@ impl Part {
         let ending = match self {
             Self::Partial => "partial",
             Self::Manifest => "json",
+            Self::Dropped => "dropped",
+            Self::Damaged => "damaged",
             Self::Expired => "expired",
             Self::Image(volume) => &format!("vol{volume}.qcow2"),
             Self::Digests(volume) => &format!("vol{volume}.digests"),
@@ -123,7 +70,9 @@ impl Part {
         let parts = [
             Self::Partial,
             Self::Manifest,
+            Self::Dropped,
             Self::Expired,
+            Self::Damaged,
             Self::Image(volume),
             Self::Digests(volume),
             Self::Definition,
@@ -190,11 +139,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Standard input for a child, so that the lock lasts until the child ends, even if this process is killed.
-    pub(super) fn lock_for_child(&self) -> Result<Stdio> {
-        let file = self.lock.as_ref().map(|it| it.try_clone()).transpose();
-        let file = file.map_err(writing(&self.path))?;
-        Ok(file.map_or_else(Stdio::null, Stdio::from))
+    pub(super) fn has(&self, number: u32, part: Part) -> bool {
+        self.file(number, part).symlink_metadata().is_ok()
     }
 
     pub(super) fn file(&self, number: u32, part: Part) -> PathBuf {
@@ -213,14 +159,43 @@ impl Directory {
         Ok(parts)
     }
 
-    /// All images, each with the number of its backup.
-    pub(super) fn images(&self) -> Result<Vec<(u32, PathBuf)>> {
-        let parts = self.parts()?.into_iter();
-        let files = parts.flat_map(|(number, parts)| parts.into_iter().map(move |it| (number, it)));
-        let images = files.filter(|(_, it)| matches!(it, Part::Image(_)));
-        Ok(images
-            .map(|(number, it)| (number, self.file(number, it)))
+    /// The backup and the volume of each image.
+    pub(super) fn images(&self) -> Result<Vec<(u32, u16)>> {
+        let mut images = Vec::new();
+        for (number, parts) in self.parts()? {
+            for part in parts {
+                if let Part::Image(volume) = part {
+                    images.push((number, volume));
+                }
+            }
+        }
+        Ok(images)
+    }
+
+    /// The dropped backups that still have files.
+    pub(super) fn dropped(&self) -> Result<BTreeSet<u32>> {
+        Ok(self
+            .parts()?
+            .into_iter()
+            .filter(|(_, it)| is_dropped(it))
+            .map(|it| it.0)
             .collect())
+    }
+
+    /// The time of each backup, in Unix seconds; for a damaged manifest that of its file.
+    pub(super) fn times(&self) -> Result<BTreeMap<u32, u64>> {
+        let time = |number| match damage_of(self.manifest(number))? {
+            Ok(manifest) => Ok((number, manifest.unix_seconds())),
+            Err(_) => Ok((number, self.modified(number, Part::Manifest))),
+        };
+        self.numbers(Part::Manifest)?
+            .into_iter()
+            .map(time)
+            .collect()
+    }
+
+    pub(super) fn modified(&self, number: u32, part: Part) -> u64 {
+        modified(&self.file(number, part))
     }
 
     /// The backups that have this file, oldest first.
@@ -234,57 +209,87 @@ impl Directory {
 
     pub(super) fn manifest(&self, number: u32) -> Result<Manifest> {
         let path = self.file(number, Part::Manifest);
-        let manifest = serde_json::from_slice::<Manifest>(&files::read_small(&path)?);
-        match manifest.map_err(|error| damaged(&path, error))? {
-            it if it.schema != SCHEMA => {
-                let why = format!(
-                    "it has the format {:?}, which needs a newer twinblk",
-                    it.schema
-                );
-                Err(damaged(&path, why))
-            }
-            it if it.number != number => Err(damaged(&path, "it is that of another backup")),
-            it => Ok(it),
-        }
+        Manifest::parse(&files::read_small(&path)?, number).map_err(|it| damaged(&path, it))
     }
 
     pub(super) fn rename(&self, from: (u32, Part), to: (u32, Part)) -> Result<()> {
-        let from = self.file(from.0, from.1);
-        fs::rename(&from, self.file(to.0, to.1)).map_err(writing(&from))?;
+        files::rename(&self.file(from.0, from.1), &self.file(to.0, to.1))?;
         files::sync(&self.path)
     }
 
-    /// Removes the files of an expired backup.
-    pub(super) fn remove(&self, number: u32) -> Result<()> {
-        let remove = |part| {
-            let path = self.file(number, part);
-            fs::remove_file(&path).map_err(writing(&path))
-        };
-        let mut parts = self.parts()?.remove(&number).unwrap_or_default();
-        // A mount without locks, or a copy that deletes nothing, can leave both. Then the backup counts.
-        if !parts.contains(&Part::Manifest) {
-            parts.retain(|it| *it != Part::Expired);
-            parts.into_iter().try_for_each(remove)?;
-            files::sync(&self.path)?;
+    /// Creates or removes an empty file.
+    pub(super) fn set_marker(&self, number: u32, part: Part, is_set: bool) -> Result<()> {
+        match (self.has(number, part), is_set) {
+            (false, true) => drop(files::create(&self.file(number, part))?),
+            (true, false) => files::remove(&self.file(number, part))?,
+            _ => return Ok(()),
         }
-        remove(Part::Expired)
+        files::sync(&self.path)
+    }
+
+    /// In Unix seconds; 0 for never.
+    pub(super) fn verified_at(&self) -> u64 {
+        modified(&self.path.join(VERIFIED))
+    }
+
+    /// A failure only leads to another verification.
+    pub(super) fn note_verified(&self) {
+        files::remove(&self.path.join(VERIFIED)).ok();
+        files::create(&self.path.join(VERIFIED)).ok();
+    }
+
+    pub(super) fn drop_backup(&self, number: u32) -> Result<()> {
+        match self.has(number, Part::Manifest) {
+            true => self.rename((number, Part::Manifest), (number, Part::Dropped)),
+            false => self.set_marker(number, Part::Dropped, true),
+        }
+    }
+
+    /// Removes the files of these dropped backups, except the `needed` images.
+    pub(super) fn remove(
+        &self,
+        numbers: &BTreeSet<u32>,
+        needed: &BTreeSet<(u32, u16)>,
+    ) -> Result<()> {
+        let mut markers = Vec::new();
+        for (number, parts) in self.parts()? {
+            if !numbers.contains(&number) || !is_dropped(&parts) {
+                continue;
+            }
+            let is_needed =
+                |part: &Part| matches!(part, Part::Image(it) if needed.contains(&(number, *it)));
+            for part in parts.iter().filter(|it| !is_needed(it)) {
+                match part {
+                    Part::Dropped | Part::Expired if parts.iter().any(is_needed) => {}
+                    Part::Dropped | Part::Expired => markers.push(self.file(number, *part)),
+                    _ => files::remove(&self.file(number, *part))?,
+                }
+            }
+        }
+        files::sync(&self.path)?;
+        markers.iter().try_for_each(|it| files::remove(it))
     }
 
     /// The rename comes first: if the lock does not work, a backup that is still running fails instead of completing
     /// without its files.
     fn discard(&self, number: u32) -> Result<()> {
-        self.rename((number, Part::Partial), (number, Part::Expired))?;
-        self.remove(number)
+        self.rename((number, Part::Partial), (number, Part::Dropped))?;
+        self.remove(&BTreeSet::from([number]), &BTreeSet::new())
     }
 
-    /// Removes what interrupted backups have left, and begins one with a number that no file has.
+    /// Removes what interrupted backups have left.
+    pub(super) fn discard_drafts(&self) -> Result<()> {
+        self.numbers(Part::Partial)?
+            .into_iter()
+            .try_for_each(|it| self.discard(it))
+    }
+
+    /// Discards interrupted backups, and begins one with a number that no file has.
     pub(super) fn begin(&self) -> Result<Draft<'_>> {
         let last = self.parts()?.into_keys().next_back().unwrap_or(0);
         let number = last.checked_add(1);
         let number = number.ok_or_else(|| damaged(&self.path, "no number is left for a backup"))?;
-        for interrupted in self.numbers(Part::Partial)? {
-            self.discard(interrupted)?;
-        }
+        self.discard_drafts()?;
         let file = files::create(&self.file(number, Part::Partial))?;
         files::sync(&self.path)?;
         Ok(Draft {
@@ -293,6 +298,18 @@ impl Directory {
             file: Some(file),
         })
     }
+}
+
+fn modified(path: &Path) -> u64 {
+    let unix_seconds = path.symlink_metadata().map_or(0, |it| it.mtime());
+    u32::try_from(unix_seconds).map_or(0, u64::from)
+}
+
+/// A mount without locks, or a copy that deletes nothing, can leave a manifest beside the marker. Then the backup counts.
+fn is_dropped(parts: &[Part]) -> bool {
+    let is_marked = parts.contains(&Part::Dropped) || parts.contains(&Part::Expired);
+    // Version 0.2.0 removes all other files of a damaged backup.
+    (is_marked && !parts.contains(&Part::Manifest)) || parts == [Part::Damaged]
 }
 
 /// A backup that is being written. Unless it is committed, dropping it removes its files.

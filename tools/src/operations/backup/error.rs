@@ -9,16 +9,50 @@ use twinblk::host::system_error;
 
 pub(super) type Result<T> = std::result::Result<T, ErrorReport>;
 
+/// Most characters of a text from a backup's files.
+const TEXT_LEN_MAX: usize = 1024;
+
+const FULL_ADVICE: &str =
+    "free some space there; to drop old backups: twinadm backup prune DIR --keep N";
+
+/// A text from a backup's files, as one line that no terminal interprets.
+pub(super) fn printable(text: &str) -> String {
+    let mut line = String::new();
+    for it in text.chars().take(TEXT_LEN_MAX) {
+        // Line separators, and marks that change the direction of text.
+        match it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            true => line.extend(it.escape_default()),
+            false => line.push(it),
+        }
+    }
+    line
+}
+
 /// A file of a backup is not what was written.
 pub(super) fn damaged(path: &Path, why: impl Display) -> ErrorReport {
     let what = format!("{} is damaged", path.display());
-    ErrorReport::new(ErrorId::BackupDamaged, what, why.to_string())
+    ErrorReport::new(ErrorId::BackupDamaged, what, printable(&why.to_string()))
+}
+
+/// Tells damage, the inner error, from a failure that says nothing about the backup.
+pub(super) fn damage_of<T>(result: Result<T>) -> Result<Result<T>> {
+    match result {
+        Err(report) if report.id != ErrorId::BackupDamaged.code() => Err(report),
+        verdict => Ok(verdict),
+    }
+}
+
+/// Whether [`writing`] has found the target full.
+pub(super) fn is_full(report: &ErrorReport) -> bool {
+    report.next.iter().any(|it| it == FULL_ADVICE)
 }
 
 pub(super) fn reading(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| match error.kind() {
         ErrorKind::NotFound => damaged(path, "it is missing"),
         ErrorKind::UnexpectedEof => damaged(path, "it is truncated"),
+        // A bad sector of the target.
+        _ if error.raw_os_error() == Some(nix::libc::EIO) => damaged(path, error),
         _ => system_error::report(format!("cannot read {}", path.display()), &error),
     }
 }
@@ -28,9 +62,7 @@ pub(super) fn writing(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
         let what = format!("cannot write {}", path.display());
         let report = ErrorReport::new(ErrorId::BackupUnwritable, what, error.to_string());
         match error.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => report.next(
-                "free some space there; to drop old backups: twinadm backup prune DIR --keep N",
-            ),
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => report.next(FULL_ADVICE),
             _ => report,
         }
     }

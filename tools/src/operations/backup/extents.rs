@@ -1,13 +1,8 @@
 //! Which clusters of a source have to be read.
 
-use std::fs::File;
 use std::ops::Range;
-use std::path::Path;
 
-use nix::errno::Errno;
-use nix::unistd::{Whence, lseek};
-
-use super::error::{Result, reading};
+use super::error::Result;
 use super::qcow2::CLUSTER;
 
 /// Extents ascend and do not overlap. The clusters between them are zero.
@@ -20,20 +15,17 @@ pub(super) struct Extent {
 
 pub(super) type Extents<'a> = Box<dyn Iterator<Item = Result<Extent>> + Send + 'a>;
 
-/// All but the holes of a file, up to byte `size`; all of a device.
-pub(super) fn allocated<'a>(file: &'a File, path: &'a Path, size: u64) -> Extents<'a> {
-    let seek = move |offset: u64, whence| {
-        lseek(file, offset.cast_signed(), whence).map(i64::cast_unsigned)
-    };
+/// All but the holes, up to byte `size`. `next_data` finds the first bytes from an offset on that may not be zero.
+pub(super) fn allocated<'a>(
+    size: u64,
+    next_data: impl Fn(u64) -> Result<Option<Range<u64>>> + Send + 'a,
+) -> Extents<'a> {
     let mut next = 0;
     Box::new(std::iter::from_fn(move || {
         let from = Some(next * CLUSTER).filter(|it| *it < size)?;
-        let data = seek(from, Whence::SeekData);
-        let (start, end) = match data.and_then(|it| Ok((it, seek(it, Whence::SeekHole)?))) {
-            Ok(found) => found,
-            Err(Errno::ENXIO) => return None,
-            Err(Errno::EINVAL) => (from, size),
-            Err(errno) => return Some(Err(reading(path)(errno.into()))),
+        let (start, end) = match next_data(from).transpose()? {
+            Ok(found) => (found.start.max(from), found.end),
+            Err(report) => return Some(Err(report)),
         };
         next = end.max(start + 1).min(size).div_ceil(CLUSTER);
         (start < size).then_some(Ok(Extent {

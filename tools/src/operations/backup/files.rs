@@ -1,11 +1,19 @@
 //! Opens and creates the files of a backup. They hold a guest's data and secrets, on a mount that others may share.
+//!
+//! Every change to a directory of backups passes through here, so that tests can fail or crash at each one.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, Read};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use nix::fcntl::OFlag;
+use nix::errno::Errno;
+use nix::fcntl::{
+    FallocateFlags, FcntlArg, OFlag, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise,
+};
+use nix::libc;
+use nix::unistd::{Whence, lseek};
 
 use super::error::{Result, damaged, reading, writing};
 
@@ -27,20 +35,131 @@ pub(super) fn open(path: &Path) -> Result<File> {
     }
 }
 
+/// A change to a file.
+#[cfg_attr(
+    not(test),
+    allow(dead_code, reason = "only the tests' faults read the fields")
+)]
+pub(super) enum Change<'a> {
+    Name,
+    Removal,
+    Length,
+    Write(&'a File, Range<u64>),
+    Hole(u64),
+    Sync(&'a File),
+}
+
+fn apply<T>(path: &Path, _change: Change<'_>, make: impl FnOnce() -> io::Result<T>) -> Result<T> {
+    #[cfg(test)]
+    super::tests::faults::before(path, _change).map_err(writing(path))?;
+    make().map_err(writing(path))
+}
+
+pub(super) fn open_to_write(path: &Path) -> Result<File> {
+    options().write(true).open(path).map_err(writing(path))
+}
+
 pub(super) fn create(path: &Path) -> Result<File> {
-    let file = options().write(true).create_new(true).open(path);
-    file.map_err(writing(path))
+    apply(path, Change::Name, || {
+        options().write(true).create_new(true).open(path)
+    })
+}
+
+pub(super) fn rename(from: &Path, to: &Path) -> Result<()> {
+    apply(from, Change::Name, || fs::rename(from, to))
+}
+
+pub(super) fn remove(path: &Path) -> Result<()> {
+    apply(path, Change::Removal, || fs::remove_file(path))
 }
 
 pub(super) fn read_small(path: &Path) -> Result<Vec<u8>> {
     let mut content = Vec::new();
-    let read = open(path)?.take(SMALL_LEN_MAX).read_to_end(&mut content);
-    read.map(|_| content).map_err(reading(path))
+    let read = open(path)?
+        .take(SMALL_LEN_MAX + 1)
+        .read_to_end(&mut content);
+    match read.map_err(reading(path))? as u64 {
+        ..=SMALL_LEN_MAX => Ok(content),
+        _ => Err(damaged(path, "it is too long")),
+    }
 }
 
-pub(super) fn write_synced(mut file: &File, path: &Path, content: &[u8]) -> Result<()> {
-    let written = file.write_all(content).and_then(|()| file.sync_all());
-    written.map_err(writing(path))
+pub(super) fn write_at(file: &File, path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
+    let change = Change::Write(file, offset..offset + bytes.len() as u64);
+    apply(path, change, || file.write_all_at(bytes, offset))
+}
+
+pub(super) fn write_synced(file: &File, path: &Path, content: &[u8]) -> Result<()> {
+    write_at(file, path, 0, content)?;
+    sync_file(file, path)
+}
+
+pub(super) fn set_len(file: &File, path: &Path, len: u64) -> Result<()> {
+    apply(path, Change::Length, || file.set_len(len))
+}
+
+pub(super) fn punch(file: &File, path: &Path, bytes: Range<u64>) -> Result<()> {
+    let (flags, len) = (
+        FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE,
+        bytes.end - bytes.start,
+    );
+    apply(path, Change::Hole(len), || {
+        Ok(fallocate(
+            file,
+            flags,
+            bytes.start.cast_signed(),
+            len.cast_signed(),
+        )?)
+    })
+}
+
+/// NFS before version 4.2 cannot. It tries behind the end of the file.
+pub(super) fn can_punch(path: &Path) -> bool {
+    open_to_write(path).is_ok_and(|file| {
+        file.metadata()
+            .is_ok_and(|it| punch(&file, path, it.len()..it.len() + 1).is_ok())
+    })
+}
+
+/// The first byte from `offset` on that may not be in a hole; `u64::MAX` if there is none.
+pub(super) fn next_data(file: &File, offset: u64) -> u64 {
+    match lseek(file, offset.cast_signed(), Whence::SeekData) {
+        Ok(found) => found.cast_unsigned().max(offset),
+        Err(Errno::ENXIO) => u64::MAX,
+        Err(_) => offset,
+    }
+}
+
+/// Has Linux start to write the dirty pages from `offset` on, and drop the clean ones.
+pub(super) fn evict(file: &File, offset: u64) {
+    posix_fadvise(
+        file,
+        offset.cast_signed(),
+        0,
+        PosixFadviseAdvice::POSIX_FADV_DONTNEED,
+    )
+    .ok();
+}
+
+/// Whether a process has locked bytes of the file, as QEMU does with each image that it has open.
+#[allow(
+    clippy::cast_possible_truncation,
+    reason = "the types of locks are 0 to 2"
+)]
+pub(super) fn is_locked(path: &Path) -> bool {
+    let mut lock = libc::flock {
+        l_type: libc::F_WRLCK as _,
+        l_whence: 0,
+        l_start: 0,
+        l_len: 0,
+        l_pid: 0,
+    };
+    open(path).is_ok_and(|it| fcntl(it, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok())
+        && i32::from(lock.l_type) != libc::F_UNLCK
+}
+
+pub(super) fn sync_file(file: &File, path: &Path) -> Result<()> {
+    apply(path, Change::Sync(file), || file.sync_all())
 }
 
 /// Syncs a file or a directory.

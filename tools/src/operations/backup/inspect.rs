@@ -2,16 +2,14 @@
 
 use std::path::Path;
 
-use replicator::admin::text::size;
-use replicator::admin::{ErrorId, ErrorReport, exit};
+use replicator::admin::text::{quoted, size};
+use replicator::admin::{Code, ErrorId, ErrorReport, exit};
 use serde_json::json;
 
-use super::chain::{Chain, open_digests};
-use super::digests;
 use super::directory::{Directory, Manifest, Part};
 use super::error::Result;
-use super::guest;
-use super::meter::Meter;
+use super::meter::{Meter, metered};
+use super::verifier::{Verifier, check_restorable};
 use crate::context::{Context, Failure, Output};
 
 /// The complete backups, oldest first; at least one.
@@ -63,6 +61,12 @@ pub(super) fn list(context: &Context, path: &Path) -> std::result::Result<u8, Fa
             &size(it.sum(|volume| volume.written_bytes)),
             &it.resource,
         ])?;
+        if dir.has(it.number, Part::Damaged) {
+            context.tell(&format!(
+                "backup {} has failed its last verification",
+                it.number
+            ));
+        }
         for omission in &it.omissions {
             context.tell(&format!("backup {} is partial: {omission}", it.number));
         }
@@ -72,32 +76,14 @@ pub(super) fn list(context: &Context, path: &Path) -> std::result::Result<u8, Fa
 
 pub(super) fn verify(context: &Context, path: &Path) -> std::result::Result<u8, Failure> {
     let dir = Directory::open_shared(path)?;
-    let manifests: Vec<_> = (numbers(&dir)?.into_iter())
-        .map(|it| (it, dir.manifest(it)))
-        .collect();
-    let readable = manifests.iter().flat_map(|(_, it)| it);
-    let images = readable.flat_map(|it| it.volumes.iter().map(|volume| (it.number, volume.volume)));
-    let lengths =
-        images.flat_map(|(number, volume)| dir.file(number, Part::Image(volume)).metadata());
-    let mut meter = Meter::new(context, lengths.map(|it| it.len()).sum(), None);
-    let (mut good, mut bad, mut faults) = (Vec::new(), Vec::new(), Vec::new());
-    let mut previous = None;
-    for (number, manifest) in manifests {
-        match manifest.and_then(|it| check(&dir, &it, previous.as_ref(), &mut meter).map(|()| it)) {
-            Ok(manifest) => {
-                good.push(number);
-                previous = Some(manifest);
-            }
-            Err(fault) => {
-                bad.push(number);
-                // The later backups of a chain share the damage of an earlier one.
-                if !faults.contains(&fault) {
-                    faults.push(fault);
-                }
-            }
-        }
-    }
-    meter.finish();
+    let mut good = numbers(&dir)?;
+    let (bad, mut faults): (Vec<_>, Vec<_>) =
+        verify_all(context, &dir, &mut Verifier::new(&dir), None)?
+            .into_iter()
+            .unzip();
+    good.retain(|it| !bad.contains(it));
+    // The later backups of a chain share the damage of an earlier one.
+    faults.dedup();
     faults.iter().for_each(|it| context.tell_error(it));
     match context.output {
         Output::Json => context.put_json(&json!({ "good": good, "damaged": bad }), true)?,
@@ -113,29 +99,56 @@ pub(super) fn verify(context: &Context, path: &Path) -> std::result::Result<u8, 
     Ok(faults.first().map_or(exit::OK, |it| it.exit))
 }
 
-/// Reads everything that a restore would, except what it shares with `verified`.
+/// Returns the backups that are damaged, which it marks, or cannot be read.
+pub(super) fn verify_all(
+    context: &Context,
+    dir: &Directory,
+    verifier: &mut Verifier<'_>,
+    rate_max: Option<u64>,
+) -> Result<Vec<(u32, ErrorReport)>> {
+    let title = format!("verifying the backups in {}", dir.path.display());
+    let numbers = dir.numbers(Part::Manifest)?;
+    let faults = metered(
+        context,
+        &title,
+        verifier.unread_bytes()?,
+        rate_max,
+        |advance| {
+            let fault = |number| {
+                Some((
+                    number,
+                    verifier.damage(number, advance).unwrap_or_else(Some)?,
+                ))
+            };
+            Ok(numbers.into_iter().filter_map(fault).collect())
+        },
+    );
+    if !context.dry_run {
+        verifier.record();
+    }
+    faults
+}
+
+pub(super) fn warn_of_damage(
+    context: &Context,
+    dir: &Directory,
+    what: String,
+    damage: &ErrorReport,
+) {
+    let why = format!("{}: {}", damage.what, damage.why);
+    let next = format!(
+        "check the target's disks; to see which backups are good: twinadm backup verify {}",
+        quoted(&dir.path.to_string_lossy())
+    );
+    context.tell_warning(&ErrorReport::new(Code::BackupDegraded, what, why).next(next));
+}
+
+/// Reads everything that a restore would.
 pub(super) fn check(
     dir: &Directory,
     manifest: &Manifest,
-    verified: Option<&Manifest>,
+    _: Option<&Manifest>,
     meter: &mut Meter<'_>,
 ) -> Result<()> {
-    if let Some(record) = &manifest.guest {
-        guest::load(dir, manifest.number, record)?;
-    }
-    for record in &manifest.volumes {
-        let mut chain = Chain::open(dir, manifest.number, record)?;
-        let backing = verified.filter(|it| chain.numbers().get(1) == Some(&it.number));
-        let mut known = match backing.and_then(|it| Some((it.number, it.volume(record.volume)?))) {
-            Some((number, record)) => open_digests(dir, number, record)?,
-            None => digests::Reader::default(),
-        };
-        while let Some(stored) = chain.next_stored()? {
-            let is_shared = stored.depth > 0 && stored.digest.is_some();
-            if !is_shared || known.find(stored.cluster)? != stored.digest {
-                meter.advance(chain.read(stored)?.len() as u64)?;
-            }
-        }
-    }
-    Ok(())
+    check_restorable(dir, manifest, &mut |bytes| meter.advance(bytes))
 }

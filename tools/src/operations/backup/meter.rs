@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use replicator::admin::{ErrorId, ErrorReport, exit};
 
 use super::error::Result;
+use super::verifier::Advance;
 use crate::context::Context;
 use crate::context::clock::{POLL, now, pause};
 use crate::context::interrupt;
@@ -32,10 +33,6 @@ impl<'a> Meter<'a> {
             shown: now(),
             limit: limit.map(|rate| (rate, now())),
         }
-    }
-
-    pub(super) fn done(&self) -> u64 {
-        self.done
     }
 
     pub(super) fn advance(&mut self, bytes: u64) -> Result<()> {
@@ -67,4 +64,24 @@ impl<'a> Meter<'a> {
             self.progress.show(self.total, self.total);
         }
     }
+}
+
+/// Shows the title and the progress of `work`, unless that reads nothing.
+pub(super) fn metered<T>(
+    context: &Context,
+    title: &str,
+    total: u64,
+    limit: Option<u64>,
+    work: impl FnOnce(Advance<'_>) -> Result<T>,
+) -> Result<T> {
+    let mut meter = None;
+    let begin = || {
+        context.tell(title);
+        Meter::new(context, total, limit)
+    };
+    let result = work(&mut |bytes| meter.get_or_insert_with(begin).advance(bytes))?;
+    if let Some(meter) = meter {
+        meter.finish();
+    }
+    Ok(result)
 }

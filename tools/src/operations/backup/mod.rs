@@ -1,13 +1,14 @@
 //! Incremental backups as chains of qcow2 files, and restoring them.
 //!
 //! ```text
-//! source (snapshot) → extents | thin → copy ─┬▶ qcow2 ───┬─ directory ─ chain ─▶ inspect | restore | retention
-//!              the previous backup's digests ┴▶ digests ─┘
+//! create → writer → source → content → copy ─┬▶ qcow2 ── stack ─┬─ chain ─┬▶ verifier ─▶ inspect | retention
+//!              the previous backup's digests ┴▶ digests ────────┘         └▶ restore
 //! ```
 //!
 //! What has changed is decided by the digests in the directory, so the hosts and the engine keep no state for it.
 
 mod chain;
+mod content;
 mod copy;
 mod create;
 mod digests;
@@ -15,22 +16,32 @@ mod directory;
 mod error;
 mod extents;
 mod files;
+pub mod fuzzing;
 mod guest;
 mod host;
 mod inspect;
+mod manifest;
 mod meter;
 mod qcow2;
 mod restore;
 mod retention;
 mod schedule;
 mod source;
+mod stack;
+#[cfg(test)]
+mod tests;
 mod thin;
+mod trigger;
+mod verifier;
+mod writer;
 
 use std::time::Duration;
 
 use replicator::admin::{ErrorReport, Request, Response, Verb};
 
-pub(crate) use self::restore::{restore, restore_point};
+pub(crate) use self::create::create;
+pub(crate) use self::restore::restore;
+pub(crate) use self::retention::prune;
 pub(crate) use self::schedule::unschedule;
 use crate::cli::{self, BackupVerb};
 use crate::client::local;
@@ -43,8 +54,15 @@ pub(crate) fn backup(context: &Context, arguments: &cli::Backup) -> Result<u8, F
     match (&arguments.verb, &arguments.create) {
         (Some(BackupVerb::List { dir }), _) => inspect::list(context, dir),
         (Some(BackupVerb::Verify { dir }), _) => inspect::verify(context, dir),
-        (Some(BackupVerb::Prune { dir, keep }), _) => retention::prune(context, dir, keep.get()),
-        (None, Some(arguments)) => create::create(context, arguments),
+        (Some(BackupVerb::Prune { dir, keep }), _) => prune(
+            context,
+            &cli::BackupPrune {
+                dir: dir.clone(),
+                keep: Some(*keep),
+                periods: cli::KeepPeriods::default(),
+            },
+        ),
+        (None, Some(arguments)) => create(context, arguments, &cli::BackupFlags::default()),
         (None, None) => unreachable!("clap requires one of them"),
     }
 }

@@ -1,21 +1,22 @@
 //! Holds the volumes still while a backup reads them: by a snapshot, or else by keeping all clients out.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use replicator::admin::{
-    Consistency, ErrorId, GuestStateReport, GuestStateStep, NewSnapshot, ResourceStatus, Response,
-    SnapshotHosts, SnapshotInfo, SnapshotKind, Status, Verb,
+    Code, Consistency, ErrorId, ErrorReport, GuestStateReport, GuestStateStep, NewSnapshot,
+    ResourceStatus, Response, SnapshotHosts, SnapshotInfo, SnapshotKind, Status, Verb,
 };
-use replicator::types::{DiskState, Role};
-use twinblk::host::lvm::thin::ThinVolume;
+use replicator::types::DiskState;
+use twinblk::host::files::try_reflink;
+use twinblk::host::lvm::{self, thin::ThinVolume};
 
+use super::content::Export;
 use super::digests::checksum;
 use super::directory::Directory;
 use super::error::{Result, refused};
 use super::request;
 use crate::cli;
 use crate::client::nbd::Nbd;
-use crate::client::orders;
 use crate::context::Context;
 use crate::context::clock::unix_millis;
 use crate::operations::snapshot::{self, Reservation};
@@ -24,10 +25,28 @@ use crate::operations::snapshot::{self, Reservation};
 pub(super) struct Volume {
     pub(super) volume: u16,
     pub(super) size: u64,
-    pub(super) path: PathBuf,
-    pub(super) is_thin: bool,
-    /// Its snapshot from the previous backup.
-    pub(super) base: Option<PathBuf>,
+    pub(super) access: Access,
+}
+
+pub(super) enum Access {
+    Snapshot(PathBuf),
+    /// `base` is its snapshot from the previous backup.
+    ThinSnapshot {
+        path: PathBuf,
+        base: Option<PathBuf>,
+    },
+    Export(Export),
+}
+
+impl Volume {
+    fn exported(volume: u16, connections: Vec<Nbd>) -> Self {
+        let export = Export::new(volume, connections);
+        Self {
+            volume,
+            size: export.size(),
+            access: Access::Export(export),
+        }
+    }
 }
 
 pub(super) struct Source {
@@ -47,6 +66,22 @@ enum Hold {
         client: Box<Nbd>,
         _reservation: Box<Reservation>,
     },
+}
+
+/// Whether this host's disks of a resource can have snapshots. If not, only the Primary can back it up.
+pub(super) fn can_snapshot(resource: &ResourceStatus) -> bool {
+    disks(resource).all(|disk| match disk.canonicalize() {
+        Ok(file) if file.is_file() => file.parent().is_some_and(|it| try_reflink(it).is_ok()),
+        _ => lvm::Volume::of(disk).is_some(),
+    })
+}
+
+fn disks(resource: &ResourceStatus) -> impl Iterator<Item = &Path> {
+    let attached = resource
+        .volumes
+        .iter()
+        .filter(|it| it.disk == Some(DiskState::UpToDate));
+    attached.filter_map(|it| it.disk_path.as_deref().map(Path::new))
 }
 
 /// The snapshots of the backups of one resource into one directory. The directory's lock covers them.
@@ -97,31 +132,52 @@ impl<'a> Snapshots<'a> {
         base: Option<&str>,
         status: &Status,
         arguments: &cli::BackupCreate,
+        is_unattended: bool,
     ) -> Result<Source> {
         let base = self.prune(base)?;
+        let attempt =
+            |freeze| match self.snapshot(base.as_ref(), status, arguments.snapshot_size, freeze) {
+                Err(report) if report.id == ErrorId::SnapshotUnsupported.code() => {
+                    self.unused(&report.why)
+                }
+                taken => taken,
+            };
+        match attempt(!arguments.no_freeze) {
+            Err(report) if is_unattended && report.what.ends_with("cannot be frozen") => {
+                let what = format!("this backup of {} is only crash-consistent", self.resource);
+                let warning = ErrorReport::new(
+                    Code::BackupDegraded,
+                    what,
+                    format!("{}: {}", report.what, report.why),
+                );
+                self.context
+                    .tell_warning(&warning.next("check the agent in the guest"));
+                attempt(false)
+            }
+            taken => taken,
+        }
+    }
+
+    fn snapshot(
+        &self,
+        base: Option<&SnapshotInfo>,
+        status: &Status,
+        room: Option<u64>,
+        freeze: bool,
+    ) -> Result<Source> {
         let name = format!("{}{}", self.prefix, unix_millis());
         // The other host keeps a thin copy as the base of its own next backup. Any other would only slow its writes.
-        let disks = status.resources[0]
-            .volumes
-            .iter()
-            .filter(|it| it.disk == Some(DiskState::UpToDate));
-        let mut disks = disks.filter_map(|it| it.disk_path.as_deref());
-        let hosts = match disks.all(|it| ThinVolume::of(it.as_ref()).is_some()) {
+        let hosts = match disks(&status.resources[0]).all(|it| ThinVolume::of(it).is_some()) {
             true => SnapshotHosts::UpToDate,
             false => SnapshotHosts::Only(status.node.clone()),
         };
         let new = NewSnapshot {
             name: name.clone(),
             hosts,
-            room: arguments.snapshot_size,
-            freeze: !arguments.no_freeze,
+            room,
+            freeze,
         };
-        let taken = match snapshot::create(self.context, self.resource, new) {
-            Err(report) if report.id == ErrorId::SnapshotUnsupported.code() => {
-                return self.unused(&report.why);
-            }
-            taken => taken?,
-        };
+        let taken = snapshot::create(self.context, self.resource, new)?;
         for (node, copy) in &taken.copies {
             if *node != taken.here && !is_thin(copy) {
                 self.remove(&name, node);
@@ -135,12 +191,18 @@ impl<'a> Snapshots<'a> {
         let volumes = copy.volumes.iter().map(|it| Volume {
             volume: it.volume,
             size: it.size_bytes,
-            path: PathBuf::from(&it.path),
-            is_thin: it.kind == SnapshotKind::Thin,
-            // Behind the old end, equal chunks are not in the previous backup.
-            base: old()
-                .find(|old| (old.volume, old.size_bytes) == (it.volume, it.size_bytes))
-                .map(|old| PathBuf::from(&old.path)),
+            access: match it.kind {
+                SnapshotKind::Thin => Access::ThinSnapshot {
+                    path: PathBuf::from(&it.path),
+                    // Behind the old end, equal chunks are not in the previous backup.
+                    base: old()
+                        .find(|old| (old.volume, old.size_bytes) == (it.volume, it.size_bytes))
+                        .map(|old| PathBuf::from(&old.path)),
+                },
+                SnapshotKind::Thick | SnapshotKind::Reflink => {
+                    Access::Snapshot(PathBuf::from(&it.path))
+                }
+            },
         });
         Ok(Source {
             volumes: volumes.collect(),
@@ -172,18 +234,8 @@ impl<'a> Snapshots<'a> {
             return Err(refused(name, "a restore or rollback of it is not finished"));
         }
         let client = Box::new(reservation.open(0)?);
-        let status = orders::snapshot(self.context, Some(name))?
-            .resources
-            .remove(0);
-        let volume = |&(volume, size): &(u16, u64)| {
-            let path = local_disk(&status, volume);
-            Ok(Volume {
-                volume,
-                size,
-                path: path.ok_or_else(|| refusal("its own replica is not up to date"))?,
-                is_thin: false,
-                base: None,
-            })
+        let volume = |&(volume, _): &(u16, u64)| {
+            Ok(Volume::exported(volume, vec![reservation.open(volume)?]))
         };
         Ok(Source {
             volumes: reservation
@@ -239,13 +291,4 @@ impl<'a> Snapshots<'a> {
             },
         }
     }
-}
-
-fn local_disk(status: &ResourceStatus, volume: u16) -> Option<PathBuf> {
-    let own = status.volumes.iter().find(|it| it.volume == volume)?;
-    let is_current = status.role == Some(Role::Primary) && own.disk == Some(DiskState::UpToDate);
-    own.disk_path
-        .as_ref()
-        .filter(|_| is_current)
-        .map(PathBuf::from)
 }

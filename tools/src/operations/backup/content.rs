@@ -1,0 +1,135 @@
+//! The two kinds of [`Content`]: a snapshot on this host, and an NBD export.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::unistd::{Whence, lseek};
+use replicator::admin::{ErrorId, ErrorReport};
+use twinblk::host::system_error;
+
+use super::copy::Content;
+use super::error::Result;
+use super::extents::{self, Extents};
+use super::thin::Delta;
+use crate::client::nbd::Nbd;
+
+/// A file or a device.
+pub(super) struct Disk {
+    file: File,
+    path: PathBuf,
+    delta: Option<Delta>,
+}
+
+impl Disk {
+    /// Opens it past the page cache, whose readahead would also read what has not changed.
+    pub(super) fn open(path: &Path, delta: Option<Delta>) -> Result<Self> {
+        let direct = File::options()
+            .read(true)
+            .custom_flags(OFlag::O_DIRECT.bits())
+            .open(path);
+        let file = direct
+            .or_else(|_| File::open(path))
+            .map_err(unreadable(path))?;
+        Ok(Self {
+            file,
+            path: path.to_owned(),
+            delta,
+        })
+    }
+
+    fn next_data(&self, from: u64) -> Result<Option<Range<u64>>> {
+        let seek = |offset: u64, whence| {
+            lseek(&self.file, offset.cast_signed(), whence).map(i64::cast_unsigned)
+        };
+        match seek(from, Whence::SeekData).and_then(|it| Ok(it..seek(it, Whence::SeekHole)?)) {
+            Ok(found) => Ok(Some(found)),
+            Err(Errno::ENXIO) => Ok(None),
+            // A device.
+            Err(Errno::EINVAL) => Ok(Some(from..u64::MAX)),
+            Err(errno) => Err(unreadable(&self.path)(errno.into())),
+        }
+    }
+}
+
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
+    move |error| system_error::report(format!("cannot read {}", path.display()), &error)
+}
+
+impl Content for Disk {
+    fn extents(&self, size: u64) -> Result<Extents<'_>> {
+        match &self.delta {
+            Some(delta) => delta.extents(size),
+            None => Ok(extents::allocated(size, |from| self.next_data(from))),
+        }
+    }
+
+    fn read_at(&self, offset: u64, data: &mut [u8]) -> Result<()> {
+        self.file
+            .read_exact_at(data, offset)
+            .map_err(unreadable(&self.path))
+    }
+}
+
+/// A volume as a guest reads it: the daemon checks its checksums, and gets a bad block from the peer.
+pub(super) struct Export {
+    volume: u16,
+    /// At least one. A range is skipped only if each of them, asked in turn, calls it a hole.
+    connections: Mutex<Vec<Nbd>>,
+}
+
+impl Export {
+    pub(super) fn new(volume: u16, connections: Vec<Nbd>) -> Self {
+        Self {
+            volume,
+            connections: Mutex::new(connections),
+        }
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        self.connections()[0].size()
+    }
+
+    fn connections(&self) -> MutexGuard<'_, Vec<Nbd>> {
+        self.connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn unreadable(&self, error: &io::Error) -> ErrorReport {
+        ErrorReport::new(
+            ErrorId::BackupRefused,
+            format!("cannot read volume {}", self.volume),
+            error.to_string(),
+        )
+        .next("twinadm status shows the state of its disks")
+    }
+}
+
+impl Content for Export {
+    fn extents(&self, size: u64) -> Result<Extents<'_>> {
+        Ok(extents::allocated(size, |from| {
+            let found: io::Result<Vec<_>> = self
+                .connections()
+                .iter_mut()
+                .map(|it| it.next_data(from))
+                .collect();
+            Ok(found
+                .map_err(|it| self.unreadable(&it))?
+                .into_iter()
+                .flatten()
+                .min_by_key(|it| it.start))
+        }))
+    }
+
+    fn read_at(&self, offset: u64, data: &mut [u8]) -> Result<()> {
+        self.connections()[0]
+            .read_at(offset, data)
+            .map_err(|it| self.unreadable(&it))
+    }
+}

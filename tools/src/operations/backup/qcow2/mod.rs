@@ -1,0 +1,42 @@
+//! The part of qcow2 version 3 that backups use: clusters of 64 KiB, zero clusters and a backing file.
+//!
+//! QEMU's tools would have to read the source a second time for the digests, and `qemu-img commit` overwrites its target
+//! before it is known to succeed. The reader also reads what that command has changed.
+
+mod cluster_set;
+mod reader;
+mod writer;
+
+pub(super) use self::cluster_set::ClusterSet;
+pub(super) use self::reader::{Image, Mapping, Tables};
+pub(super) use self::writer::Writer;
+
+const CLUSTER_BITS: u32 = 16;
+pub(super) const CLUSTER_LEN: usize = 1 << CLUSTER_BITS;
+pub(super) const CLUSTER: u64 = 1 << CLUSTER_BITS;
+/// Entries of an L2 table, and of a cluster of the refcount table.
+const TABLE_ENTRIES: u64 = CLUSTER / 8;
+/// Refcounts have 2 to the power of this many bits.
+const REFCOUNT_ORDER: u64 = 4;
+/// Refcounts in a refcount block.
+const BLOCK_ENTRIES: u64 = CLUSTER / 2;
+
+const MAGIC_AND_VERSION: &[u8; 8] = b"QFI\xfb\0\0\0\x03";
+const HEADER_LEN: u64 = 104;
+/// A disk writes this much atomically. It holds all of a header that is written here.
+const SECTOR_LEN: usize = 512;
+/// The header extension that names the format of the backing file.
+const BACKING_FORMAT: &[u8; 16] = b"\xe2\x79\x2a\xca\0\0\0\x05qcow2\0\0\0";
+
+/// Parts of an L1 or L2 entry. `COPIED` means that the refcount is 1.
+const COPIED: u64 = 1 << 63;
+const OFFSET: u64 = 0x00ff_ffff_ffff_0000;
+const ZERO: u64 = 1;
+
+pub(super) fn number(big_endian: &[u8]) -> u64 {
+    (big_endian.iter()).fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+pub(super) fn index(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}

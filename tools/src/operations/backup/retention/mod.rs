@@ -1,0 +1,112 @@
+//! `--keep` and `backup prune`: policy → plan → pruner → merge.
+//!
+//! Invariant: no backup is dropped before those that stay are verified, and those read the same at every moment.
+
+mod merge;
+mod plan;
+mod policy;
+mod pruner;
+
+use std::collections::BTreeSet;
+
+use replicator::admin::exit;
+
+pub(super) use self::plan::Plan;
+pub(super) use self::policy::Policy;
+pub(super) use self::pruner::Pruner;
+use super::directory::Directory;
+use super::error::Result;
+use super::inspect;
+use super::meter::metered;
+use super::verifier::Verifier;
+use crate::cli;
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure};
+
+/// `backup prune`.
+pub(crate) fn prune(
+    context: &Context,
+    arguments: &cli::BackupPrune,
+) -> std::result::Result<u8, Failure> {
+    let (path, policy) = (
+        &arguments.dir,
+        Policy::new(arguments.keep, &arguments.periods),
+    );
+    inspect::numbers(&Directory::open(path)?)?;
+    let dir = match context.dry_run {
+        true => Directory::open_shared(path)?,
+        false => Directory::open_exclusive(path)?,
+    };
+    let (mut retention, mut verifier) =
+        (Retention::new(context, policy, None), Verifier::new(&dir));
+    if context.dry_run {
+        let plan = retention.plan(&dir, &mut verifier)?;
+        let removals = plan
+            .leftovers
+            .iter()
+            .map(|it| format!("remove the files of backup {it}"));
+        let drops = plan.surplus.iter().map(|it| format!("drop backup {it}"));
+        return put_plan(context, &Vec::from_iter(removals.chain(drops)));
+    }
+    dir.discard_drafts()?;
+    let applied = retention.apply(&dir, &mut verifier);
+    for number in retention.dropped {
+        context.tell_result(&format!("backup {number} is dropped"));
+    }
+    applied?;
+    Ok(exit::OK)
+}
+
+/// Applies a policy, with progress and warnings.
+pub(super) struct Retention<'a> {
+    context: &'a Context,
+    policy: Policy,
+    rate_max: Option<u64>,
+    /// The backups that it has dropped, also if it has failed.
+    pub(super) dropped: BTreeSet<u32>,
+}
+
+impl<'a> Retention<'a> {
+    pub(super) fn new(context: &'a Context, policy: Policy, rate_max: Option<u64>) -> Self {
+        Self {
+            context,
+            policy,
+            rate_max,
+            dropped: BTreeSet::new(),
+        }
+    }
+
+    fn plan(&self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<Plan> {
+        let (title, total) = ("verifying the backups that stay", verifier.unread_bytes()?);
+        let plan = metered(self.context, title, total, self.rate_max, |it| {
+            Plan::make(dir, self.policy, verifier, it)
+        });
+        if !self.context.dry_run {
+            verifier.record();
+        }
+        let plan = plan?;
+        let mut damaged = verifier.damaged();
+        damaged.retain(|(number, _)| !plan.surplus.contains(number));
+        if let Some((_, damage)) = damaged.first() {
+            let numbers =
+                Vec::from_iter(damaged.iter().map(|(number, _)| number.to_string())).join(" ");
+            let what = format!("these backups are damaged, and do not count as kept: {numbers}");
+            inspect::warn_of_damage(self.context, dir, what, damage);
+        }
+        Ok(plan)
+    }
+
+    /// Also finishes what an earlier run has left.
+    pub(super) fn apply(&mut self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<()> {
+        let mut pruner = Pruner::new(dir, self.plan(dir, verifier)?);
+        let total = pruner.total_bytes()?;
+        let pruned = metered(self.context, "merging", total, self.rate_max, |it| {
+            pruner.run(it)
+        });
+        for number in pruner.postponed {
+            self.context.tell(&format!("backup {number} still reads images of dropped backups; they are merged once there is room"));
+        }
+        self.dropped = pruner.dropped;
+        pruned
+    }
+}

@@ -1,0 +1,128 @@
+//! Decides which backups go, once those that stay are verified. It changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
+
+use replicator::admin::{ErrorId, ErrorReport};
+
+use super::super::directory::{Directory, Part};
+use super::super::error::{Result, damage_of};
+use super::super::qcow2::Image;
+use super::super::stack::backing_of;
+use super::super::verifier::{Advance, ImageId, Verifier};
+use super::Policy;
+
+/// Each image of a directory, with the backup of its backing file.
+#[derive(Default)]
+pub(super) struct Links(pub(super) BTreeMap<ImageId, Option<u32>>);
+
+impl Links {
+    fn read(dir: &Directory) -> Result<Self> {
+        let link = |(number, volume)| {
+            let image = Image::open(&dir.file(number, Part::Image(volume)));
+            let backing = damage_of(image.and_then(|it| backing_of(&it, number, volume)))?;
+            Ok(((number, volume), backing.unwrap_or_default()))
+        };
+        dir.images()?
+            .into_iter()
+            .map(link)
+            .collect::<Result<_>>()
+            .map(Self)
+    }
+
+    /// The backing files that a backup reads, down to those of `floors`, without them.
+    pub(super) fn below(&self, number: u32, floors: &BTreeSet<u32>) -> Vec<ImageId> {
+        let backing = |image: &ImageId| {
+            let older = (*self.0.get(image)?)?;
+            (!floors.contains(&older)).then_some((older, image.1))
+        };
+        let own = self.0.range((number, 0)..=(number, u16::MAX));
+        own.flat_map(|(it, _)| successors(backing(it), backing))
+            .collect()
+    }
+
+    /// The images of other backups that these read.
+    pub(super) fn needed_by(&self, backups: &BTreeSet<u32>) -> BTreeSet<ImageId> {
+        backups
+            .iter()
+            .flat_map(|it| self.below(*it, backups))
+            .collect()
+    }
+}
+
+/// The default does nothing.
+#[derive(Default)]
+pub(crate) struct Plan {
+    /// The backups that go.
+    pub(crate) surplus: BTreeSet<u32>,
+    /// Those that an earlier run has dropped, but not removed.
+    pub(crate) leftovers: BTreeSet<u32>,
+    /// All others.
+    pub(super) staying: BTreeSet<u32>,
+    /// The verified ones among them. Only these are merged.
+    pub(super) good: BTreeSet<u32>,
+    pub(super) links: Links,
+}
+
+impl Plan {
+    /// A damaged backup stays for as long as a good one would, since most of it can be rescued, but it displaces none.
+    pub(crate) fn make(
+        dir: &Directory,
+        policy: Policy,
+        verifier: &mut Verifier<'_>,
+        advance: Advance<'_>,
+    ) -> Result<Self> {
+        let (mut links, leftovers, mut times) = (Links::read(dir)?, dir.dropped()?, dir.times()?);
+        // A backing file without a manifest counts as a damaged backup.
+        for (number, volume) in links.needed_by(&times.keys().copied().collect()) {
+            if !leftovers.contains(&number) && links.0.contains_key(&(number, volume)) {
+                times.insert(number, dir.modified(number, Part::Image(volume)));
+            }
+        }
+        let all: BTreeSet<_> = times.keys().copied().collect();
+        let mut staying = policy.kept(&times);
+        if all.is_empty() || (staying == all && leftovers.is_empty()) {
+            return Ok(Self::default());
+        }
+        let mut good = BTreeSet::new();
+        while let Some(&number) = staying
+            .iter()
+            .find(|it| times.contains_key(it) && !good.contains(*it))
+        {
+            match verifier.damage(number, advance)? {
+                None => _ = good.insert(number),
+                Some(damage) if all.last() == Some(&number) => {
+                    return Err(newest_is_damaged(dir, &damage));
+                }
+                Some(_) => {
+                    times.remove(&number);
+                    staying.extend(policy.kept(&times));
+                }
+            }
+        }
+        // What a good backup needs must not depend on a read that may have failed.
+        links.0.extend(verifier.backing_files());
+        let mut unmerged: Vec<_> = staying.difference(&good).copied().collect();
+        while let Some(number) = unmerged.pop() {
+            let below = links.below(number, &staying).into_iter().map(|it| it.0);
+            unmerged.extend(below.filter(|it| all.contains(it) && staying.insert(*it)));
+        }
+        Ok(Self {
+            surplus: &all - &staying,
+            leftovers,
+            staying,
+            good,
+            links,
+        })
+    }
+}
+
+fn newest_is_damaged(dir: &Directory, damage: &ErrorReport) -> ErrorReport {
+    let what = format!("the old backups in {} are not dropped", dir.path.display());
+    let why = format!(
+        "the newest one is not good: {}: {}",
+        damage.what, damage.why
+    );
+    ErrorReport::new(ErrorId::BackupDamaged, what, why)
+        .next("take another backup, which will be a full one, then run the command again")
+}

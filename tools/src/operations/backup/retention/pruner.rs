@@ -1,0 +1,228 @@
+//! Carries out a [`Plan`]. First go the backups that nothing needs, which takes no space. Then, for each one that stays:
+//!
+//! ```text
+//! prepare the merges of all its volumes → drop the backups below it → commit the merges → remove their files
+//! ```
+
+use std::collections::BTreeSet;
+
+use replicator::admin::text::size;
+use replicator::admin::{ErrorId, ErrorReport};
+
+use super::super::directory::{Directory, Part};
+use super::super::error::{Result, is_full};
+use super::super::files;
+use super::super::verifier::{Advance, ImageId};
+use super::Plan;
+use super::merge::{Hidden, Merge};
+
+/// A full target must gain this much for backups to be dropped before their merge.
+const GAIN_MIN: u64 = if cfg!(test) { 1 } else { 2 << 20 };
+
+pub(crate) struct Pruner<'a> {
+    dir: &'a Directory,
+    plan: Plan,
+    /// The backups that this run has dropped, also if it has failed.
+    pub(crate) dropped: BTreeSet<u32>,
+    /// The backups that still read images of dropped ones, since there is no room to merge them.
+    pub(crate) postponed: Vec<u32>,
+}
+
+impl<'a> Pruner<'a> {
+    pub(crate) fn new(dir: &'a Directory, plan: Plan) -> Self {
+        Self {
+            dir,
+            plan,
+            dropped: BTreeSet::new(),
+            postponed: Vec::new(),
+        }
+    }
+
+    /// How much [`Self::run`] reads: each copied cluster, and its copy.
+    pub(crate) fn total_bytes(&self) -> Result<u64> {
+        self.unmerged()
+            .into_iter()
+            .map(|it| Ok(2 * self.bytes_to_copy(it)?))
+            .sum()
+    }
+
+    pub(crate) fn run(&mut self, advance: Advance<'_>) -> Result<()> {
+        if self.plan.surplus.is_empty() && self.plan.leftovers.is_empty() {
+            return Ok(());
+        }
+        self.check_unused()?;
+        self.sync_earlier_runs()?;
+        let needed = self.plan.links.needed_by(&self.plan.staying);
+        self.drop_backups(&self.plan.surplus - &needed.iter().map(|it| it.0).collect())?;
+        self.remove_files()?;
+        // Each merge may make room for the others.
+        for number in self.unmerged() {
+            self.merge(number, advance)?;
+        }
+        for number in self.unmerged() {
+            if !self.merge(number, advance)? && self.free_hidden(number)? {
+                self.merge(number, advance)?;
+            }
+        }
+        for number in self.unmerged() {
+            if !self.displaced_by(number).is_empty() {
+                return Err(self.no_room(self.bytes_to_copy(number)?));
+            }
+            self.postponed.push(number);
+        }
+        Ok(())
+    }
+
+    fn below(&self, number: u32) -> Vec<ImageId> {
+        self.plan.links.below(number, &self.plan.staying)
+    }
+
+    fn unmerged(&self) -> Vec<u32> {
+        self.plan
+            .good
+            .iter()
+            .copied()
+            .filter(|it| !self.below(*it).is_empty())
+            .collect()
+    }
+
+    /// The surplus backups that read an image which is merged into this backup.
+    fn displaced_by(&self, number: u32) -> BTreeSet<u32> {
+        let merged: BTreeSet<_> = self.below(number).into_iter().map(|it| it.0).collect();
+        let reads = |it: &u32| {
+            merged.contains(it) || self.below(*it).iter().any(|it| merged.contains(&it.0))
+        };
+        self.plan.surplus.iter().copied().filter(reads).collect()
+    }
+
+    /// Opens one volume at a time.
+    fn each_merge<T>(
+        &self,
+        number: u32,
+        mut work: impl FnMut(Merge<'_>) -> Result<T>,
+    ) -> Result<Vec<T>> {
+        let others = self.plan.staying.iter().filter(|it| **it != number);
+        let shared = others.flat_map(|it| self.below(*it)).collect();
+        let mut results = Vec::new();
+        for record in &self.dir.manifest(number)?.volumes {
+            if let Some(merge) = Merge::open(self.dir, number, record, &self.plan.staying, &shared)?
+            {
+                results.push(work(merge)?);
+            }
+        }
+        Ok(results)
+    }
+
+    fn bytes_to_copy(&self, number: u32) -> Result<u64> {
+        Ok(self
+            .each_merge(number, |mut it| it.choose_host())?
+            .iter()
+            .map(|(_, bytes)| bytes)
+            .sum())
+    }
+
+    /// Returns whether there was room for it.
+    fn merge(&mut self, number: u32, advance: Advance<'_>) -> Result<bool> {
+        let prepared = match self.each_merge(number, |it| it.prepare(advance)) {
+            Err(report) if is_full(&report) => return Ok(false),
+            prepared => prepared?,
+        };
+        self.drop_backups(self.displaced_by(number))?;
+        for merged in prepared {
+            self.plan.links.0.insert(merged.image, merged.backing);
+            merged.commit(self.dir)?;
+        }
+        self.remove_files().map(|()| true)
+    }
+
+    /// Drops the backups below this one without a merge, if that frees space. Returns whether it does.
+    fn free_hidden(&mut self, number: u32) -> Result<bool> {
+        let hidden: Vec<_> = self
+            .each_merge(number, |it| it.hidden())?
+            .into_iter()
+            .flatten()
+            .collect();
+        if hidden.iter().map(Hidden::bytes).sum::<u64>() < GAIN_MIN {
+            return Ok(false);
+        }
+        self.drop_backups(self.displaced_by(number))?;
+        hidden.iter().try_for_each(Hidden::free)?;
+        self.remove_files().map(|()| true)
+    }
+
+    fn drop_backups(&mut self, numbers: BTreeSet<u32>) -> Result<()> {
+        for number in numbers.into_iter().rev() {
+            self.dir.drop_backup(number)?;
+            self.plan.surplus.remove(&number);
+            self.plan.leftovers.insert(number);
+            self.dropped.insert(number);
+        }
+        Ok(())
+    }
+
+    fn remove_files(&self) -> Result<()> {
+        let needed = self
+            .plan
+            .links
+            .needed_by(&(&self.plan.staying | &self.plan.surplus));
+        self.dir.remove(&self.plan.leftovers, &needed)
+    }
+
+    /// A run that was killed may have written a header or a name that is not durable yet.
+    fn sync_earlier_runs(&self) -> Result<()> {
+        if !self.plan.leftovers.is_empty() {
+            for (number, volume) in self.dir.images()? {
+                let path = self.dir.file(number, Part::Image(volume));
+                files::open(&path).map_or(Ok(()), |it| files::sync_file(&it, &path))?;
+            }
+        }
+        for &number in self
+            .plan
+            .leftovers
+            .iter()
+            .filter(|it| self.dir.has(**it, Part::Expired))
+        {
+            self.dir
+                .rename((number, Part::Expired), (number, Part::Dropped))?;
+        }
+        files::sync(&self.dir.path)
+    }
+
+    fn check_unused(&self) -> Result<()> {
+        let going = self
+            .plan
+            .links
+            .0
+            .keys()
+            .filter(|it| !self.plan.staying.contains(&it.0));
+        let mut paths = going.map(|(number, volume)| self.dir.file(*number, Part::Image(*volume)));
+        paths
+            .find(|it| files::is_locked(it))
+            .map_or(Ok(()), |path| {
+                let why = format!("QEMU has {} open", path.display());
+                Err(self
+                    .refusal(ErrorId::BackupBusy, why)
+                    .next("stop the guest or tool that reads it, then run the command again"))
+            })
+    }
+
+    fn no_room(&self, bytes: u64) -> ErrorReport {
+        let why = format!(
+            "no space is left to merge them, which needs {} and its tables for a moment",
+            size(bytes)
+        );
+        self.refusal(ErrorId::BackupUnwritable, why)
+            .next("free that much there, or drop fewer backups at once")
+    }
+
+    fn refusal(&self, id: ErrorId, why: String) -> ErrorReport {
+        ErrorReport::new(
+            id,
+            format!(
+                "the old backups in {} are not dropped",
+                self.dir.path.display()
+            ),
+            why,
+        )
+    }
+}

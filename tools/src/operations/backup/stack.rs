@@ -1,0 +1,165 @@
+//! An image and its backing files: which of them has each cluster of the volume.
+
+use std::collections::BTreeMap;
+
+use super::digests::{Digest, digest};
+use super::directory::{Directory, Part, VolumeRecord};
+use super::error::{Result, damaged};
+use super::qcow2::{CLUSTER, CLUSTER_LEN, Image, Mapping, Tables, index};
+
+/// Most images of a chain. Each is an open file, also for QEMU.
+pub(super) const DEPTH_MAX: usize = 200;
+
+pub(super) struct Layer {
+    /// The backup that the image belongs to.
+    pub(super) number: u32,
+    pub(super) image: Image,
+    /// The smallest size of this image and those above it. What lies behind that is hidden.
+    pub(super) visible: u64,
+    tables: Tables,
+}
+
+/// A cluster, and the uppermost image that maps it.
+#[derive(Clone, Copy)]
+pub(super) struct Entry {
+    pub(super) cluster: u64,
+    /// 0 for the backup's own image, 1 for its backing file, and so on.
+    pub(super) depth: usize,
+    pub(super) mapping: Mapping,
+}
+
+pub(super) struct Stack {
+    /// Newest first; never empty.
+    pub(super) layers: Vec<Layer>,
+    /// The backup whose image is the backing file of the last layer.
+    pub(super) floor: Option<u32>,
+    /// The rest of one L2 table.
+    pending: BTreeMap<u64, Entry>,
+    data: Vec<u8>,
+}
+
+impl Stack {
+    /// The images of a backup's volume, down to the first backup that `is_floor`, without that.
+    pub(super) fn open(
+        dir: &Directory,
+        number: u32,
+        record: &VolumeRecord,
+        is_floor: impl Fn(u32) -> bool,
+    ) -> Result<Self> {
+        let part = Part::Image(record.volume);
+        let foreign = |image: &Image| damaged(&image.path, "it is not an image of this chain");
+        let top = Image::open(&dir.file(number, part))?;
+        if top.size != record.size_bytes {
+            return Err(foreign(&top));
+        }
+        let mut stack = Self::of(number, top);
+        while let Some(above) = stack.layers.last()
+            && let Some(number) = backing_of(&above.image, above.number, record.volume)?
+        {
+            let image = Image::open(&dir.file(number, part))?;
+            // An interrupted merge may have enlarged the image of a backup that it has dropped.
+            let fits = image.size <= above.visible
+                || (image.size <= record.size_bytes
+                    && !is_floor(number)
+                    && dir.has(number, Part::Dropped));
+            if !fits || stack.layers.len() == DEPTH_MAX {
+                return Err(foreign(&image));
+            }
+            if is_floor(number) {
+                stack.floor = Some(number);
+                break;
+            }
+            stack.push(number, image);
+        }
+        Ok(stack)
+    }
+
+    /// One image without its backing files.
+    pub(super) fn of(number: u32, image: Image) -> Self {
+        let mut stack = Self {
+            layers: Vec::new(),
+            floor: None,
+            pending: BTreeMap::new(),
+            data: vec![0; CLUSTER_LEN],
+        };
+        stack.push(number, image);
+        stack
+    }
+
+    fn push(&mut self, number: u32, image: Image) {
+        let above = self.layers.last().map_or(u64::MAX, |it| it.visible);
+        self.layers.push(Layer {
+            number,
+            visible: image.size.min(above),
+            image,
+            tables: Tables::default(),
+        });
+    }
+
+    pub(super) fn top(&self) -> &Image {
+        &self.layers[0].image
+    }
+
+    pub(super) fn rewind(&mut self) {
+        self.pending.clear();
+        for layer in &mut self.layers {
+            layer.tables = Tables::default();
+        }
+    }
+
+    /// The next cluster that a layer maps, in ascending order.
+    pub(super) fn next_entry(&mut self) -> Result<Option<Entry>> {
+        while self.pending.is_empty() {
+            let next = self.layers.iter_mut().map(|it| it.tables.peek(&it.image));
+            let next = next.collect::<Result<Vec<_>>>()?;
+            let Some(lowest) = next.iter().flatten().map(|it| it.index).min() else {
+                break;
+            };
+            for (depth, (layer, table)) in self.layers.iter_mut().zip(next).enumerate() {
+                let Some(table) = table.filter(|it| it.index == lowest) else {
+                    continue;
+                };
+                layer.tables.next(&layer.image)?;
+                for (cluster, mapping) in layer.image.mappings(table)? {
+                    if cluster * CLUSTER < layer.visible {
+                        self.pending.entry(cluster).or_insert(Entry {
+                            cluster,
+                            depth,
+                            mapping,
+                        });
+                    }
+                }
+            }
+        }
+        Ok(self.pending.pop_first().map(|(_, entry)| entry))
+    }
+
+    /// A whole cluster, if it has this digest. What lies beyond the volume is zero.
+    pub(super) fn read(&mut self, entry: Entry, expected: Option<Digest>) -> Result<&[u8]> {
+        let (layer, start) = (&self.layers[entry.depth], entry.cluster * CLUSTER);
+        let (offset, len) = match entry.mapping {
+            Mapping::Data { offset } => (offset, (layer.visible - start).min(CLUSTER)),
+            Mapping::Zero => (0, 0),
+        };
+        let (inside, beyond) = self.data.split_at_mut(index(len));
+        beyond.fill(0);
+        layer.image.read_at(offset, inside)?;
+        if digest(&self.data) != expected {
+            let why = format!("the data at byte {start} of the volume do not match their digest");
+            return Err(damaged(&layer.image.path, why));
+        }
+        Ok(&self.data)
+    }
+}
+
+/// The backup whose image is the backing file of this one, which belongs to backup `number`.
+pub(super) fn backing_of(image: &Image, number: u32, volume: u16) -> Result<Option<u32>> {
+    let parse = |name: &str| match Part::parse(name) {
+        Some((older, part)) if older < number && part == Part::Image(volume) => Ok(older),
+        _ => Err(damaged(
+            &image.path,
+            format!("its backing file {name:?} is not an earlier backup in its directory"),
+        )),
+    };
+    image.backing.as_deref().map(parse).transpose()
+}

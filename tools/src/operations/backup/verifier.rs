@@ -1,0 +1,196 @@
+//! Finds out which backups are good, in data and in structure. Asked oldest first, it reads each image once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use replicator::admin::ErrorReport;
+
+use super::chain::Chain;
+use super::directory::{Directory, Manifest, Part, VolumeRecord};
+use super::error::{Result, damage_of, damaged};
+use super::guest;
+use super::stack::DEPTH_MAX;
+
+/// Gets the number of bytes of each read, and may wait or fail.
+pub(super) type Advance<'a> = &'a mut dyn FnMut(u64) -> Result<()>;
+
+/// An image: the number of its backup, and its volume.
+pub(super) type ImageId = (u32, u16);
+
+pub(super) struct Verifier<'a> {
+    dir: &'a Directory,
+    /// The damage of each backup that was checked.
+    verdicts: BTreeMap<u32, Option<ErrorReport>>,
+    /// The volumes that are good, with the lengths of their chains.
+    good: BTreeMap<ImageId, (VolumeRecord, usize)>,
+    /// The images whose structure is good, with the backups of their backing files.
+    sound: BTreeMap<ImageId, Option<u32>>,
+    /// Volume and cluster of each mismatch. Later backups usually share it, and then need not be read.
+    suspects: BTreeSet<(u16, u64)>,
+}
+
+impl<'a> Verifier<'a> {
+    pub(super) fn new(dir: &'a Directory) -> Self {
+        Self {
+            dir,
+            verdicts: BTreeMap::new(),
+            good: BTreeMap::new(),
+            sound: BTreeMap::new(),
+            suspects: BTreeSet::new(),
+        }
+    }
+
+    /// The damage of a backup; `None` if it is good. An error means that this is unknown.
+    pub(super) fn damage(
+        &mut self,
+        number: u32,
+        advance: Advance<'_>,
+    ) -> Result<Option<ErrorReport>> {
+        if !self.verdicts.contains_key(&number) {
+            let verdict = damage_of(self.check(number, advance))?.err();
+            self.verdicts.insert(number, verdict);
+        }
+        Ok(self.verdicts[&number].clone())
+    }
+
+    /// The damaged backups that were found so far.
+    pub(super) fn damaged(&self) -> Vec<(u32, ErrorReport)> {
+        self.verdicts
+            .iter()
+            .filter_map(|(number, it)| Some((*number, it.clone()?)))
+            .collect()
+    }
+
+    /// At most this much is still to be read.
+    pub(super) fn unread_bytes(&self) -> Result<u64> {
+        let unread = self
+            .dir
+            .images()?
+            .into_iter()
+            .filter(|it| !self.sound.contains_key(it));
+        let files = unread
+            .flat_map(|(number, volume)| self.dir.file(number, Part::Image(volume)).metadata());
+        Ok(files.map(|it| it.len()).fold(0, u64::saturating_add))
+    }
+
+    pub(super) fn backing_files(&self) -> &BTreeMap<ImageId, Option<u32>> {
+        &self.sound
+    }
+
+    /// Leaves the verdicts in the directory for the next backup, unless that is read-only.
+    pub(super) fn record(&self) {
+        for (number, damage) in &self.verdicts {
+            self.dir
+                .set_marker(*number, Part::Damaged, damage.is_some())
+                .ok();
+        }
+    }
+
+    fn check(&mut self, number: u32, advance: Advance<'_>) -> Result<()> {
+        let manifest = self.dir.manifest(number)?;
+        let is_unlisted = |it: &ImageId| it.0 == number && manifest.volume(it.1).is_none();
+        if let Some((_, volume)) = self.dir.images()?.into_iter().find(is_unlisted) {
+            let why = format!("it lacks volume {volume}, which has an image");
+            return Err(damaged(&self.dir.file(number, Part::Manifest), why));
+        }
+        if let Some(record) = &manifest.guest {
+            guest::load(self.dir, number, record)?;
+        }
+        manifest
+            .volumes
+            .iter()
+            .try_for_each(|it| self.check_volume(number, it, advance))
+    }
+
+    fn check_volume(
+        &mut self,
+        number: u32,
+        record: &VolumeRecord,
+        advance: Advance<'_>,
+    ) -> Result<()> {
+        let volume = record.volume;
+        let verified = |number| self.good.get(&(number, volume));
+        let open =
+            || Chain::open_above(self.dir, number, record, |it| verified(it).map(|it| &it.0));
+        let mut chain = open()?;
+        let stack = &chain.stack;
+        let depth = stack.layers.len() + stack.floor.and_then(verified).map_or(0, |it| it.1);
+        if depth > DEPTH_MAX {
+            return Err(damaged(&stack.top().path, "its chain is too long"));
+        }
+        let mut backing = stack.floor;
+        for layer in stack.layers.iter().rev() {
+            if self.sound.get(&(layer.number, volume)) != Some(&backing) {
+                layer.image.check_structure()?;
+                self.sound.insert((layer.number, volume), backing);
+            }
+            backing = Some(layer.number);
+        }
+        if stack.layers.len() > 1 && !self.suspects.is_empty() {
+            while let Some(stored) = chain.next_stored()? {
+                if self.suspects.contains(&(volume, stored.cluster)) {
+                    chain.read(stored)?;
+                }
+            }
+            drop(chain);
+            chain = open()?;
+        }
+        while let Some(stored) = chain.next_stored()? {
+            let read = chain.read(stored);
+            if read.is_err() {
+                self.suspects.insert((volume, stored.cluster));
+            }
+            advance(read?.len() as u64)?;
+        }
+        self.good.insert((number, volume), (record.clone(), depth));
+        Ok(())
+    }
+}
+
+/// Reads everything that a restore would. Unlike [`Verifier`], it overlooks damage that only QEMU would notice.
+pub(super) fn check_restorable(
+    dir: &Directory,
+    manifest: &Manifest,
+    advance: Advance<'_>,
+) -> Result<()> {
+    if let Some(record) = &manifest.guest {
+        guest::load(dir, manifest.number, record)?;
+    }
+    for record in &manifest.volumes {
+        let mut chain = Chain::open(dir, manifest.number, record)?;
+        for layer in &chain.stack.layers {
+            layer.image.check_tables()?;
+        }
+        while let Some(stored) = chain.next_stored()? {
+            advance(chain.read(stored)?.len() as u64)?;
+        }
+    }
+    Ok(())
+}
+
+/// The volumes of a backup whose chains have room for another image. It refuses known damage and checks the structure, but
+/// reads no data.
+pub(super) fn extensible(dir: &Directory, number: u32) -> Result<Vec<VolumeRecord>> {
+    let mut volumes = Vec::new();
+    for record in dir.manifest(number)?.volumes {
+        let mut chain = Chain::open(dir, number, &record)?;
+        if chain.stack.layers.len() == DEPTH_MAX {
+            continue;
+        }
+        for layer in &chain.stack.layers {
+            layer.image.check_structure()?;
+        }
+        while let Some(stored) = chain.next_stored()? {
+            if stored.digest.is_none() {
+                chain.read(stored)?;
+            }
+        }
+        volumes.push(record);
+    }
+    match dir.has(number, Part::Damaged) {
+        true => Err(damaged(
+            &dir.path,
+            format!("backup {number} has failed its last verification"),
+        )),
+        false => Ok(volumes),
+    }
+}
