@@ -3,29 +3,35 @@
 //! The previous disk is never written to: it is the way back.
 
 pub(crate) mod fitness;
+mod plan;
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ErrorReport, exit};
+use replicator::admin::{ErrorReport, OperationKind, exit};
+use twinblk::config::Config;
+use twinblk::guests::definition::Backing;
+use twinblk::host::files::sync_parent;
 
 use self::fitness::{
     CopyTarget, check_export_unused, check_no_other_guest, check_path_unused, check_resource,
     look_at_place, must_be_free, starter,
 };
+use self::plan::{Destination, Step, plan};
 use crate::cli::selector::VolumeName;
-use crate::cli::{CopyInto, CopyTo};
+use crate::cli::{CopyInto, CopyTo, GuestDisk};
 use crate::client::local;
-use crate::client::orders::{put_plan, snapshot, unexpected};
+use crate::client::orders::{snapshot, unexpected};
 use crate::context::{Context, Failure};
-use crate::operations::guest::defined::defined_with_export;
+use crate::operations::guest::defined::{defined_with_export, is_export_of};
 use crate::operations::guest::disk::{DomainWords, Found, unfit};
 use crate::operations::guest::{
     EXPORT_TUNING, TUNING, backing_of_export, backing_of_path, driver, reconnects, socket_of,
     vhost_user,
 };
-use crate::operations::replica::create_md::failed as path_failed;
+use crate::operations::replica::create_md::{failed as path_failed, is_same};
+use crate::operations::task::{self, Executed, Intent, Task};
 
 /// `guest migrate-in`.
 ///
@@ -33,6 +39,17 @@ use crate::operations::replica::create_md::failed as path_failed;
 /// If the resource or the guest's disk is not fit for it, or libvirt gives up. The guest then runs on from its
 /// old disk.
 pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Failure> {
+    let name = VolumeName::parse(&order.into.resource)?.resource;
+    let intent = Intent::new(OperationKind::Protect, name).subject(&subject(&order.into.disk));
+    task::run(context, intent, |task| copy_in(context, task, order))
+}
+
+/// Names the disk in the record.
+fn subject(disk: &GuestDisk) -> String {
+    format!("{} of {}", disk.target, disk.domain)
+}
+
+fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failure> {
     let CopyInto {
         into: arguments,
         yes_lose,
@@ -48,9 +65,13 @@ pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Fail
     let backing =
         |format| backing_of_export(&path, export, driver(format, EXPORT_TUNING), reconnects());
     if found.running.is_some() && found.is_export(export, &path) {
-        found.define(&backing(&found.defined.top.format))?;
-        context.tell_result(&format!("{} is {export} already", found.name()));
-        return Ok(exit::OK);
+        return finish(
+            context,
+            task,
+            &found,
+            &backing(&found.defined.top.format),
+            export,
+        );
     }
     let DomainWords { bind, .. } = DomainWords::of(&found, &arguments.resource);
     found.must_run(&format!(
@@ -90,26 +111,21 @@ pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Fail
     check_resource(context, resource, named, &found, &path, yes_lose.as_deref())?;
     check_encryption(context, &found)?;
     let backing = backing("raw");
-    if context.dry_run {
-        return put_plan(
-            context,
-            &[format!(
-                "{}: copied into {export} while it runs",
-                found.name()
-            )],
-        );
-    }
-    context.tell(&format!(
-        "{}: copying it into {export}; the guest keeps running",
-        found.name()
-    ));
-    found.copy_to(&backing).map_err(|it| {
-        it.next(format!(
+    let steps = steps(Destination::Unused, &found, &format!("into {export}"));
+    let executed = task.execute(&steps, |(step, _)| {
+        if *step == Step::Define {
+            return Ok(found.define_copy(&backing)?);
+        }
+        context.tell(&format!("{}: copying it into {export}; the guest keeps running", found.name()));
+        let next = format!(
             "the guest continues on its old disk; the copy in {export} is incomplete: never `bind` it, but run this \
              command again"
-        ))
+        );
+        Ok(found.copy_to(&backing).map_err(|it| it.next(next))?)
     })?;
-    found.define_copy(&backing)?;
+    if let Executed::DryRun(code) = executed {
+        return Ok(code);
+    }
     context.tell_result(&format!(
         "{} is {export} now; the old disk is kept as it was at this moment, and is not used any more\n\
          next: when it suits, shut the guest down and start it (a reboot from within is not enough): only then it \
@@ -124,49 +140,110 @@ pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Fail
 /// # Errors
 /// If the place is not fit for it, or libvirt gives up. The guest then runs on from the resource.
 pub(crate) fn migrate_out(context: &Context, order: &CopyTo) -> Result<u8, Failure> {
-    let arguments = &order.to;
     let config = context.load_config()?.config;
-    let found = Found::here(context, &config, &arguments.disk)?;
+    let (disk, subject) = (&order.to.disk, subject(&order.to.disk));
+    let source = Found::here(context, &config, disk)?.defined.top.source;
+    let mut names = config.resources.iter().map(|it| it.name.clone());
+    let name = names.find(|name| source.as_ref().is_some_and(|it| is_export_of(it, name)));
+    // After the pivot only the record knows the resource. A disk that is on none stands for itself.
+    let recorded = || {
+        task::unfinished(context)
+            .ok()?
+            .into_iter()
+            .find(|it| it.subject == subject)
+    };
+    let name = name
+        .or_else(|| Some(recorded()?.resource))
+        .unwrap_or_else(|| disk.target.clone());
+    let intent = Intent::new(OperationKind::Release, &name).subject(&subject);
+    task::run(context, intent, |task| {
+        copy_out(context, task, &config, order)
+    })
+}
+
+fn copy_out(
+    context: &Context,
+    task: &Task,
+    config: &Config,
+    order: &CopyTo,
+) -> Result<u8, Failure> {
+    let arguments = &order.to;
+    let path = arguments.path.to_string_lossy();
+    let found = Found::here(context, config, &arguments.disk)?;
     vhost_user::check_copy(&found)?;
-    let words = DomainWords::of(&found, &arguments.path.display().to_string());
+    let backing = |format| backing_of_path(&arguments.path, driver(format, TUNING));
+    if task.previous().is_some() && found.path().is_some_and(|it| is_same(&it, &arguments.path)) {
+        return finish(
+            context,
+            task,
+            &found,
+            &backing(&found.defined.top.format),
+            &path,
+        );
+    }
+    let words = DomainWords::of(&found, &path);
     found.must_run(&format!(
         "or, without a copy, only if its newest data is there: {}",
         words.unbind
     ))?;
-    must_be_free(context, &config, &found, &arguments.path)?;
+    must_be_free(context, config, &found, &arguments.path)?;
     check_path_unused(&found, &arguments.path)?;
     check_encryption(context, &found)?;
     let len = found.len()?;
-    let place = look_at_place(context, &config, order, len)?;
-    if context.dry_run {
-        let path = arguments.path.display();
-        return put_plan(
-            context,
-            &[format!("{}: copied to {path} while it runs", found.name())],
-        );
+    let destination = match look_at_place(context, config, order, len)? == CopyTarget::Missing {
+        true => Destination::Missing,
+        false => Destination::Unused,
+    };
+    let carry_out = |step| {
+        match step {
+        Step::CreateFile => {
+            let mut options = OpenOptions::new();
+            let file = options.write(true).create_new(true).mode(0o600).open(&arguments.path);
+            let made = file.and_then(|it| it.set_len(len)).and_then(|()| sync_parent(&arguments.path));
+            made.map_err(|error| path_failed(&arguments.path, &error))
+        }
+        Step::CopyAndPivot => found.copy_to(&backing("raw")).map_err(|it| {
+            it.next(format!(
+                "the guest continues on its old disk; the copy in {path} is incomplete: never `unbind` to it, but \
+                 run this command again with --yes-overwrite={}",
+                quoted(&path)
+            ))
+        }),
+        Step::Define => found.define_copy(&backing("raw")),
     }
-    if place == CopyTarget::Missing {
-        let mut options = OpenOptions::new();
-        let options = options.write(true).create_new(true).mode(0o600);
-        let made = options
-            .open(&arguments.path)
-            .and_then(|file| file.set_len(len));
-        made.map_err(|error| path_failed(&arguments.path, &error))?;
+    };
+    let steps = steps(destination, &found, &format!("to {path}"));
+    if let Executed::DryRun(code) = task.execute(&steps, |(step, _)| Ok(carry_out(*step)?))? {
+        return Ok(code);
     }
-    let backing = backing_of_path(&arguments.path, driver("raw", TUNING));
-    found.copy_to(&backing).map_err(|it| {
-        let path = arguments.path.to_string_lossy();
-        it.next(format!(
-            "the guest continues on its old disk; the copy in {path} is incomplete: never `unbind` to it, but run \
-             this command again with --yes-overwrite={}", quoted(&path)
-        ))
+    context.tell_result(&format!("{} is {path} now", found.name()));
+    Ok(exit::OK)
+}
+
+/// The plan with its text. `place` has a preposition.
+fn steps(destination: Destination, found: &Found<'_>, place: &str) -> Vec<(Step, String)> {
+    let text = |step| match step {
+        Step::CopyAndPivot => format!("{}: copied {place} while it runs", found.name()),
+        Step::CreateFile | Step::Define => String::new(),
+    };
+    plan(destination)
+        .into_iter()
+        .map(|it| (it, text(it)))
+        .collect()
+}
+
+/// Does what a command leaves that is killed after the pivot.
+fn finish(
+    context: &Context,
+    task: &Task,
+    found: &Found<'_>,
+    backing: &Backing,
+    place: &str,
+) -> Result<u8, Failure> {
+    task.execute(&steps(Destination::InUse, found, place), |_| {
+        Ok(found.define(backing)?)
     })?;
-    found.define_copy(&backing)?;
-    context.tell_result(&format!(
-        "{} is {} now",
-        found.name(),
-        arguments.path.display()
-    ));
+    context.tell_result(&format!("{} is {place} already", found.name()));
     Ok(exit::OK)
 }
 

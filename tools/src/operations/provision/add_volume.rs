@@ -1,24 +1,27 @@
 //! `volume add`. With a size it also makes the disks, and writes the volume into the files.
-//!
-//! ```text
-//! look on both nodes → disks and metadata → files → the volume joins → the disks lose their marks
-//! ```
-//! The disks come before the files, because a replica is not attached while a configured disk is missing.
 
 use std::path::Path;
 
-use replicator::admin::{DiskOrder, ErrorId, ErrorReport, NodePath, PartStep, SizedDisk, Verb};
+use replicator::admin::{
+    DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, PartStep, SizedDisk, Verb, exit,
+};
 use replicator::types::{NodeId, VolumeId};
 use twinblk::config::size_text;
 
+use super::lines_of;
 use super::mirrored::{Mirrored, put_done};
 use super::new_volumes::read;
 use super::pool::{self, Place};
+use super::volume_plan::{self, AddStep};
 use crate::cli;
-use crate::client::orders::{give, put_plan};
+use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table, per_node};
+use crate::operations::task::{self, Executed, Intent, Task};
+
+/// In the record: the number of the volume, which may have joined.
+const JOINING: &str = "joining";
 
 /// Adds a volume to a resource that is served.
 ///
@@ -27,6 +30,7 @@ use crate::operations::config::edit::{ConfigFile, Table, per_node};
 pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAdd) -> Result<u8, Failure> {
     let selector = &arguments.volume;
     let name = selector.resource.as_deref().unwrap_or_default();
+    let intent = Intent::new(OperationKind::VolumeAdd, name);
     let Some(size) = arguments.size else {
         let volume = selector.volume.ok_or_else(|| {
             let why = "it names neither a volume of the files nor a size";
@@ -35,27 +39,63 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAdd) -> Resul
                 .next(format!("twinadm volume add {name}/VOL"))
         })?;
         let force = arguments.force;
-        return give(context, std::slice::from_ref(selector), |resource, _| {
-            Verb::VolumeAdd {
-                resource,
-                volume,
-                force,
+        let add = |resource, _: &_| Verb::VolumeAdd {
+            resource,
+            volume,
+            force,
+        };
+        return task::run(context, intent, |_| {
+            match give(context, std::slice::from_ref(selector), add)? {
+                code @ (exit::OK | exit::PENDING) => Ok(code),
+                code => Err(Failure::Told(code)),
             }
         });
     };
-    if context.dry_run {
-        return put_plan(context, &check_addition(context, arguments, size)?);
-    }
+    task::run(context, intent, |task| {
+        let mirrored = read(context, name)?;
+        let mut arguments = arguments.clone();
+        arguments.volume.volume = selector
+            .volume
+            .or(interrupted_volume(task, &mirrored, size)?);
+        let addition = Addition::of(&mirrored, &arguments, size)?;
+        let executed = task.execute(&addition.plan(context)?, |(step, _)| {
+            if *step == AddStep::Join {
+                task.set_data(JOINING, &addition.volume.0)?;
+            }
+            Ok(addition.carry_out(context, *step)?)
+        })?;
+        if let Executed::DryRun(code) = executed {
+            return Ok(code);
+        }
+        let label = format!("{name}/{}", addition.volume.0);
+        let message = match addition.has_joined {
+            true => format!("{label} already belongs to {name}"),
+            false => format!("{label} was added: empty, in sync, and exported under this name"),
+        };
+        put_done(context, name, !addition.has_joined, &message)
+    })
+}
+
+/// The volume of this `size` that an interrupted command was adding: repeating the command does not add a second one.
+fn interrupted_volume(
+    task: &Task,
+    mirrored: &Mirrored,
+    size: u64,
+) -> Result<Option<u16>, ErrorReport> {
+    Ok(task
+        .data(JOINING)?
+        .filter(|it| mirrored.size_of(VolumeId(*it)) == size))
+}
+
+/// The number that [`add_volume`] gives to a volume of this `size`.
+pub(crate) fn number_for(
+    context: &Context,
+    task: &Task,
+    name: &str,
+    size: u64,
+) -> Result<u16, Failure> {
     let mirrored = read(context, name)?;
-    let addition = Addition::of(&mirrored, arguments, size)?;
-    addition.look(context)?;
-    addition.make(context)?;
-    let label = format!("{name}/{}", addition.volume.0);
-    let message = match addition.has_joined {
-        true => format!("{label} already belongs to {name}"),
-        false => format!("{label} was added: empty, in sync, and exported under this name"),
-    };
-    put_done(context, name, !addition.has_joined, &message)
+    Ok(interrupted_volume(task, &mirrored, size)?.unwrap_or_else(|| mirrored.next_volume()))
 }
 
 /// The steps of [`add_volume`] with this `size`.
@@ -71,7 +111,9 @@ pub(crate) fn check_addition(
         context,
         arguments.volume.resource.as_deref().unwrap_or_default(),
     )?;
-    Ok(Addition::of(&mirrored, arguments, size)?.look(context)?)
+    Ok(lines_of(
+        &Addition::of(&mirrored, arguments, size)?.plan(context)?,
+    ))
 }
 
 /// A volume that is to be added with new disks, or was added before.
@@ -166,24 +208,35 @@ impl<'a> Addition<'a> {
         }))
     }
 
-    /// Checks everything, and returns what is left to do.
-    pub(super) fn look(&self, context: &Context) -> Result<Vec<String>, ErrorReport> {
-        if self.has_joined {
-            return Ok(Vec::new());
-        }
-        let (mirrored, name) = (self.mirrored, self.mirrored.name());
-        mirrored.check_none_waits(Some((self.volume, false)))?;
-        let mut steps = mirrored.order_disks(context, &self.orders, PartStep::Look)?;
-        apply::check_resource(context, name)?;
-        let file = self.file(context)?;
-        file.check()?;
-        let volume = self.volume.0;
-        steps.push(format!(
-            "write volume {volume} into {} on both nodes",
-            file.path().display()
-        ));
-        steps.push(format!("{name}: add volume {volume}, zeroed on both nodes"));
-        Ok(steps)
+    /// Lets both nodes check the steps that are left, and returns them with their text.
+    fn plan(&self, context: &Context) -> Result<Vec<(AddStep, String)>, ErrorReport> {
+        let (mirrored, name, volume) = (self.mirrored, self.mirrored.name(), self.volume.0);
+        let check = |step| {
+            let text = match step {
+                AddStep::CreateDisks => {
+                    mirrored.check_none_waits(Some((self.volume, false)))?;
+                    mirrored
+                        .order_disks(context, &self.orders, PartStep::Look)?
+                        .join("\n")
+                }
+                AddStep::WriteFiles => {
+                    apply::check_resource(context, name)?;
+                    let file = self.file(context)?;
+                    file.check()?;
+                    format!(
+                        "write volume {volume} into {} on both nodes",
+                        file.path().display()
+                    )
+                }
+                AddStep::Join => format!("{name}: add volume {volume}, zeroed on both nodes"),
+                AddStep::CommitDisks => String::new(),
+            };
+            Ok((step, text))
+        };
+        volume_plan::add(self.has_joined)
+            .into_iter()
+            .map(check)
+            .collect()
     }
 
     fn file(&self, context: &Context) -> Result<ConfigFile, ErrorReport> {
@@ -198,22 +251,28 @@ impl<'a> Addition<'a> {
         Ok(file)
     }
 
-    /// Does what [`Self::look`] has found to be left.
+    /// Carries out all steps, as one step of an operation that has checked them.
     pub(super) fn make(&self, context: &Context) -> Result<(), ErrorReport> {
+        let mut steps = volume_plan::add(self.has_joined).into_iter();
+        steps.try_for_each(|it| self.carry_out(context, it))
+    }
+
+    fn carry_out(&self, context: &Context, step: AddStep) -> Result<(), ErrorReport> {
         let mirrored = self.mirrored;
-        if !self.has_joined {
-            mirrored.order_disks(context, &self.orders, PartStep::Make)?;
-            mirrored.apply(context, self.file(context)?)?;
-            let add = Verb::VolumeAdd {
-                resource: mirrored.name().to_owned(),
-                volume: self.volume.0,
-                // Both nodes have just found their disks new. A thick volume still holds what earlier ones left.
-                force: true,
-            };
-            mirrored.order(context, add)?;
+        let disks = |step| mirrored.order_disks(context, &self.orders, step).map(drop);
+        match step {
+            AddStep::CreateDisks => disks(PartStep::Make),
+            AddStep::WriteFiles => mirrored.apply(context, self.file(context)?).map(drop),
+            AddStep::Join => {
+                let add = Verb::VolumeAdd {
+                    resource: mirrored.name().to_owned(),
+                    volume: self.volume.0,
+                    // Both nodes have just found their disks new. A thick volume still holds what earlier ones left.
+                    force: true,
+                };
+                mirrored.order(context, add).map(drop)
+            }
+            AddStep::CommitDisks => disks(PartStep::Finish),
         }
-        mirrored
-            .order_disks(context, &self.orders, PartStep::Finish)
-            .map(drop)
     }
 }

@@ -6,19 +6,22 @@
 use std::path::{Path, PathBuf};
 
 use replicator::admin::{
-    DiskOrigin, ErrorId, ErrorReport, NodePath, PartOrder, PartStep, ResourceStatus, Verb, exit,
+    DiskOrigin, ErrorId, ErrorReport, NodePath, OperationKind, PartOrder, PartStep, ResourceStatus,
+    Verb, exit,
 };
 use twinblk::config::Config;
 use twinblk::host::lvm;
 
 use super::part::has_history;
-use super::{answering, at, check_apart, is_soon, known, make, order_part};
+use super::plan::{self, AdoptStep, Progress};
+use super::{answering, at, check_apart, check_part, is_soon, known, make, order_part};
 use crate::cli;
 use crate::client::local;
-use crate::client::orders::{give_one, put_plan};
+use crate::client::orders::give_one;
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
 use crate::operations::replica::create_md::is_device;
+use crate::operations::task::{self, Executed, Intent, Task};
 
 /// The node that has the data, and the one that gets a copy.
 struct Nodes {
@@ -26,22 +29,16 @@ struct Nodes {
     peer: String,
 }
 
-/// How far an earlier `adopt` of the same resource has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Progress {
-    /// No node has served it yet.
-    New,
-    /// It is served where the data are, and the other node has no part in it yet. Contains its size in bytes.
-    Served(u64),
-    /// Both nodes have it. Contains its size in bytes.
-    Both(u64),
-}
-
 /// Serves the data where they are, and has them copied to the other node.
 ///
 /// # Errors
 /// What was refused or failed. What has been made stays, and the command can be repeated.
 pub(crate) fn adopt(context: &Context, arguments: &cli::Adopt) -> Result<u8, Failure> {
+    let intent = Intent::new(OperationKind::Create, &arguments.resource);
+    task::run(context, intent, |task| run(context, task, arguments))
+}
+
+fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
     let source = match &arguments.source.node {
         Some(node) => node.clone(),
@@ -86,35 +83,23 @@ pub(crate) fn adopt(context: &Context, arguments: &cli::Adopt) -> Result<u8, Fai
         copy_of: Some(nodes.source.clone()),
         ..data.clone()
     };
+    let adoption = Adoption {
+        arguments,
+        nodes: &nodes,
+        data,
+        copy,
+    };
+    let steps = adoption.plan(context, progress)?;
+    if let Executed::DryRun(code) =
+        task.execute(&steps, |(step, _)| adoption.carry_out(context, *step))?
+    {
+        return Ok(code);
+    }
     if let Progress::Both(_) = progress {
-        order_part(context, &nodes.source, &data, PartStep::Finish)?;
-        order_part(context, &nodes.peer, &copy, PartStep::Finish)?;
         context.tell_result(&format!(
             "{name}: both nodes have it already. Their data was not compared; to do that: twinadm verify {name}"
         ));
-        return Ok(exit::OK);
-    }
-    let steps = look(context, &nodes, progress, [&data, &copy])?;
-    if context.dry_run {
-        return put_plan(context, &steps);
-    }
-    if progress == Progress::New {
-        claim(context, &data, &copy)?;
-        make(context, &nodes.source, &data)?;
-        check_peer_is_not_up(context, name, &nodes.peer)?;
-        serve(context, &nodes.source, name)?;
-    }
-    // This also checks what else has the disk open: the command may be repeated long after the resource was
-    // served.
-    order_part(context, &nodes.source, &data, PartStep::Finish)?;
-    context.tell_result(&format!(
-        "{name}: the data is served. Before you start its guest, give it this disk instead of {}: twinadm guest bind \
-         DOMAIN DISK --into {name}",
-        arguments.source.path.display()
-    ));
-    make(context, &nodes.peer, &copy)?;
-    order_part(context, &nodes.peer, &copy, PartStep::Finish)?;
-    if !is_soon(context, &nodes.source, name, Goal::InSync) {
+    } else if !is_soon(context, &nodes.source, name, Goal::InSync) {
         context.tell_result(&format!(
             "{name}: everything is being copied to {}, and there is only one copy until that ends: twinadm wait-sync \
              {name}",
@@ -122,6 +107,61 @@ pub(crate) fn adopt(context: &Context, arguments: &cli::Adopt) -> Result<u8, Fai
         ));
     }
     Ok(exit::OK)
+}
+
+/// What each node is asked for.
+struct Adoption<'a> {
+    arguments: &'a cli::Adopt,
+    nodes: &'a Nodes,
+    data: PartOrder,
+    copy: PartOrder,
+}
+
+impl Adoption<'_> {
+    /// Lets both nodes check the steps that are left, and returns them with their text.
+    fn plan(
+        &self,
+        context: &Context,
+        progress: Progress,
+    ) -> Result<Vec<(AdoptStep, String)>, ErrorReport> {
+        let Nodes { source, peer } = self.nodes;
+        let check = |step| {
+            let text = match step {
+                AdoptStep::MakeSource => check_part(context, source, &self.data)?,
+                AdoptStep::Serve => format!("{source}: twinadm primary {}", self.data.resource),
+                AdoptStep::MakeCopy => check_part(context, peer, &self.copy)?,
+                AdoptStep::WriteFiles | AdoptStep::CommitSource | AdoptStep::CommitCopy => {
+                    String::new()
+                }
+            };
+            Ok((step, text))
+        };
+        plan::adopt(progress).into_iter().map(check).collect()
+    }
+
+    fn carry_out(&self, context: &Context, step: AdoptStep) -> Result<(), Failure> {
+        let (Nodes { source, peer }, name) = (self.nodes, &self.data.resource);
+        let commit = |node, order| order_part(context, node, order, PartStep::Finish).map(drop);
+        match step {
+            AdoptStep::WriteFiles => claim(context, &self.data, &self.copy)?,
+            AdoptStep::MakeSource => make(context, source, &self.data)?,
+            AdoptStep::Serve => {
+                check_peer_is_not_up(context, name, peer)?;
+                serve(context, source, name)?;
+            }
+            AdoptStep::CommitSource => commit(source, &self.data)?,
+            AdoptStep::MakeCopy => {
+                context.tell_result(&format!(
+                    "{name}: the data is served. Before you start its guest, give it this disk instead of {}: twinadm \
+                     guest bind DOMAIN DISK --into {name}",
+                    self.arguments.source.path.display()
+                ));
+                make(context, peer, &self.copy)?;
+            }
+            AdoptStep::CommitCopy => commit(peer, &self.copy)?,
+        }
+        Ok(())
+    }
 }
 
 /// Makes both nodes write the same file, always in the same order. If `adopt` runs at the same time for two
@@ -167,35 +207,6 @@ fn serve(context: &Context, source: &str, name: &str) -> Result<(), Failure> {
         }
         Err(failure) => Err(failure),
     }
-}
-
-/// Lets both nodes check everything before anything is made on either; returns what would be done.
-fn look(
-    context: &Context,
-    nodes: &Nodes,
-    progress: Progress,
-    [data, copy]: [&PartOrder; 2],
-) -> Result<Vec<String>, ErrorReport> {
-    let mut steps = Vec::new();
-    let mut look = |node: &str, order: &PartOrder| -> Result<(), ErrorReport> {
-        let report = order_part(context, node, order, PartStep::Look)?;
-        steps.extend(report.steps.iter().map(|step| format!("{node}: {step}")));
-        Ok(())
-    };
-    if progress == Progress::New {
-        look(&nodes.source, data)?;
-    }
-    look(&nodes.peer, copy)?;
-    if progress == Progress::New {
-        // In the order in which it would be done.
-        let served = steps
-            .iter()
-            .take_while(|step| step.starts_with(&nodes.source));
-        let at = served.count();
-        let primary = format!("{}: twinadm primary {}", nodes.source, data.resource);
-        steps.insert(at, primary);
-    }
-    Ok(steps)
 }
 
 /// How far an earlier order has come, by what both daemons say: the source's daemon counts first.

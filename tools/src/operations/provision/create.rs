@@ -4,40 +4,46 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, PartOrder, PartStep, ResourceStatus,
-    Verb, exit,
+    Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep,
+    ResourceStatus, Verb, exit,
 };
 use replicator::types::{BLOCK_LEN, NodeId};
 use twinblk::config::{Config, size_text};
 use twinblk::host::lvm;
 
 use super::part::{has_history, meta_len};
+use super::plan::{self, CreateStep};
 use super::pool::{self, Place};
-use super::{answering, at, is_soon, known, make, order_disks, order_part};
+use super::{answering, at, check_part, is_soon, known, make, order_disks, order_part};
 use crate::cli;
 use crate::cli::Pool;
 use crate::client::local;
-use crate::client::orders::{give_one, put_plan};
+use crate::client::orders::give_one;
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
+use crate::operations::task::{self, Executed, Intent};
 
 /// Makes the part of each node, and serves the resource.
 ///
 /// # Errors
 /// What was refused or failed. What has been made stays, and the command can be repeated.
 pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, Failure> {
-    let creation = Creation::new(context, arguments)?;
     let name = &arguments.resource;
+    let (creation, executed) =
+        task::run(context, Intent::new(OperationKind::Create, name), |task| {
+            let creation = Creation::new(context, arguments)?;
+            let executed = task.execute(&creation.plan(context)?, |(step, _)| {
+                creation.carry_out(context, *step)
+            })?;
+            Ok((creation, executed))
+        })?;
     if creation.is_made {
-        creation.finish(context)?;
         context.tell_result(&format!("{name}: it exists already: twinadm status {name}"));
         return Ok(exit::OK);
     }
-    let steps = creation.look(context)?;
-    if context.dry_run {
-        return put_plan(context, &steps);
+    if let Executed::DryRun(code) = executed {
+        return Ok(code);
     }
-    creation.make(context)?;
     if !is_soon(context, &creation.serving, name, Goal::InSync) {
         context.tell_result(&format!(
             "{name}: it is being copied to the other node, and there is only one copy until that ends: twinadm \
@@ -76,7 +82,7 @@ impl Creation {
         meta_len(arguments.size)?;
         let pools = pools(arguments)?;
         let places = pool::places(&config, &pools)?;
-        let order = plan(&config, arguments, &places)?;
+        let order = part_order(&config, arguments, &places)?;
         let name = &arguments.resource;
         let nodes = order.disks.each_ref().map(|disk| disk.node.as_str());
         let found = [
@@ -104,45 +110,62 @@ impl Creation {
         })
     }
 
-    /// The order for each node.
-    fn orders(&self) -> [(&str, PartOrder); 2] {
-        self.places.each_ref().map(|place| {
-            let order = PartOrder {
-                thin_pool: place.thin_pool().map(str::to_owned),
-                ..self.order.clone()
+    /// A data node, and its order.
+    fn part(&self, index: usize) -> (&str, PartOrder) {
+        let place = &self.places[index];
+        let order = PartOrder {
+            thin_pool: place.thin_pool().map(str::to_owned),
+            ..self.order.clone()
+        };
+        (&place.node, order)
+    }
+
+    /// Lets both nodes check the steps that are left, and returns them with their text.
+    pub(super) fn plan(&self, context: &Context) -> Result<Vec<(CreateStep, String)>, ErrorReport> {
+        let check = |step| {
+            let text = match step {
+                CreateStep::MakeReplica(index) => self.check_replica(context, index)?,
+                CreateStep::Serve => {
+                    format!("{}: twinadm primary {}", self.serving, self.order.resource)
+                }
+                CreateStep::CommitDisks(_) => String::new(),
             };
-            (place.node.as_str(), order)
+            Ok((step, text))
+        };
+        plan::create(self.is_made).into_iter().map(check).collect()
+    }
+
+    fn check_replica(&self, context: &Context, index: usize) -> Result<String, ErrorReport> {
+        let (node, order) = self.part(index);
+        if order.thin_pool.is_some() {
+            // An older daemon would ignore the pool, and make a thick volume. It refuses this request.
+            order_disks(context, node, &nothing(&order.resource), PartStep::Look)?;
+        }
+        // Debian's installer names each host's volume group after the host.
+        let assumed = self.assumed.as_ref().filter(|_| node != self.here);
+        check_part(context, node, &order).map_err(|report| match assumed {
+            Some(group) => group_of_its_own(report, (&self.here, &group.place), node),
+            None => report,
         })
     }
 
-    /// What each node would do.
-    pub(super) fn look(&self, context: &Context) -> Result<Vec<String>, ErrorReport> {
-        let mut steps = Vec::new();
-        let name = &self.order.resource;
-        for (node, order) in self.orders() {
-            if order.thin_pool.is_some() {
-                // An older daemon would ignore the pool, and make a thick volume. It refuses this request.
-                order_disks(context, node, &nothing(name), PartStep::Look)?;
+    pub(super) fn carry_out(&self, context: &Context, step: CreateStep) -> Result<(), Failure> {
+        match step {
+            CreateStep::MakeReplica(index) => {
+                let (node, order) = self.part(index);
+                Ok(make(context, node, &order)?)
             }
-            let looked = order_part(context, node, &order, PartStep::Look);
-            // Debian's installer names each host's volume group after the host.
-            let assumed = self.assumed.as_ref().filter(|_| node != self.here);
-            let report = looked.map_err(|report| match assumed {
-                Some(group) => group_of_its_own(report, (&self.here, &group.place), node),
-                None => report,
-            })?;
-            steps.extend(report.steps.iter().map(|step| format!("{node}: {step}")));
+            CreateStep::Serve => self.serve(context),
+            CreateStep::CommitDisks(index) => {
+                let (node, order) = self.part(index);
+                order_part(context, node, &order, PartStep::Finish)?;
+                Ok(())
+            }
         }
-        steps.push(format!("{}: twinadm primary {name}", self.serving));
-        Ok(steps)
     }
 
-    /// Makes what is missing, and serves the resource.
-    pub(super) fn make(&self, context: &Context) -> Result<(), Failure> {
+    fn serve(&self, context: &Context) -> Result<(), Failure> {
         let name = &self.order.resource;
-        for (node, order) in self.orders() {
-            make(context, node, &order)?;
-        }
         // If one node served it alone first, everything would be copied to the other one, even blank disks.
         is_soon(context, &self.serving, name, Goal::Connected);
         let primary = Verb::Primary {
@@ -151,17 +174,9 @@ impl Creation {
             yes_lose: None,
         };
         match give_one(&at(context, &self.serving), name, primary)? {
-            exit::OK => Ok(self.finish(context)?),
+            exit::OK => Ok(()),
             code => Err(Failure::Told(code)),
         }
-    }
-
-    /// Removes the marks that the volumes are new, since the resource is served.
-    pub(super) fn finish(&self, context: &Context) -> Result<(), ErrorReport> {
-        for (node, order) in self.orders() {
-            order_part(context, node, &order, PartStep::Finish)?;
-        }
-        Ok(())
     }
 }
 
@@ -303,7 +318,7 @@ fn group_of_its_own(report: ErrorReport, (here, group): (&str, &str), node: &str
 }
 
 /// The order for both nodes.
-fn plan(
+fn part_order(
     config: &Config,
     arguments: &cli::Create,
     places: &[Place; 2],
@@ -359,7 +374,7 @@ mod tests {
             pools: pools.clone(),
         };
         let config = config(address);
-        let order = plan(&config, &arguments, &pool::places(&config, &pools)?)?;
+        let order = part_order(&config, &arguments, &pool::places(&config, &pools)?)?;
         Ok(order.disks.map(|disk| disk.path))
     }
 

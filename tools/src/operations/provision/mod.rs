@@ -18,10 +18,12 @@ pub(crate) mod mirrored;
 mod new_resource;
 mod new_volumes;
 mod part;
+mod plan;
 mod pool;
 mod snapshot_support;
 mod space;
 mod target;
+pub(crate) mod volume_plan;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -41,7 +43,7 @@ use crate::client::{CONNECT_PATIENCE, Conversation, ask};
 use crate::context::Context;
 use crate::operations::replica::beside::place;
 
-pub(crate) use add_volume::{add_volume, check_addition};
+pub(crate) use add_volume::{add_volume, check_addition, number_for};
 pub(crate) use adopt::adopt;
 pub(crate) use create::create;
 pub(crate) use disks::run_disks_part;
@@ -187,6 +189,21 @@ pub(crate) fn known(
         Err(report) if report.id == ErrorId::NoSuchResource.code() => Ok(None),
         Err(report) => Err(report),
     }
+}
+
+/// The text of a plan, for an operation that has it as one of its steps.
+pub(crate) fn lines_of<S>(plan: &[(S, String)]) -> Vec<String> {
+    plan.iter()
+        .flat_map(|it| it.1.lines())
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Lets `node` check its part, and returns what it would do.
+fn check_part(context: &Context, node: &str, order: &PartOrder) -> Result<String, ErrorReport> {
+    let steps = order_part(context, node, order, PartStep::Look)?.steps;
+    let lines: Vec<_> = steps.iter().map(|it| format!("{node}: {it}")).collect();
+    Ok(lines.join("\n"))
 }
 
 /// Lets `node` make its part, and prints the steps that it took.

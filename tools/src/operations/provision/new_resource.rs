@@ -8,7 +8,7 @@ use super::create::Creation;
 use super::mirrored::Mirrored;
 use super::new_volumes::{NewVolume, look_at_place};
 use super::part::meta_len;
-use super::{at, known};
+use super::{at, known, lines_of, plan};
 use crate::cli::selector::Selector;
 use crate::cli::{self, Pool, Selected};
 use crate::client::wait::{Goal, wait};
@@ -69,9 +69,8 @@ pub(crate) fn ensure_thin_resource(
         ..context.clone()
     };
     let (creation, _) = look(&quiet, new, data_bytes)?;
-    match creation.is_made {
-        true => creation.finish(context)?,
-        false => creation.make(context)?,
+    for step in plan::create(creation.is_made) {
+        creation.carry_out(context, step)?;
     }
     let name = &new.name;
     let selector = Selector {
@@ -116,7 +115,7 @@ fn look(
     let creation = Creation::new(context, &first)?;
     let (joined, mut steps) = match creation.is_made {
         true => (joined(context, new, &creation)?, Vec::new()),
-        false => (0, creation.look(context)?),
+        false => (0, lines_of(&creation.plan(context)?)),
     };
     if joined == count {
         return Ok((creation, steps));

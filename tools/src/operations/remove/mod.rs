@@ -7,27 +7,35 @@
 //! The first step decides. After it no node serves the resource again, not even one that was away, and every other
 //! step can be repeated: the command continues where it stopped. The disks and their data are kept.
 
+mod plan;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    ErrorId, ErrorReport, PartReport, RemoveStep, ResourceStatus, Response, Verb, exit,
+    ErrorId, ErrorReport, OperationKind, PartReport, RemoveStep, ResourceStatus, Response, Verb,
+    exit,
 };
 use replicator::types::{NodeId, Role};
-use twinblk::config::ResourceConfig;
+use twinblk::config::{Config, ResourceConfig};
 use twinblk::host::disk_owner::{replica_ids_in, superblock_in};
 use twinblk::host::lvm;
 
+use self::plan::{Step, plan};
 use crate::cli;
 use crate::client::local::{self, no_such_resource};
-use crate::client::orders::{give_one, put_plan};
+use crate::client::orders::give_one;
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::adjust::apply_files;
 use crate::operations::provision::cut::take_out;
 use crate::operations::provision::{answering, ask_part, at, known};
 use crate::operations::replica::create_md::is_device;
 use crate::operations::replica::metadata::erase_replica;
+use crate::operations::task::{self, Executed, Intent, Task};
+
+/// In the record: the voters have recorded the end. After the last step nothing else shows that the resource existed.
+const HAS_ENDED: &str = "ended";
 
 /// What a node reports about the resource.
 #[derive(Clone, Debug)]
@@ -53,6 +61,11 @@ impl There {
 /// # Errors
 /// What was refused or failed. What is done stays done, and the command can be repeated.
 pub(crate) fn remove(context: &Context, arguments: &cli::Remove) -> Result<u8, Failure> {
+    let intent = Intent::new(OperationKind::Remove, &arguments.resource);
+    task::run(context, intent, |task| run(context, task, arguments))
+}
+
+fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Failure> {
     let name = &arguments.resource;
     let config = context.load_config()?.config;
     let here = answering(context)?;
@@ -66,8 +79,12 @@ pub(crate) fn remove(context: &Context, arguments: &cli::Remove) -> Result<u8, F
     if found.iter().all(|(_, there)| there.status().is_none()) {
         return match config.resource(name) {
             Some(_) => Err(not_taken_over(name, &here).into()),
+            None if task.data(HAS_ENDED)? == Some(true) => {
+                context.tell_result(&format!("{name}: removed; its name can be used again"));
+                Ok(exit::OK)
+            }
             None if arguments.left_over => Err(no_such_resource(name).into()),
-            None => end_forgotten(context, name, &found),
+            None => end_forgotten(context, task, name, &found),
         };
     }
     match arguments.left_over {
@@ -79,22 +96,40 @@ pub(crate) fn remove(context: &Context, arguments: &cli::Remove) -> Result<u8, F
     for node in &nodes {
         crate::operations::snapshot::check_none(context, node, name)?;
     }
-    if context.dry_run {
-        let steps = nodes.iter().map(|node| {
-            format!("{node}: take {name} down, erase its metadata, take it out of the files")
-        });
-        let steps: Vec<_> = [format!("{name}: record its end on the voters")]
-            .into_iter()
-            .chain(steps)
-            .collect();
-        return put_plan(context, &steps);
-    }
-    // `--left-over` comes from a message about an earlier resource: a new one that has its name must not end by it.
-    if !arguments.left_over {
+    if !context.dry_run && !arguments.left_over {
         ask_for_yes(context, name, &found, arguments.yes_lose.as_deref())?;
-        end(context, name, &found)?;
     }
-    let may_be_newest = take_apart(context, name, &nodes)?;
+    let steps = plan(&nodes, arguments.left_over).into_iter();
+    let steps: Vec<_> = steps.map(|it| (it, it.text(name))).collect();
+    let mut may_be_newest = false;
+    let executed = task.execute(&steps, |(step, _)| match *step {
+        Step::End => end(context, name, &found),
+        Step::OnNode(node, step) => {
+            let report = remove_part(context, node, name, step)?;
+            may_be_newest |= report.may_be_newest;
+            for did in report.steps {
+                context.tell(&format!("{node}: {did}"));
+            }
+            if step == RemoveStep::Erase {
+                task.set_data(HAS_ENDED, &true)?;
+            }
+            Ok(())
+        }
+    })?;
+    if let Executed::DryRun(code) = executed {
+        return Ok(code);
+    }
+    tell_removed(context, &config, name, &found, may_be_newest);
+    Ok(exit::OK)
+}
+
+fn tell_removed(
+    context: &Context,
+    config: &Config,
+    name: &str,
+    found: &[(&str, There)],
+    may_be_newest: bool,
+) {
     context.tell_result(&format!("{name}: removed; its name can be used again"));
     if let Some([volume]) = config.resource(name).map(|it| it.volumes.as_slice()) {
         let disk = |node: &str| {
@@ -104,11 +139,11 @@ pub(crate) fn remove(context: &Context, arguments: &cli::Remove) -> Result<u8, F
         let disks = found
             .iter()
             .filter_map(|(node, _)| Some((*node, disk(node)?)));
-        for line in way_back(name, &disks.collect::<Vec<_>>(), &found, may_be_newest) {
+        for line in way_back(name, &disks.collect::<Vec<_>>(), found, may_be_newest) {
             context.tell_result(&line);
         }
     }
-    for (node, there) in &found {
+    for (node, there) in found {
         match there {
             There::Away => context.tell_result(&format!(
                 "{node} is away: its copy of {name} will never be served again; to remove that once {node} is back: \
@@ -117,7 +152,6 @@ pub(crate) fn remove(context: &Context, arguments: &cli::Remove) -> Result<u8, F
             There::Nothing | There::Known(_) => {}
         }
     }
-    Ok(exit::OK)
 }
 
 /// Refuses `--node`: there is no removal on one node alone.
@@ -129,22 +163,6 @@ fn check_no_node(context: &Context, here: &str) -> Result<(), ErrorReport> {
     let why = "afterwards no node serves it, wherever you run this command";
     Err(ErrorReport::new(ErrorId::BadCommandLine, what, why)
         .next("if that is what you want, leave --node out"))
-}
-
-/// Lets each node erase its metadata, and then take the resource out of its files. Returns whether a disk that the
-/// view does not count on may have newer data.
-fn take_apart(context: &Context, name: &str, nodes: &[&str]) -> Result<bool, ErrorReport> {
-    let mut may_be_newest = false;
-    for step in [RemoveStep::Erase, RemoveStep::Forget] {
-        for node in nodes {
-            let report = remove_part(context, node, name, step)?;
-            may_be_newest |= report.may_be_newest;
-            for did in report.steps {
-                context.tell(&format!("{node}: {did}"));
-            }
-        }
-    }
-    Ok(may_be_newest)
 }
 
 fn look(context: &Context, name: &str, node: &str) -> Result<There, ErrorReport> {
@@ -165,13 +183,24 @@ fn not_taken_over(name: &str, here: &str) -> ErrorReport {
 
 /// Ends a resource that is in no file any more, but that the voters may still remember. It takes proof that no node
 /// serves it, which only the node that served it last can give, or a hold. So every node that answers is tried.
-fn end_forgotten(context: &Context, name: &str, found: &[(&str, There)]) -> Result<u8, Failure> {
+fn end_forgotten(
+    context: &Context,
+    task: &Task,
+    name: &str,
+    found: &[(&str, There)],
+) -> Result<u8, Failure> {
     if let Some((node, _)) = found.iter().find(|(_, it)| matches!(it, There::Away)) {
         return Err(may_have_it(name, node).into());
     }
-    if context.dry_run {
-        return put_plan(context, &[format!("{name}: record its end on the voters")]);
+    match task.execute(&[Step::End.text(name)], |_| {
+        end_by_any(context, name, found)
+    })? {
+        Executed::DryRun(code) => Ok(code),
+        Executed::Done => Ok(exit::OK),
     }
+}
+
+fn end_by_any(context: &Context, name: &str, found: &[(&str, There)]) -> Result<(), Failure> {
     let mut refused = None;
     let nodes = found.iter().filter(|(_, it)| !matches!(it, There::Away));
     for (node, _) in nodes {
@@ -183,7 +212,7 @@ fn end_forgotten(context: &Context, name: &str, found: &[(&str, There)]) -> Resu
                 context.tell_result(&format!(
                     "{name}: it was in no file any more; now its name can be used again"
                 ));
-                return Ok(exit::OK);
+                return Ok(());
             }
             Err(failure) => refused = Some(failure),
         }

@@ -7,24 +7,29 @@
 //! Invariant: the metadata of the old replica are given up only while the peer reports that it has everything, or if
 //! they never held anything; and no disk is taken from guests for one that cannot be used.
 
+mod plan;
+
 use std::path::PathBuf;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    ChangeEffect, ConfigChange, ErrorId, ErrorReport, ResourceStatus, Verb, VolumeStatus, exit,
+    ChangeEffect, ConfigChange, ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb,
+    VolumeStatus, exit,
 };
 use replicator::types::{ConnectionState, DiskState, ReplicationProtocol, Role};
 use twinblk::config::{Config, ResourceConfig, size_text};
 
+use self::plan::{Step, plan};
 use crate::cli;
 use crate::cli::selector::{Selector, VolumeName};
 use crate::client::local;
-use crate::client::orders::{give, put_plan, snapshot};
+use crate::client::orders::{give_one, snapshot};
 use crate::context::{Context, Failure};
 use crate::operations::config::adjust::apply_files;
 use crate::operations::replica::create_md;
 use crate::operations::replica::create_md::Forget;
 use crate::operations::replica::metadata::{Worth, worth};
+use crate::operations::task::{self, Executed, Intent, Task};
 
 /// Replaces a disk.
 ///
@@ -32,6 +37,17 @@ use crate::operations::replica::metadata::{Worth, worth};
 /// If the disk is another node's, the files name another one, data would be lost, or a step fails.
 pub(crate) fn replace_disk(context: &Context, arguments: &cli::ReplaceDisk) -> Result<u8, Failure> {
     let named = VolumeName::parse(&arguments.resource)?;
+    let intent =
+        Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&arguments.disk.node);
+    task::run(context, intent, |task| run(context, task, named, arguments))
+}
+
+fn run(
+    context: &Context,
+    task: &Task,
+    named: VolumeName<'_>,
+    arguments: &cli::ReplaceDisk,
+) -> Result<u8, Failure> {
     let (name, new) = (&named.resource.to_owned(), &arguments.disk);
     let config = context.load_config()?.config;
     let here = local::node_name(context, "replace-disk")?;
@@ -71,24 +87,8 @@ pub(crate) fn replace_disk(context: &Context, arguments: &cli::ReplaceDisk) -> R
     create_md::judge(context, &selectors, may_forget, &held_disks(known), typed)?;
     let peer = known.and_then(|it| it.peers.first()).map(|it| &it.node);
     let serves = known.is_some_and(|it| it.role == Some(Role::Primary));
-    if context.dry_run {
-        return put_plan(context, &steps(name, new, serves));
-    }
-    if let Some(known) = known.filter(|it| works(it, new)) {
+    if let Some(known) = known.filter(|it| !context.dry_run && works(it, new)) {
         check_is_meant(&there, known, new)?;
-    }
-    let code = give(&there, &selectors, |resource, _| match serves {
-        true => Verb::Detach {
-            resource,
-            volume: None,
-        },
-        false => Verb::Down {
-            resource,
-            force: false,
-        },
-    })?;
-    if code != exit::OK {
-        return Ok(code);
     }
     let forget = || {
         // The daemon may still know the old path.
@@ -99,21 +99,29 @@ pub(crate) fn replace_disk(context: &Context, arguments: &cli::ReplaceDisk) -> R
         create_md::make(context, &selectors, may_forget, create_md::Holds::Unknown)
     };
     let state = if serves { "without its disk" } else { "down" };
-    forget().map_err(|failure| while_down(failure, name, state, &old))?;
-    let code = give(&there, &selectors, |resource, _| match serves {
-        true => Verb::Attach {
-            resource,
-            volume: None,
-        },
-        false => Verb::Up { resource },
+    let steps = plan(serves).map(|it| (it, it.text(name, new)));
+    let executed = task.execute(&steps, |(step, _)| {
+        let (resource, volume, force) = (name.clone(), None, false);
+        let verb = match step {
+            Step::Detach => Verb::Detach { resource, volume },
+            Step::Down => Verb::Down { resource, force },
+            Step::CreateMetadata => {
+                forget().map_err(|failure| while_down(failure, name, state, &old))?;
+                return Ok(());
+            }
+            Step::Attach => Verb::Attach { resource, volume },
+            Step::Up => Verb::Up { resource },
+        };
+        give_one(&there, name, verb).map(drop)
     })?;
-    if code == exit::OK {
-        let from = peer.map_or("the peer", String::as_str);
-        context.tell_result(&format!(
-            "{name}: {from} copies everything to the new disk; to wait for that: twinadm wait-sync {name}"
-        ));
+    if let Executed::DryRun(code) = executed {
+        return Ok(code);
     }
-    Ok(code)
+    let from = peer.map_or("the peer", String::as_str);
+    context.tell_result(&format!(
+        "{name}: {from} copies everything to the new disk; to wait for that: twinadm wait-sync {name}"
+    ));
+    Ok(exit::OK)
 }
 
 /// Refuses a disk that the files do not name for this node. They are the same on every node, so this verb does not
@@ -415,20 +423,6 @@ fn only_copy(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
         ))
 }
 
-/// The steps that `--dry-run` prints. `serves`: the resource is Primary here, and stays it.
-fn steps(name: &str, new: &cli::NodeDisk, serves: bool) -> Vec<String> {
-    let disk = new.path.display();
-    let (release, take) = match serves {
-        true => ("detach", "attach"),
-        false => ("down", "up"),
-    };
-    vec![
-        format!("{name}: {release} on {}", new.node),
-        format!("{name}: create new metadata for {disk}, and give up the old replica"),
-        format!("{name}: {take}, and copy everything from the peer; this overwrites {disk}"),
-    ]
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -488,7 +482,7 @@ mod tests {
             node: "kvm-a".to_owned(),
             path: "/dev/vg1/new".into(),
         };
-        let first = |serves| steps("vm-web", &disk, serves).swap_remove(0);
+        let first = |serves| plan(serves)[0].text("vm-web", &disk);
         assert_eq!(first(true), "vm-web: detach on kvm-a");
         assert_eq!(first(false), "vm-web: down on kvm-a");
     }

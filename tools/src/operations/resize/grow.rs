@@ -1,20 +1,19 @@
 //! `resize`. With `--extend` it also extends the disks, changes the files, and tells the guest.
 //!
-//! ```text
-//! look on both nodes → disks and metadata → files → the volume grows → the guest
-//! ```
 //! An inner volume goes on in a new segment, which waits in the files like a further volume until a view includes it.
 
-use replicator::admin::{ErrorId, ErrorReport, PartStep, Verb};
+use replicator::admin::{ErrorId, ErrorReport, OperationKind, PartStep, Verb};
 use replicator::types::VolumeId;
 use twinblk::config::size_text;
 
 use crate::cli;
-use crate::client::orders::{give, put_plan};
+use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::provision::mirrored::{Mirrored, put_done};
+use crate::operations::provision::volume_plan::{self, GrowStep};
+use crate::operations::task::{self, Executed, Intent};
 
 /// Enlarges a volume of a resource that is served.
 ///
@@ -35,21 +34,26 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
     let label = selector
         .volume
         .map_or(name.to_owned(), |it| format!("{name}/{it}"));
-    let mirrored = Mirrored::read(context, name, &format!("{label} is not enlarged"))?;
-    let growth = Growth::new(&mirrored, selector.volume, size)?;
-    let steps = growth.look(context)?;
-    if context.dry_run {
-        return put_plan(context, &steps);
-    }
-    let is_told = growth.make(context)?;
-    let now = if growth.is_left() { "now" } else { "already" };
-    let seen = match &mirrored.resource.guest {
-        Some(guest) if is_told => format!(", and {} sees that", guest.domain),
-        _ if growth.is_left() => "; NBD clients see this when they connect again".to_owned(),
-        _ => String::new(),
-    };
-    let message = format!("{label} is {} {now}{seen}", size_text(size));
-    put_done(context, name, growth.is_left() || is_told, &message)
+    task::run(context, Intent::new(OperationKind::Resize, name), |task| {
+        let mirrored = Mirrored::read(context, name, &format!("{label} is not enlarged"))?;
+        let growth = Growth::new(&mirrored, selector.volume, size)?;
+        let mut is_told = false;
+        let executed = task.execute(&growth.plan(context)?, |(step, _)| {
+            is_told |= growth.carry_out(context, *step)? && *step == GrowStep::RefreshGuest;
+            Ok(())
+        })?;
+        if let Executed::DryRun(code) = executed {
+            return Ok(code);
+        }
+        let now = if growth.is_left() { "now" } else { "already" };
+        let seen = match &mirrored.resource.guest {
+            Some(guest) if is_told => format!(", and {} sees that", guest.domain),
+            _ if growth.is_left() => "; NBD clients see this when they connect again".to_owned(),
+            _ => String::new(),
+        };
+        let message = format!("{label} is {} {now}{seen}", size_text(size));
+        put_done(context, name, growth.is_left() || is_told, &message)
+    })
 }
 
 /// A volume that is to be enlarged, or was enlarged before.
@@ -59,6 +63,7 @@ struct Growth<'a> {
     /// Bytes that it has, and that it is to have.
     from: u64,
     to: u64,
+    steps: Vec<GrowStep>,
 }
 
 impl<'a> Growth<'a> {
@@ -80,14 +85,14 @@ impl<'a> Growth<'a> {
             let report = mirrored.refuse(ErrorId::NoSuchPart, format!("{name} has no such volume"));
             return Err(report.next(format!("twinadm status {name}")));
         }
-        if to < from {
+        let Some(steps) = volume_plan::grow(from, to) else {
             let why = format!(
                 "it is {}: guests may have data beyond {}",
                 size_text(from),
                 size_text(to)
             );
             return Err(mirrored.refuse(ErrorId::WouldShrink, why));
-        }
+        };
         if to > from && volume.0 == 0 && resource.has_internal_meta() {
             let report = mirrored.refuse(
                 ErrorId::NotTheLast,
@@ -102,6 +107,7 @@ impl<'a> Growth<'a> {
             volume,
             from,
             to,
+            steps,
         })
     }
 
@@ -135,51 +141,62 @@ impl<'a> Growth<'a> {
         Ok(file)
     }
 
-    /// Checks everything, and returns what is left to do.
-    fn look(&self, context: &Context) -> Result<Vec<String>, ErrorReport> {
-        let name = self.mirrored.name();
-        let mut steps = Vec::new();
-        let own = self.is_left().then_some((self.volume, false));
-        self.mirrored.check_none_waits(own)?;
-        if self.is_left() {
-            steps = self.extend(context, PartStep::Look)?;
-        }
-        apply::check_resource(context, name)?;
-        let file = self.file(context)?;
-        let size = size_text(self.to);
-        if file.check()?.resource(name) != Some(&self.mirrored.resource) {
-            steps.push(format!(
-                "write the size {size} into {} on both nodes",
-                file.path().display()
-            ));
-        }
-        if self.is_left() {
-            steps.push(format!(
-                "{name}: enlarge volume {} to {size}, and zero the new part on both nodes",
-                self.volume.0
-            ));
-            let guest = self.mirrored.resource.guest.as_ref();
-            steps.extend(guest.map(|it| format!("{name}: tell {} the new size", it.domain)));
-        }
-        Ok(steps)
+    /// Lets both nodes check the steps, and returns them with their text.
+    fn plan(&self, context: &Context) -> Result<Vec<(GrowStep, String)>, ErrorReport> {
+        let (name, resource) = (self.mirrored.name(), &self.mirrored.resource);
+        let (volume, size) = (self.volume.0, size_text(self.to));
+        self.mirrored
+            .check_none_waits(self.is_left().then_some((self.volume, false)))?;
+        let check = |step| {
+            let text = match step {
+                GrowStep::ExtendDisks => self.extend(context, PartStep::Look)?.join("\n"),
+                GrowStep::WriteFiles => {
+                    apply::check_resource(context, name)?;
+                    let file = self.file(context)?;
+                    match file.check()?.resource(name) == Some(resource) {
+                        true => String::new(),
+                        false => format!(
+                            "write the size {size} into {} on both nodes",
+                            file.path().display()
+                        ),
+                    }
+                }
+                GrowStep::Grow => format!(
+                    "{name}: enlarge volume {volume} to {size}, and zero the new part on both nodes"
+                ),
+                GrowStep::RefreshGuest => match &resource.guest {
+                    Some(it) if self.is_left() => {
+                        format!("{name}: tell {} the new size", it.domain)
+                    }
+                    _ => String::new(),
+                },
+            };
+            Ok((step, text))
+        };
+        self.steps.iter().copied().map(check).collect()
     }
 
-    /// Does what is left, and returns whether a guest was told.
-    fn make(&self, context: &Context) -> Result<bool, ErrorReport> {
+    /// Returns whether the step has changed anything.
+    fn carry_out(&self, context: &Context, step: GrowStep) -> Result<bool, ErrorReport> {
         let mirrored = self.mirrored;
         let (resource, volume) = (mirrored.name().to_owned(), self.volume.0);
-        if self.is_left() {
-            self.extend(context, PartStep::Make)?;
+        match step {
+            GrowStep::ExtendDisks => Ok(!self.extend(context, PartStep::Make)?.is_empty()),
+            GrowStep::WriteFiles => mirrored.apply(context, self.file(context)?),
+            GrowStep::Grow => {
+                let (volume, size) = (Some(volume), Some(self.to));
+                mirrored.order(
+                    context,
+                    Verb::Resize {
+                        resource,
+                        volume,
+                        size,
+                    },
+                )
+            }
+            GrowStep::RefreshGuest => {
+                mirrored.order(context, Verb::RefreshGuest { resource, volume })
+            }
         }
-        mirrored.apply(context, self.file(context)?)?;
-        if self.is_left() {
-            let resize = Verb::Resize {
-                resource: resource.clone(),
-                volume: Some(volume),
-                size: Some(self.to),
-            };
-            mirrored.order(context, resize)?;
-        }
-        mirrored.order(context, Verb::RefreshGuest { resource, volume })
     }
 }

@@ -1,21 +1,19 @@
 //! `volume del`. The last volume of a resource without a `layout` leaves by a shorter view, which the daemon arranges
-//! alone, and which earlier versions understand. Any other one gets a tombstone:
-//!
-//! ```text
-//! look on both nodes → tombstone in the files → the view includes it → the volume leaves the files → disks released
-//! ```
+//! alone, and which earlier versions understand. Any other one gets a tombstone.
 
-use replicator::admin::{ErrorId, ErrorReport, PartStep, Verb};
+use replicator::admin::{ErrorId, ErrorReport, OperationKind, PartStep, Verb};
 use replicator::types::{VolumeId, VolumeRow};
 use twinblk::config::ResourceConfig;
 
 use crate::cli;
 use crate::cli::selector::Selector;
-use crate::client::orders::{give, put_plan};
+use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::provision::mirrored::{Mirrored, put_done};
+use crate::operations::provision::volume_plan::{self, DeleteStep};
+use crate::operations::task::{self, Executed, Intent, Task};
 
 /// `volume del`: asks for confirmation first, since only people know which guests of other hosts have the volume.
 ///
@@ -44,19 +42,30 @@ pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Resul
 fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> {
     let name = selector.resource.as_deref().unwrap_or_default();
     let volume = VolumeId(selector.volume.unwrap_or_default());
-    let order = |resource| Verb::VolumeDel {
-        resource,
-        volume: volume.0,
-    };
     let usable = context.load_usable().ok();
     let resource = usable
         .as_ref()
         .and_then(|it| it.checked.config.resource(name));
     if !resource.is_some_and(|it| needs_tombstone(it, volume)) {
         return give(context, std::slice::from_ref(selector), |resource, _| {
-            order(resource)
+            Verb::VolumeDel {
+                resource,
+                volume: volume.0,
+            }
         });
     }
+    let intent = Intent::new(OperationKind::VolumeDel, name);
+    task::run(context, intent, |task| {
+        remove_by_tombstone(context, task, name, volume)
+    })
+}
+
+fn remove_by_tombstone(
+    context: &Context,
+    task: &Task,
+    name: &str,
+    volume: VolumeId,
+) -> Result<u8, Failure> {
     let label = format!("{name}/{}", volume.0);
     let mirrored = Mirrored::read(context, name, &format!("{label} is not removed"))?;
     let is_in = mirrored.size_of(volume) > 0;
@@ -68,33 +77,30 @@ fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> 
             .next("delete it from the files, then: twinadm apply")
             .into());
     }
-    let mut steps = Vec::new();
-    if is_in {
-        steps = look(context, &mirrored, volume)?;
-        steps.push(format!(
-            "{name}: remove volume {}; its disks keep their data",
-            volume.0
-        ));
+    let (mut steps, number) = (Vec::new(), volume.0);
+    for step in volume_plan::delete(is_in, is_named) {
+        let text = match step {
+            DeleteStep::ExtendMetadata => look(context, &mirrored, volume)?.join("\n"),
+            DeleteStep::WriteTombstone => {
+                format!("write a tombstone for volume {number} into the files of both nodes")
+            }
+            DeleteStep::Leave if is_in => {
+                format!("{name}: remove volume {number}; its disks keep their data")
+            }
+            DeleteStep::DeleteFromFiles if is_named => {
+                format!("delete volume {number} from the files of both nodes")
+            }
+            DeleteStep::Leave | DeleteStep::DeleteFromFiles => String::new(),
+        };
+        steps.push((step, text));
     }
     apply::check_resource(context, name)?;
-    if context.dry_run {
-        steps.extend(
-            is_named.then(|| format!("delete volume {} from the files of both nodes", volume.0)),
-        );
-        return put_plan(context, &steps);
+    let executed = task.execute(&steps, |(step, _)| {
+        Ok(carry_out(context, &mirrored, volume, *step)?)
+    })?;
+    if let Executed::DryRun(code) = executed {
+        return Ok(code);
     }
-    if is_in {
-        make_room(context, &mirrored, PartStep::Make)?;
-        mirrored.apply(context, with_tombstone(context, &mirrored, volume)?)?;
-    }
-    if is_named {
-        // It answers once both nodes have recorded the view: only then may their files lack the volume.
-        mirrored.order(context, order(name.to_owned()))?;
-    }
-    let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
-    file.remove_table(Table::Volume(name, volume.0));
-    file.save()?;
-    apply::apply_resource(context, name)?;
     for node in mirrored.nodes() {
         // A node keeps the volumes of a resource while another command is at work on it.
         if mirrored.use_of(context, node, volume, false)?.is_named {
@@ -107,6 +113,34 @@ fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> 
     let message =
         format!("{label} is gone: both nodes have released its disks, which keep their data");
     put_done(context, name, is_named, &message)
+}
+
+fn carry_out(
+    context: &Context,
+    mirrored: &Mirrored,
+    volume: VolumeId,
+    step: DeleteStep,
+) -> Result<(), ErrorReport> {
+    let name = mirrored.name();
+    match step {
+        DeleteStep::ExtendMetadata => make_room(context, mirrored, PartStep::Make).map(drop),
+        DeleteStep::WriteTombstone => mirrored
+            .apply(context, with_tombstone(context, mirrored, volume)?)
+            .map(drop),
+        DeleteStep::Leave => {
+            let (resource, volume) = (name.to_owned(), volume.0);
+            mirrored
+                .order(context, Verb::VolumeDel { resource, volume })
+                .map(drop)
+        }
+        DeleteStep::DeleteFromFiles => {
+            let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
+            file.remove_table(Table::Volume(name, volume.0));
+            file.save()?;
+            apply::apply_resource(context, name)?;
+            Ok(())
+        }
+    }
 }
 
 fn needs_tombstone(resource: &ResourceConfig, volume: VolumeId) -> bool {
