@@ -26,6 +26,20 @@ const RESOURCE: &str = "vm-o-db--1-";
 
 const DISK_LEN: u64 = 8 << 20;
 
+const RELEASED_JOURNAL: &str = r#"{
+  "resource": "vm-o-db--1-",
+  "disks": [
+    "vda",
+    "vdb"
+  ],
+  "task": {
+    "release": {
+      "directory": "DIRECTORY"
+    }
+  },
+  "hold": "paused"
+}"#;
+
 /// Runs the real `virsh`. After a change that it has not seen before, it kills the process `VICTIM`. If there is a
 /// script `before-pivot`, it runs that instead.
 const VIRSH: &str = r#"#!/bin/sh
@@ -421,11 +435,21 @@ fn a_running_guest_is_protected(story: &Story) {
 fn a_running_guest_is_released(story: &Story) {
     let process = story.processes();
     story.forget_kills();
+    // What version 0.2.0 leaves of a release. Without its journal, the file would be somebody else's.
+    let journals = story.hosts.cluster.state_dir(A).join("protecting");
+    for directory in [&journals, &story.dir.join("out")] {
+        fs::create_dir(directory).unwrap();
+    }
+    sparse_file(story.dir.join(format!("out/{RESOURCE}-vda.raw")), DISK_LEN);
+    let journal = RELEASED_JOURNAL.replace("DIRECTORY", &story.path("out"));
+    fs::write(journals.join(format!("{}.json", story.uuid)), journal).unwrap();
+    story.virsh(&["suspend", DOMAIN]);
     let (kills, said) = story.finish(|| story.release(), || story.assert_runs_as(&process));
     assert!(
         kills >= 4,
         "two copies, the pivot and the definition: {said}"
     );
+    assert_eq!(fs::read_dir(journals).unwrap().count(), 0);
     story.wait_for_writes(&format!("out/{RESOURCE}-vda.raw"), 2);
     story.assert_second_disk(&format!("out/{RESOURCE}-vdb.raw"));
     story.assert_runs_as(&process);
@@ -447,8 +471,19 @@ fn a_running_guest_is_released(story: &Story) {
 
 fn a_guest_that_is_off_is_protected(story: &Story) {
     story.virsh(&["destroy", DOMAIN]);
-    let (kills, _) = story.finish(|| story.protect(&["--resource=again"]), || ());
-    assert!(kills >= 2, "the start and the end of its QEMU");
+    let protect = || story.protect(&["--resource=again"]);
+    assert_eq!(story.interrupted(protect(), || false), None);
+    assert_contains!(story.said(), "starting its QEMU paused");
+    wait_until("the daemon stops that QEMU", LIMIT, || {
+        story.processes().is_empty()
+    });
+    assert_eq!(
+        story.interrupted(protect(), || false),
+        None,
+        "at the end of its QEMU"
+    );
+    assert_contains!(story.said(), "100.0%");
+    story.finish(protect, || ());
     assert_eq!(story.guest(A, "again")["state"], "off");
     assert_eq!(
         counters(&story.dir.join("b/again.img")).0,

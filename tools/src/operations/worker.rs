@@ -3,7 +3,8 @@
 use std::io;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, Job, Operation, RemoveStep, Response, ResyncSnapshotStep, exit,
+    ErrorId, ErrorReport, Job, Operation, OperationKind, RemoveStep, Response, ResyncSnapshotStep,
+    exit,
 };
 use serde::de::DeserializeOwned;
 
@@ -69,6 +70,7 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
 fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
     match &operation.kind {
         kind if kind.replaces_content() => snapshot::finish(context, &operation.resource),
+        OperationKind::Protect | OperationKind::Release => protect::recover(context, operation),
         kind => Err(unknown(kind.word())),
     }
 }

@@ -1,12 +1,11 @@
 //! Tells the guest that runs here the present size of one of its volumes.
 //!
 //! That takes a new connection. A QEMU without `reconnect-delay` fails the requests that meet the old one's end, so the
-//! guest is paused meanwhile. A file records the pause: if the daemon dies in it, the same command resumes the guest.
+//! guest is paused meanwhile. The pause is recorded first, so a daemon that dies in it resumes the guest when it starts.
 
-use std::fs;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use replicator::admin::{ErrorId, ErrorReport, Undo, UndoAction};
 use replicator::io::clock;
 use replicator::types::{BlockCount, VolumeId};
 
@@ -14,6 +13,7 @@ use super::resize::snapshot_of;
 use crate::config::ResourceConfig;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::hypervisor::GuestMonitor;
+use crate::daemon::operations::owe;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
@@ -65,11 +65,24 @@ pub(crate) fn refresh_guest(
         libvirt: &node.libvirt,
     };
     let nodes = monitor.smaller_nodes(&exports, size).map_err(failed)?;
-    let pause_file = settings.run_dir().join(format!("{name}.paused"));
+    if nodes.is_empty() {
+        return done(
+            false,
+            format!("{domain} has no smaller raw NBD disk on {name}/{volume}"),
+        );
+    }
+    // A pause that an operator has made stays.
+    let debt = match monitor.is_running().map_err(failed)? {
+        true => Some(owe(
+            settings,
+            board,
+            name,
+            Undo::new(UndoAction::Resume, &pid.to_string()),
+        )?),
+        false => None,
+    };
     let show_size = || {
-        if monitor.is_running()? {
-            let noted = fs::write(&pause_file, pid.to_string());
-            noted.map_err(|error| Fault::Said(format!("{}: {error}", pause_file.display())))?;
+        if debt.is_some() {
             monitor.pause()?;
         }
         shards.send(ShardCommand::Reconnect {
@@ -80,23 +93,17 @@ pub(crate) fn refresh_guest(
         // The old connection may still serve the first try.
         (nodes.iter()).try_for_each(|node| retry(board, || monitor.resize(node, size)))
     };
-    let shown = (!nodes.is_empty()).then(show_size);
-    let was_paused = fs::read_to_string(&pause_file).is_ok_and(|it| it == pid.to_string());
-    if was_paused {
+    let shown = show_size();
+    if let Some(debt) = debt {
         retry(board, || monitor.resume()).map_err(|fault| {
             let what = format!("{domain} was paused to see its larger disk, and is not resumed");
             ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault))
-                .next("run the command again")
+                .next(format!("the daemon keeps trying: twinadm status {name}"))
         })?;
+        debt.settle();
     }
-    fs::remove_file(&pause_file).ok();
-    match shown.transpose().map_err(failed)?.is_some() || was_paused {
-        true => done(true, format!("{domain} sees the new size")),
-        false => done(
-            false,
-            format!("{domain} has no smaller raw NBD disk on {name}/{volume}"),
-        ),
-    }
+    shown.map_err(failed)?;
+    done(true, format!("{domain} sees the new size"))
 }
 
 fn retry(board: &Board, step: impl Fn() -> Result<(), Fault>) -> Result<(), Fault> {

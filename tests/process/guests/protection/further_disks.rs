@@ -26,6 +26,8 @@ pub(super) fn are_taken_in(story: &Story) {
     };
     attach(DISKS[0]);
     the_guest_waits_for_a_peer_that_takes_no_definition(story);
+    // The daemon resumes it once the peer has the definition.
+    story.assert_runs_as(&process);
 
     attach(DISKS[1]);
     attach(DISKS[2]);

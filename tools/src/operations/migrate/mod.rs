@@ -40,7 +40,7 @@ use crate::operations::task::{self, Executed, Intent, Task};
 /// old disk.
 pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Failure> {
     let name = VolumeName::parse(&order.into.resource)?.resource;
-    let intent = Intent::new(OperationKind::Protect, name).subject(&subject(&order.into.disk));
+    let intent = Intent::new(OperationKind::Protect, name).subject(subject(&order.into.disk));
     task::run(context, intent, |task| copy_in(context, task, order))
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn migrate_out(context: &Context, order: &CopyTo) -> Result<u8, Failu
     };
     let name = name
         .or_else(|| Some(recorded()?.resource))
-        .unwrap_or_else(|| disk.target.clone());
+        .unwrap_or_else(|| subject.clone());
     let intent = Intent::new(OperationKind::Release, &name).subject(&subject);
     task::run(context, intent, |task| {
         copy_out(context, task, &config, order)

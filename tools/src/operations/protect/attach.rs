@@ -6,23 +6,41 @@
 //! In this order the guest writes only to a disk that it also has after a failover. Each step may have been done before.
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, exit};
+use replicator::admin::{ErrorId, ErrorReport, OperationKind};
 use twinblk::config::GuestConfig;
 use twinblk::guests::definition::{Source, WritableDisk, disk_with};
 
 use super::domain::Domain;
-use super::plan::Facts;
 use super::refusal::Refusal;
 use super::survey::Hosts;
 use crate::cli::VolumeAdd;
 use crate::client::local::no_such_resource;
-use crate::client::orders::{put_plan, unexpected};
+use crate::client::orders::unexpected;
 use crate::context::{Context, Failure, Output};
 use crate::operations::guest::{disk, reconnects, target_after};
-use crate::operations::provision::{add_volume, check_addition, next_volume, put_done};
+use crate::operations::provision::{add_volume, check_addition, number_for, put_done};
+use crate::operations::task::{self, Executed, Intent, Task};
 
 /// How many names are tried for the disk: `vda` to `vdaz`.
 const TARGETS_MAX: usize = 52;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    AddVolume,
+    Define,
+    SendState,
+    Plug,
+}
+
+fn plan(must_add: bool, is_defined: bool, replicates_state: bool) -> Vec<Step> {
+    let steps = [
+        must_add.then_some(Step::AddVolume),
+        (!is_defined).then_some(Step::Define),
+        replicates_state.then_some(Step::SendState),
+        Some(Step::Plug),
+    ];
+    steps.into_iter().flatten().collect()
+}
 
 /// # Errors
 /// A refusal, before anything is changed; or what has failed, with the command that continues.
@@ -31,17 +49,24 @@ pub(crate) fn attach_volume(context: &Context, arguments: &VolumeAdd) -> Result<
     if arguments.size.is_none() && arguments.volume.volume.is_none() {
         return add_volume(context, arguments);
     }
+    task::run(
+        context,
+        Intent::new(OperationKind::VolumeAdd, name),
+        |task| run(context, task, name, arguments),
+    )
+}
+
+fn run(context: &Context, task: &Task, name: &str, arguments: &VolumeAdd) -> Result<u8, Failure> {
     let hosts = Hosts::find(context)?;
     let table = libvirt_guest(&hosts, name)?;
     let domain = &table.domain;
-    let lock = hosts.journal_of(domain)?;
-    let facts = hosts.facts(domain, &lock)?;
+    let facts = hosts.facts(domain)?;
     let resource = facts.resource(name).filter(|it| it.is_primary);
     let resource = resource.ok_or_else(|| Refusal::NotPrimary(name.to_owned()).report(domain))?;
-    let number = arguments
-        .volume
-        .volume
-        .map_or_else(|| next_volume(context, name), Ok)?;
+    let number = arguments.volume.volume.map_or_else(
+        || number_for(context, task, name, arguments.size.unwrap_or(0)),
+        Ok,
+    )?;
     let mut addition = arguments.clone();
     addition.volume.volume = Some(number);
     let volume = format!("{name}/{number}");
@@ -49,34 +74,46 @@ pub(crate) fn attach_volume(context: &Context, arguments: &VolumeAdd) -> Result<
     let is_new = !resource.sizes.contains_key(&number);
     let mut inventories = facts.domain.live.iter().chain([&facts.domain.defined]);
     let changes = inventories.any(|it| it.disk(&target).is_none());
-    if context.dry_run {
-        let mut steps = match addition.size {
-            Some(size) => check_addition(context, &addition, size)?,
-            None => Vec::from_iter(is_new.then(|| format!("{name}: add volume {number}"))),
+    let mut steps = Vec::new();
+    let is_defined = facts.domain.defined.disk(&target).is_some();
+    for step in plan(
+        is_new || addition.size.is_some(),
+        is_defined,
+        table.replicate_state,
+    ) {
+        let text = match (step, addition.size) {
+            (Step::AddVolume, Some(size)) => check_addition(context, &addition, size)?.join("\n"),
+            (Step::AddVolume, None) => format!("{name}: add volume {number}"),
+            (Step::Plug, _) if changes => format!("{domain}: attach {volume} as {target}"),
+            _ => String::new(),
         };
-        steps.extend(changes.then(|| format!("{domain}: attach {volume} as {target}")));
-        return put_plan(context, &steps);
+        steps.push((step, text));
     }
-    if is_new || addition.size.is_some() {
-        // The command has one result.
-        let quiet = context.quiet || context.output == Output::Json;
-        match add_volume(
-            &Context {
-                quiet,
-                output: Output::Plain,
-                ..context.clone()
-            },
-            &addition,
-        )? {
-            exit::OK => {}
-            code => return Ok(code),
-        }
-    }
-    attach(&hosts, &facts, table, (name, &volume), &target).map_err(|it| {
-        it.next(format!(
-            "{volume} exists; to continue: twinadm volume add {volume} --attach"
-        ))
+    // The command has one result.
+    let inner = Context {
+        quiet: context.quiet || context.output == Output::Json,
+        output: Output::Plain,
+        ..context.clone()
+    };
+    let executed = task.execute(&steps, |(step, _)| {
+        let done = match step {
+            Step::AddVolume => return add_volume(&inner, &addition).map(drop),
+            Step::Define => {
+                let disk = disk(&volume, facts.socket(name).as_ref(), &target, reconnects());
+                hosts
+                    .libvirt
+                    .attach("--config", facts.domain.uuid(), &target, &disk)
+                    .map_err(ErrorReport::from)
+            }
+            Step::SendState => hosts.send_state(name, domain),
+            Step::Plug => plug(&hosts, facts.domain.uuid(), &target),
+        };
+        let next = format!("{volume} exists; to continue: twinadm volume add {volume} --attach");
+        Ok(done.map_err(|it| it.next(next))?)
     })?;
+    if let Executed::DryRun(code) = executed {
+        return Ok(code);
+    }
     if !table.replicate_state {
         let peer = &hosts.peer;
         context.tell_result(&format!("{domain}: its definition is not replicated, so {peer} lacks the disk: twinadm guest protect {}", quoted(domain)));
@@ -142,26 +179,8 @@ fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, Er
     })
 }
 
-fn attach(
-    hosts: &Hosts<'_>,
-    facts: &Facts,
-    table: &GuestConfig,
-    (resource, volume): (&str, &str),
-    target: &str,
-) -> Result<(), ErrorReport> {
-    let (libvirt, uuid) = (&hosts.libvirt, facts.domain.uuid());
-    if facts.domain.defined.disk(target).is_none() {
-        let disk = disk(
-            volume,
-            facts.socket(resource).as_ref(),
-            target,
-            reconnects(),
-        );
-        libvirt.attach("--config", uuid, target, &disk)?;
-    }
-    if table.replicate_state {
-        hosts.send_state(resource, &table.domain)?;
-    }
+fn plug(hosts: &Hosts<'_>, uuid: &str, target: &str) -> Result<(), ErrorReport> {
+    let libvirt = &hosts.libvirt;
     let now = Domain::read(libvirt, uuid)?;
     if now.disk(target).is_some() {
         return Ok(());
@@ -173,4 +192,30 @@ fn attach(
             "the guest gets {target} when it is shut down and started"
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operations::task::crash::after_every_step;
+
+    #[test]
+    fn the_guest_gets_its_disk_last_wherever_the_command_is_killed() {
+        let apply = |[exists, here, there, live]: &mut [bool; 4], step: &Step| match step {
+            Step::AddVolume => *exists = true,
+            Step::Define => *here = true,
+            Step::SendState => *there = *here,
+            Step::Plug => *live = true,
+        };
+        let invariant = |it: &[bool; 4]| assert!(it.iter().rev().is_sorted(), "{it:?}");
+        assert_eq!(
+            after_every_step(
+                &[false; 4],
+                |it| plan(!it[0], it[1], true),
+                apply,
+                invariant
+            ),
+            [true; 4]
+        );
+    }
 }

@@ -1,11 +1,11 @@
 //! Chooses volumes for the disks that a guest has got since its resource was made. Pure.
 //!
-//! Invariant: a copy overwrites only a volume that is blank, or holds nothing but an earlier attempt. The journal alone
+//! Invariant: a copy overwrites only a volume that is blank, or holds nothing but an earlier attempt. The checkpoint alone
 //! does not prove that: the guest may have run on the other host since it was written.
 
 use twinblk::guests::definition::{WritableDisk, names_export};
 
-use super::journal::{AddedDisk, Journal};
+use super::checkpoint::{AddedDisk, Checkpoint};
 use super::plan::{Facts, Resource, is_on};
 
 /// The disks that are no volumes of the resource, and for which it was not made.
@@ -18,12 +18,16 @@ pub(super) fn further_disks<'a>(
     disks.filter(|it| !is_on(it, resource) && !first_disks.contains(&it.target))
 }
 
-/// The journal's added disks that still hold, and a new volume for each other further disk.
-pub(super) fn added_disks(facts: &Facts, journal: &Journal, resource: &Resource) -> Vec<AddedDisk> {
-    let mut added = journal.added.clone();
+/// The checkpoint's added disks that still hold, and a new volume for each other further disk.
+pub(super) fn added_disks(
+    facts: &Facts,
+    checkpoint: &Checkpoint,
+    resource: &Resource,
+) -> Vec<AddedDisk> {
+    let mut added = checkpoint.added.clone();
     added.retain(|it| can_continue(facts, resource, it));
     let mut volume = resource.next_volume;
-    for WritableDisk { target, .. } in further_disks(facts, &resource.name, &journal.disks) {
+    for WritableDisk { target, .. } in further_disks(facts, &resource.name, &checkpoint.disks) {
         if added.iter().all(|it| it.target != *target) {
             added.push(AddedDisk {
                 target: target.clone(),

@@ -5,16 +5,17 @@
 //!                       └─▶ refusal              └─▶ mover ◀── actions ── switchover (pure)
 //! ```
 //!
-//! A command that is run again finds its position in the state of guest and resource, and in a small journal. The disks
+//! A command that is run again finds its position in the state of guest and resource, and in its record. The disks
 //! that a guest leaves are only read.
 
 mod attach;
+mod checkpoint;
 mod domain;
 mod handoff;
 mod image;
 mod intake;
-mod journal;
 mod mover;
+mod operation;
 mod plan;
 mod preparation;
 mod refusal;
@@ -24,52 +25,72 @@ mod switchover;
 #[cfg(test)]
 mod tests;
 
-use replicator::admin::exit;
 use replicator::admin::text::quoted;
+use replicator::admin::{OperationKind, exit};
 use replicator::types::{Failover, HostRequirement};
 use twinblk::config::Config;
 
 pub(crate) use self::attach::attach_volume;
 use self::domain::Domain;
 pub(crate) use self::handoff::run_handoff;
+pub(crate) use self::operation::recover;
 use self::plan::{Facts, Plan, is_on};
 use self::preparation::Preparation;
+use self::refusal::Refusal;
 use self::steps::{Executor, place};
 use self::survey::{Hosts, NoMigration};
 use crate::cli::{Protect, Release};
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::operations::guest::reconnects;
+use crate::operations::provision::lines_of;
+use crate::operations::task::Task;
 
 /// `guest protect`.
 ///
 /// # Errors
 /// A refusal, before anything is changed; or what has failed, and then the command can be repeated.
 pub(crate) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Failure> {
-    let name = &arguments.domain;
-    let hosts = Hosts::find(context)?;
-    let file = hosts.journal_of(name)?;
-    let mut facts = hosts.facts(name, &file)?;
+    let resource_of = |facts: &Facts| Ok(facts.resource_name(arguments.resource.as_deref()));
+    operation::run(
+        context,
+        OperationKind::Protect,
+        &arguments.domain,
+        resource_of,
+        |hosts, task, facts| run_protect(hosts, task, facts, arguments),
+    )
+}
+
+fn run_protect(
+    hosts: &Hosts<'_>,
+    task: &Task,
+    mut facts: Facts,
+    arguments: &Protect,
+) -> Result<u8, Failure> {
+    let (context, name) = (hosts.context, &arguments.domain);
     hosts.for_intake(&mut facts)?;
-    let mut preparation = Preparation::survey(&hosts, name)?;
+    let mut preparation = Preparation::survey(hosts, name)?;
     if preparation.is_supported() {
         let requirements = &mut facts.domain.defined.requirements;
         requirements.retain(|it| matches!(it, HostRequirement::Identity { .. }));
     }
     let (more, no_migration) = hosts.for_protect(&mut facts, arguments)?;
     let plan = plan::protect(&facts, &more).map_err(|it| it.report(name))?;
-    let mut executor = Executor::new(&hosts, &file, &facts, &plan);
+    let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
-    let resource = &plan.journal.resource;
+    let resource = &plan.checkpoint.resource;
     if let Some(why) = why_no_failover(&hosts.config, resource) {
         context.tell_result(&format!(
             "{name}: it will not fail over automatically: {why}"
         ));
     }
     if context.dry_run {
-        return put_plan(context, &[preparation.steps()?, preview].concat());
+        return put_plan(
+            context,
+            &[preparation.steps()?, lines_of(&preview)].concat(),
+        );
     }
-    preparation.offer(&preview)?;
+    preparation.offer(&lines_of(&preview))?;
     if plan.steps.is_empty() {
         context.tell_result(&format!(
             "{name} is protected already: twinadm status {resource}"
@@ -83,15 +104,17 @@ pub(crate) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
         context.tell(&format!(
             "{name}: protecting it as {resource}; after Ctrl-C, {ways_on}"
         ));
-        executor.run().map_err(|it| with_next(it, ways_on))?;
-        tell_protected(&hosts, &facts, &plan)?;
+        executor
+            .run(&preview)
+            .map_err(|it| with_next(it, ways_on))?;
+        tell_protected(hosts, &facts, &plan)?;
     }
     let table = hosts
         .config
         .resource(resource)
         .and_then(|it| it.guest.as_ref());
     if let Some(why) = no_migration.filter(|_| table.is_none_or(|it| it.migration.is_none())) {
-        context.tell_result(&without_migration(&hosts, name, why));
+        context.tell_result(&without_migration(hosts, name, why));
     }
     preparation.tell_problems();
     Ok(exit::OK)
@@ -103,24 +126,43 @@ pub(crate) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Fail
 /// As [`protect`].
 pub(crate) fn release(context: &Context, arguments: &Release) -> Result<u8, Failure> {
     let name = &arguments.domain;
-    let hosts = Hosts::find(context)?;
-    let file = hosts.journal_of(name)?;
-    let mut facts = hosts.facts(name, &file)?;
+    let resource_of = |facts: &Facts| {
+        facts
+            .own_name()
+            .map(str::to_owned)
+            .ok_or_else(|| Refusal::NotProtected.report(name))
+    };
+    operation::run(
+        context,
+        OperationKind::Release,
+        name,
+        resource_of,
+        |hosts, task, facts| run_release(hosts, task, facts, arguments),
+    )
+}
+
+fn run_release(
+    hosts: &Hosts<'_>,
+    task: &Task,
+    mut facts: Facts,
+    arguments: &Release,
+) -> Result<u8, Failure> {
+    let (context, name) = (hosts.context, &arguments.domain);
     let more = hosts.for_release(&mut facts, arguments)?;
     let plan = plan::release(&facts, &more).map_err(|it| it.report(name))?;
-    let mut executor = Executor::new(&hosts, &file, &facts, &plan);
+    let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
     if context.dry_run {
-        return put_plan(context, &preview);
+        return put_plan(context, &lines_of(&preview));
     }
     let way_on = "run the command again to continue".to_owned();
-    executor.run().map_err(|it| with_next(it, way_on))?;
+    executor.run(&preview).map_err(|it| with_next(it, way_on))?;
     context.tell_result(&format!(
         "{name} is a plain guest of {} now; to start it at boot: virsh autostart {}",
         hosts.here,
         quoted(name)
     ));
-    let resource = &plan.journal.resource;
+    let resource = &plan.checkpoint.resource;
     if hosts.config.resource(resource).is_some() {
         context.tell_result(&format!(
             "{resource} is kept, and is no longer used; to remove it: twinadm secondary {resource}; then: twinadm remove {resource} --yes"
@@ -160,7 +202,7 @@ fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) -> Result<(), 
         peer,
         ..
     } = hosts;
-    let (name, resource) = (before.domain.name(), &plan.journal.resource);
+    let (name, resource) = (before.domain.name(), &plan.checkpoint.resource);
     let promise = match why_no_failover(&hosts.config, resource) {
         None => format!("if {here} fails, it starts on {peer}"),
         Some(_) => format!("it can be started on {peer}, but not automatically"),

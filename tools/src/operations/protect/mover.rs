@@ -11,13 +11,15 @@ use twinblk::config::sparse_marker;
 use twinblk::guests::definition::{
     Backing, Source, disk_with, with_volume_path, without_encryption,
 };
-use twinblk::host::files::create_dir_all;
+use twinblk::host::files::{create_dir_all, sync_parent};
 use twinblk::host::libvirt::Libvirt;
 
+use super::checkpoint::{Checkpoint, Direction, Hold};
 use super::domain::{Domain, RunState};
 use super::handoff::Handoff;
 use super::image::Image;
-use super::journal::{Hold, Journal, JournalFile, sync_parent};
+use super::plan::Facts;
+use super::survey::Hosts;
 use super::switchover::{Action, Transfer, next_action};
 use crate::client::orders::unexpected;
 use crate::context::Context;
@@ -27,6 +29,7 @@ use crate::operations::guest::{
     backing_of_export, backing_of_path, driver, reconnects, with_storage,
 };
 use crate::operations::replica::create_md::{failed, is_device};
+use crate::operations::task::Task;
 
 /// With synchronous writes a mirror becomes ready however fast the guest writes, and has no backlog at the pivot.
 const BLOCKCOPY: [&str; 6] = [
@@ -43,16 +46,42 @@ const POLL_MAX: Duration = Duration::from_secs(1);
 
 /// Moves the disks of one guest.
 pub(super) struct Mover<'a> {
-    pub(super) context: &'a Context,
-    pub(super) libvirt: &'a Libvirt,
-    pub(super) uuid: &'a str,
-    pub(super) file: &'a JournalFile,
-    pub(super) journal: &'a mut Journal,
+    context: &'a Context,
+    libvirt: &'a Libvirt,
+    uuid: &'a str,
+    task: &'a Task,
+    checkpoint: &'a mut Checkpoint,
     /// For a guest that fails over meanwhile.
-    pub(super) handoff: Option<Handoff<'a>>,
+    handoff: Option<Handoff<'a>>,
+    /// Of the mirrors, from the first wait until the pivot.
+    progress: Option<CopyProgress<'a>>,
 }
 
-impl Mover<'_> {
+impl<'a> Mover<'a> {
+    pub(super) fn new(
+        hosts: &'a Hosts<'a>,
+        task: &'a Task,
+        facts: &'a Facts,
+        checkpoint: &'a mut Checkpoint,
+    ) -> Self {
+        let fails_over = facts.is_managed_by(&checkpoint.resource)
+            && matches!(checkpoint.direction, Direction::Protect { .. });
+        let resource = facts.resource(&checkpoint.resource).filter(|_| fails_over);
+        Self {
+            context: hosts.context,
+            libvirt: &hosts.libvirt,
+            uuid: facts.domain.uuid(),
+            task,
+            checkpoint,
+            handoff: resource.map(|it| Handoff {
+                hosts,
+                resource: &it.name,
+                domain: facts.domain.name(),
+            }),
+            progress: None,
+        }
+    }
+
     /// Each action is tried once. One that fails is no error if the guest's state calls for another one afterwards: the
     /// `virsh` of a command that was killed may have done it.
     pub(super) fn run(&mut self, transfers: &[Transfer]) -> Result<(), ErrorReport> {
@@ -61,7 +90,7 @@ impl Mover<'_> {
         loop {
             let domain = Domain::read(self.libvirt, self.uuid)?;
             let is_defined = taken.iter().any(|it| it.0 == define_all && it.1.is_ok());
-            let action = next_action(&domain, transfers, self.journal.hold, is_defined);
+            let action = next_action(&domain, transfers, self.checkpoint.hold, is_defined);
             let Some(action) = action.map_err(|it| it.report(domain.name()))? else {
                 return Ok(());
             };
@@ -133,15 +162,19 @@ impl Mover<'_> {
     }
 
     fn pivot(&mut self, domain: &Domain, targets: &[String]) -> Result<(), ErrorReport> {
+        // The mirrors may have become ready without a wait.
+        let total = self.copied(targets)?.map_or(0, |it| it.1);
+        self.show(total, total);
+        self.progress = None;
         // The guest is not paused for a peer that takes no definition.
         self.inform_peer()?;
         let pauses = domain.state == RunState::Running;
         if pauses {
-            self.journal.hold = Some(Hold::Paused);
+            self.checkpoint.hold = Some(Hold::Paused);
         }
         self.note_in_use(targets)?;
         let before_resume = self.handoff.map(Handoff::command).unwrap_or_default();
-        let lock = self.file.lock_handle();
+        let lock = self.task.lock_handle();
         Ok(self
             .libvirt
             .pivot(self.uuid, targets, pauses, lock, &before_resume)?)
@@ -181,7 +214,7 @@ impl Mover<'_> {
         };
         let (total, mut progress) = (image.capacity()?, CopyProgress::new(self.context));
         let show = move |percent: u64| progress.show(total.saturating_mul(percent) / 100, total);
-        image.copy_to(socket, name, self.file.lock_handle(), show)?;
+        image.copy_to(socket, name, self.task.lock_handle(), show)?;
         let is_unused = |now: &Domain| now.id == before.id && now.disk(target).is_none();
         let changed = || copy_ended(before, "the guest was restarted, or its disks were changed");
         let now = Domain::read(self.libvirt, self.uuid)?;
@@ -200,15 +233,15 @@ impl Mover<'_> {
 
     /// From here on the volumes of these disks may have the only copy of a write.
     fn note_in_use(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
-        for added in &mut self.journal.added {
+        for added in &mut self.checkpoint.added {
             added.is_scratch &= !targets.contains(&added.target);
         }
-        self.file.write(self.journal)
+        self.checkpoint.save(self.task)
     }
 
     fn note(&mut self, hold: Option<Hold>) -> Result<(), ErrorReport> {
-        self.journal.hold = hold;
-        self.file.write(self.journal)
+        self.checkpoint.hold = hold;
+        self.checkpoint.save(self.task)
     }
 
     /// Whether somebody has resumed the guest since it was started paused. Only QEMU knows.
@@ -271,31 +304,41 @@ impl Mover<'_> {
     }
 
     /// Returns when all mirrors have caught up, or one is gone.
-    fn wait(&self, targets: &[String]) -> Result<(), ErrorReport> {
-        let mut progress = CopyProgress::new(self.context);
+    fn wait(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
         let mut interval = POLL;
         loop {
             pause(interval);
             interval = POLL_MAX.min(interval * 2);
-            let (mut done, mut total) = (0, 0);
-            for target in targets {
-                let said = self
-                    .libvirt
-                    .ask(&["blockjob", "--raw"], &[self.uuid, target])?;
-                let number = |name| {
-                    let mut values = said.lines().filter_map(|it| it.trim().strip_prefix(name));
-                    values.next()?.parse::<u64>().ok()
-                };
-                let (Some(cur), Some(end)) = (number("cur="), number("end=")) else {
-                    return Ok(());
-                };
-                (done, total) = (done + cur, total + end);
-            }
-            progress.show(done, total);
-            if done >= total {
-                return Ok(());
+            match self.copied(targets)? {
+                Some((done, total)) if done < total => self.show(done, total),
+                _ => return Ok(()),
             }
         }
+    }
+
+    fn show(&mut self, done: u64, total: u64) {
+        self.progress
+            .get_or_insert_with(|| CopyProgress::new(self.context))
+            .show(done, total);
+    }
+
+    /// Bytes that the mirrors have copied, and their total; `None` if one is gone.
+    fn copied(&self, targets: &[String]) -> Result<Option<(u64, u64)>, ErrorReport> {
+        let (mut done, mut total) = (0, 0);
+        for target in targets {
+            let said = self
+                .libvirt
+                .ask(&["blockjob", "--raw"], &[self.uuid, target])?;
+            let number = |name| {
+                let mut values = said.lines().filter_map(|it| it.trim().strip_prefix(name));
+                values.next()?.parse::<u64>().ok()
+            };
+            let (Some(cur), Some(end)) = (number("cur="), number("end=")) else {
+                return Ok(None);
+            };
+            (done, total) = (done + cur, total + end);
+        }
+        Ok(Some((done, total)))
     }
 }
 

@@ -15,9 +15,9 @@ use twinblk::guests::definition::{
     Source, WritableDisk, allows_snapshots, check_disk, sources, state_files,
 };
 
+use super::checkpoint::{Checkpoint, Direction};
 use super::domain::Domain;
 use super::intake::{added_disks, further_disks};
-use super::journal::{Journal, Task};
 use super::refusal::Refusal;
 use super::switchover::{Transfer, next_action};
 use crate::operations::guest::defined::is_export_of;
@@ -37,7 +37,7 @@ pub(super) struct Resource {
     pub(super) sizes: BTreeMap<u16, u64>,
     /// The number of its next volume. Known only if the guest needs one.
     pub(super) next_volume: u16,
-    /// Those of the journal's added volumes that were found to hold only zeroes.
+    /// Those of the checkpoint's added volumes that were found to hold only zeroes.
     pub(super) blank_volumes: Vec<u16>,
     /// Another domain of this host that is defined with it. Known only for the guest's own resource.
     pub(super) other_user: Option<String>,
@@ -47,7 +47,7 @@ pub(super) struct Resource {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Facts {
     pub(super) domain: Domain,
-    pub(super) journal: Option<Journal>,
+    pub(super) checkpoint: Option<Checkpoint>,
     pub(super) resources: Vec<Resource>,
     /// Directory of the NBD sockets.
     pub(super) socket_dir: PathBuf,
@@ -64,7 +64,7 @@ pub(super) struct Facts {
 pub(super) struct ProtectFacts {
     /// `--resource`.
     pub(super) name: Option<String>,
-    /// As in the journal; `--pool` replaces those.
+    /// As in the checkpoint; `--pool` replaces those.
     pub(super) pools: Vec<(Option<String>, String)>,
     /// Where the guest's first disk is, in the form of `--pool`.
     pub(super) default_pool: Option<String>,
@@ -106,10 +106,10 @@ pub(super) enum Step {
     ForgetOnPeer,
 }
 
-/// The journal is written before the first step, and removed after the last.
+/// The checkpoint is saved before the first step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
-    pub(super) journal: Journal,
+    pub(super) checkpoint: Checkpoint,
     /// Empty if there is nothing to do.
     pub(super) steps: Vec<Step>,
 }
@@ -121,8 +121,14 @@ impl Facts {
         let has_disk = |it: &&Resource| self.domain.all_disks().any(|disk| is_on(disk, &it.name));
         let all = || self.resources.iter();
         let found = all().find(manages).or_else(|| all().find(has_disk));
-        let begun = self.journal.as_ref().map(|it| it.resource.as_str());
+        let begun = self.checkpoint.as_ref().map(|it| it.resource.as_str());
         begun.or(found.map(|it| it.name.as_str()))
+    }
+
+    /// Name of the resource that `protect` works on. `named`: `--resource`.
+    pub(super) fn resource_name(&self, named: Option<&str>) -> String {
+        let name = self.own_name().or(named).map(str::to_owned);
+        name.unwrap_or_else(|| format!("vm-{}", plain(self.domain.name())))
     }
 
     pub(super) fn resource(&self, name: &str) -> Option<&Resource> {
@@ -199,40 +205,40 @@ fn is_local_export(source: Option<&Source>, resource: &str) -> bool {
 
 pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusal> {
     let domain = &facts.domain;
-    let mut journal = protect_journal(facts, more)?;
-    let Task::Protect { pools, generation } = &mut journal.task else {
+    let mut checkpoint = protect_checkpoint(facts, more)?;
+    let Direction::Protect { pools, generation } = &mut checkpoint.direction else {
         return Err(Refusal::ReleaseUnderWay);
     };
     if !more.pools.is_empty() {
         pools.clone_from(&more.pools);
     }
     let generation = generation.clone();
-    let name = journal.resource.clone();
+    let name = checkpoint.resource.clone();
     let resource = facts.resource(&name);
     let table = resource.and_then(|it| facts.table_in(it));
     let is_primary = resource.is_some_and(|it| it.is_primary);
-    let is_complete = facts.journal.is_none() && table.is_some_and(|it| it.replicate_state);
+    let is_complete = facts.checkpoint.is_none() && table.is_some_and(|it| it.replicate_state);
     let migration = more.migration.clone();
     let migration = migration.filter(|_| table.is_none_or(|it| it.migration.is_none()));
     if is_complete && !is_primary && further_disks(facts, &name, &[]).next().is_none() {
         let steps = Vec::new();
-        return Ok(Plan { journal, steps });
+        return Ok(Plan { checkpoint, steps });
     }
     refuse_if(more.is_insecure, || Refusal::Insecure)?;
-    let must_create = generation.is_none() && !journal.disks.is_empty();
+    let must_create = generation.is_none() && !checkpoint.disks.is_empty();
     if must_create {
-        let further = further_disks(facts, &name, &journal.disks).map(|it| it.target.clone());
+        let further = further_disks(facts, &name, &checkpoint.disks).map(|it| it.target.clone());
         let further: Vec<_> = further.collect();
-        journal.disks.extend(further);
+        checkpoint.disks.extend(further);
     } else if let Some(resource) = resource {
-        journal.added = added_disks(facts, &journal, resource);
+        checkpoint.added = added_disks(facts, &checkpoint, resource);
     }
     if let Err(Fault::PastMirror { target, .. }) =
         check_disk(&domain.live_definition, &facts.socket(&name))
     {
         return Err(Refusal::Overlay(target));
     }
-    check_guest(domain, &journal)?;
+    check_guest(domain, &checkpoint)?;
     if !must_create {
         let is_same = |made: &String| resource.is_some_and(|it| it.generation == *made);
         let is_away = resource.is_some() && !is_primary;
@@ -253,11 +259,9 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusa
             other,
         });
     }
-    let transfers =
-        numbered_disks(&journal).map(|(number, target)| facts.transfer(&name, number, target));
-    let transfers: Vec<_> = transfers.collect();
+    let transfers = transfers_of(facts, &checkpoint);
     facts.check_copy(&transfers)?;
-    let volumes = new_volumes(facts, more, &journal, resource.filter(|_| !must_create))?;
+    let volumes = new_volumes(facts, more, &checkpoint, resource.filter(|_| !must_create))?;
     if let Some((target, other)) = more.shared.clone() {
         return Err(Refusal::Shared { target, other });
     }
@@ -271,7 +275,7 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusa
         .iter()
         .filter(|it| is_on(it, &name) && allows_snapshots(&domain.definition, &it.target));
     let unmarked: Vec<_> = unmarked.map(|it| it.target.clone()).collect();
-    let must_switch = !transfers.is_empty() || journal.hold.is_some();
+    let must_switch = !transfers.is_empty() || checkpoint.hold.is_some();
     let is_needed = !is_complete
         || must_switch
         || !unmarked.is_empty()
@@ -299,27 +303,26 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusa
         last,
     ];
     let steps = steps.into_iter().flatten().filter(|_| is_needed).collect();
-    Ok(Plan { journal, steps })
+    Ok(Plan { checkpoint, steps })
 }
 
 /// That of the interrupted command, or a new one. A guest that has a resource keeps it, and that decides on the pool.
-fn protect_journal(facts: &Facts, more: &ProtectFacts) -> Result<Journal, Refusal> {
+fn protect_checkpoint(facts: &Facts, more: &ProtectFacts) -> Result<Checkpoint, Refusal> {
     let own = facts.own_name();
     if let Some(own) = own.filter(|own| more.name.as_ref().is_some_and(|it| it != own)) {
         return Err(Refusal::OtherResource(own.to_owned()));
     }
-    if let Some(journal) = &facts.journal {
-        return Ok(journal.clone());
+    if let Some(checkpoint) = &facts.checkpoint {
+        return Ok(checkpoint.clone());
     }
-    let name = own.map(str::to_owned).or(more.name.clone());
-    let resource = name.unwrap_or_else(|| format!("vm-{}", plain(facts.domain.name())));
+    let resource = facts.resource_name(more.name.as_deref());
     let is_taken = own.is_none() && facts.resource(&resource).is_some();
     refuse_if(is_taken, || Refusal::NameTaken(resource.clone()))?;
     let disks = facts.domain.all_disks().filter(|_| own.is_none());
-    Ok(Journal {
+    Ok(Checkpoint {
         resource,
         disks: disks.map(|it| it.target.clone()).collect(),
-        task: Task::Protect {
+        direction: Direction::Protect {
             pools: more
                 .default_pool
                 .iter()
@@ -334,7 +337,7 @@ fn protect_journal(facts: &Facts, more: &ProtectFacts) -> Result<Journal, Refusa
 }
 
 /// Refuses a guest of which a part would stay behind in a failover.
-pub(super) fn check_guest(domain: &Domain, journal: &Journal) -> Result<(), Refusal> {
+pub(super) fn check_guest(domain: &Domain, checkpoint: &Checkpoint) -> Result<(), Refusal> {
     refuse_if(!domain.is_persistent, || Refusal::Transient)?;
     refuse_if(domain.has_saved_state, || Refusal::SavedState)?;
     let inventories = || domain.live.iter().chain([&domain.defined]);
@@ -350,38 +353,38 @@ pub(super) fn check_guest(domain: &Domain, journal: &Journal) -> Result<(), Refu
                 .all_disks()
                 .any(|it| it.source == disk.source && it.target != *target);
         refuse_if(is_renamed, || Refusal::Edited(target.clone()))?;
-        if journal.copies(target) {
+        if checkpoint.copies(target) {
             continue;
         }
-        refuse_if(!is_on(disk, &journal.resource), || {
+        refuse_if(!is_on(disk, &checkpoint.resource), || {
             Refusal::AddedMeanwhile(target.clone())
         })?;
         let stays = domain
             .defined
             .disk(target)
-            .is_some_and(|it| is_on(it, &journal.resource));
+            .is_some_and(|it| is_on(it, &checkpoint.resource));
         refuse_if(!stays, || Refusal::Edited(target.clone()))?;
     }
     Ok(())
 }
 
 /// The disks that `protect` copies, with the numbers of their volumes.
-fn numbered_disks(journal: &Journal) -> impl Iterator<Item = (u16, &String)> {
-    let added = journal.added.iter().map(|it| (it.volume, &it.target));
-    (0..).zip(&journal.disks).chain(added)
+fn numbered_disks(checkpoint: &Checkpoint) -> impl Iterator<Item = (u16, &String)> {
+    let added = checkpoint.added.iter().map(|it| (it.volume, &it.target));
+    (0..).zip(&checkpoint.disks).chain(added)
 }
 
 /// The volumes that are still to be made. `made`: the resource, if it has those of its first disks.
 fn new_volumes(
     facts: &Facts,
     more: &ProtectFacts,
-    journal: &Journal,
+    checkpoint: &Checkpoint,
     made: Option<&Resource>,
 ) -> Result<Vec<NewVolume>, Refusal> {
     let mut volumes = Vec::new();
-    for (number, target) in numbered_disks(journal) {
+    for (number, target) in numbered_disks(checkpoint) {
         if facts
-            .transfer(&journal.resource, number, target)
+            .transfer(&checkpoint.resource, number, target)
             .is_done(&facts.domain)
         {
             continue;
@@ -390,13 +393,16 @@ fn new_volumes(
             .domain
             .any_disk(target)
             .is_some_and(|it| it.is_encrypted);
-        let is_accepted =
-            more.accepts_clear_text || facts.journal.as_ref().is_some_and(|it| it.copies(target));
+        let is_accepted = more.accepts_clear_text
+            || facts
+                .checkpoint
+                .as_ref()
+                .is_some_and(|it| it.copies(target));
         refuse_if(is_encrypted && !is_accepted, || {
             Refusal::Encrypted(target.clone())
         })?;
         let size_bytes = facts.volume_size(target);
-        let is_unfinished = journal
+        let is_unfinished = checkpoint
             .added
             .iter()
             .any(|it| it.volume == number && !it.is_scratch);
@@ -426,11 +432,11 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusa
     let name = facts.own_name().ok_or(Refusal::NotProtected)?.to_owned();
     let resource = facts.resource(&name);
     let begun = facts
-        .journal
+        .checkpoint
         .as_ref()
-        .and_then(|journal| match &journal.task {
-            Task::Release { directory } => Some((directory, &journal.disks)),
-            Task::Protect { .. } => None,
+        .and_then(|checkpoint| match &checkpoint.direction {
+            Direction::Release { directory } => Some((directory, &checkpoint.disks)),
+            Direction::Protect { .. } => None,
         });
     let directory = &more.directory;
     let mut disks = begun.map(|it| it.1.clone()).unwrap_or_default();
@@ -479,11 +485,7 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusa
         needed,
         free: more.free_bytes,
     })?;
-    let transfer = |target: &String| Transfer {
-        target: target.clone(),
-        to: Source::Path(file_of(directory, &name, target).display().to_string()),
-    };
-    let transfers: Vec<_> = disks.iter().map(transfer).collect();
+    let transfers = transfers_to(directory, &name, &disks);
     let is_cancelled = |disk: &WritableDisk| {
         let destination = disk.mirror.as_ref().and_then(|it| it.destination.as_ref());
         is_local_export(destination, &name) || destination.is_some_and(|it| abandoned.contains(it))
@@ -504,16 +506,35 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusa
     steps.extend(cancels);
     steps.push(Step::Switch(transfers));
     steps.extend(is_primary.then_some(Step::ForgetOnPeer));
-    let journal = Journal {
-        task: Task::Release {
+    let checkpoint = Checkpoint {
+        direction: Direction::Release {
             directory: directory.clone(),
         },
-        hold: facts.journal.as_ref().and_then(|it| it.hold),
+        hold: facts.checkpoint.as_ref().and_then(|it| it.hold),
         resource: name,
         disks,
         added: Vec::new(),
     };
-    Ok(Plan { journal, steps })
+    Ok(Plan { checkpoint, steps })
+}
+
+/// Where the operation moves each disk.
+pub(super) fn transfers_of(facts: &Facts, checkpoint: &Checkpoint) -> Vec<Transfer> {
+    let name = &checkpoint.resource;
+    match &checkpoint.direction {
+        Direction::Protect { .. } => numbered_disks(checkpoint)
+            .map(|(number, target)| facts.transfer(name, number, target))
+            .collect(),
+        Direction::Release { directory } => transfers_to(directory, name, &checkpoint.disks),
+    }
+}
+
+fn transfers_to(directory: &Path, resource: &str, targets: &[String]) -> Vec<Transfer> {
+    let transfer = |target: &String| Transfer {
+        target: target.clone(),
+        to: Source::Path(file_of(directory, resource, target).display().to_string()),
+    };
+    targets.iter().map(transfer).collect()
 }
 
 fn file_of(directory: &Path, resource: &str, target: &str) -> PathBuf {

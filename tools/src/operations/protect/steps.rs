@@ -11,9 +11,8 @@ use replicator::types::GuestPhase;
 use twinblk::config::MigrationConfig;
 use twinblk::guests::definition::{Source, with_snapshots};
 
+use super::checkpoint::{Checkpoint, Direction};
 use super::domain::{Domain, RunState};
-use super::handoff::Handoff;
-use super::journal::{Journal, JournalFile, Task};
 use super::mover::Mover;
 use super::plan::{Facts, Plan, Step, check_guest};
 use super::survey::Hosts;
@@ -28,6 +27,7 @@ use crate::operations::config::apply::{self, apply_resource};
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::provision::{self, NewResource, NewVolume};
 use crate::operations::replica::create_md::failed;
+use crate::operations::task::Task;
 
 /// How long the daemons may take to follow a new table, or its removal.
 const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -38,37 +38,38 @@ const OTHER_NAME: &str = "for another name, add: --resource NAME";
 
 pub(super) struct Executor<'a> {
     hosts: &'a Hosts<'a>,
-    file: &'a JournalFile,
+    task: &'a Task,
     /// As they were before the first step.
     facts: &'a Facts,
-    journal: Journal,
+    checkpoint: Checkpoint,
     steps: &'a [Step],
 }
 
 impl<'a> Executor<'a> {
     pub(super) fn new(
         hosts: &'a Hosts<'a>,
-        file: &'a JournalFile,
+        task: &'a Task,
         facts: &'a Facts,
         plan: &'a Plan,
     ) -> Self {
         Self {
             hosts,
-            file,
+            task,
             facts,
-            journal: plan.journal.clone(),
+            checkpoint: plan.checkpoint.clone(),
             steps: &plan.steps,
         }
     }
 
-    /// Refuses what the nodes' pools and files do not allow, and returns the steps as sentences. Changes nothing.
-    pub(super) fn preview(&self) -> Result<Vec<String>, Failure> {
+    /// Refuses what the nodes' pools and files do not allow, and returns the steps with their text. Changes nothing.
+    pub(super) fn preview(&self) -> Result<Vec<(Step, String)>, Failure> {
         let context = self.hosts.context;
-        let (domain, resource) = (self.facts.domain.name(), &self.journal.resource);
+        let (domain, resource) = (self.facts.domain.name(), &self.checkpoint.resource);
         let peer = &self.hosts.peer;
         let exists = self.hosts.config.resource(resource).is_some();
-        let mut lines = Vec::new();
+        let mut steps = Vec::new();
         for step in self.steps {
+            let mut lines = Vec::new();
             if exists && matches!(step, Step::Manage(_) | Step::Unmanage) {
                 apply::check_resource(context, resource)?;
             }
@@ -113,8 +114,9 @@ impl<'a> Executor<'a> {
                 }
                 Step::ForgetOnPeer => lines.push(format!("{domain}: undefine it on {peer}")),
             }
+            steps.push((step.clone(), lines.join("\n")));
         }
-        Ok(lines)
+        Ok(steps)
     }
 
     fn copies(&self, transfers: &[Transfer]) -> Vec<String> {
@@ -144,12 +146,12 @@ impl<'a> Executor<'a> {
         pending.map(line).collect()
     }
 
-    pub(super) fn run(&mut self) -> Result<(), Failure> {
-        self.file.write(&self.journal)?;
-        for step in self.steps {
-            self.carry_out(step)?;
-        }
-        Ok(self.file.remove()?)
+    /// Carries out what [`Self::preview`] has returned.
+    pub(super) fn run(&mut self, steps: &[(Step, String)]) -> Result<(), Failure> {
+        let task = self.task;
+        self.checkpoint.save(task)?;
+        task.execute(steps, |(step, _)| self.carry_out(step))
+            .map(drop)
     }
 
     fn carry_out(&mut self, step: &Step) -> Result<(), Failure> {
@@ -163,10 +165,10 @@ impl<'a> Executor<'a> {
             self.facts.domain.name().to_owned(),
             self.facts.domain.uuid(),
         );
-        let resource = self.journal.resource.clone();
+        let resource = self.checkpoint.resource.clone();
         if matches!(step, Step::SendState | Step::Manage(_)) {
             // The copy may have taken hours, in which the guest may have got another disk.
-            let checked = check_guest(&Domain::read(libvirt, uuid)?, &self.journal);
+            let checked = check_guest(&Domain::read(libvirt, uuid)?, &self.checkpoint);
             checked.map_err(|it| it.report(&domain))?;
         }
         match step {
@@ -183,23 +185,8 @@ impl<'a> Executor<'a> {
                 for line in self.copies(transfers) {
                     context.tell(&line);
                 }
-                let fails_over = self.facts.is_managed_by(&resource)
-                    && matches!(self.journal.task, Task::Protect { .. });
-                let handoff = Handoff {
-                    hosts: self.hosts,
-                    resource: &resource,
-                    domain: &domain,
-                };
-                let (file, journal) = (self.file, &mut self.journal);
-                Mover {
-                    context,
-                    libvirt,
-                    uuid,
-                    file,
-                    journal,
-                    handoff: fails_over.then_some(handoff),
-                }
-                .run(transfers)?;
+                Mover::new(self.hosts, self.task, self.facts, &mut self.checkpoint)
+                    .run(transfers)?;
             }
             Step::WaitForSync => {
                 let selector = Selector {
@@ -229,9 +216,9 @@ impl<'a> Executor<'a> {
     }
 
     fn pools(&self) -> Vec<Pool> {
-        let pools = match &self.journal.task {
-            Task::Protect { pools, .. } => pools.clone(),
-            Task::Release { .. } => Vec::new(),
+        let pools = match &self.checkpoint.direction {
+            Direction::Protect { pools, .. } => pools.clone(),
+            Direction::Release { .. } => Vec::new(),
         };
         pools
             .into_iter()
@@ -246,7 +233,7 @@ impl<'a> Executor<'a> {
             .map(|it| (it.size_bytes, it.data_bytes))
             .unzip();
         let new = NewResource {
-            name: self.journal.resource.clone(),
+            name: self.checkpoint.resource.clone(),
             sizes,
             pools: self.pools(),
             prefer: None,
@@ -257,26 +244,26 @@ impl<'a> Executor<'a> {
     fn add_volume(&mut self, volume: NewVolume) -> Result<(), Failure> {
         provision::ensure_volume(
             self.hosts.context,
-            &self.journal.resource,
+            &self.checkpoint.resource,
             &self.pools(),
             volume,
         )?;
-        for added in &mut self.journal.added {
+        for added in &mut self.checkpoint.added {
             added.is_scratch |= added.volume == volume.number;
         }
-        Ok(self.file.write(&self.journal)?)
+        Ok(self.checkpoint.save(self.task)?)
     }
 
     fn create_resource(&mut self, volumes: &[NewVolume]) -> Result<(), Failure> {
         let context = self.hosts.context;
         let (new, data_bytes) = self.new_resource(volumes);
         provision::ensure_thin_resource(context, &new, &data_bytes)?;
-        let mut status = snapshot(context, Some(&self.journal.resource))?;
+        let mut status = snapshot(context, Some(&self.checkpoint.resource))?;
         let made = status.resources.pop().and_then(|it| it.data_generation);
-        if let Task::Protect { generation, .. } = &mut self.journal.task {
+        if let Direction::Protect { generation, .. } = &mut self.checkpoint.direction {
             *generation = Some(made.unwrap_or_default());
         }
-        Ok(self.file.write(&self.journal)?)
+        Ok(self.checkpoint.save(self.task)?)
     }
 
     fn manage(&self, migration: Option<&MigrationConfig>) -> Result<(), ErrorReport> {
@@ -287,7 +274,7 @@ impl<'a> Executor<'a> {
             peer,
             ..
         } = self.hosts;
-        let (resource, uuid) = (&self.journal.resource, self.facts.domain.uuid());
+        let (resource, uuid) = (&self.checkpoint.resource, self.facts.domain.uuid());
         let list = self.pivoted_file();
         // The daemon checks each.
         let lines: Vec<_> = self
@@ -325,7 +312,7 @@ impl<'a> Executor<'a> {
             peer,
             ..
         } = self.hosts;
-        let resource = &self.journal.resource;
+        let resource = &self.checkpoint.resource;
         let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
         file.remove_table(Table::Guest(resource));
         file.save()?;
@@ -339,7 +326,7 @@ impl<'a> Executor<'a> {
     }
 
     fn pivoted_file(&self) -> PathBuf {
-        let name = format!("{}.{PIVOTED_EXTENSION}", self.journal.resource);
+        let name = format!("{}.{PIVOTED_EXTENSION}", self.checkpoint.resource);
         self.facts.socket_dir.join(name)
     }
 
@@ -353,7 +340,7 @@ impl<'a> Executor<'a> {
             node: Some(node.to_owned()),
             ..self.hosts.context.clone()
         };
-        let resource = &self.journal.resource;
+        let resource = &self.checkpoint.resource;
         let deadline = Deadline::after(there.timeout.or(Some(TABLE_TIMEOUT)));
         loop {
             let guest = snapshot(&there, Some(resource))?

@@ -9,25 +9,24 @@ use replicator::admin::{
     ErrorId, ErrorReport, GuestCheckReport, GuestStateStep, Request, Response, Verb, VolumeStatus,
 };
 use replicator::types::{HostRequirement, NodeId, Role};
-use twinblk::config::{Config, MigrationConfig, is_no_domain_name};
+use twinblk::config::{Config, MigrationConfig};
 use twinblk::guests::definition::{Source, WritableDisk};
 use twinblk::host::files::free_bytes;
 use twinblk::host::libvirt::Libvirt;
 use twinblk::host::lvm::{self, Volume};
 
+use super::checkpoint::Direction;
 use super::domain::Domain;
 use super::image::Image;
 use super::intake::further_disks;
-use super::journal::{JournalFile, Task};
 use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
 use crate::cli::{Protect, Release};
 use crate::client::local;
 use crate::client::nbd::{self, Nbd};
 use crate::client::orders::{snapshot, unexpected};
-use crate::client::{CONNECT_PATIENCE, Conversation, ask};
+use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::context::{Context, Failure};
 use crate::operations::guest::defined::{defined_with, defined_with_export};
-use crate::operations::guest::disk::unfit;
 use crate::operations::guest::socket_of;
 use crate::operations::provision::next_volume;
 use crate::operations::replica::create_md::failed;
@@ -95,28 +94,8 @@ impl<'a> Hosts<'a> {
             .map(drop)
     }
 
-    /// The domain's journal, locked unless this is a dry run.
-    pub(super) fn journal_of(&self, domain: &str) -> Result<JournalFile, ErrorReport> {
-        if is_no_domain_name(domain) {
-            let what = format!("{domain} is not accepted as the name of a domain");
-            return Err(unfit(
-                &what,
-                "virsh looks for a domain with that id or UUID first",
-            ));
-        }
-        let Response::Host(host) = ask(self.context, Verb::Host)? else {
-            return Err(unexpected());
-        };
-        let uuid = self.libvirt.ask(&["domuuid"], &[domain])?;
-        let mut file = JournalFile::of(Path::new(&host.state_dir), uuid.trim());
-        if !self.context.dry_run {
-            file.lock(domain)?;
-        }
-        Ok(file)
-    }
-
-    /// The facts, but for what depends on the disks that are copied.
-    pub(super) fn facts(&self, name: &str, file: &JournalFile) -> Result<Facts, ErrorReport> {
+    /// The facts, but for the checkpoint and what depends on the disks that are copied.
+    pub(super) fn facts(&self, name: &str) -> Result<Facts, ErrorReport> {
         let status = snapshot(self.context, None)?;
         let resources = self.config.resources.iter().map(|configured| {
             let known = status
@@ -142,7 +121,6 @@ impl<'a> Hosts<'a> {
         let [snapshots, checkpoints] = self.libvirt.ask_each(lists, name)?;
         Ok(Facts {
             domain,
-            journal: file.read()?,
             resources: resources.collect(),
             socket_dir,
             has_snapshots: !snapshots.is_empty(),
@@ -200,9 +178,9 @@ impl<'a> Hosts<'a> {
         else {
             return Ok(());
         };
-        let (name, journal) = (&facts.resources[nr].name, facts.journal.as_ref());
+        let (name, checkpoint) = (&facts.resources[nr].name, facts.checkpoint.as_ref());
         let further: Vec<_> =
-            further_disks(facts, name, journal.map_or(&[], |it| &it.disks)).collect();
+            further_disks(facts, name, checkpoint.map_or(&[], |it| &it.disks)).collect();
         if further.is_empty() {
             return Ok(());
         }
@@ -220,7 +198,7 @@ impl<'a> Hosts<'a> {
             );
             export.and_then(|mut it| it.is_blank()).unwrap_or(false)
         };
-        let added = journal.iter().flat_map(|it| &it.added);
+        let added = checkpoint.iter().flat_map(|it| &it.added);
         let doubtful =
             added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
         let blank = doubtful.map(|it| it.volume).filter(is_blank).collect();
@@ -301,10 +279,10 @@ impl<'a> Hosts<'a> {
     ) -> Result<ReleaseFacts, ErrorReport> {
         let directory: PathBuf = match (
             &arguments.directory,
-            facts.journal.as_ref().map(|it| &it.task),
+            facts.checkpoint.as_ref().map(|it| &it.direction),
         ) {
             (Some(named), _) => std::path::absolute(named).unwrap_or_default(),
-            (None, Some(Task::Release { directory })) => directory.clone(),
+            (None, Some(Direction::Release { directory })) => directory.clone(),
             (None, _) => IMAGES.into(),
         };
         if self.measure(facts, true)?.is_empty() {

@@ -8,9 +8,9 @@
 
 use twinblk::guests::definition::{Source, WritableDisk, disk_of};
 
+use super::checkpoint::Hold;
 use super::domain::{Domain, RunState};
 use super::image::Image;
-use super::journal::Hold;
 use super::refusal::Refusal;
 
 /// One disk, and where it goes.
@@ -48,7 +48,7 @@ pub(super) enum Action {
     Pivot(Vec<String>),
     /// Write the new places of these disks into the definition, with the settings that they need.
     Define(Vec<Transfer>),
-    /// End the journal's [`Hold`].
+    /// End the checkpoint's [`Hold`].
     EndHold(Hold),
 }
 

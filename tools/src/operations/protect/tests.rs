@@ -2,11 +2,14 @@
 
 use std::path::PathBuf;
 
+use twinblk::config::GuestConfig;
 use twinblk::guests::definition::{Inventory, LocalDevice, Mirror, Source, WritableDisk};
 
+use super::checkpoint::{Checkpoint, Direction, Hold};
 use super::domain::{Domain, RunState};
-use super::journal::{Hold, Task};
-use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, Step, protect, release};
+use super::plan::{
+    Facts, ProtectFacts, ReleaseFacts, Resource, Step, protect, release, transfers_of,
+};
 use super::refusal::Refusal;
 use super::switchover::{Action, Transfer, next_action};
 use crate::operations::provision::NewVolume;
@@ -58,20 +61,22 @@ fn plain_guest() -> Facts {
 /// The same, after `protect` has made its resource.
 fn begun() -> Facts {
     let mut facts = plain_guest();
-    let mut journal = protect(&facts, &ProtectFacts::default()).unwrap().journal;
-    journal.task = Task::Protect {
+    let mut checkpoint = protect(&facts, &ProtectFacts::default())
+        .unwrap()
+        .checkpoint;
+    checkpoint.direction = Direction::Protect {
         pools: Vec::new(),
         generation: Some("g1".to_owned()),
     };
     facts.resources.push(Resource {
-        name: journal.resource.clone(),
+        name: checkpoint.resource.clone(),
         is_primary: true,
         generation: "g1".to_owned(),
         sizes: (0..).zip(SIZES).collect(),
         next_volume: 2,
         ..Resource::default()
     });
-    facts.journal = Some(journal);
+    facts.checkpoint = Some(checkpoint);
     facts
 }
 
@@ -162,7 +167,7 @@ fn a_definition_that_missed_a_pivot_is_rewritten_before_the_guest_goes_on() {
 #[test]
 fn a_guest_whose_disks_are_volumes_keeps_them() {
     let mut facts = begun();
-    facts.journal = None;
+    facts.checkpoint = None;
     pivot(&mut facts, 0);
     pivot(&mut facts, 1);
     let mark = Step::ForbidSnapshots(vec!["vda".to_owned(), "vdb".to_owned()]);
@@ -187,23 +192,23 @@ fn a_disk_that_only_the_guest_or_only_its_definition_has_is_copied_too() {
 #[test]
 fn a_further_disk_never_overwrites_a_volume_that_may_have_been_used() {
     let mut facts = begun();
-    facts.journal = None;
+    facts.checkpoint = None;
     pivot(&mut facts, 0);
     facts.capacities.insert("vdb".to_owned(), 512);
     let plan = protect(&facts, &ProtectFacts::default()).unwrap();
     assert_eq!(plan.steps[0], Step::AddVolumes(vec![volume(2, 4096)]));
-    facts.journal = Some(plan.journal);
+    facts.checkpoint = Some(plan.checkpoint);
     assert_eq!(steps(&facts).unwrap(), plan.steps);
 
     facts.resources[0].sizes.insert(2, 4096);
     facts.resources[0].next_volume = 3;
     let chosen = |is_scratch, change: fn(&mut Facts)| {
         let mut facts = facts.clone();
-        facts.journal.as_mut().unwrap().added[0].is_scratch = is_scratch;
+        facts.checkpoint.as_mut().unwrap().added[0].is_scratch = is_scratch;
         change(&mut facts);
         protect(&facts, &ProtectFacts::default())
             .unwrap()
-            .journal
+            .checkpoint
             .added[0]
             .volume
     };
@@ -229,7 +234,7 @@ fn what_would_be_lost_or_overwritten_is_refused() {
     };
     let (resource, vdb) = (|| "vm-it-s".to_owned(), || "vdb".to_owned());
     assert_eq!(
-        refusal(|it| it.journal = None),
+        refusal(|it| it.checkpoint = None),
         Refusal::NameTaken(resource())
     );
     assert_eq!(
@@ -322,7 +327,7 @@ fn release_takes_back_half_a_protect() {
         Err(Refusal::FileExists(file.into()))
     );
     // The file is its own once it has begun.
-    facts.journal = Some(plan.journal);
+    facts.checkpoint = Some(plan.checkpoint);
     assert!(release(&facts, &more).is_ok());
     assert_eq!(steps(&facts), Err(Refusal::ReleaseUnderWay));
 }
@@ -336,7 +341,7 @@ fn a_release_can_go_to_another_directory_until_a_disk_has_left() {
     };
     let mut facts = begun();
     (0..2).for_each(|disk| pivot(&mut facts, disk));
-    facts.journal = Some(release(&facts, &to("/full")).unwrap().journal);
+    facts.checkpoint = Some(release(&facts, &to("/full")).unwrap().checkpoint);
     let destination = Some(Source::Path("/full/vm-it-s-vda.raw".to_owned()));
     live(&mut facts, 0).mirror = Some(Mirror {
         destination: destination.clone(),
@@ -371,4 +376,210 @@ fn nothing_is_copied_if_the_state_could_not_follow() {
         ..ProtectFacts::default()
     };
     assert_eq!(protect(&plain_guest(), &more), Err(Refusal::Insecure));
+}
+
+/// A guest with its record, and what the peer knows of it.
+#[derive(Clone, Debug)]
+struct World {
+    facts: Facts,
+    /// The disks in the peer's definition.
+    on_peer: Vec<WritableDisk>,
+    /// Changes until the command is killed.
+    fuel: usize,
+}
+
+impl World {
+    fn checkpoint(&mut self) -> &mut Checkpoint {
+        self.facts.checkpoint.as_mut().unwrap()
+    }
+
+    /// Checks the state after a change; `None` if the command is killed here.
+    fn changed(&mut self) -> Option<()> {
+        let domain = &self.facts.domain;
+        if self.facts.is_managed_by("vm-it-s") {
+            assert!(transfers().iter().all(|it| it.is_done(domain)), "{self:?}");
+            assert!(
+                self.on_peer == domain.disks() && !domain.autostarts,
+                "{self:?}"
+            );
+        }
+        assert!(domain.state != RunState::Paused || self.checkpoint().hold.is_some());
+        self.fuel = self.fuel.checked_sub(1)?;
+        Some(())
+    }
+
+    /// Runs a command. If it is killed, the daemon may recover it.
+    fn run(&mut self, is_release: bool, fuel: usize, recovers: bool) -> bool {
+        let more = ReleaseFacts {
+            free_bytes: u64::MAX,
+            ..ReleaseFacts::default()
+        };
+        let plan = match is_release {
+            true => release(&self.facts, &more).unwrap(),
+            false => protect(&self.facts, &ProtectFacts::default()).unwrap(),
+        };
+        (self.facts.checkpoint, self.fuel) = (Some(plan.checkpoint), fuel);
+        let is_done = plan.steps.iter().all(|it| self.step(it).is_some());
+        if is_done {
+            self.facts.checkpoint = None;
+        } else if recovers {
+            let mut pivoted = transfers_of(&self.facts, self.facts.checkpoint.as_ref().unwrap());
+            pivoted.retain(|it| it.is_done(&self.facts.domain));
+            self.fuel = CHANGES_MAX;
+            self.switch(&pivoted).unwrap();
+            assert_ne!(self.facts.domain.state, RunState::Paused);
+        }
+        is_done
+    }
+
+    fn step(&mut self, step: &Step) -> Option<()> {
+        match step {
+            Step::CreateResource(_) => {
+                self.facts.resources = begun().resources;
+                self.changed()?;
+                self.facts.checkpoint = begun().checkpoint;
+            }
+            Step::Switch(transfers) => self.switch(transfers)?,
+            Step::CancelCopy(target) => live(&mut self.facts, index(target)).mirror = None,
+            Step::DisableAutostart => self.facts.domain.autostarts = false,
+            Step::SendState => self.on_peer.clone_from(&self.facts.domain.defined.disks),
+            Step::ForgetOnPeer => self.on_peer.clear(),
+            Step::Manage(_) => self.facts.resources[0].guest = Some(table()),
+            Step::Unmanage => self.facts.resources[0].guest = None,
+            Step::WaitForSync | Step::ForbidSnapshots(_) => {}
+            Step::AddVolumes(_) => panic!("a disk gets a second volume"),
+        }
+        self.changed()
+    }
+
+    fn switch(&mut self, transfers: &[Transfer]) -> Option<()> {
+        loop {
+            let hold = self.checkpoint().hold;
+            let Some(action) = next_action(&self.facts.domain, transfers, hold, true).unwrap()
+            else {
+                return Some(());
+            };
+            match action {
+                Action::StartPaused => self.pause(Hold::Started)?,
+                Action::StartMirror(Transfer { target, to }) => {
+                    live(&mut self.facts, index(&target)).mirror = Some(Mirror {
+                        destination: Some(to),
+                        is_ready: false,
+                    });
+                }
+                Action::Wait(targets) => {
+                    for it in targets {
+                        live(&mut self.facts, index(&it))
+                            .mirror
+                            .as_mut()
+                            .unwrap()
+                            .is_ready = true;
+                    }
+                }
+                Action::Pivot(targets) => self.pivot(&targets)?,
+                Action::EndHold(hold) => {
+                    match hold {
+                        Hold::Started => shut_down(&mut self.facts),
+                        Hold::Paused => self.facts.domain.state = RunState::Running,
+                    }
+                    self.changed()?;
+                    self.checkpoint().hold = None;
+                }
+                other => panic!("{other:?}"),
+            }
+            self.changed()?;
+        }
+    }
+
+    fn pause(&mut self, hold: Hold) -> Option<()> {
+        self.checkpoint().hold = Some(hold);
+        self.changed()?;
+        let domain = &mut self.facts.domain;
+        domain.state = RunState::Paused;
+        domain.live.get_or_insert_with(|| domain.defined.clone());
+        self.changed()
+    }
+
+    fn pivot(&mut self, targets: &[String]) -> Option<()> {
+        if self.facts.domain.state == RunState::Running {
+            self.pause(Hold::Paused)?;
+        }
+        targets.iter().try_for_each(|it| {
+            let disk = live(&mut self.facts, index(it));
+            disk.source = disk
+                .mirror
+                .take()
+                .filter(|it| it.is_ready)
+                .unwrap()
+                .destination;
+            self.facts.domain.defined.disks[index(it)] = disk.clone();
+            self.changed()
+        })
+    }
+}
+
+/// More than any command makes.
+const CHANGES_MAX: usize = 24;
+
+fn index(target: &str) -> usize {
+    usize::from(target == "vdb")
+}
+
+fn table() -> GuestConfig {
+    GuestConfig {
+        domain: "it's".to_owned(),
+        target: None,
+        qemu: None,
+        service: None,
+        start_on_failover: true,
+        on_demote: Vec::new(),
+        migration: None,
+        replicate_state: true,
+        after: Vec::new(),
+        apart_from: Vec::new(),
+    }
+}
+
+#[test]
+fn protect_is_finished_or_taken_back_after_any_two_crashes() {
+    let crashes =
+        (0..CHANGES_MAX).flat_map(|first| (0..CHANGES_MAX).map(move |second| (first, second)));
+    for ((first, second), variant) in
+        crashes.flat_map(|it| (0..8).map(move |variant| (it, variant)))
+    {
+        let [is_off, is_release, recovers] = [1, 2, 4].map(|bit| variant & bit != 0);
+        let mut facts = plain_guest();
+        facts.domain.autostarts = true;
+        if is_off {
+            shut_down(&mut facts);
+        }
+        let state = facts.domain.state;
+        let mut world = World {
+            facts,
+            on_peer: Vec::new(),
+            fuel: 0,
+        };
+        world.run(false, first, recovers);
+        assert!(
+            world.run(is_release, second, recovers) || world.run(is_release, CHANGES_MAX, false)
+        );
+        let domain = &world.facts.domain;
+        assert_eq!(
+            (domain.state, domain.disks()),
+            (state, &domain.defined.disks[..]),
+            "{first}, {second}, {variant}"
+        );
+        assert!(
+            transfers()
+                .iter()
+                .all(|it| it.is_done(domain) != is_release)
+        );
+        assert_eq!(
+            [
+                !world.facts.is_managed_by("vm-it-s"),
+                world.on_peer.is_empty()
+            ],
+            [is_release; 2]
+        );
+    }
 }

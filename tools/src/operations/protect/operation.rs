@@ -1,0 +1,123 @@
+//! Finds the operation of a guest, and recovers one that has left its guest paused.
+
+use std::path::Path;
+
+use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, Response, Verb, exit};
+use twinblk::config::is_no_domain_name;
+
+use super::checkpoint::{Checkpoint, KEY, LegacyFile};
+use super::mover::Mover;
+use super::plan::{Facts, transfers_of};
+use super::survey::Hosts;
+use crate::client::ask;
+use crate::client::orders::unexpected;
+use crate::context::{Context, Failure};
+use crate::operations::guest::disk::unfit;
+use crate::operations::task::{self, Intent, Task};
+
+/// Between the guest's UUID and the host in the subject. Paths and a hold are those of one host, so only it resumes.
+const SUBJECT_SEPARATOR: char = '@';
+
+/// Runs `work` as an operation on the guest's resource, which `resource_of` chooses.
+pub(super) fn run(
+    context: &Context,
+    kind: OperationKind,
+    domain: &str,
+    resource_of: impl Fn(&Facts) -> Result<String, ErrorReport>,
+    work: impl FnOnce(&Hosts<'_>, &Task, Facts) -> Result<u8, Failure>,
+) -> Result<u8, Failure> {
+    let hosts = Hosts::find(context)?;
+    if is_no_domain_name(domain) {
+        let what = format!("{domain} is not accepted as the name of a domain");
+        return Err(unfit(&what, "virsh looks for a domain with that id or UUID first").into());
+    }
+    let Response::Host(host) = ask(context, Verb::Host)? else {
+        return Err(unexpected().into());
+    };
+    let mut early = hosts.facts(domain)?;
+    let legacy = LegacyFile::of(Path::new(&host.state_dir), early.domain.uuid());
+    let subject = format!("{}{SUBJECT_SEPARATOR}{}", early.domain.uuid(), hosts.here);
+    early.checkpoint = legacy.read()?;
+    for it in begun(context, &subject)? {
+        early.checkpoint = task::data_of(&it, KEY)?.or(early.checkpoint);
+    }
+    let resource = resource_of(&early)?;
+    task::run(
+        context,
+        Intent::new(kind, &resource).subject(&subject),
+        |task| {
+            if !context.dry_run && !task.is_recorded() {
+                let what = format!("the daemon of {} is too old for this command", hosts.here);
+                let report =
+                    ErrorReport::new(ErrorId::BadRequest, what, "it cannot record an operation");
+                return Err(report.next("twinadm reexec").into());
+            }
+            if let Some(checkpoint) = legacy.read()? {
+                checkpoint.save(task)?;
+                if !context.dry_run {
+                    legacy.remove()?;
+                }
+            }
+            // This may have waited for an operation that has changed the files or the guest.
+            let hosts = Hosts::find(context)?;
+            let facts = Facts {
+                checkpoint: task.data(KEY)?,
+                ..hosts.facts(domain)?
+            };
+            // The exclusion covers one resource, and another command may have chosen a different one for this guest.
+            let has_rival = begun(context, &subject)?
+                .iter()
+                .any(|it| it.resource != resource);
+            if has_rival || resource_of(&facts)? != resource {
+                let what = format!("{domain} is left to another command");
+                let report = ErrorReport::new(
+                    ErrorId::Busy,
+                    what,
+                    "that one has chosen another resource for it",
+                );
+                return Err(report
+                    .next("twinadm tasks")
+                    .next("then run the command again")
+                    .into());
+            }
+            work(&hosts, task, facts)
+        },
+    )
+}
+
+/// The operations on this subject that run, or have something to resume.
+fn begun(context: &Context, subject: &str) -> Result<Vec<Operation>, ErrorReport> {
+    let mut all = task::unfinished(context)?;
+    all.retain(|it| it.subject == subject && (!it.is_interrupted() || it.data.contains_key(KEY)));
+    Ok(all)
+}
+
+/// Resumes the guest that an interrupted operation has paused, or stops the QEMU that it has started only to copy.
+///
+/// # Errors
+/// If the guest has to stay paused for now.
+pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
+    task::run(context, Intent::recovery(operation), |task| {
+        let Some(mut checkpoint) = task.data::<Checkpoint>(KEY)? else {
+            task.set_undo(&[])?;
+            return Ok(exit::OK);
+        };
+        let hosts = Hosts::find(context)?;
+        let uuid = operation
+            .subject
+            .split(SUBJECT_SEPARATOR)
+            .next()
+            .unwrap_or_default();
+        match hosts.facts(uuid) {
+            Ok(facts) => {
+                let mut pivoted = transfers_of(&facts, &checkpoint);
+                pivoted.retain(|it| it.is_done(&facts.domain));
+                Mover::new(&hosts, task, &facts, &mut checkpoint).run(&pivoted)?;
+            }
+            Err(report) if report.id == ErrorId::NoSuchGuest.code() => checkpoint.hold = None,
+            Err(report) => return Err(report.into()),
+        }
+        checkpoint.save(task)?;
+        Ok(exit::OK)
+    })
+}
