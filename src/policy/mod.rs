@@ -12,6 +12,7 @@ pub mod newer_data;
 #[cfg(feature = "daemon")]
 pub(crate) mod operations;
 pub mod ownership;
+pub mod preconditions;
 #[cfg(feature = "daemon")]
 pub(crate) mod readiness;
 pub mod succession;

@@ -42,6 +42,7 @@ mod status;
 mod status_report;
 pub mod text;
 mod time;
+mod unmet;
 pub mod version;
 mod what_if;
 mod why;
@@ -91,6 +92,7 @@ pub use status::{
 };
 pub use status_report::StatusReport;
 pub use time::{rfc3339_millis, rfc3339_seconds, unix_seconds};
+pub use unmet::{PairWork, Unmet};
 pub use what_if::{FateKind, FateReport, WHAT_IF_SCHEMA, WhatIfReport};
 pub use why::{
     BallotReport, GrantReport, LeaseReport, PeerReport, PreconditionReport, QUORUM_SCHEMA,

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use replicator::admin::{ErrorId, ErrorReport, PairWork, Unmet};
+use replicator::engine::Snapshot;
 use replicator::types::NodeId;
 
 use super::role::pre_promote::quote_hook;
@@ -15,6 +16,7 @@ use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::report::no_good_copy::steps_without_copy;
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
+use crate::policy::preconditions;
 
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("there is no resource {name}");
@@ -66,18 +68,48 @@ pub(crate) fn holds_no_data(settings: &Settings) -> ErrorReport {
 }
 
 pub(crate) fn check_peer(settings: &Settings, peer: Option<&str>) -> Result<(), ErrorReport> {
-    let known = settings.peer_name();
-    match peer {
-        Some(name) if name != known => {
-            let what = format!("{name} is not the peer of {}", settings.name());
-            Err(ErrorReport::new(
-                ErrorId::NoSuchPart,
-                what,
-                format!("its peer is {known}"),
-            ))
-        }
-        _ => Ok(()),
-    }
+    require(
+        settings,
+        "",
+        preconditions::known_peer(peer, settings.peer_name()),
+    )
+}
+
+/// Refuses a command for the resource `name` if a precondition is not met.
+pub(crate) fn require(
+    settings: &Settings,
+    name: &str,
+    unmet: Option<Unmet<'_>>,
+) -> Result<(), ErrorReport> {
+    unmet.map_or(Ok(()), |it| {
+        Err(it.report(name, settings.name(), settings.peer_name()))
+    })
+}
+
+/// Refuses unless this node is Primary, and its peer mirrors it.
+pub(crate) fn check_mirrored(
+    settings: &Settings,
+    resource: &ResourceConfig,
+    engine: &Snapshot,
+    work: PairWork,
+) -> Result<(), ErrorReport> {
+    let disks = [engine.disk, engine.peer_disk];
+    let unmet = preconditions::mirrored(
+        work,
+        engine.role,
+        engine.connection,
+        engine.replication,
+        disks,
+    );
+    require(settings, &resource.name, unmet)
+}
+
+pub(crate) fn check_volume(
+    resource: &ResourceConfig,
+    volume: Option<u16>,
+) -> Result<(), ErrorReport> {
+    let unmet = preconditions::known_volume(volume, resource.volumes.iter().map(|it| it.id.0));
+    unmet.map_or(Ok(()), |it| Err(it.report(&resource.name, "", "")))
 }
 
 /// Refuses unless the resource runs here.
@@ -86,14 +118,17 @@ pub(crate) fn check_running(
     board: &Board,
     resource: &ResourceConfig,
 ) -> Result<(), ErrorReport> {
-    let what = format!("{} is not up on {}", resource.name, settings.name());
-    let (why, next) = match board.presence(resource) {
-        Presence::Running => return Ok(()),
-        Presence::Away => ("it has no disk and no connection here", ""),
-        Presence::Leaving => (errors::STILL_LEAVING, "fix the disk, then: "),
-    };
-    let next = format!("{next}twinadm up {}", resource.name);
-    Err(ErrorReport::new(ErrorId::NotUp, what, why).next(next))
+    let name = &resource.name;
+    let not_up = || require(settings, name, Some(Unmet::NotUp));
+    match board.presence(resource) {
+        Presence::Running => Ok(()),
+        Presence::Away => not_up(),
+        Presence::Leaving => not_up().map_err(|report| ErrorReport {
+            why: errors::STILL_LEAVING.to_owned(),
+            next: vec![format!("fix the disk, then: twinadm up {name}")],
+            ..report
+        }),
+    }
 }
 
 /// Turns the controller's answer to an order into what the client sees.

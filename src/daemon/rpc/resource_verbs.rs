@@ -11,7 +11,7 @@ use crate::config::ResourceConfig;
 use crate::controller::Order;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::backup::backup_done;
-use crate::daemon::commands::checks::{check_peer, find_resource};
+use crate::daemon::commands::checks::{check_peer, check_volume, find_resource};
 use crate::daemon::commands::disk::attach::{attach, detach};
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::guest::receive::release_guest;
@@ -329,18 +329,4 @@ fn resource_or_new(
         adjust(settings, board, quorum, shards, Some(name), false)?;
     }
     find_resource(settings, name)
-}
-
-fn check_volume(resource: &ResourceConfig, volume: Option<u16>) -> Result<(), ErrorReport> {
-    match volume {
-        Some(wanted) if resource.volumes.iter().all(|known| known.id.0 != wanted) => {
-            let what = format!("{} has no volume {wanted}", resource.name);
-            Err(ErrorReport::new(
-                ErrorId::NoSuchPart,
-                what,
-                "it is not configured",
-            ))
-        }
-        _ => Ok(()),
-    }
 }

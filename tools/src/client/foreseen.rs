@@ -1,17 +1,54 @@
-//! Predicts from the status what the daemon would refuse, so that a dry run says so instead of listing steps
-//! that would never be taken. Pure. What depends on the other voters, or on clients that may still leave,
-//! only the daemon can find out.
+//! Finds in the status what the daemon would refuse, so that a dry run says so instead of listing steps. Pure.
+//!
+//! Preconditions are the daemon's own. What its controller, mapper and disks decide is only estimated, in clear cases.
 
 use replicator::admin::text::size;
-use replicator::admin::{ErrorId, ErrorReport, PeerStatus, ResourceStatus, Verb};
+use replicator::admin::{ErrorId, ErrorReport, PairWork, PeerStatus, ResourceStatus, Unmet, Verb};
 use replicator::types::{ConnectionState, DiskState, Role};
+use twinblk::policy::preconditions;
 
 /// The refusal that `node` would give to an order about this resource, if it can be predicted.
 pub(crate) fn refusal(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
-    let early = [unknown_name, not_up, not_mirrored, wrong_way];
-    if let Some(report) = early.iter().find_map(|it| it(verb, node, resource)) {
-        return Some(report);
+    let checks = [unknown_name, not_up, unmet, estimate];
+    checks.iter().find_map(|it| it(verb, node, resource))
+}
+
+/// The refusal for a precondition about roles and replicas, from the node that would carry out the order.
+fn unmet(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
+    let (name, role, peer) = (&resource.name, resource.role?, resource.peers.first()?);
+    let here = |it: Unmet<'_>| it.report(name, node, &peer.node);
+    let there = |it: Unmet<'_>| it.report(name, &peer.node, node);
+    let is_served_there = role != Role::Primary && peer.role == Role::Primary;
+    let mirrored = |work| {
+        let (own, theirs) = (resource.volumes.first()?.disk?, peer.volumes.first()?);
+        preconditions::mirrored(
+            work,
+            role,
+            peer.connection,
+            theirs.replication,
+            [own, theirs.disk],
+        )
+    };
+    match verb {
+        Verb::Verify {
+            stop: false, keep, ..
+        } => match is_served_there {
+            true => preconditions::repair(keep.as_deref(), &peer.node).map(there),
+            false => mirrored(PairWork::Verify)
+                .or(preconditions::repair(keep.as_deref(), node))
+                .map(here),
+        },
+        Verb::Resize { .. } if !is_served_there => mirrored(PairWork::Resize).map(here),
+        Verb::Invalidate { .. } => preconditions::invalidate(role).map(here),
+        Verb::InvalidateRemote { .. } => preconditions::invalidate(peer.role).map(there),
+        Verb::SuspendIo { .. } if role != Role::Primary => {
+            Some(here(preconditions::suspend_on_secondary(is_served_there)))
+        }
+        _ => None,
     }
+}
+
+fn estimate(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
     let name = &resource.name;
     let serves = resource.role == Some(Role::Primary);
     // If its own disk has failed, or was detached since, guests use the peer's data.
@@ -33,189 +70,12 @@ pub(crate) fn refusal(verb: &Verb, node: &str, resource: &ResourceStatus) -> Opt
             let report = ErrorReport::new(ErrorId::LastGoodCopy, what, why);
             Some(report.next(format!("twinadm wait-sync {name}")))
         }
-        Verb::VolumeDel { volume, .. } if resource.view.is_some() && !resource.held => {
-            let what = format!("{name}/{volume} is not removed");
-            let why = format!("a node serves {name}, or may begin to");
-            let report = ErrorReport::new(ErrorId::StillServed, what, why);
-            let primary = resource.view_primary.as_deref().unwrap_or(node);
-            Some(report.next(format!("twinadm secondary {name} --node {primary}")))
-        }
-        Verb::Invalidate { from, .. } if serves => {
-            let what = format!("refusing `invalidate {name} --from {from}` on {node}");
-            Some(served_here(what, node, resource))
-        }
-        Verb::InvalidateRemote { peer, .. } if primary_there(resource) == Some(peer.as_str()) => {
-            let what = format!("refusing `invalidate {name} --from {node}` on {peer}");
-            let why = format!("{peer} is Primary: its guests read and write this data");
-            let report = ErrorReport::new(ErrorId::LastGoodCopy, what, why);
-            let step = format!("twinadm move {name} {node}, then run the command again");
-            Some(report.next(step))
-        }
         Verb::Map { .. } if !serves => {
             let (what, why) = (
                 format!("{name} is not mapped on {node}"),
                 "this node is not its Primary",
             );
             Some(ErrorReport::new(ErrorId::NotServedHere, what, why))
-        }
-        Verb::SuspendIo { .. } if !serves => {
-            let what = format!("no writes to {name} are held on {node}");
-            let Some(peer) = primary_there(resource) else {
-                let why = format!("{node} is not Primary, so no guest writes here");
-                return Some(ErrorReport::new(ErrorId::NoPrimary, what, why));
-            };
-            let why = format!("{peer} is Primary, so guests write there");
-            let report = ErrorReport::new(ErrorId::PeerIsPrimary, what, why);
-            Some(report.next(format!("run the command with --node {peer}")))
-        }
-        _ => None,
-    }
-}
-
-/// The peer that serves the resource.
-fn primary_there(resource: &ResourceStatus) -> Option<&str> {
-    let mut peers = resource.peers.iter();
-    let peer = peers.find(|peer| peer.role == Role::Primary)?;
-    Some(&peer.node)
-}
-
-/// Whether guests of this Primary could go on with a peer's disks.
-fn is_mirrored(resource: &ResourceStatus) -> bool {
-    let is_whole = |peer: &PeerStatus| {
-        let mut disks = peer.volumes.iter().map(|volume| volume.disk);
-        peer.connection == ConnectionState::Connected && disks.all(|it| it == DiskState::UpToDate)
-    };
-    resource.peers.iter().any(is_whole)
-}
-
-/// The refusal of an order that names a node, a peer or a volume which does not exist.
-fn unknown_name(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
-    let name = &resource.name;
-    let is_peer = |wanted: &str| resource.peers.iter().any(|it| it.node == wanted);
-    let has_volume = |wanted: u16| resource.volumes.iter().any(|it| it.volume == wanted);
-    let refused = |id, what: String| Some(ErrorReport::new(id, what, "it is not configured"));
-    match verb {
-        Verb::Connect {
-            peer: Some(peer), ..
-        }
-        | Verb::Disconnect {
-            peer: Some(peer), ..
-        }
-        | Verb::Invalidate { from: peer, .. }
-        | Verb::InvalidateRemote { peer, .. }
-            if !is_peer(peer) =>
-        {
-            let what = format!("{peer} is not the peer of {node}");
-            refused(ErrorId::NoSuchPart, what)
-        }
-        Verb::Attach {
-            volume: Some(volume),
-            ..
-        }
-        | Verb::Detach {
-            volume: Some(volume),
-            ..
-        }
-        | Verb::Resize {
-            volume: Some(volume),
-            ..
-        }
-        | Verb::VolumeDel { volume, .. }
-            if !has_volume(*volume) =>
-        {
-            refused(
-                ErrorId::NoSuchPart,
-                format!("{name} has no volume {volume}"),
-            )
-        }
-        Verb::Move { to, .. }
-        | Verb::Verify {
-            keep: Some(to),
-            stop: false,
-            ..
-        } if to != node && !is_peer(to) => {
-            refused(ErrorId::NoSuchNode, format!("there is no data node {to}"))
-        }
-        _ => None,
-    }
-}
-
-/// The refusal of an order that a resource takes only while it is up on `node`.
-fn not_up(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
-    let needs_it = match verb {
-        Verb::Attach { .. }
-        | Verb::Detach { .. }
-        | Verb::Connect { .. }
-        | Verb::Disconnect { .. }
-        | Verb::Primary { .. }
-        | Verb::Secondary { .. }
-        | Verb::Verify { .. }
-        | Verb::Resize { .. }
-        | Verb::Invalidate { .. }
-        | Verb::PauseSync { .. }
-        | Verb::ResumeSync { .. }
-        | Verb::Resync { .. }
-        | Verb::ResyncFirst { .. }
-        | Verb::SuspendIo { .. }
-        | Verb::ResumeIo { .. } => true,
-        Verb::Move { to, .. } => to == node,
-        _ => false,
-    };
-    if resource.up || !needs_it {
-        return None;
-    }
-    let name = &resource.name;
-    let what = format!("{name} is not up on {node}");
-    let why = "it has no disk and no connection here";
-    let report = ErrorReport::new(ErrorId::NotUp, what, why);
-    Some(report.next(format!("twinadm up {name}")))
-}
-
-/// The refusal of an order that only a Primary with a connected peer can carry out.
-fn not_mirrored(verb: &Verb, _node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
-    let name = &resource.name;
-    let what = match verb {
-        Verb::Verify { stop: false, .. } => format!("{name} is not compared"),
-        Verb::Resize { .. } => format!("{name} is not resized"),
-        _ => return None,
-    };
-    let mut peers = resource.peers.iter();
-    if resource.role == Some(Role::Primary) {
-        let away = peers.find(|it| it.connection != ConnectionState::Connected)?;
-        let why = format!("{} is not connected", away.node);
-        let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
-        return Some(report.next(format!("twinadm connect {name}")));
-    }
-    if peers.any(|it| it.role == Role::Primary) {
-        return None;
-    }
-    let why = "only the Primary can do this, and as far as is known here no node is Primary";
-    Some(ErrorReport::new(ErrorId::NoPrimary, what, why))
-}
-
-/// The refusal of a repair that would keep the other copy, and of a size that would cut data off.
-fn wrong_way(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
-    let name = &resource.name;
-    match verb {
-        Verb::Verify {
-            keep: Some(keep),
-            stop: false,
-            ..
-        } => {
-            let serves = resource.role == Some(Role::Primary);
-            let there = primary_there(resource).filter(|_| !serves);
-            let primary = there.unwrap_or(node);
-            if keep == primary {
-                return None;
-            }
-            let what = format!("{name} is not repaired");
-            let why = format!(
-                "{primary} is Primary, so its blocks would be written over those of {keep}"
-            );
-            let report = ErrorReport::new(ErrorId::WouldDiscard, what, why);
-            Some(report.next(format!(
-                "twinadm move {name} {keep}, then run the command again"
-            )))
         }
         Verb::Resize {
             size: Some(wanted),
@@ -241,18 +101,77 @@ fn wrong_way(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<Error
     }
 }
 
-/// The refusal of an order that would take away data which guests are using.
-fn served_here(what: String, node: &str, resource: &ResourceStatus) -> ErrorReport {
-    let why = format!("{node} is Primary: its guests read and write this data");
-    let moves = resource.peers.first().map(|peer| {
-        let (name, peer) = (&resource.name, &peer.node);
-        format!("twinadm move {name} {peer}, then run the command again")
-    });
-    let report = ErrorReport::new(ErrorId::LastGoodCopy, what, why);
-    match moves {
-        Some(moves) => report.next(moves),
-        None => report,
-    }
+/// The peer that serves the resource.
+fn primary_there(resource: &ResourceStatus) -> Option<&str> {
+    let mut peers = resource.peers.iter();
+    let peer = peers.find(|peer| peer.role == Role::Primary)?;
+    Some(&peer.node)
+}
+
+/// Whether guests of this Primary could go on with a peer's disks.
+fn is_mirrored(resource: &ResourceStatus) -> bool {
+    let is_whole = |peer: &PeerStatus| {
+        let mut disks = peer.volumes.iter().map(|volume| volume.disk);
+        peer.connection == ConnectionState::Connected && disks.all(|it| it == DiskState::UpToDate)
+    };
+    resource.peers.iter().any(is_whole)
+}
+
+/// The refusal of an order that names a node, a peer or a volume which does not exist.
+fn unknown_name(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
+    let known = resource.peers.first().map_or("", |it| &it.node);
+    let volumes = resource.volumes.iter().map(|it| it.volume);
+    let unmet = match verb {
+        Verb::Connect { peer, .. } | Verb::Disconnect { peer, .. } => {
+            preconditions::known_peer(peer.as_deref(), known)
+        }
+        Verb::Invalidate { from: peer, .. } | Verb::InvalidateRemote { peer, .. } => {
+            preconditions::known_peer(Some(peer), known)
+        }
+        Verb::Attach { volume, .. } | Verb::Detach { volume, .. } | Verb::Resize { volume, .. } => {
+            preconditions::known_volume(*volume, volumes)
+        }
+        Verb::VolumeDel { volume, .. } => preconditions::known_volume(Some(*volume), volumes),
+        Verb::Move { to, .. }
+        | Verb::Verify {
+            keep: Some(to),
+            stop: false,
+            ..
+        } if to != node && to != known => {
+            let what = format!("there is no data node {to}");
+            return Some(ErrorReport::new(
+                ErrorId::NoSuchNode,
+                what,
+                "it is not configured",
+            ));
+        }
+        _ => None,
+    };
+    Some(unmet?.report(&resource.name, node, known))
+}
+
+/// The refusal of an order that a resource takes only while it is up on `node`.
+fn not_up(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {
+    let needs_it = match verb {
+        Verb::Attach { .. }
+        | Verb::Detach { .. }
+        | Verb::Connect { .. }
+        | Verb::Disconnect { .. }
+        | Verb::Primary { .. }
+        | Verb::Secondary { .. }
+        | Verb::Verify { .. }
+        | Verb::Resize { .. }
+        | Verb::Invalidate { .. }
+        | Verb::PauseSync { .. }
+        | Verb::ResumeSync { .. }
+        | Verb::Resync { .. }
+        | Verb::ResyncFirst { .. }
+        | Verb::SuspendIo { .. }
+        | Verb::ResumeIo { .. } => true,
+        Verb::Move { to, .. } => to == node,
+        _ => false,
+    };
+    (needs_it && !resource.up).then(|| Unmet::NotUp.report(&resource.name, node, ""))
 }
 
 #[cfg(test)]
@@ -416,6 +335,20 @@ mod tests {
         assert_eq!(id(&invalidate_remote, here), None);
         assert_eq!(id(&suspend, there), refused("E0412"));
         assert_eq!(id(&suspend, here), None);
+        let mut two = here.clone();
+        two.volumes.push(here.volumes[0].clone());
+        two.volumes[1].volume = 1;
+        assert_eq!(
+            id(
+                &Verb::VolumeDel {
+                    resource: name(),
+                    volume: 1
+                },
+                &two
+            ),
+            None,
+            "it leaves while the rest is served"
+        );
         assert_eq!(id(&detach, here), None, "the peer's disk serves");
         let mut alone = here.clone();
         alone.peers[0].volumes[0].disk = DiskState::Outdated;

@@ -16,6 +16,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::settings::Settings;
+use crate::policy::preconditions;
 
 /// Keeps orders of the other kind from beginning. An order holds it until its end.
 pub(crate) struct Passing<'a> {
@@ -178,16 +179,10 @@ fn check_serves(
 }
 
 fn no_longer_primary(settings: &Settings, board: &Board, resource: &ResourceConfig) -> ErrorReport {
-    let (name, node) = (&resource.name, settings.name());
-    let peer = settings.peer_name();
-    let what = format!("no writes to {name} are held on {node}");
-    if board.engine(resource, |it| it.peer_role == Role::Primary) {
-        let why = format!("{peer} is Primary, so guests write there");
-        let report = ErrorReport::new(ErrorId::PeerIsPrimary, what, why);
-        return report.next(format!("run the command with --node {peer}"));
-    }
-    let why = format!("{node} is not Primary, so no guest writes here");
-    ErrorReport::new(ErrorId::NoPrimary, what, why)
+    let unmet = preconditions::suspend_on_secondary(
+        board.engine(resource, |it| it.peer_role == Role::Primary),
+    );
+    unmet.report(&resource.name, settings.name(), settings.peer_name())
 }
 
 pub(crate) fn pass<'a>(

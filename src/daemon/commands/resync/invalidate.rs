@@ -13,12 +13,13 @@ use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceI
 
 use crate::config::{ResourceConfig, size_text};
 use crate::controller::PeerClaim;
-use crate::daemon::commands::checks::{check_peer, check_running, find_resource};
+use crate::daemon::commands::checks::{check_peer, check_running, find_resource, require};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
+use crate::policy::preconditions;
 
 /// How long to wait for a record that had begun when the order was taken back.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);
@@ -166,14 +167,7 @@ fn check_may_invalidate(
     let (name, node) = (&resource.name, settings.name());
     let engine = &known.engine;
     let refuse = |id, why: String| Err(ErrorReport::new(id, refusing(settings, name, from), why));
-    if engine.role == Role::Primary {
-        let why = format!("{node} is Primary: its guests read and write this data");
-        let report = ErrorReport::new(ErrorId::LastGoodCopy, refusing(settings, name, from), why);
-        return Err(report
-            .next(format!("twinadm secondary {name}"))
-            .next(format!("then, on {from}: twinadm primary {name}"))
-            .next(format!("then: twinadm invalidate {name} --from {from}")));
-    }
+    require(settings, name, preconditions::invalidate(engine.role))?;
     if matches!(
         engine.disk,
         DiskState::Diskless | DiskState::Attaching | DiskState::Detaching | DiskState::Failed

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, LastVerify, Request, Verb};
+use replicator::admin::{ErrorId, ErrorReport, LastVerify, PairWork, Request, Unmet, Verb};
 use replicator::engine::{AdminRequest, Snapshot, VerifyOrder};
-use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
+use replicator::types::{ReplicationState, Role};
 
 use crate::config::ResourceConfig;
-use crate::daemon::commands::checks::{check_running, find_resource};
+use crate::daemon::commands::checks::{check_mirrored, check_running, find_resource, require};
 use crate::daemon::commands::role::move_resource::no_such_node;
 use crate::daemon::commands::volume::delete::has_left;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
@@ -16,6 +16,7 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::policy::preconditions;
 
 /// What a `verify` order asks for.
 pub(crate) enum Compare {
@@ -69,12 +70,7 @@ fn check_good_copy(
         "if {peer}'s copy is the good one: twinadm move {name} {peer}, then run this command there"
     );
     match keep {
-        Some(keep) if keep == own => Ok(()),
-        Some(keep) => {
-            let why =
-                format!("{own} is Primary, so its blocks would be written over those of {keep}");
-            Err(refuse(why).next(other_way))
-        }
+        Some(_) => require(settings, name, preconditions::repair(keep, own)),
         None if found_by_peer(peers, resource) => {
             let why = format!(
                 "{peer} may know of differences from when it was Primary, and {own}'s blocks would now be \
@@ -148,7 +144,7 @@ fn start_verify(
             .next(format!("twinadm verify {name} --stop"))
             .next("then run the command again"));
     }
-    check_may_verify(settings, resource, &engine)?;
+    check_mirrored(settings, resource, &engine, PairWork::Verify)?;
     if let Compare::Repair(keep) = work {
         check_good_copy(settings, peers, resource, keep.as_deref())?;
     }
@@ -164,40 +160,10 @@ fn start_verify(
     })?;
     let engine = newest(board, resource).ok_or_else(|| no_answer(resource))?;
     if !has_begun(&engine) {
-        check_may_verify(settings, resource, &engine)?;
+        check_mirrored(settings, resource, &engine, PairWork::Verify)?;
         return Err(no_answer(resource));
     }
     done(true, format!("{name} is being compared{word}"))
-}
-
-fn check_may_verify(
-    settings: &Settings,
-    resource: &ResourceConfig,
-    engine: &Snapshot,
-) -> Result<(), ErrorReport> {
-    let name = &resource.name;
-    let peer = settings.peer_name();
-    if engine.role != Role::Primary {
-        let why = "only the Primary can compare, and as far as is known here no node is Primary";
-        return Err(ErrorReport::new(ErrorId::NoPrimary, refusing(name), why));
-    }
-    if engine.connection != ConnectionState::Connected {
-        let why = format!("{peer} is not connected");
-        let report = ErrorReport::new(ErrorId::NodeUnreachable, refusing(name), why);
-        return Err(report
-            .next(format!("twinadm connect {name}"))
-            .next(format!("then: twinadm wait-connect {name}")));
-    }
-    let whole = engine.disk == DiskState::UpToDate && engine.peer_disk == DiskState::UpToDate;
-    if !whole || engine.replication != ReplicationState::Established {
-        let why = format!(
-            "both replicas must be up to date: here {}, on {peer} {}",
-            engine.disk, engine.peer_disk
-        );
-        let report = ErrorReport::new(ErrorId::NotUpToDate, refusing(name), why);
-        return Err(until_in_sync(settings, report, resource, engine));
-    }
-    Ok(())
 }
 
 /// Adds to a refusal of the Primary how both replicas become up to date. One without a disk never does by itself.
@@ -207,15 +173,11 @@ pub(crate) fn until_in_sync(
     resource: &ResourceConfig,
     engine: &Snapshot,
 ) -> ErrorReport {
-    let name = &resource.name;
-    let peer = settings.peer_name();
-    let is_away = |disk| matches!(disk, DiskState::Diskless | DiskState::Failed);
-    let report = match (is_away(engine.disk), is_away(engine.peer_disk)) {
-        (true, _) => report.next(format!("twinadm attach {name}")),
-        (false, true) => report.next(format!("on {peer}: twinadm attach {name}")),
-        (false, false) => report,
-    };
-    report.next(format!("twinadm wait-sync {name}"))
+    let unmet = Unmet::NotInSync(PairWork::Verify, [engine.disk, engine.peer_disk]);
+    unmet
+        .advice(&resource.name, settings.peer_name())
+        .into_iter()
+        .fold(report, ErrorReport::next)
 }
 
 fn await_verify(

@@ -6,18 +6,15 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use replicator::admin::text::{self, quoted};
-use replicator::admin::{ErrorId, ErrorReport, Request, Response, RoomReport, Verb};
+use replicator::admin::{ErrorId, ErrorReport, PairWork, Request, Response, RoomReport, Verb};
 use replicator::engine::{AdminRequest, GrowEnd, GrowReport, Room, Snapshot};
 use replicator::io::clock;
 use replicator::meta::Layout;
-use replicator::types::{
-    BLOCK_LEN, BlockCount, ByteLen, ConnectionState, DiskState, ReplicationState, Role,
-};
+use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, DiskState};
 
 use super::add;
 use crate::config::{ResourceConfig, VolumeConfig, size_text};
-use crate::daemon::commands::checks::{check_running, find_resource};
-use crate::daemon::commands::resync::verify::until_in_sync;
+use crate::daemon::commands::checks::{check_mirrored, check_running, find_resource};
 use crate::daemon::commands::role::first_primary::{self, give_way};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
@@ -292,33 +289,10 @@ pub(crate) fn check_may_resize(
     engine: &Snapshot,
     what: &str,
 ) -> Result<(), ErrorReport> {
-    let name = &resource.name;
-    let peer = settings.peer_name();
-    if engine.role != Role::Primary {
-        let why = "only the Primary can resize, and as far as is known here no node is Primary";
-        return Err(ErrorReport::new(ErrorId::NoPrimary, what, why));
-    }
-    if engine.connection != ConnectionState::Connected {
-        let why = format!("{peer} is not connected, and both nodes must have the space");
-        let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
-        return Err(report
-            .next(format!("twinadm connect {name}"))
-            .next(format!("then: twinadm wait-connect {name}")));
-    }
-    let whole = engine.disk == DiskState::UpToDate && engine.peer_disk == DiskState::UpToDate;
-    let mirrors = matches!(
-        engine.replication,
-        ReplicationState::Established | ReplicationState::VerifyS
-    );
-    if !whole || !mirrors {
-        let why = format!(
-            "both replicas must be up to date: here {}, on {peer} {}",
-            engine.disk, engine.peer_disk
-        );
-        let report = ErrorReport::new(ErrorId::NotUpToDate, what, why);
-        return Err(until_in_sync(settings, report, resource, engine));
-    }
-    Ok(())
+    check_mirrored(settings, resource, engine, PairWork::Resize).map_err(|report| ErrorReport {
+        what: what.to_owned(),
+        ..report
+    })
 }
 
 pub(crate) fn snapshot_of(
