@@ -32,9 +32,25 @@ use crate::operations::task::Task;
 /// How long the daemons may take to follow a new table, or its removal.
 const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const OTHER_PLACE: &str =
-    "for another place, add: --pool [NODE:]VG[/THINPOOL], or --pool [NODE:]/DIR";
-const OTHER_NAME: &str = "for another name, add: --resource NAME";
+/// A flag, and the refusals that it can avoid.
+type Advice = (&'static str, &'static [ErrorId]);
+
+const OTHER_PLACE: Advice = (
+    "for another place, add: --pool [NODE:]VG[/THINPOOL], or --pool [NODE:]/DIR",
+    &[
+        ErrorId::NoRoom,
+        ErrorId::VolumeManager,
+        ErrorId::DiskExists,
+        ErrorId::DeviceUnusable,
+        ErrorId::DeviceTooSmall,
+        ErrorId::DeviceTwice,
+        ErrorId::SystemRefused,
+    ],
+);
+const OTHER_NAME: Advice = (
+    "for another name, add: --resource NAME",
+    &[ErrorId::ResourceExists, ErrorId::DiskExists],
+);
 
 pub(super) struct Executor<'a> {
     hosts: &'a Hosts<'a>,
@@ -373,12 +389,14 @@ pub(super) fn place(source: &Source) -> &str {
     }
 }
 
-fn with_advice(failure: Failure, advice: &[&str]) -> Failure {
+fn with_advice(failure: Failure, advice: &[Advice]) -> Failure {
     match failure {
         Failure::Report(mut report) => {
-            report
-                .next
-                .extend(advice.iter().copied().map(str::to_owned));
+            for (text, ids) in advice {
+                if ids.iter().any(|it| report.id == it.code()) {
+                    report.next.push((*text).to_owned());
+                }
+            }
             Failure::Report(report)
         }
         other => other,
