@@ -1,11 +1,23 @@
 //! `resize --extend` under a running guest.
 
-use super::{DOMAIN, Hosts};
+use std::fs;
+use std::process::Stdio;
+
+use test_common::files::write_with_mode;
+
+use super::{DOMAIN, Hosts, LIMIT};
 use crate::support::cluster::{A, B, NAMES, RES, Setup};
+use crate::support::programs::wait_until;
+
+/// Runs the real `virsh`, but fails to resize, so that the daemon keeps trying while the guest is paused.
+const VIRSH: &str = r#"#!/bin/sh
+case "$*" in *block_resize*) touch "$0.resizing"; exit 1; esac
+PATH=${PATH#*:} exec virsh "$@"
+"#;
 
 #[test]
 fn an_idle_guest_sees_its_first_disk_grow() {
-    let Some(hosts) = Hosts::running(&Setup::default(), "") else {
+    let Some(mut hosts) = Hosts::running(&Setup::default().timing("relaxed"), "") else {
         return;
     };
     let (cluster, guest) = (&hosts.cluster, hosts.process(A));
@@ -28,15 +40,49 @@ fn an_idle_guest_sees_its_first_disk_grow() {
     let state = || hosts.libvirt(A).virsh(&["domstate", DOMAIN]).ok();
     assert_contains!(state(), "running");
 
-    // A pause that an operator has made stays. One that a killed daemon has left is ended.
+    // A pause that an operator has made stays.
     hosts.libvirt(A).virsh(&["suspend", DOMAIN]).ok();
     let grow = ["resize", "vm-web/0", "--size", "81MiB", "--extend"];
     cluster.adm(A, &grow).ok();
     assert_contains!(state(), "paused");
-    let pause_file = cluster.run_dir(A).join(format!("{RES}.paused"));
-    let pid = hosts.guest(A).unwrap()["pid"].to_string();
-    std::fs::write(&pause_file, pid).unwrap();
-    cluster.adm(A, &grow).ok();
-    assert_contains!(state(), "running");
+    a_killed_daemon_resumes_the_guest(&mut hosts);
+    assert_eq!(hosts.process(A), guest);
+}
+
+fn a_killed_daemon_resumes_the_guest(hosts: &mut Hosts) {
+    let is_running = |hosts: &Hosts| {
+        hosts
+            .libvirt(A)
+            .virsh(&["domstate", DOMAIN])
+            .ok()
+            .contains("running")
+    };
+    // Version 0.2.0 noted its pause in this file.
+    let pause_file = hosts.cluster.run_dir(A).join(format!("{RES}.paused"));
+    fs::write(&pause_file, hosts.guest(A).unwrap()["pid"].to_string()).unwrap();
+    let bin = hosts.cluster.dir.join("failing");
+    fs::create_dir(&bin).unwrap();
+    write_with_mode(&bin.join("virsh"), VIRSH, 0o755);
+    let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
+    hosts.cluster.kill(A);
+    hosts.cluster.start_with(A, |it| it.env("PATH", path));
+    wait_until("the old pause has ended", LIMIT, || is_running(hosts));
     assert!(!pause_file.exists());
+    hosts.cluster.wait_both_up_to_date(A);
+
+    let grow = ["resize", "vm-web/0", "--size", "82MiB", "--extend"];
+    let mut command = hosts
+        .cluster
+        .adm_command(A, &grow)
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    wait_until("the guest is paused", LIMIT, || {
+        bin.join("virsh.resizing").exists()
+    });
+    hosts.cluster.restart(A);
+    assert!(!command.wait().unwrap().success());
+    wait_until("the guest is resumed", LIMIT, || is_running(hosts));
+    hosts.cluster.wait_both_up_to_date(A);
+    assert_contains!(hosts.cluster.adm(A, &grow).exits(0), "web sees that");
 }

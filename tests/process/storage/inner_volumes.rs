@@ -2,10 +2,12 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::symlink;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use replicator::admin::OPERATION_LOCKS;
 use test_common::files::{edit, sparse_file};
 use testkit::nbd::Nbd;
 
@@ -136,8 +138,13 @@ fn inner_volumes_grow_and_leave_and_all_data_stay() {
     drop(guest);
     assert_contains!(add(&cluster, "vm-web/1", "1MiB").stderr, "from 3 on");
 
+    a_resize_excludes_other_changes(&cluster);
     extend(&cluster, 2, "2MiB").ok();
-    add(&cluster, RES, "1MiB").ok();
+    // A command that is killed once its volume has joined does not add a second one when it is repeated.
+    let [a, b] = [A, B].map(|it| format!("--pool={}:{}", NAMES[it], pool(&cluster, it).display()));
+    let words = ["volume", "add", RES, "--size=1MiB", &a, &b];
+    assert!(kill_at_request(&cluster, &words, |it| it.contains("\"finish\"")));
+    assert_contains!(add(&cluster, RES, "1MiB").exits(0), "vm-web/3 already");
     extend(&cluster, 0, "6MiB").ok();
     let file = fs::read_to_string(cluster.resource_file()).unwrap();
     let layout = "0@0B 1@4MiB 2@6MiB 0@7MiB -1@8MiB 2@12MiB 3@13MiB 0@14MiB";
@@ -178,12 +185,34 @@ fn inner_volumes_grow_and_leave_and_all_data_stay() {
     }
 }
 
-/// Runs `twinadm` on `kvm-a`, and kills it at its request number `nr`, which the daemon does not get. Returns `false`
-/// if it has fewer.
-fn kill_at_request(cluster: &Cluster, words: &[&str], nr: usize) -> bool {
+fn a_resize_excludes_other_changes(cluster: &Cluster) {
+    let others: [(usize, &[&str]); 3] = [
+        (A, &["volume", "del", "vm-web/2"]),
+        (B, &["resize", "vm-web/0", "--size=9MiB", "--extend"]),
+        (B, &["remove", RES]),
+    ];
+    let words = ["resize", "vm-web/2", "--size=2MiB", "--extend"];
+    assert!(kill_at_request(cluster, &words, |request| {
+        let is_time = request.contains("\"make\"");
+        for (node, words) in others.iter().filter(|_| is_time) {
+            let ran = cluster.adm(*node, &[*words, &["--yes", "--timeout=300ms"]].concat());
+            assert_contains!(ran.stderr, "E0546", "resize");
+        }
+        is_time
+    }));
+}
+
+/// Runs `twinadm` on `kvm-a`, and kills it at the first request for which `is_time` holds, which the daemon does not get.
+/// Returns `false` if there is none.
+fn kill_at_request(
+    cluster: &Cluster,
+    words: &[&str],
+    mut is_time: impl FnMut(&str) -> bool,
+) -> bool {
     let (real, relayed) = (cluster.run_dir(A), cluster.dir.join("relay"));
     fs::create_dir_all(&relayed).unwrap();
     fs::remove_file(relayed.join("control.sock")).ok();
+    symlink(real.join(OPERATION_LOCKS), relayed.join(OPERATION_LOCKS)).ok();
     let listener = UnixListener::bind(relayed.join("control.sock")).unwrap();
     listener.set_nonblocking(true).unwrap();
     let usual = cluster.adm_command(A, words);
@@ -196,7 +225,6 @@ fn kill_at_request(cluster: &Cluster, words: &[&str], nr: usize) -> bool {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let mut count = 0;
     let is_killed = loop {
         let next = wait_for("a request, or the end", PATIENCE, || {
             match listener.accept() {
@@ -207,13 +235,7 @@ fn kill_at_request(cluster: &Cluster, words: &[&str], nr: usize) -> bool {
         let Some(mut client) = next else { break false };
         let mut request = String::new();
         BufReader::new(&client).read_line(&mut request).unwrap();
-        // Questions change nothing, so a kill before one of them is like a kill before the next step.
-        count += usize::from(
-            !["\"status\"", "\"volume-use\""]
-                .iter()
-                .any(|it| request.contains(it)),
-        );
-        if count == nr {
+        if is_time(&request) {
             child.kill().unwrap();
             break true;
         }
@@ -235,7 +257,14 @@ fn a_resize_that_was_killed_at_any_step_is_finished_by_the_same_command() {
         *size += 8192;
         let (name, size) = (format!("{RES}/{volume}"), size.to_string());
         let words = ["resize", &name, "--size", &size, "--extend"];
-        if !kill_at_request(&cluster, &words, nr) {
+        let mut count = 0;
+        let is_time = |request: &str| {
+            // These change no volume, so a kill before one of them is like a kill before the next step.
+            let harmless = [":\"status\"", ":\"volume-use\"", ":\"operation\""];
+            count += usize::from(!harmless.iter().any(|it| request.contains(it)));
+            count == nr
+        };
+        if !kill_at_request(&cluster, &words, is_time) {
             break;
         }
         steps = nr;
