@@ -11,6 +11,8 @@
 #[cfg(feature = "identity")]
 pub mod bad_sectors;
 #[cfg(feature = "identity")]
+pub mod config_editor;
+#[cfg(feature = "identity")]
 pub mod disk_identity;
 #[cfg(feature = "identity")]
 pub mod disk_owner;

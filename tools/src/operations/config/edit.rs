@@ -1,11 +1,15 @@
 //! Edits the tables of a resource in its file. Comments, order and spelling of everything else stay as they are.
+//!
+//! Edits are collected without a lock, and replayed under that of [`ConfigEditor`] on the text that the file has then.
 
 use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport};
 use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, TableLike, Value};
-use twinblk::config::{Config, Diagnostic, Earlier, SourceFile, load_usable, parse, read_source};
-use twinblk::host::output_file::replace_text;
+use twinblk::config::{
+    Config, Diagnostic, Difference, Earlier, ResourceConfig, SourceFile, load_usable, parse,
+};
+use twinblk::host::config_editor::ConfigEditor;
 
 use crate::client::local::no_such_resource;
 
@@ -20,9 +24,36 @@ pub(crate) enum Table<'a> {
     Volume(&'a str, u16),
 }
 
+impl<'a> Table<'a> {
+    /// The same table of the resource `name`.
+    fn of(self, name: &str) -> Table<'_> {
+        match self {
+            Self::Resource(_) => Table::Resource(name),
+            Self::Guest(_) => Table::Guest(name),
+            Self::Volume(_, id) => Table::Volume(name, id),
+        }
+    }
+
+    fn resource(self) -> &'a str {
+        let (Self::Resource(name) | Self::Guest(name) | Self::Volume(name, _)) = self;
+        name
+    }
+}
+
+/// An edit of the resource that the file was opened for.
+#[derive(Debug)]
+enum Edit {
+    Set(Table<'static>, String, Box<Value>),
+    Remove(Table<'static>),
+}
+
 /// A configuration file with edits that are not saved yet.
 #[derive(Debug)]
 pub(crate) struct ConfigFile {
+    config_dir: PathBuf,
+    /// The resource as it was read.
+    original: ResourceConfig,
+    edits: Vec<Edit>,
     /// All valid files, as they were read.
     sources: Vec<SourceFile>,
     /// Index of this one among them.
@@ -43,13 +74,17 @@ impl ConfigFile {
             document.get("resource")?.get(resource)?;
             Some((own, document))
         });
-        let Some((own, document)) = found else {
+        let original = usable.checked.config.resource(resource).cloned();
+        let Some(((own, document), original)) = found.zip(original) else {
             return Err(match usable.refusal_of(resource) {
                 Some(file) => first_error(&file.errors),
                 None => no_such_resource(resource),
             });
         };
         Ok(Self {
+            config_dir: config_dir.to_owned(),
+            original,
+            edits: Vec::new(),
             path: PathBuf::from(&usable.files[own].path),
             sources: usable.files,
             own,
@@ -72,9 +107,13 @@ impl ConfigFile {
         if self.table(table).is_none() {
             self.create(table);
         }
-        let (Table::Resource(name) | Table::Guest(name) | Table::Volume(name, _)) = table;
+        let (name, mut value) = (table.resource(), value.into());
+        self.edits.push(Edit::Set(
+            table.of(""),
+            key.to_owned(),
+            Box::new(value.clone()),
+        ));
         let table = self.table(table).ok_or_else(|| no_such_resource(name))?;
-        let mut value = value.into();
         match table.get_mut(key).and_then(Item::as_value_mut) {
             Some(old) if old.is_str() && old.as_str() == value.as_str() => {}
             Some(old) => {
@@ -88,6 +127,7 @@ impl ConfigFile {
 
     /// Removes a table; returns whether it was there.
     pub(crate) fn remove_table(&mut self, table: Table<'_>) -> bool {
+        self.edits.push(Edit::Remove(table.of("")));
         self.keeping_comments(|file| match table {
             Table::Resource(name) => file.resources()?.remove(name).map(drop),
             Table::Guest(name) => file.resource(name)?.remove("guest").map(drop),
@@ -113,25 +153,46 @@ impl ConfigFile {
 
     /// Checks the edits and writes them, whole or not at all. Returns whether there were any.
     pub(crate) fn save(self) -> Result<bool, ErrorReport> {
-        let text = self.document.to_string();
-        if text == self.unedited {
+        if self.document.to_string() == self.unedited {
             return Ok(false);
         }
-        self.check()?;
-        let (read, path) = (&self.sources[self.own], self.path.display());
-        let what = format!("{path} cannot be written");
-        if !read_source(read.kind, &self.path).is_ok_and(|now| now.text == read.text) {
-            let why = "somebody else has changed it meanwhile";
+        let editor = ConfigEditor::lock(&self.config_dir)?;
+        let name = &self.original.name;
+        let mut now = Self::of_resource(&self.config_dir, name)?;
+        for edit in self.edits {
+            match edit {
+                Edit::Set(table, key, value) => now.set(table.of(name), &key, *value)?,
+                Edit::Remove(table) => _ = now.remove_table(table.of(name)),
+            }
+        }
+        let text = now.document.to_string();
+        if text == now.unedited {
+            return Ok(false);
+        }
+        // The edits were computed from the definition as it was.
+        if now.original != self.original {
+            let what = format!("{} cannot be written", now.path.display());
+            let why = format!("somebody else has changed {name} meanwhile");
             return Err(ErrorReport::new(ErrorId::Busy, what, why).next("run the command again"));
         }
-        replace_text(&self.path, &text).map_err(|error| {
-            let id = match error.kind() {
-                std::io::ErrorKind::PermissionDenied => ErrorId::Permission,
-                _ => ErrorId::DirectoryUnusable,
-            };
-            ErrorReport::new(id, what, error.to_string())
-        })?;
+        now.check()?;
+        editor.write(&now.path, &text)?;
         Ok(true)
+    }
+
+    /// The text without the resource, if that is the only difference that the daemon would see.
+    fn text_without_resource(mut self) -> Result<String, ErrorReport> {
+        let (name, old) = (self.original.name.clone(), self.check()?);
+        // Cutting lines takes the comments along, but cannot remove an inline table or dotted keys.
+        let cut = without(&self.sources[self.own].text, &name);
+        self.remove_table(Table::Resource(&name));
+        let is_exact = |text: &String| {
+            self.sources[self.own].text.clone_from(text);
+            let new = parse(&self.sources);
+            new.is_ok_and(|new| old.differences(&new.config) == [Difference::Removed(name.clone())])
+        };
+        let exact = [cut, self.document.to_string()].into_iter().find(is_exact);
+        exact.ok_or_else(|| by_hand(&name, "the rest of its file would not stay as it is"))
     }
 
     fn resources(&mut self) -> Option<&mut dyn TableLike> {
@@ -187,6 +248,88 @@ impl ConfigFile {
     }
 }
 
+/// Writes a new file. Returns `false` if it exists.
+pub(crate) fn create_file(config_dir: &Path, path: &Path, text: &str) -> Result<bool, ErrorReport> {
+    Ok(ConfigEditor::lock(config_dir)?.create(path, text)?)
+}
+
+pub(crate) fn delete_file(config_dir: &Path, path: &Path) -> Result<(), ErrorReport> {
+    Ok(ConfigEditor::lock(config_dir)?.remove(path)?)
+}
+
+/// Removes a resource, and its file if no settings are left. Returns the steps that were done; none if no file has it.
+pub(crate) fn take_out(config_dir: &Path, name: &str) -> Result<Vec<String>, ErrorReport> {
+    let editor = ConfigEditor::lock(config_dir)?;
+    let usable = load_usable(config_dir, Earlier::default());
+    let usable = usable.map_err(|found| by_hand(name, &first_error(&found).what))?;
+    if let Some(file) = usable.refusal_of(name) {
+        return Err(by_hand(name, &format!("{}: {}", file.path, file.reason())));
+    }
+    if usable.checked.config.resource(name).is_none() {
+        return Ok(Vec::new());
+    }
+    let file = ConfigFile::of_resource(config_dir, name)?;
+    let path = file.path.clone();
+    let text = file.text_without_resource()?;
+    if says_nothing(&text) {
+        editor.remove(&path)?;
+        return Ok(vec![format!("{} deleted", path.display())]);
+    }
+    editor.write(&path, &text)?;
+    Ok(vec![format!("taken out of {}", path.display())])
+}
+
+fn by_hand(name: &str, why: &str) -> ErrorReport {
+    let what = format!("{name} is not taken out of the files");
+    ErrorReport::new(ErrorId::PartFailed, what, why).next(format!(
+        "delete everything with resource.{name} yourself, then: twinadm adjust {name}"
+    ))
+}
+
+fn says_nothing(text: &str) -> bool {
+    let mut lines = text.lines().map(str::trim);
+    lines.all(|line| line.is_empty() || line.starts_with('#'))
+}
+
+/// The text without the tables of the resource and the comments directly above them. Pure.
+fn without(text: &str, name: &str) -> String {
+    let mut kept = String::new();
+    // Comments that may belong to the next table.
+    let mut above = String::new();
+    let mut is_own = false;
+    for line in text.split_inclusive('\n') {
+        let trimmed = line.trim();
+        if trimmed.starts_with('#') {
+            above.push_str(line);
+            continue;
+        }
+        if trimmed.starts_with('[') {
+            is_own = is_table_of(trimmed, name);
+        }
+        if !is_own {
+            kept.push_str(&above);
+            kept.push_str(line);
+        }
+        above.clear();
+    }
+    kept.push_str(&above);
+    kept
+}
+
+/// Whether the line is `[resource.NAME]`, `[[resource.NAME.volume]]` or the like, quoted or not.
+fn is_table_of(header: &str, name: &str) -> bool {
+    let key: String = header.chars().filter(|it| !it.is_whitespace()).collect();
+    let key = key.trim_start_matches('[');
+    let Some(key) = key.strip_prefix("resource.") else {
+        return false;
+    };
+    let written = [name.to_owned(), format!("\"{name}\""), format!("'{name}'")];
+    written.iter().any(|name| {
+        key.strip_prefix(name.as_str())
+            .is_some_and(|rest| rest.starts_with([']', '.']))
+    })
+}
+
 /// The `id` of each volume, in the order of the file.
 fn ids(volumes: &Item) -> impl Iterator<Item = i64> {
     let each = (0_usize..).map_while(|at| volumes.get(at));
@@ -223,6 +366,7 @@ fn first_error(found: &[Diagnostic]) -> ErrorReport {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 
     use test_common::TestDir;
 
@@ -300,5 +444,70 @@ mod tests {
         assert_eq!(second.save().unwrap_err().id, ErrorId::Busy.code());
         let unknown = ConfigFile::of_resource(&dir, "mail").unwrap_err();
         assert_eq!(unknown.id, ErrorId::NoSuchResource.code());
+    }
+
+    #[test]
+    fn concurrent_edits_of_one_file_all_survive() {
+        let (dir, path) = files(WEB);
+        let edited = [("web", 3), ("db", 4)].map(|(name, priority)| {
+            let mut file = ConfigFile::of_resource(&dir, name).unwrap();
+            file.set(Table::Resource(name), "priority", priority)
+                .unwrap();
+            file
+        });
+        std::thread::scope(|scope| {
+            for file in edited {
+                scope.spawn(|| assert!(file.save().unwrap()));
+            }
+        });
+        let text = fs::read_to_string(path).unwrap();
+        assert!(
+            text.contains("priority = 3") && text.contains("priority = 4"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn removing_a_resource_keeps_link_owner_mode_and_encoding() {
+        let inline = "resource.mail = { volume = [{ id = 0, disk = '/x', meta = '/y' }] }\n";
+        let as_saved = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let (dir, link) = files(&as_saved(&format!("{inline}{WEB}")));
+        let target = dir.join("in-git");
+        fs::rename(&link, &target).unwrap();
+        symlink(&target, &link).unwrap();
+        fs::set_permissions(&target, fs::Permissions::from_mode(0o640)).unwrap();
+        // Only root may.
+        chown(&target, Some(12), Some(34)).ok();
+        let access = || {
+            fs::metadata(&target)
+                .map(|it| (it.uid(), it.gid(), it.mode()))
+                .unwrap()
+        };
+        let before = access();
+        for name in ["mail", "web"] {
+            assert_eq!(take_out(&dir, name).unwrap().len(), 1);
+        }
+        let rest = &WEB[WEB.find("# The database").unwrap()..];
+        assert_eq!(fs::read_to_string(&target).unwrap(), as_saved(rest));
+        assert_eq!((access(), link.is_symlink()), (before, true));
+        assert!(take_out(&dir, "web").unwrap().is_empty());
+        take_out(&dir, "db").unwrap();
+        assert!(!link.is_symlink());
+    }
+
+    const TEXT: &str = "# Of the web team.\n\n# The old server.\n[resource.vm-web]\nprefer = \"kvm-a\" # near\n\
+        # its disk\n[[resource.vm-web.volume]]\nid = 0\n\n# Its disk is slow.\n[resource.vm-web2]\n\
+        [[resource.\"vm-web2\".volume]]\nid = 0\n# The end.\n";
+
+    #[test]
+    fn a_resource_goes_with_its_comments_and_nothing_else_does() {
+        assert_eq!(
+            without(TEXT, "vm-web"),
+            "# Of the web team.\n\n# Its disk is slow.\n[resource.vm-web2]\n\
+             [[resource.\"vm-web2\".volume]]\nid = 0\n# The end.\n"
+        );
+        assert_eq!(without(TEXT, "vm"), TEXT);
+        let rest = without(&without(TEXT, "vm-web"), "vm-web2");
+        assert!(says_nothing(&rest), "{rest}");
     }
 }

@@ -1,8 +1,7 @@
 //! The file of a new resource. Every node makes it from the same order, so its bytes are the same everywhere.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use replicator::admin::{ErrorId, ErrorReport, PartOrder};
 use twinblk::config::canonical::{Value, key_text, toml_text};
@@ -11,6 +10,7 @@ use twinblk::config::{
 };
 
 use super::metas;
+use crate::operations::config::edit;
 
 /// `resources.d/RES.toml`.
 #[derive(Debug)]
@@ -74,38 +74,16 @@ impl ResourceFile {
     /// Writes the file, whole or not at all; returns `false` if it has been written by somebody else
     /// meanwhile.
     pub(super) fn write(&self) -> Result<bool, ErrorReport> {
-        let write = || {
-            let directory = self.path.parent().unwrap_or(&self.config_dir);
-            fs::create_dir_all(directory)?;
-            // A name that no configuration file has.
-            let new = self
-                .path
-                .with_extension(format!("{}.new", std::process::id()));
-            let written = File::create_new(&new).and_then(|mut file| {
-                file.write_all(self.text.as_bytes())?;
-                file.sync_all()?;
-                // Unlike a rename, this overwrites nothing.
-                fs::hard_link(&new, &self.path)
-            });
-            fs::remove_file(&new)?;
-            written?;
-            File::open(directory)?.sync_all()
-        };
-        match write() {
+        match edit::create_file(&self.config_dir, &self.path, &self.text)? {
+            true => Ok(true),
             // On a machine with one directory for both nodes, the other node's part has been faster.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                self.is_missing().map(|_| false)
-            }
-            written => written.map(|()| true).map_err(|error| {
-                let what = format!("{} cannot be written", self.path.display());
-                ErrorReport::new(ErrorId::DirectoryUnusable, what, error.to_string())
-            }),
+            false => self.is_missing().map(|_| false),
         }
     }
 
     /// Deletes the file that was written a moment ago.
     pub(super) fn remove(&self) {
-        fs::remove_file(&self.path).ok();
+        edit::delete_file(&self.config_dir, &self.path).ok();
     }
 }
 

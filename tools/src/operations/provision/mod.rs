@@ -11,7 +11,6 @@
 mod add_volume;
 mod adopt;
 mod create;
-pub(crate) mod cut;
 mod disks;
 mod file;
 pub(crate) mod mirrored;

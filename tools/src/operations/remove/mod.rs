@@ -28,7 +28,7 @@ use crate::client::local::{self, no_such_resource};
 use crate::client::orders::give_one;
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::adjust::apply_files;
-use crate::operations::provision::cut::take_out;
+use crate::operations::config::edit::take_out;
 use crate::operations::provision::{answering, ask_part, at, known};
 use crate::operations::replica::create_md::is_device;
 use crate::operations::replica::metadata::erase_replica;

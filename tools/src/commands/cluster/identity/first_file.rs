@@ -7,7 +7,7 @@ use std::{fs, io};
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk::config::canonical::{Value, key_text, toml_text};
 use twinblk::config::{Config, FileKind, SourceFile, parse};
-use twinblk::host::output_file::replace_text;
+use twinblk::host::config_editor::ConfigEditor;
 
 use crate::context::{Context, Failure};
 
@@ -81,9 +81,7 @@ pub(super) fn check(context: &Context, text: &str) -> Result<Config, Failure> {
 
 pub(super) fn write(context: &Context, text: &str) -> Result<(), ErrorReport> {
     let path = path(context);
-    let written = fs::create_dir_all(&context.config_dir)
-        .and_then(|()| replace_text(&path, &text.replace("\r\n", "\n")));
-    written.map_err(super::further::unusable(&path))?;
+    ConfigEditor::lock(&context.config_dir)?.write(&path, text)?;
     context.tell(&format!("{} is written", path.display()));
     Ok(())
 }

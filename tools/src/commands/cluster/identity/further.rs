@@ -3,13 +3,14 @@
 //! The running arbitrator serves every cluster whose configuration is in its place. So that appears last, and whole.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ResourceId;
 use twinblk::config::{FileKind, FurtherCluster, SourceFile, parse, read_source};
+use twinblk::host::config_editor::ConfigEditor;
 use twinblk::host::input_file;
 use twinblk::identity::token::Token;
 
@@ -54,7 +55,7 @@ pub(super) fn join(
     }
     // Before the token is used up.
     let hidden = config_dir.with_file_name(format!(".{}.new", cluster.name));
-    write(&hidden, &text).map_err(unusable(&hidden))?;
+    write(&hidden, &text)?;
     make_below(state_dir, &keys_at).map_err(unusable(&keys_at))?;
     let exit = get_keys(context, token, &place, &keys_at).inspect_err(|_| {
         // A hidden directory that stays does no harm.
@@ -112,11 +113,8 @@ fn check(
     }
 }
 
-fn write(dir: &Path, text: &str) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    let mut file = File::create(dir.join(FILE))?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
+fn write(dir: &Path, text: &str) -> Result<(), ErrorReport> {
+    Ok(ConfigEditor::lock(dir)?.write(&dir.join(FILE), text)?)
 }
 
 /// Makes the directories from `state_dir` down to `dir`, durably, for the owner of `state_dir`: that is the user of the

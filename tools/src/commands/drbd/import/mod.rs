@@ -15,12 +15,12 @@ mod resource;
 mod translate;
 mod wishes;
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
+use twinblk::host::config_editor::ConfigEditor;
 use twinblk::host::input_file::read_bytes;
 
 use crate::cli;
@@ -125,6 +125,8 @@ fn written(import: &Import) -> Vec<(PathBuf, String)> {
 /// Writes the files that are missing, and keeps existing ones that differ. With `force` the files of resources are
 /// overwritten. The cluster's file never is: it has what DRBD does not know, such as the arbitrator.
 fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> Result<u8, Failure> {
+    let editor = (!context.dry_run).then(|| ConfigEditor::lock(directory));
+    let editor = editor.transpose().map_err(ErrorReport::from)?;
     let mut steps = Vec::new();
     let (mut changed, mut kept) = (Vec::new(), Vec::new());
     for (path, text) in written(import) {
@@ -143,15 +145,12 @@ fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> R
         }
         changed.push((path, text));
     }
-    if context.dry_run {
+    let Some(editor) = editor else {
         return put_plan(context, &steps);
-    }
+    };
     let mut made = Vec::new();
     for (path, text) in changed {
-        write_one(&path, &text).map_err(|error| {
-            let what = format!("{} cannot be written", path.display());
-            ErrorReport::new(ErrorId::DirectoryUnusable, what, error.to_string())
-        })?;
+        editor.write(&path, &text).map_err(ErrorReport::from)?;
         context.tell(&format!("{}: written", path.display()));
         made.push(path.display().to_string());
     }
@@ -175,16 +174,6 @@ fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> R
          {CLUSTER_FILE} by hand"
     )));
     Ok(exit::REFUSED)
-}
-
-/// Writes a file so that after a crash there is the old or the new one, never half of it.
-fn write_one(path: &Path, text: &str) -> io::Result<()> {
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory)?;
-    }
-    let new = path.with_extension("toml.new");
-    fs::write(&new, text)?;
-    fs::rename(&new, path)
 }
 
 /// The steps that come first: each command once, with all nodes that need it.

@@ -1,0 +1,207 @@
+//! The one writer of configuration files, for the daemon and `twinadm`.
+//!
+//! A caller locks the directory, reads what it wants to change, and writes. The lock is a `flock` on the directory
+//! itself, so it needs no file and ends with its process. Readers need none: each file is replaced atomically.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{io, thread};
+
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg, OFlag};
+use replicator::admin::{ErrorId, ErrorReport};
+
+use crate::host::output_file::{replace_text, sync_directory_of};
+
+/// An edit takes a few `fsync`s. A holder that needs longer is stopped, or its disk hangs.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
+const LOCK_RETRY: Duration = Duration::from_millis(10);
+
+/// Why a file was not changed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EditError {
+    /// Another process does not release the lock.
+    #[error("the files in {} cannot be edited", .directory.display())]
+    Locked {
+        /// The configuration directory.
+        directory: PathBuf,
+        /// Its process id, if the kernel shows it.
+        holder: Option<u32>,
+    },
+    /// The system refused.
+    #[error("{} cannot be written", .path.display())]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+}
+
+impl From<EditError> for ErrorReport {
+    fn from(error: EditError) -> Self {
+        let what = error.to_string();
+        match error {
+            EditError::Locked {
+                holder: Some(pid), ..
+            } => Self::new(
+                ErrorId::Busy,
+                what,
+                format!("process {pid} is editing them, and does not finish"),
+            )
+            .next(format!("if it is stopped: kill -CONT {pid}"))
+            .next("then run the command again"),
+            EditError::Locked { .. } => {
+                Self::new(ErrorId::Busy, what, "another process is editing them")
+            }
+            EditError::Io { source, .. } => {
+                let id = match source.kind() {
+                    io::ErrorKind::PermissionDenied => ErrorId::Permission,
+                    _ => ErrorId::DirectoryUnusable,
+                };
+                Self::new(id, what, source.to_string())
+            }
+        }
+    }
+}
+
+fn at(path: &Path) -> impl Fn(io::Error) -> EditError {
+    move |source| EditError::Io {
+        path: path.to_owned(),
+        source,
+    }
+}
+
+/// The right to change the files of one configuration directory. Do not wait for another process while holding it.
+#[derive(Debug)]
+pub struct ConfigEditor {
+    _lock: Flock<File>,
+}
+
+impl ConfigEditor {
+    /// Locks `directory`, and creates it if it is missing.
+    ///
+    /// # Errors
+    /// If it cannot be opened, or stays locked.
+    pub fn lock(directory: &Path) -> Result<Self, EditError> {
+        Self::lock_within(directory, LOCK_TIMEOUT)
+    }
+
+    fn lock_within(directory: &Path, timeout: Duration) -> Result<Self, EditError> {
+        ensure_directory(directory)?;
+        let mut options = File::options();
+        options.read(true).custom_flags(OFlag::O_DIRECTORY.bits());
+        let mut file = options.open(directory).map_err(at(directory))?;
+        for _ in 0..=timeout.as_millis() / LOCK_RETRY.as_millis() {
+            file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+                Ok(lock) => return Ok(Self { _lock: lock }),
+                Err((file, Errno::EWOULDBLOCK | Errno::EINTR)) => file,
+                Err((_, errno)) => return Err(at(directory)(errno.into())),
+            };
+            thread::park_timeout(LOCK_RETRY);
+        }
+        Err(EditError::Locked {
+            directory: directory.to_owned(),
+            holder: holder_of(&file),
+        })
+    }
+
+    /// Durably replaces or creates a file. Its owner, mode, encoding and line endings stay, and a symbolic link to it.
+    ///
+    /// # Errors
+    /// If the new text may not be durable.
+    pub fn write(&self, path: &Path, text: &str) -> Result<(), EditError> {
+        path.parent().map_or(Ok(()), ensure_directory)?;
+        replace_text(path, &text.replace("\r\n", "\n")).map_err(at(path))
+    }
+
+    /// Like [`Self::write`], but returns `false` and changes nothing if something has this name.
+    ///
+    /// # Errors
+    /// If the file may not be durable.
+    pub fn create(&self, path: &Path, text: &str) -> Result<bool, EditError> {
+        match fs::symlink_metadata(path) {
+            Ok(_) => Ok(false),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.write(path, text).map(|()| true)
+            }
+            Err(error) => Err(at(path)(error)),
+        }
+    }
+
+    /// Durably deletes a file, if it exists. Of a symbolic link, the target stays.
+    ///
+    /// # Errors
+    /// If it may still be there.
+    pub fn remove(&self, path: &Path) -> Result<(), EditError> {
+        match fs::remove_file(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed
+                .and_then(|()| sync_directory_of(path))
+                .map_err(at(path)),
+        }
+    }
+
+    /// Keeps the present text of a file as `NAME.toml.replaced~`.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn keep_copy(&self, path: &Path) -> Result<(), EditError> {
+        let copy = path.with_extension("toml.replaced~");
+        self.remove(&copy)?;
+        fs::copy(path, &copy)
+            .and_then(|_| File::open(&copy)?.sync_all())
+            .map_err(at(&copy))
+    }
+}
+
+fn ensure_directory(directory: &Path) -> Result<(), EditError> {
+    if directory.exists() {
+        return Ok(());
+    }
+    fs::create_dir_all(directory)
+        .and_then(|()| sync_directory_of(directory))
+        .map_err(at(directory))
+}
+
+/// Compares only the inode: on btrfs and overlayfs, `stat` reports another device than `/proc/locks`.
+fn holder_of(directory: &File) -> Option<u32> {
+    let inode = format!(":{}", directory.metadata().ok()?.ino());
+    let locks = fs::read_to_string("/proc/locks").ok()?;
+    locks
+        .lines()
+        .find_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
+            [_, "FLOCK", _, _, pid, file, ..] if file.ends_with(&inode) => {
+                pid.parse().ok().filter(|it| *it > 0)
+            }
+            _ => None,
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use test_common::TestDir;
+
+    use super::*;
+
+    #[test]
+    fn a_holder_that_does_not_finish_is_named() {
+        let dir = TestDir::new("editor");
+        let held = ConfigEditor::lock(&dir).unwrap();
+        let advice = format!("if it is stopped: kill -CONT {}", std::process::id());
+        // `/proc/locks` may skip a line while other processes release locks.
+        assert!((0..20).any(|_| {
+            let refused = ConfigEditor::lock_within(&dir, Duration::ZERO).unwrap_err();
+            ErrorReport::from(refused).next.contains(&advice)
+        }));
+        drop(held);
+        let (editor, path) = (
+            ConfigEditor::lock(&dir).unwrap(),
+            dir.join("resources.d/a.toml"),
+        );
+        assert!(editor.create(&path, "first\n").unwrap());
+        assert!(!editor.create(&path, "second\n").unwrap());
+        assert_eq!(fs::read_to_string(&path).unwrap(), "first\n");
+    }
+}
